@@ -83,7 +83,8 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	}
 	handlers := slices.Compact(slices.Sorted(slices.Values(given.CheckHandlers)))
 	return c.deps.Register(ctx, node, &spec.NodeInfo{
-		Outpost: true, CheckHandlers: handlers, CheckVersion: given.CheckVersion, Version: given.Version, OS: given.OS, Arch: given.Arch,
+		Outpost: true, CheckHandlers: handlers, CheckVersion: given.CheckVersion, CheckTrace: given.CheckTrace,
+		Version: given.Version, OS: given.OS, Arch: given.Arch,
 	})
 }
 

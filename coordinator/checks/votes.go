@@ -220,7 +220,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 				}
 			}
 			for _, report := range trials {
-				if trial, ok := c.trials[report.Handle]; ok && trial.node == stream.node {
+				if trial, ok := c.trials[report.Handle]; ok && trial.node == stream.node && report.Attempt != nil {
 					delete(c.trials, report.Handle)
 					*trial.attempt = *report.Attempt
 					trial.done <- struct{}{}

@@ -83,6 +83,8 @@ type CheckPhases struct{ Resolve, Connect, TLS, Processing, Transfer time.Durati
 type CheckResult struct {
 	Target, Node string
 	Attempt      *CheckAttempt
+	// Path is nil unless a trace was requested.
+	Path *Path
 }
 
 // Vote is the result of one node for one target, after the thresholds.
@@ -121,6 +123,8 @@ type VoteReport struct {
 	Attempt *CheckAttempt
 	// Resent means that the attempt ended before the node got this handle.
 	Resent bool
+	// Path is the response to a trial's request for a trace. Such a report has no Attempt.
+	Path *Path
 }
 
 // NodeVote is a node's vote with its evidence.
@@ -133,6 +137,8 @@ type NodeVote struct {
 	Cause *CheckAttempt
 	// Missing says why the vote is VoteMissing, such as "the node is not Ready".
 	Missing string
+	// Path is the node's path at the time of the failure, or nil. It may lead to another address of the same /24 or /48.
+	Path *Path
 }
 
 // CheckVerdict is the coordinator's conclusion from the votes for a target.
@@ -191,6 +197,8 @@ type CheckTarget struct {
 	Downtime *time.Duration
 	// FailureRatio is the mean of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
 	FailureRatio float64
+	// LastHop is the last router that answered, if it is the same for at least two failing nodes. Otherwise it is empty.
+	LastHop string
 }
 
 // CheckStatus sums up the targets of a check. It is computed on demand and never stored.

@@ -51,6 +51,8 @@ type NodeInfo struct {
 	CheckHandlers []CheckHandler
 	// CheckVersion is the agent's value of the constant CheckVersion.
 	CheckVersion int32
+	// CheckTrace is true if the node traces paths on request.
+	CheckTrace bool `json:",omitempty"`
 	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.
 	Outpost bool
 	// ReservedPorts has at most MaxReservedPorts ports in each list.

@@ -69,10 +69,14 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 		out := make([]spec.VoteReport, len(pbs))
 		for i, pb := range pbs {
 			r, err := parse(pb, dec.voteReport)
-			if err := cmp.Or(err, validateReport(r)); err != nil {
+			if err := cmp.Or(err, validateReport(r, field == "trials")); err != nil {
 				return nil, fmt.Errorf("%s[%d].%w", field, i, err)
 			}
-			r.Since, r.Attempt.Time = shift(r.Since), shift(r.Attempt.Time)
+			if r.Path != nil {
+				r.Path.Time = shift(r.Path.Time)
+			} else {
+				r.Since, r.Attempt.Time = shift(r.Since), shift(r.Attempt.Time)
+			}
 			out[i] = r
 		}
 		return out, nil
@@ -85,14 +89,18 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 }
 
 // validateReport refuses what no agent sends. Any vote may come with any outcome, because a vote changes only at a threshold.
-func validateReport(r spec.VoteReport) error {
+func validateReport(r spec.VoteReport, isTrial bool) error {
 	a := r.Attempt
 	switch {
+	case r.Path != nil && (a != nil || !isTrial):
+		return errors.New("path: allowed only in the response to a trial, without an attempt")
+	case r.Path != nil:
+		return validatePath(r.Path)
 	case a == nil || len(a.Message) > spec.MaxCheckMessage:
 		return fmt.Errorf("attempt: required, with a message of at most %d bytes", spec.MaxCheckMessage)
 	case a.Address != "" && !isAddress(a.Address):
 		return errors.New("attempt.address: must be an IP address")
-	case strings.ContainsFunc(a.Message+a.Address, unicode.IsControl):
+	case strings.ContainsFunc(a.Message, unicode.IsControl):
 		return errors.New("attempt: must not contain control characters")
 	case a.Outcome == spec.OutcomeErrored && a.Message == "":
 		return errors.New("attempt.message: required for an errored attempt")
@@ -108,10 +116,30 @@ func validateReport(r spec.VoteReport) error {
 	return nil
 }
 
+// validatePath refuses a path that no trace yields.
+func validatePath(p *spec.Path) error {
+	switch {
+	case p.Time.IsZero():
+		return errors.New("path.time: required")
+	case len(p.Message) > spec.MaxCheckMessage || strings.ContainsFunc(p.Message, unicode.IsControl):
+		return fmt.Errorf("path.message: must be one line of at most %d bytes", spec.MaxCheckMessage)
+	case (p.Address != "" || p.Message == "") && !isAddress(p.Address):
+		return errors.New("path.address: must be an IP address")
+	case len(p.Hops) > spec.MaxPathHops || (len(p.Hops) == 0) == (p.Message == ""):
+		return fmt.Errorf("path.hops: must be 1 to %d without a message, and none with one", spec.MaxPathHops)
+	}
+	for i, hop := range p.Hops {
+		if int(hop.TTL) != i+1 || hop.Address != "" && !isAddress(hop.Address) || hop.RTT < 0 || hop.RTT > time.Minute {
+			return fmt.Errorf("path.hops[%d]: must have the ttl %d, an IP address or none, and an rtt of at most 1m", i, i+1)
+		}
+	}
+	return nil
+}
+
 // isAddress reports whether text is an IP address. Its zone must fit the name of an interface.
 func isAddress(text string) bool {
 	ip, err := netip.ParseAddr(text)
-	return err == nil && len(ip.Zone()) <= 15
+	return err == nil && len(ip.Zone()) <= 15 && !strings.ContainsFunc(text, unicode.IsControl)
 }
 
 // explains reports whether an attempt with this outcome can have the reason.

@@ -594,6 +594,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.MissingCapabilities = (*source).MissingCapabilities
 		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
 		specNodeInfo.CheckVersion = (*source).CheckVersion
+		specNodeInfo.CheckTrace = (*source).CheckTrace
 		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
@@ -1410,6 +1411,7 @@ func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v11.NodeVote, context
 		specNodeVote.Since = decodeTime(context, (*source).Since)
 		specNodeVote.Cause = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Cause, context)
 		specNodeVote.Missing = (*source).Missing
+		specNodeVote.Path = c.pMusterv1PathToPSpecPath((*source).Path, context)
 	}
 	return specNodeVote
 }
@@ -1462,6 +1464,33 @@ func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v11.OwnerRefer
 		pSpecOwnerRef = &specOwnerRef
 	}
 	return pSpecOwnerRef
+}
+func (c *decoding) pMusterv1PathHopToSpecPathHop(source *v11.PathHop, context *parser) spec.PathHop {
+	var specPathHop spec.PathHop
+	if source != nil {
+		specPathHop.TTL = (*source).Ttl
+		specPathHop.Address = (*source).Address
+		specPathHop.RTT = decodeDuration(context, (*source).Rtt)
+	}
+	return specPathHop
+}
+func (c *decoding) pMusterv1PathToPSpecPath(source *v11.Path, context *parser) *spec.Path {
+	var pSpecPath *spec.Path
+	if source != nil {
+		var specPath spec.Path
+		specPath.Time = decodeTime(context, (*source).Time)
+		specPath.Address = (*source).Address
+		specPath.Reached = (*source).Reached
+		if (*source).Hops != nil {
+			specPath.Hops = make([]spec.PathHop, len((*source).Hops))
+			for i := 0; i < len((*source).Hops); i++ {
+				specPath.Hops[i] = c.pMusterv1PathHopToSpecPathHop((*source).Hops[i], context)
+			}
+		}
+		specPath.Message = (*source).Message
+		pSpecPath = &specPath
+	}
+	return pSpecPath
 }
 func (c *decoding) pMusterv1PersistentVolumeClaimSpecToSpecPersistentVolumeClaimSpec(source *v11.PersistentVolumeClaimSpec, context *parser) spec.PersistentVolumeClaimSpec {
 	var specPersistentVolumeClaimSpec spec.PersistentVolumeClaimSpec
@@ -2212,6 +2241,7 @@ func (c *decoding) voteReport(context *parser, source *v1.VoteReport) spec.VoteR
 		specVoteReport.Since = decodeTime(context, (*source).Since)
 		specVoteReport.Attempt = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Attempt, context)
 		specVoteReport.Resent = (*source).Resent
+		specVoteReport.Path = c.pMusterv1PathToPSpecPath((*source).Path, context)
 	}
 	return specVoteReport
 }
@@ -2455,6 +2485,7 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		musterv1CheckTarget.PausedUntil = encodeTime((*source).PausedUntil)
 		musterv1CheckTarget.Downtime = encodeOptionalDuration((*source).Downtime)
 		musterv1CheckTarget.PingDeadline = encodeTime((*source).PingDeadline)
+		musterv1CheckTarget.LastHop = (*source).LastHop
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
@@ -2967,6 +2998,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.Volumes = (*source).Volumes
 		musterv1NodeInfo.Shared = encodeSharedStorage((*source).Shared)
 		musterv1NodeInfo.CheckVersion = (*source).CheckVersion
+		musterv1NodeInfo.CheckTrace = (*source).CheckTrace
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
@@ -3232,6 +3264,24 @@ func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef)
 		pMusterv1OwnerReference = &musterv1OwnerReference
 	}
 	return pMusterv1OwnerReference
+}
+func (c *encoding) pSpecPathToPMusterv1Path(source *spec.Path) *v11.Path {
+	var pMusterv1Path *v11.Path
+	if source != nil {
+		var musterv1Path v11.Path
+		musterv1Path.Time = encodeTime((*source).Time)
+		musterv1Path.Address = (*source).Address
+		musterv1Path.Reached = (*source).Reached
+		if (*source).Hops != nil {
+			musterv1Path.Hops = make([]*v11.PathHop, len((*source).Hops))
+			for i := 0; i < len((*source).Hops); i++ {
+				musterv1Path.Hops[i] = c.specPathHopToPMusterv1PathHop((*source).Hops[i])
+			}
+		}
+		musterv1Path.Message = (*source).Message
+		pMusterv1Path = &musterv1Path
+	}
+	return pMusterv1Path
 }
 func (c *encoding) pSpecPingRecordToPMusterv1PingRecord(source *spec.PingRecord) *v11.PingRecord {
 	var pMusterv1PingRecord *v11.PingRecord
@@ -3703,6 +3753,7 @@ func (c *encoding) specCheckResultToPMusterv1CheckResult(source spec.CheckResult
 	musterv1CheckResult.Target = source.Target
 	musterv1CheckResult.Node = source.Node
 	musterv1CheckResult.Attempt = c.checkAttempt(source.Attempt)
+	musterv1CheckResult.Path = c.pSpecPathToPMusterv1Path(source.Path)
 	return &musterv1CheckResult
 }
 func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v11.CheckSpec {
@@ -3994,6 +4045,7 @@ func (c *encoding) specNodeVoteToPMusterv1NodeVote(source spec.NodeVote) *v11.No
 	musterv1NodeVote.Since = encodeTime(source.Since)
 	musterv1NodeVote.Cause = c.checkAttempt(source.Cause)
 	musterv1NodeVote.Missing = source.Missing
+	musterv1NodeVote.Path = c.pSpecPathToPMusterv1Path(source.Path)
 	return &musterv1NodeVote
 }
 func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v11.ObjectReference {
@@ -4004,6 +4056,13 @@ func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef
 	musterv1ObjectReference.Uid = source.UID
 	musterv1ObjectReference.FieldPath = source.FieldPath
 	return &musterv1ObjectReference
+}
+func (c *encoding) specPathHopToPMusterv1PathHop(source spec.PathHop) *v11.PathHop {
+	var musterv1PathHop v11.PathHop
+	musterv1PathHop.Ttl = source.TTL
+	musterv1PathHop.Address = source.Address
+	musterv1PathHop.Rtt = durationpb.New(source.RTT)
+	return &musterv1PathHop
 }
 func (c *encoding) specPersistentVolumeClaimSpecToPMusterv1PersistentVolumeClaimSpec(source spec.PersistentVolumeClaimSpec) *v11.PersistentVolumeClaimSpec {
 	var musterv1PersistentVolumeClaimSpec v11.PersistentVolumeClaimSpec
@@ -4146,6 +4205,7 @@ func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v
 	agentv1VoteReport.Since = encodeTime(source.Since)
 	agentv1VoteReport.Attempt = c.checkAttempt(source.Attempt)
 	agentv1VoteReport.Resent = source.Resent
+	agentv1VoteReport.Path = c.pSpecPathToPMusterv1Path(source.Path)
 	return &agentv1VoteReport
 }
 func (c *encoding) specWebSocketStepToPMusterv1WebSocketStep(source spec.WebSocketStep) *v11.WebSocketStep {

@@ -2528,7 +2528,9 @@ type NodeVote struct {
 	// The latest attempt that agrees with the vote. For MISSING, it is the latest attempt. It may be unset.
 	Cause *CheckAttempt `protobuf:"bytes,5,opt,name=cause,proto3" json:"cause,omitempty"`
 	// Why the vote is MISSING, as text for people.
-	Missing       string `protobuf:"bytes,6,opt,name=missing,proto3" json:"missing,omitempty"`
+	Missing string `protobuf:"bytes,6,opt,name=missing,proto3" json:"missing,omitempty"`
+	// The node's path at the time of the failure. It may be unset, and may lead to another address of the same /24 or /48.
+	Path          *Path `protobuf:"bytes,7,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2605,6 +2607,159 @@ func (x *NodeVote) GetMissing() string {
 	return ""
 }
 
+func (x *NodeVote) GetPath() *Path {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
+// Path is the result of a trace: the routers between a node and an address.
+type Path struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the trace began.
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// The traced IP address. It may be empty if the trace could not run.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// Whether that address itself has answered. It is then the last hop.
+	Reached bool `protobuf:"varint,3,opt,name=reached,proto3" json:"reached,omitempty"`
+	// Up to 30 hops, with the TTLs 1, 2, 3 and so on.
+	Hops []*PathHop `protobuf:"bytes,4,rep,name=hops,proto3" json:"hops,omitempty"`
+	// Why the trace could not run, in one line of at most 512 bytes. There are no hops then.
+	Message       string `protobuf:"bytes,5,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Path) Reset() {
+	*x = Path{}
+	mi := &file_muster_v1_check_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Path) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Path) ProtoMessage() {}
+
+func (x *Path) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Path.ProtoReflect.Descriptor instead.
+func (*Path) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Path) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *Path) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Path) GetReached() bool {
+	if x != nil {
+		return x.Reached
+	}
+	return false
+}
+
+func (x *Path) GetHops() []*PathHop {
+	if x != nil {
+		return x.Hops
+	}
+	return nil
+}
+
+func (x *Path) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+// PathHop is the answer to the packets with one TTL.
+type PathHop struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The TTL, from 1 to 30.
+	Ttl int32 `protobuf:"varint,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// The IP address that has answered. It is empty for a silent hop.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// The round trip, at most one minute. It is unset for a silent hop.
+	Rtt           *durationpb.Duration `protobuf:"bytes,3,opt,name=rtt,proto3" json:"rtt,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PathHop) Reset() {
+	*x = PathHop{}
+	mi := &file_muster_v1_check_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PathHop) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PathHop) ProtoMessage() {}
+
+func (x *PathHop) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PathHop.ProtoReflect.Descriptor instead.
+func (*PathHop) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *PathHop) GetTtl() int32 {
+	if x != nil {
+		return x.Ttl
+	}
+	return 0
+}
+
+func (x *PathHop) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *PathHop) GetRtt() *durationpb.Duration {
+	if x != nil {
+		return x.Rtt
+	}
+	return nil
+}
+
 // CheckTarget is the current state of one target.
 type CheckTarget struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2652,14 +2807,17 @@ type CheckTarget struct {
 	// When the first of those attempts began.
 	RecentSince *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=recent_since,json=recentSince,proto3" json:"recent_since,omitempty"`
 	// When a push check becomes Down without another ping. It is unset for other checks, and while there is no deadline.
-	PingDeadline  *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=ping_deadline,json=pingDeadline,proto3" json:"ping_deadline,omitempty"`
+	PingDeadline *timestamppb.Timestamp `protobuf:"bytes,22,opt,name=ping_deadline,json=pingDeadline,proto3" json:"ping_deadline,omitempty"`
+	// The last router that answered, if it is the same for at least two failing nodes. It need not be at fault: the next one may
+	// only be silent.
+	LastHop       string `protobuf:"bytes,23,opt,name=last_hop,json=lastHop,proto3" json:"last_hop,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckTarget) Reset() {
 	*x = CheckTarget{}
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2671,7 +2829,7 @@ func (x *CheckTarget) String() string {
 func (*CheckTarget) ProtoMessage() {}
 
 func (x *CheckTarget) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[22]
+	mi := &file_muster_v1_check_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2684,7 +2842,7 @@ func (x *CheckTarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTarget.ProtoReflect.Descriptor instead.
 func (*CheckTarget) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{22}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CheckTarget) GetNamespace() string {
@@ -2841,6 +2999,13 @@ func (x *CheckTarget) GetPingDeadline() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *CheckTarget) GetLastHop() string {
+	if x != nil {
+		return x.LastHop
+	}
+	return ""
+}
+
 // CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
 type CheckTransition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2866,7 +3031,7 @@ type CheckTransition struct {
 
 func (x *CheckTransition) Reset() {
 	*x = CheckTransition{}
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2878,7 +3043,7 @@ func (x *CheckTransition) String() string {
 func (*CheckTransition) ProtoMessage() {}
 
 func (x *CheckTransition) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[23]
+	mi := &file_muster_v1_check_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2891,7 +3056,7 @@ func (x *CheckTransition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransition.ProtoReflect.Descriptor instead.
 func (*CheckTransition) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{23}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CheckTransition) GetTime() *timestamppb.Timestamp {
@@ -2965,7 +3130,7 @@ type CheckDay struct {
 
 func (x *CheckDay) Reset() {
 	*x = CheckDay{}
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2977,7 +3142,7 @@ func (x *CheckDay) String() string {
 func (*CheckDay) ProtoMessage() {}
 
 func (x *CheckDay) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[24]
+	mi := &file_muster_v1_check_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2990,7 +3155,7 @@ func (x *CheckDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDay.ProtoReflect.Descriptor instead.
 func (*CheckDay) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{24}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CheckDay) GetDay() int32 {
@@ -3047,7 +3212,7 @@ type TargetRecord struct {
 
 func (x *TargetRecord) Reset() {
 	*x = TargetRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3224,7 @@ func (x *TargetRecord) String() string {
 func (*TargetRecord) ProtoMessage() {}
 
 func (x *TargetRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[25]
+	mi := &file_muster_v1_check_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3237,7 @@ func (x *TargetRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetRecord.ProtoReflect.Descriptor instead.
 func (*TargetRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{25}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TargetRecord) GetCheckUid() string {
@@ -3180,7 +3345,7 @@ type PingRecord struct {
 
 func (x *PingRecord) Reset() {
 	*x = PingRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3357,7 @@ func (x *PingRecord) String() string {
 func (*PingRecord) ProtoMessage() {}
 
 func (x *PingRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[26]
+	mi := &file_muster_v1_check_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3370,7 @@ func (x *PingRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRecord.ProtoReflect.Descriptor instead.
 func (*PingRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{26}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PingRecord) GetSince() *timestamppb.Timestamp {
@@ -3280,7 +3445,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3292,7 +3457,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[27]
+	mi := &file_muster_v1_check_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3305,7 +3470,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{27}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Outage) GetNamespace() string {
@@ -3400,7 +3565,7 @@ type CheckPoint struct {
 
 func (x *CheckPoint) Reset() {
 	*x = CheckPoint{}
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3412,7 +3577,7 @@ func (x *CheckPoint) String() string {
 func (*CheckPoint) ProtoMessage() {}
 
 func (x *CheckPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3425,7 +3590,7 @@ func (x *CheckPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPoint.ProtoReflect.Descriptor instead.
 func (*CheckPoint) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CheckPoint) GetTime() *timestamppb.Timestamp {
@@ -3478,14 +3643,16 @@ type CheckResult struct {
 	// The node's name.
 	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// The attempt.
-	Attempt       *CheckAttempt `protobuf:"bytes,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Attempt *CheckAttempt `protobuf:"bytes,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// The node's path to the attempt's address. Only RunCheck sets it, if the request has "trace".
+	Path          *Path `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3497,7 +3664,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3510,7 +3677,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -3534,6 +3701,13 @@ func (x *CheckResult) GetAttempt() *CheckAttempt {
 	return nil
 }
 
+func (x *CheckResult) GetPath() *Path {
+	if x != nil {
+		return x.Path
+	}
+	return nil
+}
+
 // CheckFilter selects checks. Every field that is set must match.
 type CheckFilter struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3551,7 +3725,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3563,7 +3737,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3576,7 +3750,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -3629,7 +3803,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3641,7 +3815,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3654,7 +3828,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -3716,7 +3890,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3728,7 +3902,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3741,7 +3915,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -3785,7 +3959,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3797,7 +3971,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3810,7 +3984,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -3840,7 +4014,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3852,7 +4026,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3865,7 +4039,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -3895,7 +4069,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3907,7 +4081,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3920,7 +4094,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -3952,7 +4126,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3964,7 +4138,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3977,7 +4151,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -4012,7 +4186,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4024,7 +4198,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4037,7 +4211,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -4067,7 +4241,7 @@ type GetCheckSeriesRequest struct {
 
 func (x *GetCheckSeriesRequest) Reset() {
 	*x = GetCheckSeriesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4253,7 @@ func (x *GetCheckSeriesRequest) String() string {
 func (*GetCheckSeriesRequest) ProtoMessage() {}
 
 func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4266,7 @@ func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetCheckSeriesRequest) GetNamespace() string {
@@ -4143,7 +4317,7 @@ type GetCheckSeriesResponse struct {
 
 func (x *GetCheckSeriesResponse) Reset() {
 	*x = GetCheckSeriesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4155,7 +4329,7 @@ func (x *GetCheckSeriesResponse) String() string {
 func (*GetCheckSeriesResponse) ProtoMessage() {}
 
 func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4168,7 +4342,7 @@ func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetCheckSeriesResponse) GetPoints() []*CheckPoint {
@@ -4200,7 +4374,7 @@ type ListOutagesRequest struct {
 
 func (x *ListOutagesRequest) Reset() {
 	*x = ListOutagesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4212,7 +4386,7 @@ func (x *ListOutagesRequest) String() string {
 func (*ListOutagesRequest) ProtoMessage() {}
 
 func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4225,7 +4399,7 @@ func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesRequest.ProtoReflect.Descriptor instead.
 func (*ListOutagesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListOutagesRequest) GetFilter() *CheckTargetFilter {
@@ -4264,7 +4438,7 @@ type ListOutagesResponse struct {
 
 func (x *ListOutagesResponse) Reset() {
 	*x = ListOutagesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4450,7 @@ func (x *ListOutagesResponse) String() string {
 func (*ListOutagesResponse) ProtoMessage() {}
 
 func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4463,7 @@ func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesResponse.ProtoReflect.Descriptor instead.
 func (*ListOutagesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListOutagesResponse) GetOutages() []*Outage {
@@ -4331,7 +4505,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4343,7 +4517,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4356,7 +4530,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -4398,7 +4572,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4410,7 +4584,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4423,7 +4597,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -4448,7 +4622,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4460,7 +4634,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4473,7 +4647,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -4510,7 +4684,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +4696,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +4709,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -4555,15 +4729,23 @@ func (x *WatchCheckResultsResponse) GetDropped() uint64 {
 // RunCheckRequest is the request of RunCheck.
 type RunCheckRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A valid check with at most 20 targets.
-	Check         *Check `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	// A valid check with at most 20 targets. Exactly one of "check" and "name" is set.
+	Check *Check `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	// The name of a stored check.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The namespace of the stored check, by default "default".
+	Namespace string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// If true, every node that may probe the check makes an attempt. from.nodeSelector and secretsOnOutposts still apply.
+	AllNodes bool `protobuf:"varint,4,opt,name=all_nodes,json=allNodes,proto3" json:"all_nodes,omitempty"`
+	// If true, each node traces its path after its attempt.
+	Trace         bool `protobuf:"varint,5,opt,name=trace,proto3" json:"trace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4575,7 +4757,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4588,7 +4770,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -4596,6 +4778,34 @@ func (x *RunCheckRequest) GetCheck() *Check {
 		return x.Check
 	}
 	return nil
+}
+
+func (x *RunCheckRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RunCheckRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RunCheckRequest) GetAllNodes() bool {
+	if x != nil {
+		return x.AllNodes
+	}
+	return false
+}
+
+func (x *RunCheckRequest) GetTrace() bool {
+	if x != nil {
+		return x.Trace
+	}
+	return false
 }
 
 // RunCheckResponse is the response of RunCheck.
@@ -4609,7 +4819,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4621,7 +4831,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4634,7 +4844,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -4663,7 +4873,7 @@ type PingCheckRequest struct {
 
 func (x *PingCheckRequest) Reset() {
 	*x = PingCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4675,7 +4885,7 @@ func (x *PingCheckRequest) String() string {
 func (*PingCheckRequest) ProtoMessage() {}
 
 func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4688,7 +4898,7 @@ func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckRequest.ProtoReflect.Descriptor instead.
 func (*PingCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PingCheckRequest) GetToken() string {
@@ -4735,7 +4945,7 @@ type PingCheckResponse struct {
 
 func (x *PingCheckResponse) Reset() {
 	*x = PingCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4747,7 +4957,7 @@ func (x *PingCheckResponse) String() string {
 func (*PingCheckResponse) ProtoMessage() {}
 
 func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4760,7 +4970,7 @@ func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckResponse.ProtoReflect.Descriptor instead.
 func (*PingCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 // GetCheckRequest is the request of GetCheck.
@@ -4776,7 +4986,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4788,7 +4998,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4801,7 +5011,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -4829,7 +5039,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +5051,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +5064,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -4879,7 +5089,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4891,7 +5101,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4904,7 +5114,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -4943,7 +5153,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4955,7 +5165,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4968,7 +5178,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -5005,7 +5215,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5017,7 +5227,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5030,7 +5240,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -5062,7 +5272,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5074,7 +5284,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5087,7 +5297,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -5124,7 +5334,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5136,7 +5346,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5149,7 +5359,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -5179,7 +5389,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5401,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5414,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -5236,7 +5446,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5248,7 +5458,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5261,7 +5471,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -5300,7 +5510,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5312,7 +5522,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5325,7 +5535,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -5366,7 +5576,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5378,7 +5588,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5391,7 +5601,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -5433,7 +5643,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5445,7 +5655,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5458,7 +5668,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -5667,14 +5877,25 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\n" +
 	"processing\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"processing\x125\n" +
-	"\btransfer\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\btransfer\"\xd2\x01\n" +
+	"\btransfer\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\btransfer\"\xf7\x01\n" +
 	"\bNodeVote\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12#\n" +
 	"\x04vote\x18\x03 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x12-\n" +
 	"\x05cause\x18\x05 \x01(\v2\x17.muster.v1.CheckAttemptR\x05cause\x12\x18\n" +
-	"\amissing\x18\x06 \x01(\tR\amissing\"\xc5\a\n" +
+	"\amissing\x18\x06 \x01(\tR\amissing\x12#\n" +
+	"\x04path\x18\a \x01(\v2\x0f.muster.v1.PathR\x04path\"\xac\x01\n" +
+	"\x04Path\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
+	"\areached\x18\x03 \x01(\bR\areached\x12&\n" +
+	"\x04hops\x18\x04 \x03(\v2\x12.muster.v1.PathHopR\x04hops\x12\x18\n" +
+	"\amessage\x18\x05 \x01(\tR\amessage\"b\n" +
+	"\aPathHop\x12\x10\n" +
+	"\x03ttl\x18\x01 \x01(\x05R\x03ttl\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
+	"\x03rtt\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03rtt\"\xe0\a\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -5698,7 +5919,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bdowntime\x18\x13 \x01(\v2\x19.google.protobuf.DurationR\bdowntime\x12@\n" +
 	"\x0frecent_outcomes\x18\x14 \x03(\x0e2\x17.muster.v1.ProbeOutcomeR\x0erecentOutcomes\x12=\n" +
 	"\frecent_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vrecentSince\x12?\n" +
-	"\rping_deadline\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\fpingDeadlineB\t\n" +
+	"\rping_deadline\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\fpingDeadline\x12\x19\n" +
+	"\blast_hop\x18\x17 \x01(\tR\alastHopB\t\n" +
 	"\a_uptime\"\xdf\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -5759,11 +5981,12 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\battempts\x18\x03 \x01(\x05R\battempts\x12!\n" +
 	"\ffailed_ratio\x18\x04 \x01(\x01R\vfailedRatio\x12-\n" +
 	"\x04mean\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04mean\x12+\n" +
-	"\x03max\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03max\"l\n" +
+	"\x03max\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x03max\"\x91\x01\n" +
 	"\vCheckResult\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x121\n" +
-	"\aattempt\x18\x03 \x01(\v2\x17.muster.v1.CheckAttemptR\aattempt\"\x97\x01\n" +
+	"\aattempt\x18\x03 \x01(\v2\x17.muster.v1.CheckAttemptR\aattempt\x12#\n" +
+	"\x04path\x18\x04 \x01(\v2\x0f.muster.v1.PathR\x04path\"\x97\x01\n" +
 	"\vCheckFilter\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
 	"\x0elabel_selector\x18\x02 \x01(\tR\rlabelSelector\x12\x12\n" +
@@ -5828,9 +6051,13 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x06target\x18\x03 \x01(\tR\x06target\"g\n" +
 	"\x19WatchCheckResultsResponse\x120\n" +
 	"\aresults\x18\x01 \x03(\v2\x16.muster.v1.CheckResultR\aresults\x12\x18\n" +
-	"\adropped\x18\x02 \x01(\x04R\adropped\"9\n" +
+	"\adropped\x18\x02 \x01(\x04R\adropped\"\x9e\x01\n" +
 	"\x0fRunCheckRequest\x12&\n" +
-	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\"D\n" +
+	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\tR\tnamespace\x12\x1b\n" +
+	"\tall_nodes\x18\x04 \x01(\bR\ballNodes\x12\x14\n" +
+	"\x05trace\x18\x05 \x01(\bR\x05trace\"D\n" +
 	"\x10RunCheckResponse\x120\n" +
 	"\aresults\x18\x01 \x03(\v2\x16.muster.v1.CheckResultR\aresults\"\xb5\x01\n" +
 	"\x10PingCheckRequest\x12\x14\n" +
@@ -5979,7 +6206,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
 	(CheckHandler)(0),                 // 1: muster.v1.CheckHandler
@@ -6010,78 +6237,80 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*CheckAttempt)(nil),              // 26: muster.v1.CheckAttempt
 	(*CheckPhases)(nil),               // 27: muster.v1.CheckPhases
 	(*NodeVote)(nil),                  // 28: muster.v1.NodeVote
-	(*CheckTarget)(nil),               // 29: muster.v1.CheckTarget
-	(*CheckTransition)(nil),           // 30: muster.v1.CheckTransition
-	(*CheckDay)(nil),                  // 31: muster.v1.CheckDay
-	(*TargetRecord)(nil),              // 32: muster.v1.TargetRecord
-	(*PingRecord)(nil),                // 33: muster.v1.PingRecord
-	(*Outage)(nil),                    // 34: muster.v1.Outage
-	(*CheckPoint)(nil),                // 35: muster.v1.CheckPoint
-	(*CheckResult)(nil),               // 36: muster.v1.CheckResult
-	(*CheckFilter)(nil),               // 37: muster.v1.CheckFilter
-	(*CheckTargetFilter)(nil),         // 38: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 39: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 40: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 41: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 42: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 43: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 44: muster.v1.GetCheckHistoryResponse
-	(*GetCheckSeriesRequest)(nil),     // 45: muster.v1.GetCheckSeriesRequest
-	(*GetCheckSeriesResponse)(nil),    // 46: muster.v1.GetCheckSeriesResponse
-	(*ListOutagesRequest)(nil),        // 47: muster.v1.ListOutagesRequest
-	(*ListOutagesResponse)(nil),       // 48: muster.v1.ListOutagesResponse
-	(*ListCheckResultsRequest)(nil),   // 49: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 50: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 51: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 52: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 53: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 54: muster.v1.RunCheckResponse
-	(*PingCheckRequest)(nil),          // 55: muster.v1.PingCheckRequest
-	(*PingCheckResponse)(nil),         // 56: muster.v1.PingCheckResponse
-	(*GetCheckRequest)(nil),           // 57: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 58: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 59: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 60: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 61: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 62: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 63: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 64: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 65: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 66: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 67: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 68: muster.v1.DeleteCheckResponse
-	nil,                               // 69: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 70: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 71: google.protobuf.Duration
-	(*ExecAction)(nil),                // 72: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 73: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 74: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 75: muster.v1.ChangeType
-	(WriteResult)(0),                  // 76: muster.v1.WriteResult
+	(*Path)(nil),                      // 29: muster.v1.Path
+	(*PathHop)(nil),                   // 30: muster.v1.PathHop
+	(*CheckTarget)(nil),               // 31: muster.v1.CheckTarget
+	(*CheckTransition)(nil),           // 32: muster.v1.CheckTransition
+	(*CheckDay)(nil),                  // 33: muster.v1.CheckDay
+	(*TargetRecord)(nil),              // 34: muster.v1.TargetRecord
+	(*PingRecord)(nil),                // 35: muster.v1.PingRecord
+	(*Outage)(nil),                    // 36: muster.v1.Outage
+	(*CheckPoint)(nil),                // 37: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 38: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 39: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 40: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 41: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 42: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 43: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 44: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 45: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 46: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 47: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 48: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 49: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 50: muster.v1.ListOutagesResponse
+	(*ListCheckResultsRequest)(nil),   // 51: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 52: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 53: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 54: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 55: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 56: muster.v1.RunCheckResponse
+	(*PingCheckRequest)(nil),          // 57: muster.v1.PingCheckRequest
+	(*PingCheckResponse)(nil),         // 58: muster.v1.PingCheckResponse
+	(*GetCheckRequest)(nil),           // 59: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 60: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 61: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 62: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 63: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 64: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 65: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 66: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 67: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 68: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 69: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 70: muster.v1.DeleteCheckResponse
+	nil,                               // 71: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 72: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 73: google.protobuf.Duration
+	(*ExecAction)(nil),                // 74: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 75: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 76: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 77: muster.v1.ChangeType
+	(WriteResult)(0),                  // 78: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	70,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	72,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
 	8,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
 	25,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
 	9,   // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
 	11,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	71,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	71,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	71,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	71,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	73,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	73,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	73,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	73,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
 	12,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
 	13,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
 	18,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
 	20,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
 	22,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	72,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	74,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
 	23,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
 	21,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
 	10,  // 19: muster.v1.CheckProbe.push:type_name -> muster.v1.PushCheck
-	71,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
-	69,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	73,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	71,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
 	15,  // 22: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
 	17,  // 23: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
 	14,  // 24: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
@@ -6092,133 +6321,138 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	24,  // 29: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
 	3,   // 30: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 31: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	73,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	71,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	73,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	73,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	71,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	73,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	71,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	74,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	75,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	73,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	75,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	75,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	73,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	75,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	73,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	76,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
 	4,   // 40: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	73,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	75,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
 	27,  // 42: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	71,  // 43: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	71,  // 44: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	71,  // 45: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	71,  // 46: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	71,  // 47: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	73,  // 43: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	73,  // 44: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	73,  // 45: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	73,  // 46: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	73,  // 47: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
 	5,   // 48: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	73,  // 49: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	75,  // 49: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
 	26,  // 50: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	3,   // 51: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 52: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	73,  // 53: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	28,  // 54: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	26,  // 55: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	32,  // 56: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	73,  // 57: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	73,  // 58: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	71,  // 59: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	74,  // 60: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	73,  // 61: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	73,  // 62: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	73,  // 63: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	3,   // 64: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 65: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	28,  // 66: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	73,  // 67: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	71,  // 68: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	71,  // 69: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	73,  // 70: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	30,  // 71: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	31,  // 72: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	73,  // 73: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	34,  // 74: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	73,  // 75: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	73,  // 76: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	73,  // 77: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	33,  // 78: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	73,  // 79: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	26,  // 80: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	73,  // 81: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	73,  // 82: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	73,  // 83: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	73,  // 84: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	71,  // 85: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	4,   // 86: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	73,  // 87: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	71,  // 88: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	71,  // 89: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	71,  // 90: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	26,  // 91: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	71,  // 92: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	3,   // 93: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	71,  // 94: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	38,  // 95: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	29,  // 96: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	38,  // 97: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	75,  // 98: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	29,  // 99: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	32,  // 100: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	71,  // 101: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	71,  // 102: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	35,  // 103: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	38,  // 104: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	34,  // 105: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	36,  // 106: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	36,  // 107: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	7,   // 108: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	36,  // 109: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 110: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	71,  // 111: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	7,   // 112: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	37,  // 113: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	7,   // 114: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	37,  // 115: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	75,  // 116: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	7,   // 117: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	7,   // 118: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	7,   // 119: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	7,   // 120: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	7,   // 121: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	76,  // 122: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	7,   // 123: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	57,  // 124: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	59,  // 125: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	61,  // 126: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	63,  // 127: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	65,  // 128: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	67,  // 129: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	39,  // 130: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	41,  // 131: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	43,  // 132: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	45,  // 133: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	47,  // 134: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	49,  // 135: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	51,  // 136: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	53,  // 137: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	55,  // 138: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	58,  // 139: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	60,  // 140: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	62,  // 141: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	64,  // 142: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	66,  // 143: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	68,  // 144: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	40,  // 145: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	42,  // 146: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	44,  // 147: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	46,  // 148: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	48,  // 149: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	50,  // 150: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	52,  // 151: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	54,  // 152: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	56,  // 153: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	139, // [139:154] is the sub-list for method output_type
-	124, // [124:139] is the sub-list for method input_type
-	124, // [124:124] is the sub-list for extension type_name
-	124, // [124:124] is the sub-list for extension extendee
-	0,   // [0:124] is the sub-list for field type_name
+	29,  // 51: muster.v1.NodeVote.path:type_name -> muster.v1.Path
+	75,  // 52: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	30,  // 53: muster.v1.Path.hops:type_name -> muster.v1.PathHop
+	73,  // 54: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	3,   // 55: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 56: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	75,  // 57: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	28,  // 58: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	26,  // 59: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	34,  // 60: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	75,  // 61: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	75,  // 62: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	73,  // 63: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	76,  // 64: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	75,  // 65: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	75,  // 66: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	75,  // 67: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	3,   // 68: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 69: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	28,  // 70: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	75,  // 71: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	73,  // 72: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	73,  // 73: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	75,  // 74: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	32,  // 75: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	33,  // 76: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	75,  // 77: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	36,  // 78: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	75,  // 79: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	75,  // 80: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	75,  // 81: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	35,  // 82: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	75,  // 83: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	26,  // 84: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	75,  // 85: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	75,  // 86: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	75,  // 87: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	75,  // 88: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	73,  // 89: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 90: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	75,  // 91: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	73,  // 92: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	73,  // 93: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	73,  // 94: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	26,  // 95: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	29,  // 96: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	73,  // 97: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 98: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	73,  // 99: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	40,  // 100: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	31,  // 101: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	40,  // 102: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	77,  // 103: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	31,  // 104: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	34,  // 105: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	73,  // 106: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	73,  // 107: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	37,  // 108: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	40,  // 109: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	36,  // 110: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	38,  // 111: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	38,  // 112: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	7,   // 113: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	38,  // 114: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	6,   // 115: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	73,  // 116: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	7,   // 117: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	39,  // 118: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	7,   // 119: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	39,  // 120: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	77,  // 121: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	7,   // 122: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	7,   // 123: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	7,   // 124: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	7,   // 125: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	7,   // 126: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	78,  // 127: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	7,   // 128: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	59,  // 129: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	61,  // 130: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	63,  // 131: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	65,  // 132: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	67,  // 133: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	69,  // 134: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	41,  // 135: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	43,  // 136: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	45,  // 137: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	47,  // 138: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	49,  // 139: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	51,  // 140: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	53,  // 141: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	55,  // 142: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	57,  // 143: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	60,  // 144: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	62,  // 145: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	64,  // 146: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	66,  // 147: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	68,  // 148: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	70,  // 149: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	42,  // 150: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	44,  // 151: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	46,  // 152: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	48,  // 153: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	50,  // 154: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	52,  // 155: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	54,  // 156: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	56,  // 157: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	58,  // 158: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	144, // [144:159] is the sub-list for method output_type
+	129, // [129:144] is the sub-list for method input_type
+	129, // [129:129] is the sub-list for extension type_name
+	129, // [129:129] is the sub-list for extension extendee
+	0,   // [0:129] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -6232,14 +6466,14 @@ func file_muster_v1_check_proto_init() {
 	file_muster_v1_check_proto_msgTypes[5].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[10].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[18].OneofWrappers = []any{}
-	file_muster_v1_check_proto_msgTypes[22].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   63,
+			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -619,7 +619,9 @@ type NodeInfo struct {
 	// How the node sees the directory of the storage class "shared". It is unset if the node has none.
 	Shared *SharedStorage `protobuf:"bytes,49,opt,name=shared,proto3" json:"shared,omitempty"`
 	// The version of the settings that the handlers know. The node gets no check with a newer setting, which it would ignore.
-	CheckVersion  int32 `protobuf:"varint,50,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
+	CheckVersion int32 `protobuf:"varint,50,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
+	// Whether the node traces paths on request. It is false for an older agent, and with --check-trace=false.
+	CheckTrace    bool `protobuf:"varint,51,opt,name=check_trace,json=checkTrace,proto3" json:"check_trace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -897,6 +899,13 @@ func (x *NodeInfo) GetCheckVersion() int32 {
 		return x.CheckVersion
 	}
 	return 0
+}
+
+func (x *NodeInfo) GetCheckTrace() bool {
+	if x != nil {
+		return x.CheckTrace
+	}
+	return false
 }
 
 // SharedStorage describes how a node sees the directory of the storage class "shared".
@@ -1954,7 +1963,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xb3\f\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xd4\f\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -1992,7 +2001,9 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x14missing_capabilities\x18/ \x03(\tR\x13missingCapabilities\x12:\n" +
 	"\avolumes\x180 \x03(\v2 .muster.v1.NodeInfo.VolumesEntryR\avolumes\x120\n" +
 	"\x06shared\x181 \x01(\v2\x18.muster.v1.SharedStorageR\x06shared\x12#\n" +
-	"\rcheck_version\x182 \x01(\x05R\fcheckVersion\x1a9\n" +
+	"\rcheck_version\x182 \x01(\x05R\fcheckVersion\x12\x1f\n" +
+	"\vcheck_trace\x183 \x01(\bR\n" +
+	"checkTrace\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +

@@ -32,8 +32,8 @@ type VoteRequest struct {
 	Reports []*VoteReport `protobuf:"bytes,2,rep,name=reports,proto3" json:"reports,omitempty"`
 	// Up to 1,000 responses to Trial messages. Their vote is MISSING.
 	Trials []*VoteReport `protobuf:"bytes,3,rep,name=trials,proto3" json:"trials,omitempty"`
-	// An outpost describes itself in its first message, because it has no other session. Only the labels, the handlers, the
-	// version, the operating system and the architecture are used.
+	// An outpost describes itself in its first message, because it has no other session. Only the labels, the handlers,
+	// check_trace, the version, the operating system and the architecture are used.
 	Outpost       *v1.NodeInfo `protobuf:"bytes,4,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -106,11 +106,14 @@ type VoteReport struct {
 	Vote v1.Vote `protobuf:"varint,2,opt,name=vote,proto3,enum=muster.v1.Vote" json:"vote,omitempty"`
 	// The time of the first attempt in the series that led to the vote.
 	Since *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
-	// The attempt.
+	// The attempt. It is required, unless the report has a path.
 	Attempt *v1.CheckAttempt `protobuf:"bytes,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// Whether the attempt ended before the node got this handle. For each new handle, the node resends the latest attempt that
 	// agrees with its vote, and then its latest attempt if that is another one.
-	Resent        bool `protobuf:"varint,5,opt,name=resent,proto3" json:"resent,omitempty"`
+	Resent bool `protobuf:"varint,5,opt,name=resent,proto3" json:"resent,omitempty"`
+	// The response to a trial's request for a trace. It is allowed only in "trials", and such a report has no attempt. Its time is
+	// required. It has either a message, or an address and hops.
+	Path          *v1.Path `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,6 +181,13 @@ func (x *VoteReport) GetResent() bool {
 		return x.Resent
 	}
 	return false
+}
+
+func (x *VoteReport) GetPath() *v1.Path {
+	if x != nil {
+		return x.Path
+	}
+	return nil
 }
 
 // VoteResponse is a message from the coordinator.
@@ -541,11 +551,24 @@ func (x *Trigger) GetHandles() []uint64 {
 	return nil
 }
 
-// Trial asks a node for one attempt at each target of a check.
+// Trial asks a node for one attempt at each target of a check, for a trace, or for both. For each target's handle, the node
+// responds in VoteRequest.trials:
+//   - Without "trace": one report with the attempt.
+//   - With "trace" and without "trace_address": one report with the attempt as soon as it has ended, and later a second report
+//     with only the path to the attempt's address.
+//   - With "trace" and "trace_address": no attempt, and one report with only the path to that address.
+//
+// A trace that can't run also gets its report, with a path whose message says why.
 type Trial struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The check. The handles identify the results.
-	Check         *CheckAssignment `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	Check *CheckAssignment `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
+	// Whether the node traces its path. The target's URL and the probe give the protocol, the port and the proxy. It is set only
+	// for a node that has reported check_trace.
+	Trace bool `protobuf:"varint,2,opt,name=trace,proto3" json:"trace,omitempty"`
+	// The IP address of a failed attempt, which may be another node's. The node applies its address rules, and the path has exactly
+	// this address. The check then has one target, and no secrets.
+	TraceAddress  string `protobuf:"bytes,3,opt,name=trace_address,json=traceAddress,proto3" json:"trace_address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -587,6 +610,20 @@ func (x *Trial) GetCheck() *CheckAssignment {
 	return nil
 }
 
+func (x *Trial) GetTrace() bool {
+	if x != nil {
+		return x.Trace
+	}
+	return false
+}
+
+func (x *Trial) GetTraceAddress() string {
+	if x != nil {
+		return x.TraceAddress
+	}
+	return ""
+}
+
 var File_muster_agent_v1_checks_proto protoreflect.FileDescriptor
 
 const file_muster_agent_v1_checks_proto_rawDesc = "" +
@@ -596,14 +633,15 @@ const file_muster_agent_v1_checks_proto_rawDesc = "" +
 	"\tsend_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\bsendTime\x125\n" +
 	"\areports\x18\x02 \x03(\v2\x1b.muster.agent.v1.VoteReportR\areports\x123\n" +
 	"\x06trials\x18\x03 \x03(\v2\x1b.muster.agent.v1.VoteReportR\x06trials\x12-\n" +
-	"\aoutpost\x18\x04 \x01(\v2\x13.muster.v1.NodeInfoR\aoutpost\"\xc6\x01\n" +
+	"\aoutpost\x18\x04 \x01(\v2\x13.muster.v1.NodeInfoR\aoutpost\"\xeb\x01\n" +
 	"\n" +
 	"VoteReport\x12\x16\n" +
 	"\x06handle\x18\x01 \x01(\x04R\x06handle\x12#\n" +
 	"\x04vote\x18\x02 \x01(\x0e2\x0f.muster.v1.VoteR\x04vote\x120\n" +
 	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x121\n" +
 	"\aattempt\x18\x04 \x01(\v2\x17.muster.v1.CheckAttemptR\aattempt\x12\x16\n" +
-	"\x06resent\x18\x05 \x01(\bR\x06resent\"\xc6\x01\n" +
+	"\x06resent\x18\x05 \x01(\bR\x06resent\x12#\n" +
+	"\x04path\x18\x06 \x01(\v2\x0f.muster.v1.PathR\x04path\"\xc6\x01\n" +
 	"\fVoteResponse\x12E\n" +
 	"\vassignments\x18\x01 \x01(\v2!.muster.agent.v1.CheckAssignmentsH\x00R\vassignments\x124\n" +
 	"\atrigger\x18\x02 \x01(\v2\x18.muster.agent.v1.TriggerH\x00R\atrigger\x12.\n" +
@@ -627,9 +665,11 @@ const file_muster_agent_v1_checks_proto_rawDesc = "" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x16\n" +
 	"\x06urgent\x18\x03 \x01(\bR\x06urgent\"#\n" +
 	"\aTrigger\x12\x18\n" +
-	"\ahandles\x18\x01 \x03(\x04R\ahandles\"?\n" +
+	"\ahandles\x18\x01 \x03(\x04R\ahandles\"z\n" +
 	"\x05Trial\x126\n" +
-	"\x05check\x18\x01 \x01(\v2 .muster.agent.v1.CheckAssignmentR\x05check2W\n" +
+	"\x05check\x18\x01 \x01(\v2 .muster.agent.v1.CheckAssignmentR\x05check\x12\x14\n" +
+	"\x05trace\x18\x02 \x01(\bR\x05trace\x12#\n" +
+	"\rtrace_address\x18\x03 \x01(\tR\ftraceAddress2W\n" +
 	"\fVoterService\x12G\n" +
 	"\x04Vote\x12\x1c.muster.agent.v1.VoteRequest\x1a\x1d.muster.agent.v1.VoteResponse(\x010\x01B8Z6github.com/musterhq/muster/gen/muster/agent/v1;agentv1b\x06proto3"
 
@@ -660,7 +700,8 @@ var file_muster_agent_v1_checks_proto_goTypes = []any{
 	(*v1.NodeInfo)(nil),           // 10: muster.v1.NodeInfo
 	(v1.Vote)(0),                  // 11: muster.v1.Vote
 	(*v1.CheckAttempt)(nil),       // 12: muster.v1.CheckAttempt
-	(*v1.CheckProbe)(nil),         // 13: muster.v1.CheckProbe
+	(*v1.Path)(nil),               // 13: muster.v1.Path
+	(*v1.CheckProbe)(nil),         // 14: muster.v1.CheckProbe
 }
 var file_muster_agent_v1_checks_proto_depIdxs = []int32{
 	9,  // 0: muster.agent.v1.VoteRequest.send_time:type_name -> google.protobuf.Timestamp
@@ -670,21 +711,22 @@ var file_muster_agent_v1_checks_proto_depIdxs = []int32{
 	11, // 4: muster.agent.v1.VoteReport.vote:type_name -> muster.v1.Vote
 	9,  // 5: muster.agent.v1.VoteReport.since:type_name -> google.protobuf.Timestamp
 	12, // 6: muster.agent.v1.VoteReport.attempt:type_name -> muster.v1.CheckAttempt
-	3,  // 7: muster.agent.v1.VoteResponse.assignments:type_name -> muster.agent.v1.CheckAssignments
-	6,  // 8: muster.agent.v1.VoteResponse.trigger:type_name -> muster.agent.v1.Trigger
-	7,  // 9: muster.agent.v1.VoteResponse.trial:type_name -> muster.agent.v1.Trial
-	4,  // 10: muster.agent.v1.CheckAssignments.checks:type_name -> muster.agent.v1.CheckAssignment
-	13, // 11: muster.agent.v1.CheckAssignment.probe:type_name -> muster.v1.CheckProbe
-	5,  // 12: muster.agent.v1.CheckAssignment.targets:type_name -> muster.agent.v1.AssignedTarget
-	8,  // 13: muster.agent.v1.CheckAssignment.secrets:type_name -> muster.agent.v1.CheckAssignment.SecretsEntry
-	4,  // 14: muster.agent.v1.Trial.check:type_name -> muster.agent.v1.CheckAssignment
-	0,  // 15: muster.agent.v1.VoterService.Vote:input_type -> muster.agent.v1.VoteRequest
-	2,  // 16: muster.agent.v1.VoterService.Vote:output_type -> muster.agent.v1.VoteResponse
-	16, // [16:17] is the sub-list for method output_type
-	15, // [15:16] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	13, // 7: muster.agent.v1.VoteReport.path:type_name -> muster.v1.Path
+	3,  // 8: muster.agent.v1.VoteResponse.assignments:type_name -> muster.agent.v1.CheckAssignments
+	6,  // 9: muster.agent.v1.VoteResponse.trigger:type_name -> muster.agent.v1.Trigger
+	7,  // 10: muster.agent.v1.VoteResponse.trial:type_name -> muster.agent.v1.Trial
+	4,  // 11: muster.agent.v1.CheckAssignments.checks:type_name -> muster.agent.v1.CheckAssignment
+	14, // 12: muster.agent.v1.CheckAssignment.probe:type_name -> muster.v1.CheckProbe
+	5,  // 13: muster.agent.v1.CheckAssignment.targets:type_name -> muster.agent.v1.AssignedTarget
+	8,  // 14: muster.agent.v1.CheckAssignment.secrets:type_name -> muster.agent.v1.CheckAssignment.SecretsEntry
+	4,  // 15: muster.agent.v1.Trial.check:type_name -> muster.agent.v1.CheckAssignment
+	0,  // 16: muster.agent.v1.VoterService.Vote:input_type -> muster.agent.v1.VoteRequest
+	2,  // 17: muster.agent.v1.VoterService.Vote:output_type -> muster.agent.v1.VoteResponse
+	17, // [17:18] is the sub-list for method output_type
+	16, // [16:17] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_checks_proto_init() }

@@ -1,0 +1,28 @@
+package spec
+
+import "time"
+
+// MaxPathHops limits Path.Hops, and the TTL of a hop.
+const MaxPathHops = 30
+
+// Path is the result of a trace: the routers between a node and an address. It is not changed after it has been reported.
+type Path struct {
+	// Time is when the trace began.
+	Time time.Time
+	// Address is the traced IP address. It may be empty if the trace could not run.
+	Address string
+	// Reached means that Address itself has answered. It is then the last hop.
+	Reached bool
+	// Hops has the TTLs 1, 2, 3 and so on, without a gap.
+	Hops []PathHop
+	// Message says why the trace could not run, in one line of at most MaxCheckMessage bytes. There are no hops then.
+	Message string
+}
+
+// PathHop is the answer to the packets with one TTL.
+type PathHop struct {
+	TTL int32
+	// Address is the IP address that has answered, and RTT the round trip. Both are zero for a silent hop.
+	Address string
+	RTT     time.Duration
+}
