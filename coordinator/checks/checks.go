@@ -278,6 +278,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	update := verdict.Node{
 		Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Version: node.Info.CheckVersion, Outpost: node.Outpost(),
+		Trace: node.Info.CheckTrace,
 	}
 	healthy := node.Status == nil || node.Verdict() == spec.VerdictReady
 	if !healthy {
@@ -340,6 +341,14 @@ func (c *Checks) publishLocked() {
 			for _, handle := range handles {
 				stream.triggers[handle] = true
 			}
+			wake.Notify(stream.woken)
+		}
+	}
+	for _, request := range c.table.Paths.Take() {
+		if stream := c.streams[request.Node]; stream != nil && len(stream.trials) < maxTrialAttempts { // the agent may have stopped reading
+			check := c.assignment(request.Check, []verdict.AssignedTarget{request.Target})
+			check.Secrets = nil
+			stream.trials = append(stream.trials, &agentv1.Trial{Check: check, Trace: true, TraceAddress: request.Address})
 			wake.Notify(stream.woken)
 		}
 	}

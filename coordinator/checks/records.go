@@ -18,7 +18,7 @@ import (
 const (
 	// flapPause is the shortest time between two writes of a flapping target.
 	flapPause = time.Minute
-	// maxRecordBytes limits a stored record without its outages, which have at most 20 KiB. The oldest votes are left out to fit.
+	// maxRecordBytes limits a stored record without its outages, which have at most 20 KiB. See fit.
 	maxRecordBytes = 8 << 10
 	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
 	minGap = verdict.Grace
@@ -91,18 +91,33 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
 }
 
-// fit drops the oldest votes and previous URLs of a record until it has at most maxRecordBytes.
+// fit drops the oldest paths of a record, and then the oldest votes and previous URLs, until it has at most maxRecordBytes.
 func fit(record *spec.TargetRecord) *spec.TargetRecord {
+	fits := func() bool {
+		withoutOutages := *record
+		withoutOutages.Outages = nil
+		return wire.TargetRecordSize(&withoutOutages) <= maxRecordBytes
+	}
+	record.Transitions = slices.Clone(record.Transitions)
+	for i, transition := range record.Transitions {
+		for j, vote := range transition.Votes {
+			if vote.Path == nil {
+				continue
+			}
+			if fits() {
+				return record
+			}
+			record.Transitions[i].Votes = slices.Clone(record.Transitions[i].Votes)
+			record.Transitions[i].Votes[j].Path = nil
+		}
+	}
 	for i, transition := range record.Transitions {
 		if transition.Votes == nil && !transition.URLChanged {
 			continue
 		}
-		withoutOutages := *record
-		withoutOutages.Outages = nil
-		if wire.TargetRecordSize(&withoutOutages) <= maxRecordBytes {
+		if fits() {
 			break
 		}
-		record.Transitions = slices.Clone(record.Transitions)
 		record.Transitions[i].Votes = nil
 		if transition.URLChanged {
 			record.Transitions[i].Message = ""

@@ -213,6 +213,11 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 			if c.streams[stream.node] != stream {
 				return
 			}
+			for _, report := range trials {
+				if report.Path != nil {
+					table.Paths.Observe(stream.node, report.Handle, *report.Path)
+				}
+			}
 			for _, report := range reports {
 				id, assigned := table.Observe(stream.node, report, now)
 				if assigned && !report.Resent {

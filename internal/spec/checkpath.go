@@ -5,6 +5,9 @@ import "time"
 // MaxPathHops limits Path.Hops, and the TTL of a hop.
 const MaxPathHops = 30
 
+// NoTrace is the Path.Message for a node without NodeInfo.CheckTrace.
+const NoTrace = "the node's agent has --check-trace=false, or is of an older build"
+
 // Path is the result of a trace: the routers between a node and an address. It is not changed after it has been reported.
 type Path struct {
 	// Time is when the trace began.

@@ -250,7 +250,9 @@ func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time)
 	target.votes = slices.DeleteFunc(target.votes, leaves)
 	for _, node := range nodes {
 		if target.voteOf(node.Name) == nil {
-			target.votes = append(target.votes, &voteState{node: node, assigned: now, reported: spec.VoteMissing, effective: spec.VoteMissing})
+			vote := &voteState{node: node, assigned: now, reported: spec.VoteMissing, effective: spec.VoteMissing}
+			target.restorePath(vote)
+			target.votes = append(target.votes, vote)
 			countTarget(node, 1)
 		}
 	}

@@ -38,6 +38,8 @@ type Facts struct {
 	AttemptFailed bool
 	// Errored means that the latest attempt of a node is errored.
 	Errored bool
+	// LastHop is like CheckTarget.LastHop.
+	LastHop string
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
 	// Dependencies has the chain of failing checks behind the reason Dependency. It is empty while their recovery is being confirmed.
@@ -70,7 +72,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
 		Transitions: sinceURLChange(&target.record), Nodes: len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
-		Errored: target.has((*voteState).errored),
+		Errored: target.has((*voteState).errored), LastHop: target.lastHop(),
 	}
 	facts.State.Reason, facts.State.Message = target.reason, target.message
 	if target.push != nil && target.push.down() {

@@ -60,7 +60,7 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
-		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(),
+		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
 	}
 	if push := target.push; push != nil {
 		result.Last = push.Attempt
@@ -115,6 +115,7 @@ func (t *targetState) nodeVotes(now time.Time) []spec.NodeVote {
 	votes := make([]spec.NodeVote, len(t.votes))
 	for i, vote := range t.votes {
 		votes[i] = spec.NodeVote{Node: vote.node.Name, Zone: vote.node.zone, Vote: vote.reported, Since: vote.since, Cause: vote.cause}
+		votes[i].Path = vote.path
 		if why := vote.missing(t.check, now); why != "" {
 			votes[i].Vote, votes[i].Missing = spec.VoteMissing, why
 			votes[i].Cause = vote.last

@@ -5,6 +5,7 @@
 // The package has no clock, I/O or goroutines. Its caller feeds a [Table] with nodes, checks and reports, and acts on [Changes].
 // assign.go chooses the nodes, decide.go has the rules of the verdict, suspect.go finds broken nodes, and history.go counts uptime.
 // outages.go lists the outages, idle.go finds the targets that need no evaluation, and push.go judges push checks.
+// paths.go adds the results of traces to the votes.
 package verdict
 
 import (
@@ -25,6 +26,8 @@ type Node struct {
 	// Version is the node's spec.CheckVersion.
 	Version int32
 	Outpost bool
+	// Trace means that the node traces paths on request.
+	Trace bool
 	// Ready means that the node is connected and healthy. The votes of other nodes are missing.
 	Ready bool
 	// Lost means that the node is known to be dead, so it is replaced without a wait.
@@ -57,6 +60,7 @@ type Table struct {
 	// Series gets the attempts. At first it keeps nothing. Replace it before the first SetCheck.
 	Series *series.Recorder
 	Pushes Pushes
+	Paths  Paths
 
 	nodes   map[string]*nodeState
 	checks  map[spec.ObjectName]*checkState
@@ -88,6 +92,8 @@ type nodeState struct {
 	moved bool
 	// checks counts the node's targets per check.
 	checks map[*checkState]int
+	// traces has the requests of about the last traceTimeout.
+	traces []*trace
 	suspicion
 }
 
@@ -143,6 +149,9 @@ type voteState struct {
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *spec.CheckAttempt
 	recent               []recentAttempt
+	// path is the result of trace at the last evaluation. Both may be nil.
+	trace *trace
+	path  *spec.Path
 }
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
@@ -153,6 +162,7 @@ func New(gaps []Gap) *Table {
 		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 	t.Pushes = Pushes{table: t, byToken: map[string][]*targetState{}}
+	t.Paths.table = t
 	return t
 }
 

@@ -1,0 +1,229 @@
+package verdict
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// traceInterval is the shortest time between two traces of a node to one network. Routers limit their ICMP errors.
+	traceInterval = time.Minute
+	// traceTimeout is how long a node may take to respond. It covers a full queue, and 30 hops that are each asked twice.
+	traceTimeout = 2 * time.Minute
+	// maxQueuedTraces limits a node's traces without a response. maxTraces limits all its traces within traceTimeout. A node starts
+	// one each second, so only a hostile node reaches that.
+	maxQueuedTraces, maxTraces = 16, 200
+	// firstTraceHandle keeps the handles of traces apart from those of other trials.
+	firstTraceHandle = 1 << 63
+)
+
+// Paths asks nodes for traces, and adds the results to their votes. No verdict depends on it.
+type Paths struct {
+	table    *Table
+	requests []TraceRequest
+	count    uint64
+}
+
+// TraceRequest asks a node for its path to an address of a target.
+type TraceRequest struct {
+	Node, Address string
+	Check         *spec.Check
+	// Target has the handle for Paths.Observe.
+	Target AssignedTarget
+}
+
+// trace is shared by the votes of one node for the targets in one network.
+type trace struct {
+	// handle is 0 if this coordinator has sent no request.
+	handle  uint64
+	asked   time.Time
+	address string
+	network netip.Prefix
+	// path is nil until the node responds.
+	path *spec.Path
+}
+
+// Take returns the requests since its last call.
+func (p *Paths) Take() []TraceRequest {
+	taken := p.requests
+	p.requests = nil
+	return taken
+}
+
+// Observe takes a node's response to a TraceRequest. The votes have it after the next Tick. It ignores a path that was not requested.
+func (p *Paths) Observe(node string, handle uint64, path spec.Path) {
+	if state := p.table.nodes[node]; state != nil {
+		for _, trace := range state.traces {
+			if trace.handle == handle && trace.path == nil && (path.Address == trace.address || path.Message != "") {
+				path.Time, path.Address = spec.Later(path.Time, trace.asked), trace.address
+				trace.path = &path
+			}
+		}
+	}
+}
+
+// update is a part of each evaluation. It traces the failing votes of a target and one passing vote, and takes over the results.
+func (p *Paths) update(target *targetState, now time.Time) {
+	var failing *trace
+	for _, vote := range target.votes {
+		switch {
+		case vote.fails() && unconnected(target.url, vote.cause):
+			if vote.trace == nil || vote.trace.predates(vote.since) {
+				vote.trace = p.request(target, vote, now)
+			}
+		case vote.fails(), vote.passes() && vote.trace != nil && vote.since.After(vote.trace.asked):
+			vote.trace = nil
+		}
+		if vote.trace != nil && !vote.passes() {
+			failing = vote.trace
+		}
+	}
+	// The passing node traces the address of its own attempt. Otherwise an outpost could direct it to any address.
+	compared := target.has(func(vote *voteState) bool { return vote.passes() && vote.trace != nil })
+	for _, vote := range target.votes {
+		switch {
+		case failing == nil:
+			vote.trace = nil
+		case !compared && failing.handle != 0 && vote.passes() && vote.node.Trace && vote.cause.Address != "" && vote.since.Before(failing.asked):
+			vote.trace = p.request(target, vote, now)
+			compared = true
+		}
+		if path := vote.trace.result(now); path != vote.path {
+			vote.path = path
+			p.table.publish(target)
+			p.store(target, vote)
+		}
+	}
+}
+
+// unconnected reports whether an attempt at a URL has failed on the way to its address. After a redirect, the port is unknown.
+func unconnected(url string, attempt *spec.CheckAttempt) bool {
+	if attempt.Address == "" || attempt.Reason != spec.CheckTimeout && attempt.Reason != spec.CheckUnreachable {
+		return false
+	}
+	handler := spec.HandlerOf(url)
+	return handler == spec.HandlerICMP || handler == spec.HandlerDNS ||
+		strings.Contains(attempt.Message, "connect: ") && !strings.Contains(attempt.Message, "after a redirect")
+}
+
+// predates reports whether a failure needs a newer trace.
+func (t *trace) predates(failure time.Time) bool {
+	return failure.Sub(t.asked) > traceInterval || t.path != nil && t.path.Reached && failure.After(t.asked)
+}
+
+// result returns nil without a trace, and while it runs.
+func (t *trace) result(now time.Time) *spec.Path {
+	if t == nil {
+		return nil
+	}
+	if t.path == nil && now.Sub(t.asked) >= traceTimeout {
+		t.fail("the node does not respond")
+	}
+	return t.path
+}
+
+func (t *trace) fail(why string) {
+	t.path = &spec.Path{Time: t.asked, Address: t.address, Message: why}
+}
+
+// request returns the node's recent trace to the network of a vote's address, or else starts one.
+func (p *Paths) request(target *targetState, vote *voteState, now time.Time) *trace {
+	node := vote.node
+	network := networkOf(vote.cause.Address)
+	node.traces = slices.DeleteFunc(node.traces, func(old *trace) bool { return now.Sub(old.asked) >= traceTimeout })
+	queued := 0
+	for _, recent := range node.traces {
+		if recent.network == network && now.Sub(recent.asked) < traceInterval {
+			return recent
+		}
+		if recent.path == nil {
+			queued++
+		}
+	}
+	next := &trace{asked: now, address: vote.cause.Address, network: network}
+	switch {
+	case !node.Trace:
+		next.fail(spec.NoTrace)
+	case queued >= maxQueuedTraces || len(node.traces) >= maxTraces:
+		next.fail("too many traces are waiting on the node")
+	default:
+		p.count++
+		next.handle = firstTraceHandle + p.count
+		node.traces = append(node.traces, next)
+		p.requests = append(p.requests, TraceRequest{node.Name, next.address, target.check.Check, AssignedTarget{next.handle, target.url, false}})
+	}
+	return next
+}
+
+// networkOf returns the /24 or /48 of an address.
+func networkOf(address string) netip.Prefix {
+	ip, _ := netip.ParseAddr(address) // reports are validated
+	if ip.Unmap().Is4() {
+		return netip.PrefixFrom(ip.Unmap(), 24).Masked()
+	}
+	return netip.PrefixFrom(ip, 48).Masked()
+}
+
+// store adds the result of a request to the target's current transition. It replaces the record's slices, because readers share them.
+func (p *Paths) store(target *targetState, vote *voteState) {
+	votes, i := target.storedVote(vote.node)
+	if i < 0 || vote.path == nil || vote.trace.handle == 0 || votes[i].Path == vote.path {
+		return
+	}
+	votes = slices.Clone(votes)
+	votes[i].Path = vote.path
+	target.record.Transitions = slices.Clone(target.record.Transitions)
+	target.record.Transitions[len(target.record.Transitions)-1].Votes = votes
+	p.table.publishRecord(target)
+}
+
+// storedVote returns the votes of the current transition, and the index of a node's vote. That is -1 if it has none, or is Up.
+func (t *targetState) storedVote(node *nodeState) ([]spec.NodeVote, int) {
+	state := t.current()
+	return state.Votes, slices.IndexFunc(state.Votes, func(vote spec.NodeVote) bool {
+		return vote.Node == node.Name && state.Verdict != spec.CheckUp
+	})
+}
+
+// restorePath gives a new vote the path that the current transition has for its node, for example after a takeover.
+func (t *targetState) restorePath(vote *voteState) {
+	if votes, i := t.storedVote(vote.node); i >= 0 && votes[i].Path != nil {
+		vote.path = votes[i].Path
+		vote.trace = &trace{asked: vote.path.Time, path: vote.path}
+	}
+}
+
+// lastHop returns CheckTarget.LastHop. The path of a missing vote counts, so that a takeover does not change the result.
+func (t *targetState) lastHop() string {
+	var paths []*spec.Path
+	for _, vote := range t.votes {
+		if vote.path != nil && !vote.passes() {
+			paths = append(paths, vote.path)
+		}
+	}
+	return commonEnd(paths)
+}
+
+// commonEnd returns the router after which the most paths end, or "" if no two end after the same one. The lowest text wins a tie.
+func commonEnd(paths []*spec.Path) (router string) {
+	counts := map[string]int{}
+	for _, path := range paths {
+		for _, hop := range slices.Backward(path.Hops) {
+			if hop.Address != "" && !path.Reached {
+				counts[hop.Address]++
+				break
+			}
+		}
+	}
+	most := 2
+	for address, count := range counts {
+		if count > most || count == most && (router == "" || address < router) {
+			router, most = address, count
+		}
+	}
+	return router
+}
