@@ -117,6 +117,16 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
 		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
 	}
+	if router := t.GetLastHop(); router != "" {
+		count := 0
+		for _, vote := range t.GetVotes() {
+			passes := vote.GetVote() == musterv1.Vote_VOTE_PASS || vote.GetVote() == musterv1.Vote_VOTE_WARN
+			if !passes && pathEnd(vote.GetPath()) == router {
+				count++
+			}
+		}
+		notes = append(notes, fmt.Sprintf("The paths of %d nodes end after %s.", count, router))
+	}
 	const withZone = time.DateTime + " MST"                         // the page's reader may be in another zone
 	if last := t.GetLast(); last != nil && len(t.GetVotes()) == 0 { // a push check
 		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
@@ -137,6 +147,32 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
 	}
 	return notes
+}
+
+// pathEnd returns the last router that has answered. It is "" without one, and for a complete path.
+func pathEnd(p *musterv1.Path) (router string) {
+	for _, hop := range p.GetHops() {
+		if hop.GetAddress() != "" && !p.GetReached() {
+			router = hop.GetAddress()
+		}
+	}
+	return router
+}
+
+// PathText returns a text such as "10.0.0.1 > 10.80.5.1 > * > * (10.80.6.2 not reached)", or why the trace could not run.
+func PathText(p *musterv1.Path) string {
+	if p.GetMessage() != "" {
+		return "no trace: " + excerpt.OneLine(p.GetMessage())
+	}
+	var hops []string
+	for _, hop := range p.GetHops() {
+		hops = append(hops, cmp.Or(hop.GetAddress(), "*"))
+	}
+	result := "not reached"
+	if p.GetReached() {
+		result = "reached"
+	}
+	return fmt.Sprintf("%s (%s %s)", strings.Join(hops, " > "), p.GetAddress(), result)
 }
 
 // Phase is a part of an attempt or of a failover. Took is nil if the phase was not reached.

@@ -61,6 +61,7 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 func explainTarget(out io.Writer, t *musterv1.CheckTarget, notes []string) {
 	fmt.Fprintf(out, "%s is %s: %s (since %s, %s ago)\n", t.GetTarget(), display.CheckVerdict(t.GetVerdict()), display.TargetSummary(t),
 		clockTime(t.GetSince()), display.Age(t.GetSince()))
+	verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}
 	var rows [][]string
 	for _, v := range t.GetVotes() {
 		node := v.GetNode()
@@ -69,11 +70,13 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, notes []string) {
 		}
 		if v.GetVote() == musterv1.Vote_VOTE_MISSING {
 			rows = append(rows, []string{"-", node, "has no vote: " + excerpt.OneLine(v.GetMissing())})
-			continue
+		} else {
+			rows = append(rows, []string{clockTime(v.GetSince()), node,
+				verb[v.GetVote()] + ": " + display.CheckAttempt(v.GetCause()) + phaseText(v.GetCause())})
 		}
-		verb := map[musterv1.Vote]string{musterv1.Vote_VOTE_PASS: "passes", musterv1.Vote_VOTE_WARN: "warns", musterv1.Vote_VOTE_FAIL: "fails"}
-		rows = append(rows, []string{clockTime(v.GetSince()), node,
-			verb[v.GetVote()] + ": " + display.CheckAttempt(v.GetCause()) + phaseText(v.GetCause())})
+		if path := v.GetPath(); path != nil {
+			rows = append(rows, []string{clockTime(path.GetTime()), node, "path: " + display.PathText(path)})
+		}
 	}
 	if len(rows) > 0 {
 		fmt.Fprint(out, "\n", output.Align(rows, output.WidthsOf(rows)))
