@@ -296,3 +296,18 @@ func TestOldFailedTestDoesNotCountAsTimeOfFailing(t *testing.T) {
 		f.want(2*time.Minute, "hook", rules.NotificationsFailing)
 	})
 }
+
+func TestLateLastHopNeitherRepeatsNorDelaysAMessage(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.fire("a")
+		f.want(8*time.Second, "hook", "a")
+		f.fireWith("a", func(a *rules.Alert) { a.Annotations[rules.LastHop] = "10.80.5.1" })
+		f.wantMessages(4*time.Second, "chat", 1)
+		f.fireWith("a", func(a *rules.Alert) { a.Annotations[rules.LastHop] = "10.80.4.1" })
+		f.want(2*time.Minute, "hook")
+		f.wantMessages(0, "chat", 0)
+		if got := f.take("manager"); got[len(got)-1].Alerts[0].Annotations[rules.LastHop] != "10.80.4.1" {
+			t.Errorf("Alertmanager got %+v", got)
+		}
+	})
+}

@@ -66,8 +66,10 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	r := a.recordLocked(key, state)
 	old := r.Alert
 	r.Alert = state
-	r.changed = time.Now()
 	begins := old == nil || !old.Firing()
+	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) { // a late path must not delay a chat's message
+		r.changed = time.Now()
+	}
 	for id, d := range r.Deliveries {
 		switch {
 		case begins && !d.Waiting:
@@ -84,7 +86,12 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 
 // differs reports whether a receiver that has one state of an alert needs the other. An end always adds an annotation.
 func differs(a, b *rules.Alert) bool {
-	return !maps.Equal(a.Annotations, b.Annotations) || !a.StartsAt.Equal(b.StartsAt)
+	texts := func(alert *rules.Alert) map[string]string {
+		all := maps.Clone(alert.Annotations)
+		delete(all, rules.LastHop)
+		return all
+	}
+	return !maps.Equal(texts(a), texts(b)) || !a.StartsAt.Equal(b.StartsAt)
 }
 
 // recordLocked returns the record for a new state. Receivers identify an alert by its labels. So a record with other labels ends, and

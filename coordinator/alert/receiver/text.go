@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 // Limits in bytes. A name and a reason together fit into the 998 bytes of a line in a mail.
@@ -87,6 +88,7 @@ func compose(m Message, limit int, style style) note {
 	// The kinds of alerts take turns, so that many of one kind can't push out another. Names rank before most details.
 	var parts []*part
 	turns := map[string]int{}
+	alerts = joinByLastHop(alerts)
 	reasonLimit := min(max(limit/3/len(alerts), minReason), maxReason)
 	for _, alert := range alerts {
 		kind := fmt.Sprint(alert.Labels["alertname"], alert.Firing())
@@ -114,6 +116,44 @@ func compose(m Message, limit int, style style) note {
 	}
 	n.text = strings.TrimSpace(fit(parts, limit-len(n.title+n.link)-reserved) + "\n" + n.link)
 	return n
+}
+
+// minJoined is the number of targets with the same last hop from which they share a line.
+const minJoined = 3
+
+// joinByLastHop replaces the alerts about targets that are Down behind the same router by one, at the place of the first.
+func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
+	groups := map[string][]*rules.Alert{}
+	routerOf := func(alert *rules.Alert) string {
+		if alert.Labels["alertname"] != rules.CheckDown || !alert.Firing() {
+			return ""
+		}
+		return alert.Annotations[rules.LastHop]
+	}
+	for _, alert := range alerts {
+		groups[routerOf(alert)] = append(groups[routerOf(alert)], alert)
+	}
+	for _, alert := range alerts {
+		router := routerOf(alert)
+		switch group := groups[router]; {
+		case router == "" || len(group) < minJoined:
+			joined = append(joined, alert)
+		case alert == group[0]:
+			line := &rules.Alert{Labels: map[string]string{"alertname": rules.CheckDown}, StartsAt: alert.StartsAt}
+			var checks []string
+			for _, member := range group {
+				checks = append(checks, "check/"+member.Labels["check"])
+				line.StartsAt = spec.Earlier(line.StartsAt, member.StartsAt)
+			}
+			slices.Sort(checks)
+			line.Annotations = map[string]string{
+				"summary": fmt.Sprintf("%d targets are Down behind %s", len(group), router),
+				"votes":   strings.Join(slices.Compact(checks), ", "), "description": alert.Annotations["description"],
+			}
+			joined = append(joined, line)
+		}
+	}
+	return joined
 }
 
 // fit joins the parts that fit into room, and counts the others.
@@ -182,6 +222,7 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 	if name == rules.CheckDown || name == rules.CheckWarning {
 		verdict := strings.TrimPrefix(name, "Check")
 		switch target, check := alert.Labels["instance"], alert.Labels["check"]; {
+		case target == "": // from joinByLastHop
 		case reminder:
 			return safeName(fmt.Sprintf("%s is still %s, for %s (check/%s)", target, verdict, length, check))
 		case !alert.Firing():

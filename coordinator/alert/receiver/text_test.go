@@ -73,3 +73,21 @@ func TestLinkHasNoCredentials(t *testing.T) {
 		}
 	}
 }
+
+func TestThreeTargetsBehindOneRouterShareALine(t *testing.T) {
+	alerts := outages(16)
+	for i, alert := range alerts[:15] {
+		alert.Annotations[rules.LastHop] = "10.80.5.1"
+		if i >= 13 {
+			alert.Annotations[rules.LastHop] = "10.80.9.1"
+		}
+	}
+	alerts[12] = alerts[12].Ended("now Up", time.Now())
+	for _, reminder := range []bool{false, true} {
+		text := compose(Message{Alerts: alerts, Reminder: reminder}, maxText, plain).text
+		if !strings.HasPrefix(text, "12 targets are Down behind 10.80.5.1: got 503, want 2xx\ncheck/shop, since ") ||
+			strings.Count(text, "behind") != 1 || strings.Count(text, "http://t") != 4 {
+			t.Errorf("got %s", text)
+		}
+	}
+}

@@ -35,6 +35,9 @@ const (
 	CronJobMissed          = "CronJobMissed"
 )
 
+// LastHop is the name of an annotation; see Alert.Annotations.
+const LastHop = "last_hop"
+
 // The values of the label "severity". A check's own label may have another one.
 const (
 	Critical = "critical"
@@ -61,6 +64,7 @@ type Alert struct {
 	//	description  the cause
 	//	votes        such as "3 of 3 nodes fail". It is optional, like the following ones.
 	//	reason       the reason of a verdict
+	//	last_hop     the router after which the paths of the failing nodes end. A change of it causes no message.
 	//	targets      one line for each target that an alert about several targets still names
 	//	recovered    one line for each target that has left such an alert
 	//	resolution   why the alert has ended, such as "now Up", "paused" or "resolved"

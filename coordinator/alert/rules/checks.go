@@ -154,7 +154,7 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	c.index(key, alert)
 }
 
-// updateAlert ends an alert, removes the recovered targets from it, or follows a change of its receivers.
+// updateAlert ends an alert, removes the recovered targets from it, or follows a change of its receivers or its last hop.
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
@@ -186,6 +186,11 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	case !slices.Equal(receivers, alert.Receivers):
 		next := *alert
 		next.Receivers = receivers
+		c.Fire(key, &next)
+	case !rule.grouped && remaining[0].LastHop != "" && remaining[0].LastHop != alert.Annotations[LastHop]:
+		next := *alert
+		next.Annotations = maps.Clone(alert.Annotations)
+		next.Annotations[LastHop] = remaining[0].LastHop
 		c.Fire(key, &next)
 	}
 }
@@ -245,6 +250,9 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 		alert.Annotations["reason"] = string(first.State.Reason)
 		if first.Check.Spec.Probe.Push == nil {
 			alert.Annotations["votes"] = describeVotes(first)
+		}
+		if first.LastHop != "" {
+			alert.Annotations[LastHop] = first.LastHop
 		}
 		return alert
 	}

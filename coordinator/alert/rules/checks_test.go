@@ -192,3 +192,39 @@ func TestErroredTargetAlertsIfItsFailingDependencyIsMuted(t *testing.T) {
 		t.Errorf("got %+v, want one alert with the cause dependency", f.sent)
 	}
 }
+
+func TestAlertGetsTheLastHopBeforeOrAfterItBegins(t *testing.T) {
+	for _, wait := range []time.Duration{0, 10 * time.Second} {
+		f := newCheckFixture(wait, shopURL)
+		nodes := []string{"n1", "n2"}
+		for _, node := range nodes {
+			f.table.SetNode(verdict.Node{Name: node, Handlers: []spec.CheckHandler{spec.HandlerHTTP}, Ready: true, Trace: true}, f.Now)
+		}
+		f.run(0, spec.OutcomeSuccess)
+		since := f.Now
+		for second := range 20 {
+			for _, node := range nodes {
+				_, targets := f.table.Assignment(node, f.check.Key())
+				attempt := &spec.CheckAttempt{
+					Time: f.Now, Outcome: spec.OutcomeFailure, Reason: spec.CheckTimeout, Message: "connect: timed out", Address: "10.80.6.2",
+				}
+				f.table.Observe(node, spec.VoteReport{Handle: targets[0].Handle, Vote: spec.VoteFail, Since: since, Attempt: attempt}, f.Now)
+			}
+			if second == 5 {
+				for _, r := range f.table.Paths.Take() {
+					f.table.Paths.Observe(r.Node, r.Target.Handle, spec.Path{Address: r.Address, Hops: []spec.PathHop{{Address: "10.80.5.1"}}})
+				}
+			}
+			f.Changed = map[Key]*Alert{}
+			Checks(&f.Evaluation, f.table)
+			for _, alert := range f.Changed {
+				f.sent = append(f.sent, alert)
+			}
+			f.Now = f.Now.Add(time.Second)
+		}
+		want := map[bool]int{true: 2, false: 1}[wait == 0]
+		if len(f.sent) != want || f.sent[want-1].Annotations[LastHop] != "10.80.5.1" {
+			t.Errorf("with a wait of %v, the states are %v", wait, f.sent)
+		}
+	}
+}
