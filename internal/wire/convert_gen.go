@@ -3275,7 +3275,7 @@ func (c *encoding) pSpecPathToPMusterv1Path(source *spec.Path) *v11.Path {
 		if (*source).Hops != nil {
 			musterv1Path.Hops = make([]*v11.PathHop, len((*source).Hops))
 			for i := 0; i < len((*source).Hops); i++ {
-				musterv1Path.Hops[i] = c.specPathHopToPMusterv1PathHop((*source).Hops[i])
+				musterv1Path.Hops[i] = c.pathHop((*source).Hops[i])
 			}
 		}
 		musterv1Path.Message = (*source).Message
@@ -3363,6 +3363,13 @@ func (c *encoding) pSpecWebSocketCheckToPMusterv1WebSocketCheck(source *spec.Web
 		pMusterv1WebSocketCheck = &musterv1WebSocketCheck
 	}
 	return pMusterv1WebSocketCheck
+}
+func (c *encoding) pathHop(source spec.PathHop) *v11.PathHop {
+	var musterv1PathHop v11.PathHop
+	musterv1PathHop.Ttl = source.TTL
+	musterv1PathHop.Address = source.Address
+	musterv1PathHop.Rtt = unsetIfZero(source.RTT)
+	return &musterv1PathHop
 }
 func (c *encoding) persistentVolume(source *spec.PersistentVolume) *v11.PersistentVolume {
 	var pMusterv1PersistentVolume *v11.PersistentVolume
@@ -4056,13 +4063,6 @@ func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef
 	musterv1ObjectReference.Uid = source.UID
 	musterv1ObjectReference.FieldPath = source.FieldPath
 	return &musterv1ObjectReference
-}
-func (c *encoding) specPathHopToPMusterv1PathHop(source spec.PathHop) *v11.PathHop {
-	var musterv1PathHop v11.PathHop
-	musterv1PathHop.Ttl = source.TTL
-	musterv1PathHop.Address = source.Address
-	musterv1PathHop.Rtt = durationpb.New(source.RTT)
-	return &musterv1PathHop
 }
 func (c *encoding) specPersistentVolumeClaimSpecToPMusterv1PersistentVolumeClaimSpec(source spec.PersistentVolumeClaimSpec) *v11.PersistentVolumeClaimSpec {
 	var musterv1PersistentVolumeClaimSpec v11.PersistentVolumeClaimSpec

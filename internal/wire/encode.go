@@ -175,6 +175,8 @@ type encoder interface {
 	checkProbe(spec.CheckProbe) *musterv1.CheckProbe
 	// goverter:map Duration | unsetIfZero
 	checkStatus(*spec.CheckStatus) *musterv1.CheckStatus
+	// goverter:map RTT Rtt | unsetIfZero
+	pathHop(spec.PathHop) *musterv1.PathHop
 	// goverter:map Resolve | unsetIfZero
 	// goverter:map Connect | unsetIfZero
 	// goverter:map TLS Tls | unsetIfZero
