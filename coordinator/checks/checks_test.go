@@ -49,6 +49,8 @@ type fixture struct {
 
 	mu      sync.Mutex
 	failing bool
+	// silent makes the failures timeouts of a connection.
+	silent  bool
 	revoked string
 	changed map[spec.ObjectName]bool
 }
@@ -143,10 +145,17 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 		stream.Send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(outpost)})
 	}
 	var trials []*agentv1.AssignedTarget
+	var traced []spec.VoteReport
 	go func() {
 		defer cancel()
 		for m, err := stream.Recv(); ; m, err = stream.Recv() {
 			f.locked(func() {
+				if address := m.GetTrial().GetTraceAddress(); address != "" {
+					path := &spec.Path{Time: time.Now(), Address: address, Hops: []spec.PathHop{{TTL: 1, Address: "10.80.5.1"}, {TTL: 2}}}
+					handle := m.GetTrial().GetCheck().GetTargets()[0].GetHandle()
+					traced = append(traced, spec.VoteReport{Handle: handle, Vote: spec.VoteMissing, Path: path})
+					return
+				}
 				a.err, trials = err, append(trials, m.GetTrial().GetCheck().GetTargets()...)
 				a.triggers = append(a.triggers, m.GetTrigger().GetHandles()...)
 				for _, uid := range m.GetAssignments().GetRemoved() {
@@ -168,7 +177,7 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 				for _, c := range a.checks {
 					reports = append(reports, f.reports(c.GetTargets())...)
 				}
-				tried, trials = f.reports(trials), nil
+				tried, trials, traced = append(f.reports(trials), traced...), nil, nil
 			})
 			stream.Send(wire.VoteRequestToProto(reports, tried, time.Now()))
 		}
@@ -185,6 +194,9 @@ func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []spec.VoteRep
 			a.Outcome = spec.OutcomeFailure
 			a.Reason = spec.CheckRefused
 			a.Message = strings.Repeat("x", spec.MaxCheckMessage)
+		}
+		if f.failing && f.silent {
+			a.Reason, a.Message, a.Address = spec.CheckTimeout, "connect: timed out after 5s", "10.0.0.1"
 		}
 		all = append(all, spec.VoteReport{Handle: g.GetHandle(), Vote: a.Outcome.Vote(), Since: a.Time, Attempt: a})
 	}

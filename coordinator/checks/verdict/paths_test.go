@@ -1,0 +1,307 @@
+package verdict
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// pathFixture has one check, whose targets are addresses. The nodes n1 to n3 report each of them every second, without thresholds.
+type pathFixture struct {
+	*Table
+	t     *testing.T
+	now   time.Time
+	check *spec.Check
+	// failing has the nodes that fail with the attempt in failure.
+	failing string
+	failure spec.CheckAttempt
+	reports map[string]spec.VoteReport
+	// asked has the requests without a response.
+	asked  []TraceRequest
+	writes int
+}
+
+func newPathFixture(t *testing.T, addresses ...string) *pathFixture {
+	f := &pathFixture{
+		t: t, now: time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC), reports: map[string]spec.VoteReport{},
+		check:   &spec.Check{Meta: spec.Meta{Name: "shop", UID: "uid"}},
+		failure: spec.CheckAttempt{Outcome: spec.OutcomeFailure, Reason: spec.CheckTimeout, Message: "connect: timed out after 5s"},
+	}
+	for _, address := range addresses {
+		f.check.Spec.Targets = append(f.check.Spec.Targets, "http://"+netip.AddrPortFrom(netip.MustParseAddr(address), 81).String()+"/")
+	}
+	spec.DefaultCheck(f.check)
+	f.takeOver()
+	f.run(3*time.Second, "")
+	return f
+}
+
+func (f *pathFixture) takeOver() {
+	old := f.Table
+	f.Table = New(nil)
+	for _, node := range []string{"n1", "n2", "n3"} {
+		f.SetNode(Node{Name: node, Handlers: []spec.CheckHandler{spec.HandlerHTTP}, Ready: true, Trace: true}, f.now)
+	}
+	f.SetCheck(f.check, "", func(url string) *spec.TargetRecord {
+		if old == nil {
+			return nil
+		}
+		return old.Record(TargetID{f.check.Key(), url})
+	}, f.now)
+	f.Reassign(f.now)
+}
+
+func (f *pathFixture) run(duration time.Duration, failing string) {
+	f.failing = failing
+	for range duration / time.Second {
+		f.now = f.now.Add(time.Second)
+		for _, node := range []string{"n1", "n2", "n3"} {
+			_, targets := f.Assignment(node, f.check.Key())
+			for _, target := range targets {
+				attempt := spec.CheckAttempt{Outcome: spec.OutcomeSuccess}
+				if strings.Contains(failing, node) {
+					attempt = f.failure
+				}
+				attempt.Time, attempt.Address = f.now, f.handles[target.Handle].host
+				report := f.reports[node+target.URL]
+				if vote := attempt.Outcome.Vote(); vote != report.Vote {
+					report.Vote, report.Since = vote, f.now
+				}
+				report.Handle, report.Attempt = target.Handle, &attempt
+				f.reports[node+target.URL] = report
+				f.Observe(node, report, f.now)
+			}
+		}
+		f.Tick(f.now)
+		f.asked = append(f.asked, f.Paths.Take()...)
+		for _, record := range f.Take().Targets {
+			if record {
+				f.writes++
+			}
+		}
+	}
+}
+
+func pathOver(address string, hops ...string) spec.Path {
+	path := spec.Path{Address: address, Reached: slices.Contains(hops, address)}
+	for i, hop := range hops {
+		path.Hops = append(path.Hops, spec.PathHop{TTL: int32(i + 1), Address: hop})
+	}
+	return path
+}
+
+// respond answers all requests. The paths of failing nodes end after 10.80.5.1.
+func (f *pathFixture) respond() {
+	for _, request := range f.asked {
+		last := request.Address
+		if strings.Contains(f.failing, request.Node) {
+			last = ""
+		}
+		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", last))
+	}
+	f.asked = nil
+	f.run(time.Second, f.failing)
+}
+
+func (f *pathFixture) first() *spec.CheckTarget { return f.Targets(f.check.Key(), f.now)[0] }
+
+func (f *pathFixture) storedVotes() []spec.NodeVote {
+	return f.targetsOf(f.check.Key())[0].current().Votes
+}
+
+// want compares the kinds of the votes' paths, in any order.
+func (f *pathFixture) want(votes []spec.NodeVote, want ...string) {
+	f.t.Helper()
+	var got []string
+	for _, vote := range votes {
+		switch path := vote.Path; {
+		case path == nil:
+		case path.Message != "":
+			got = append(got, path.Message)
+		case path.Reached:
+			got = append(got, "complete")
+		default:
+			got = append(got, "ends")
+		}
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		f.t.Fatalf("got the paths %q, want %q", got, want)
+	}
+}
+
+func TestPathsAfterTheVerdictAreStoredWithOneWriteAndSurviveATakeover(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.run(time.Second, "n1 n2 n3")
+	if got := f.first(); got.Verdict != spec.CheckDown || got.LastHop != "" {
+		t.Fatalf("before the paths: %+v", got)
+	}
+	f.writes = 0
+	f.respond()
+	f.run(5*time.Minute, f.failing)
+	f.want(f.storedVotes(), "ends", "ends", "ends")
+	if f.writes != 1 {
+		t.Errorf("got %d writes", f.writes)
+	}
+	f.takeOver()
+	for _, wait := range []time.Duration{0, time.Minute} {
+		f.run(wait, f.failing)
+		f.want(f.first().Votes, "ends", "ends", "ends")
+		if f.first().LastHop != "10.80.5.1" || len(f.asked) > 0 {
+			t.Errorf("%v after the takeover: last hop %q, requests %v", wait, f.first().LastHop, f.asked)
+		}
+	}
+	f.run(time.Second, "")
+	f.want(f.first().Votes)
+	transitions := f.targetsOf(f.check.Key())[0].record.Transitions
+	f.want(transitions[len(transitions)-2].Votes, "ends", "ends", "ends")
+}
+
+func TestOneFailingNodeIsComparedWithOnePassingNode(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.writes = 0
+	f.run(3*time.Second, "n1")
+	f.respond()
+	f.want(f.first().Votes, "complete", "ends")
+	if got := f.first(); got.Verdict != spec.CheckUp || got.LastHop != "" || f.writes > 0 {
+		t.Errorf("got %+v, and %d writes", got, f.writes)
+	}
+	f.run(time.Second, "n1 n2 n3")
+	f.want(f.storedVotes(), "complete", "ends")
+
+	// The complete path is older than the failure, so it is replaced as soon as its node may be asked again.
+	f.respond()
+	f.run(time.Minute, f.failing)
+	f.respond()
+	f.want(f.storedVotes(), "ends", "ends", "ends")
+}
+
+func TestOneTraceCountsForAllTargetsOfItsNetwork(t *testing.T) {
+	for _, format := range []string{"10.80.6.%d", "2001:db8:1:%d::1"} {
+		var addresses []string
+		for i := range 200 {
+			addresses = append(addresses, fmt.Sprintf(format, i+1))
+		}
+		f := newPathFixture(t, addresses...)
+		f.run(time.Second, "n1 n2 n3")
+		if len(f.asked) != 3 {
+			t.Fatalf("got %d requests", len(f.asked))
+		}
+		traced := f.asked[0].Address
+		f.respond()
+		for _, target := range f.Targets(f.check.Key(), f.now) {
+			if target.LastHop != "10.80.5.1" || target.Votes[0].Path.Address != traced {
+				t.Fatalf("got %+v", target)
+			}
+		}
+		for _, wait := range []time.Duration{time.Second, time.Minute} {
+			f.run(wait, "")
+			f.run(time.Second, "n1 n2 n3")
+			if (len(f.asked) == 3) != (wait == time.Minute) {
+				t.Errorf("a new outage after %v has %d requests", wait, len(f.asked))
+			}
+		}
+	}
+}
+
+func TestRequestsBeyondTheQueueAreDroppedAndSayWhy(t *testing.T) {
+	var addresses []string
+	for i := range 40 {
+		addresses = append(addresses, fmt.Sprintf("10.80.%d.2", 10+i))
+	}
+	f := newPathFixture(t, addresses...)
+	f.run(3*time.Minute, "n1 n2 n3")
+	if len(f.asked) != 3*maxQueuedTraces {
+		t.Errorf("got %d requests", len(f.asked))
+	}
+	targets := f.Targets(f.check.Key(), f.now)
+	f.want(targets[0].Votes, slices.Repeat([]string{"the node does not respond"}, 3)...)
+	f.want(targets[39].Votes, slices.Repeat([]string{"too many traces are waiting on the node"}, 3)...)
+}
+
+func TestNodeThatCannotTraceIsNotAsked(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	for _, node := range f.nodes {
+		node.Trace = false
+	}
+	f.run(time.Second, "n1 n2 n3")
+	f.want(f.first().Votes, spec.NoTrace, spec.NoTrace, spec.NoTrace)
+	if len(f.asked) > 0 || f.first().Verdict != spec.CheckDown {
+		t.Errorf("got %+v, and the requests %v", f.first(), f.asked)
+	}
+}
+
+func TestOnlyTheFirstResponseToARequestCounts(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.run(time.Second, "n1")
+	handle := f.asked[0].Target.Handle
+	path := pathOver("10.80.6.2", "10.80.5.1")
+	f.Paths.Observe("n2", handle, path)
+	f.Paths.Observe("unknown", handle, path)
+	f.Paths.Observe("n1", handle+100, path)
+	f.Paths.Observe("n1", handle, pathOver("10.80.6.3", "10.80.5.1"))
+	f.run(time.Second, "n1")
+	f.want(f.first().Votes)
+	f.Paths.Observe("n1", handle, path)
+	f.Paths.Observe("n1", handle, pathOver("10.80.6.2", "10.80.6.2"))
+	f.run(time.Second, "n1")
+	f.want(f.first().Votes, "ends")
+	if vote := f.first().Votes[0]; vote.Path.Time.Before(vote.Since) {
+		t.Errorf("the node has backdated its path to %v", vote.Path.Time)
+	}
+}
+
+func TestPathGoesWhenTheTargetResponds(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.run(time.Second, "n1 n2 n3")
+	f.respond()
+	f.failure.Reason = spec.CheckStatusCode
+	f.run(time.Second, f.failing)
+	f.want(f.first().Votes)
+	f.want(f.storedVotes(), "ends", "ends", "ends")
+}
+
+func TestOnlyFailuresBeforeAConnectionAreTraced(t *testing.T) {
+	for _, test := range []struct {
+		scheme  string
+		reason  spec.CheckReason
+		message string
+		want    bool
+	}{
+		{"http", spec.CheckTimeout, "connect: timed out after 5s", true},
+		{"tcp", spec.CheckUnreachable, "2 of 2 addresses fail: 10.0.0.1: connect: no route to host", true},
+		{"icmp", spec.CheckTimeout, "echo: timed out after 5s", true},
+		{"dns", spec.CheckTimeout, "response: timed out after 5s", true},
+		{"http", spec.CheckTimeout, "response: timed out after 5s", false},
+		{"https", spec.CheckTimeout, "handshake: timed out after 5s", false},
+		{"http", spec.CheckRefused, "connect: connection refused", false},
+		{"http", spec.CheckTimeout, "connect: timed out after 5s (after a redirect to https://a.test)", false},
+	} {
+		attempt := &spec.CheckAttempt{Reason: test.reason, Message: test.message}
+		withoutAddress := unconnected(test.scheme+"://a.test", attempt)
+		attempt.Address = "10.0.0.1"
+		if withoutAddress || unconnected(test.scheme+"://a.test", attempt) != test.want {
+			t.Errorf("wrong result for %+v", test)
+		}
+	}
+}
+
+func TestLastHopIsTheCommonestEndOfAtLeastTwoPaths(t *testing.T) {
+	for text, want := range map[string]string{
+		"": "", "a,b,,": "", "a,b,, c,b,,": "b", "a,,b, c,b": "b", "a,b, a,c,": "", ",, ,, ,,": "", "a,T a,T": "", "a,T a,": "",
+		"b b a a": "a", "a a b b b": "b",
+	} {
+		var paths []*spec.Path
+		for hops := range strings.FieldsSeq(text) {
+			paths = append(paths, new(pathOver("T", strings.Split(hops, ",")...)))
+		}
+		if got := commonEnd(paths); got != want {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}
