@@ -101,6 +101,7 @@ func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 		{"faults show without a reload", testLivePage},
 		{"the plot still shows the outage after the takeover", testPlotAfterTakeover},
 		{"ten kinds of trouble are explained", testTroubledPage},
+		{"the paths of the nodes join and end in one picture", testPathsOnPage},
 		{"markup appears as text", testMarkupOnPage},
 		{"the public page reveals only names, verdicts and public notices", testPublicPage},
 		{"old data is marked, and the page recovers", testStalePage},
@@ -129,8 +130,8 @@ func (w *watchedCluster) inspect(state string, views ...string) {
 			width  int
 			scheme string
 		}{{1366, "light"}, {360, "dark"}, {1366, "dark"}, {360, "light"}} {
-			if dir == "" && !soak(w.t) && (state != "trouble" && state != "groups" || j != i%2) { // axe-core needs much CPU time
-				continue
+			if dir == "" && !soak(w.t) && (!slices.Contains([]string{"trouble", "groups", "paths"}, state) || j != i%2) {
+				continue // axe-core needs much CPU time
 			}
 			w.tab.resize(look.width, look.scheme)
 			name := fmt.Sprintf("%s-%s-%d-%s", state, view[0], look.width, look.scheme)

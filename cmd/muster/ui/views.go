@@ -69,6 +69,7 @@ func parseTemplates() *template.Template {
 		"voteState": voteState, "probeState": probeState, "coordinatorState": coordinatorState, "verdictState": verdictState,
 		"dayBar": dayBar, "barLength": barLength, "recentBar": recentBar, "history": newHistory,
 		"nodeLane": nodeLane, "probeLane": probeLane, "laneStart": laneStart, "stack": stack,
+		"pathPicture": newPathPicture, "pathText": display.PathText,
 		"attemptScale": func(votes []*musterv1.NodeVote) time.Duration {
 			return longest(votes, func(v *musterv1.NodeVote) *durationpb.Duration { return v.GetCause().GetDuration() })
 		},

@@ -1,0 +1,183 @@
+package ui
+
+import (
+	"fmt"
+	"slices"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+)
+
+const (
+	// These are the sizes of a picture of paths, in pixels. charWidth is that of the font in page.css.
+	trackWidth, stopHeight, noteHeight, charWidth = 14, 24, 14, 7.3
+	// maxStopLabel is the length of the longest IPv6 address.
+	maxStopLabel = 39
+)
+
+// pathPicture draws the paths of several nodes from top to bottom, like the graph of a Git history. Each stop has a row of its own,
+// so labels never overlap. Each node has a vertical track. A stop or a line that nodes share is on the track of the first of them.
+type pathPicture struct {
+	// Votes has the votes with a path.
+	Votes []*musterv1.NodeVote
+	Stops []*stop
+	// LabelX is where the labels begin.
+	LabelX, Width, Height int
+}
+
+// stopKey is equal for stops that paths may share.
+type stopKey struct {
+	// Class is a list of CSS classes.
+	Class, Label, Note string
+	// after is the previous stop, for a stop that is not known by an address.
+	after *stop
+}
+
+// stop is a node, a router, a run of hops that are silent or in a loop, or the end of a path.
+type stop struct {
+	stopKey
+	X, Y int
+	// Lines lead here from other stops.
+	Lines []*line
+	// lastOf counts the incomplete paths on which this stop gave the last answer.
+	lastOf int
+}
+
+// line joins two stops. Between their rows, it follows the track at x.
+type line struct {
+	from, to *stop
+	x        int
+	// Complete means that the line is part of a path that has reached its address.
+	Complete bool
+}
+
+// Shape returns the line as SVG path data.
+func (l *line) Shape() string {
+	const bend = stopHeight / 2
+	leave := fmt.Sprintf("M%d %d Q%d %d %d %d", l.from.X, l.from.Y, l.x, l.from.Y, l.x, l.from.Y+bend)
+	return fmt.Sprintf("%s V%d Q%d %d %d %d", leave, l.to.Y-bend, l.x, l.to.Y, l.to.X, l.to.Y)
+}
+
+// connect adds a line from another stop, unless there is one.
+func (s *stop) connect(from *stop, track int, complete bool) {
+	for _, l := range s.Lines {
+		if l.from == from {
+			l.Complete = l.Complete || complete
+			return
+		}
+	}
+	s.Lines = append(s.Lines, &line{from, s, track, complete})
+}
+
+// newPathPicture returns nil if no vote has a path.
+func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
+	p := &pathPicture{}
+	for _, vote := range votes {
+		if vote.GetPath() != nil {
+			p.Votes = append(p.Votes, vote)
+			p.add(vote, len(p.Votes)*trackWidth-trackWidth/2)
+		}
+	}
+	if p.Votes == nil {
+		return nil
+	}
+	p.LabelX = len(p.Votes)*trackWidth + trackWidth/2
+	for _, s := range p.Stops {
+		s.Y = p.Height + stopHeight/2
+		p.Height += stopHeight
+		if s.lastOf > 0 {
+			s.Class += " last"
+			s.Note = "last answer on " + counted(s.lastOf, "path")
+		}
+		if s.Note != "" {
+			p.Height += noteHeight
+		}
+		p.Width = max(p.Width, p.LabelX+int(charWidth*float64(max(len(s.Label), len(s.Note))+1)))
+	}
+	return p
+}
+
+// add merges the path of a vote into the picture. It shares only stops below its previous one, so all lines lead downwards.
+func (p *pathPicture) add(vote *musterv1.NodeVote, track int) {
+	var previous, lastAnswer *stop
+	var own []*stop // the new stops since the last shared one
+	next, complete := 0, vote.GetPath().GetReached()
+	for _, key := range stopsOf(vote) {
+		if key.Class == "silent" || key.Class == "loop" {
+			key.after = previous
+		}
+		s := &stop{stopKey: key, X: track}
+		if i := slices.IndexFunc(p.Stops[next:], func(other *stop) bool { return other.stopKey == key }); i >= 0 {
+			s = p.Stops[next+i]
+			p.Stops = slices.Insert(p.Stops, next+i, own...)
+			next += i + len(own) + 1
+			own = nil
+		} else {
+			own = append(own, s)
+		}
+		if previous != nil {
+			s.connect(previous, track, complete)
+		}
+		if key.Class == "router" || key.Class == "loop" {
+			lastAnswer = s
+		}
+		previous = s
+	}
+	p.Stops = append(p.Stops, own...)
+	if lastAnswer != nil && !complete {
+		lastAnswer.lastOf++
+	}
+}
+
+// stopsOf returns the stops of a vote's path, from the node to the traced address.
+func stopsOf(vote *musterv1.NodeVote) []stopKey {
+	path, level := vote.GetPath(), voteState(vote).Level
+	stops := []stopKey{{Class: "node " + level.String(), Label: excerpt.Truncate(vote.GetNode(), maxStopLabel)}}
+	if path.GetMessage() != "" {
+		return append(stops, stopKey{Class: "silent", Label: "no trace"})
+	}
+	seen := map[string]bool{}
+	previous, run := "", 0
+	for _, hop := range path.GetHops() {
+		address := hop.GetAddress()
+		class := "loop"
+		switch {
+		case address == "":
+			class = "silent"
+		case address == previous: // a router also answers the next TTL if it has no route
+			continue
+		case path.GetReached() && address == path.GetAddress(): // it is the last stop
+			continue
+		case !seen[address]:
+			class = "router"
+		}
+		seen[address], previous = true, address
+		if class == "router" {
+			stops = append(stops, stopKey{Class: class, Label: address})
+			continue
+		}
+		if stops[len(stops)-1].Class != class {
+			stops, run = append(stops, stopKey{Class: class}), 0
+		}
+		run++
+		stops[len(stops)-1].Label = counted(run, "hop") + runWords[class]
+	}
+	end := stopKey{Class: "goal unknown", Label: path.GetAddress(), Note: "not reached"}
+	if path.GetReached() {
+		end.Class, end.Note = "goal ok", "reached"
+	} else if level == failing {
+		end.Class = "goal failing"
+	}
+	return append(stops, end)
+}
+
+// runWords describes the hops of a run, by the class of its stop.
+var runWords = map[string]string{"silent": " without an answer", "loop": " in a loop"}
+
+// counted returns a text such as "1 hop" or "2 hops".
+func counted(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}
