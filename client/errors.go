@@ -31,6 +31,7 @@ const (
 	ErrAlreadyExists      Reason = "ALREADY_EXISTS"       // an object with this name exists
 	ErrCanceled           Reason = "CANCELED"             // the call was canceled
 	ErrCannotConnect      Reason = "CANNOT_CONNECT"       // port forwarding can't connect to the pod's port
+	ErrCannotProbe        Reason = "CANNOT_PROBE"         // no node may probe the check, or it needs too many attempts at once
 	ErrCannotStart        Reason = "CANNOT_START"         // the command of an exec request can't be started
 	ErrCertificateRevoked Reason = "CERTIFICATE_REVOKED"  // an admin has revoked the caller's certificate
 	ErrDeadlineExceeded   Reason = "DEADLINE_EXCEEDED"    // the deadline expired on the server

@@ -347,21 +347,34 @@ func (s *checkService) WatchCheckResults(
 	})
 }
 
-func (s *checkService) RunCheck(ctx context.Context, req *musterv1.RunCheckRequest) (*musterv1.RunCheckResponse, error) {
+// checkToRun returns the stored check that a request names, or the check that it contains.
+func (s *checkService) checkToRun(req *musterv1.RunCheckRequest) (*spec.Check, error) {
+	if (req.GetCheck() == nil) == (req.GetName() == "") {
+		return nil, invalid("check", "exactly one of check and name is required")
+	}
 	if req.GetCheck() == nil {
-		return nil, invalid("check", "required")
+		_, check, err := s.lookupTarget(&musterv1.ListCheckResultsRequest{Namespace: req.GetNamespace(), Name: req.GetName()})
+		return check, err
 	}
 	object, _, err := s.checks().admit(req.GetCheck())
+	check, _ := object.(*spec.Check)
+	return check, err
+}
+
+func (s *checkService) RunCheck(ctx context.Context, req *musterv1.RunCheckRequest) (*musterv1.RunCheckResponse, error) {
+	check, err := s.checkToRun(req)
 	if err != nil {
 		return nil, err
 	}
-	if object.(*spec.Check).Spec.Probe.Push != nil {
+	switch n := len(check.Spec.Targets); {
+	case check.Spec.Probe.Push != nil:
 		return nil, invalid("check.spec.targets", "no node probes a push:// target, so it can't be tried")
-	}
-	if n := len(object.(*spec.Check).Spec.Targets); n > checks.MaxTrialTargets {
+	case n > checks.MaxTrialTargets && req.GetCheck() != nil:
 		return nil, invalid("check.spec.targets", fmt.Sprintf("%d, at most %d can be tried", n, checks.MaxTrialTargets))
+	case n > checks.MaxTrialTargets && req.GetTrace():
+		return nil, invalid("trace", fmt.Sprintf("the check has %d targets, and at most %d can be traced at once", n, checks.MaxTrialTargets))
 	}
-	results, err := s.deps.Checks.Try(ctx, object.(*spec.Check))
+	results, err := s.deps.Checks.Try(ctx, check, checks.TryOptions{AllNodes: req.GetAllNodes(), Trace: req.GetTrace()})
 	return &musterv1.RunCheckResponse{Results: wire.CheckResultsToProto(results)}, err
 }
 

@@ -99,6 +99,7 @@ var errorTable = []struct {
 	{ErrImageFailed, codes.FailedPrecondition, reason.ImageFailed},
 	{ErrTooManySnapshots, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{ErrNotBuilt, codes.Unimplemented, "NOT_BUILT"},
+	{checks.ErrCannotTry, codes.FailedPrecondition, "CANNOT_PROBE"},
 	{checks.ErrTooManyTrials, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{checks.ErrTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},
 	{dispatch.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},

@@ -90,7 +90,7 @@ type Checks struct {
 	// unreported has the checks for Deps.Changed.
 	unreported map[spec.ObjectName]bool
 	watches    map[*Watch]bool
-	trials     map[uint64]trial
+	trials     map[uint64]*trial
 	lastTrial  uint64
 }
 
@@ -112,7 +112,7 @@ func New(deps Deps) *Checks {
 		streamRates:  map[string]*rate.Limiter{},
 		unreported:   map[spec.ObjectName]bool{},
 		watches:      map[*Watch]bool{},
-		trials:       map[uint64]trial{},
+		trials:       map[uint64]*trial{},
 	}
 	c.backlog = backlog.New(backlog.Owner[verdict.TargetID]{
 		Mutex: &c.mu, Record: c.recordLocked, Commit: deps.Store.Commit, Log: deps.Log.With("records", "verdicts of checks"),

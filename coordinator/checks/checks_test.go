@@ -423,7 +423,7 @@ func TestTryReportsEachNodeAndStoresNothing(t *testing.T) {
 		f.agents["n2"].disconnect()
 		f.sleep(time.Second)
 		before := f.cache.View().Revision()
-		results, err := f.Try(t.Context(), newCheck())
+		results, err := f.Try(t.Context(), newCheck(), TryOptions{})
 		if err != nil || len(results) != 2 || results[0].Attempt.Outcome != spec.OutcomeSuccess ||
 			results[1].Attempt.Message != "node n2 does not respond" || f.cache.View().Revision() != before || len(f.trials) != 0 {
 			t.Errorf("got %+v, %v", results, err)
@@ -449,7 +449,7 @@ func TestLargestTrialKeepsAllResultsDespiteASuspectNode(t *testing.T) {
 			}
 			table.Tick(now)
 		})
-		results, err := f.Try(t.Context(), newCheck(largest))
+		results, err := f.Try(t.Context(), newCheck(largest), TryOptions{})
 		if err != nil || len(results) <= MaxTrialTargets*spec.MaxCheckNodes {
 			t.Fatalf("got %d results and %v, want additional ones for the suspect node", len(results), err)
 		}

@@ -3,7 +3,6 @@ package checks
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -21,17 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/wire"
 )
 
-const (
-	// maxSecretBytes limits the values of Secrets that a node gets with one check. Values beyond it count as missing.
-	maxSecretBytes = 1 << 20
-	// MaxTrialTargets limits the targets of one trial, and maxTrialAttempts the attempts of all running trials.
-	MaxTrialTargets, maxTrialAttempts = 20, 1000
-	// trialSlack is how much longer than the check's timeout a trial waits for a node.
-	trialSlack = 3 * time.Second
-)
-
-// ErrTooManyTrials means that too many calls of Try are running.
-var ErrTooManyTrials = errors.New("too many checks are being tried at a time")
+// maxSecretBytes limits the values of Secrets that a node gets with one check. Values beyond it count as missing.
+const maxSecretBytes = 1 << 20
 
 var (
 	errStopping = status.Error(codes.Unavailable, "the coordinator is stopping")
@@ -225,10 +215,8 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 				}
 			}
 			for _, report := range trials {
-				if trial, ok := c.trials[report.Handle]; ok && trial.node == stream.node && report.Attempt != nil {
-					delete(c.trials, report.Handle)
-					*trial.attempt = *report.Attempt
-					trial.done <- struct{}{}
+				if trial := c.trials[report.Handle]; trial != nil && trial.Node == stream.node {
+					trial.accept(report)
 				}
 			}
 		})
@@ -236,55 +224,4 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 			restUntil = time.Now().Add(messagePause + time.Duration(len(reports))*reportPause)
 		}
 	}
-}
-
-// trial is an attempt that a call of Try waits for.
-type trial struct {
-	node string
-	// attempt is overwritten with the node's report.
-	attempt *spec.CheckAttempt
-	done    chan<- struct{}
-}
-
-// Try makes one attempt at each target of a valid check, from each node that would probe it. The check must have at most
-// MaxTrialTargets. A node that does not respond in time gets an errored attempt.
-func (c *Checks) Try(ctx context.Context, check *spec.Check) (results []spec.CheckResult, err error) {
-	done := make(chan struct{}, 2*MaxTrialTargets*spec.MaxCheckNodes) // suspect nodes can double the nodes of a target
-	var handles []uint64
-	c.Do(func(table *verdict.Table, now time.Time) {
-		if len(c.trials) >= maxTrialAttempts {
-			err = ErrTooManyTrials
-			return
-		}
-		nodes := table.TrialNodes(check)
-		targets := map[*stream][]verdict.AssignedTarget{}
-		for _, url := range check.Spec.Targets {
-			for _, node := range slices.Sorted(slices.Values(nodes[url])) {
-				silence := &spec.CheckAttempt{Time: now, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", node)}
-				results = append(results, spec.CheckResult{Target: url, Node: node, Attempt: silence})
-				if stream := c.streams[node]; stream != nil {
-					c.lastTrial++
-					c.trials[c.lastTrial] = trial{node, silence, done}
-					handles = append(handles, c.lastTrial)
-					targets[stream] = append(targets[stream], verdict.AssignedTarget{Handle: c.lastTrial, URL: url})
-				}
-			}
-		}
-		for stream := range targets {
-			dropped := max(0, len(stream.trials)-maxTrialAttempts) // the agent may have stopped reading
-			stream.trials = append(stream.trials[dropped:], &agentv1.Trial{Check: c.assignment(check, targets[stream])})
-			wake.Notify(stream.woken)
-		}
-	})
-	ctx, cancel := context.WithTimeout(ctx, check.Spec.Probe.Timeout+trialSlack)
-	defer cancel()
-	for range handles {
-		wake.Wait(ctx, done)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, handle := range handles {
-		delete(c.trials, handle)
-	}
-	return results, err
 }

@@ -37,7 +37,7 @@ func TestOnlyTheCurrentStreamOfItsNodeAnswersAnAssignmentOrATrial(t *testing.T) 
 		replaced, current, stranger := f.open("n1"), f.open("n1"), f.open("n2")
 		tried := make(chan []spec.CheckResult, 1)
 		go func() {
-			results, _ := f.Try(t.Context(), newCheck())
+			results, _ := f.Try(t.Context(), newCheck(), TryOptions{})
 			tried <- results
 		}()
 		synctest.Wait()
@@ -121,7 +121,7 @@ func TestFailingVoteTriggersTheOtherNodesOnce(t *testing.T) {
 		f.apply()
 		f.locked(func() { f.agents["n2"].triggers = nil })
 		f.open("n1").report(failure(1), nil)
-		f.Try(t.Context(), newCheck()) // it causes a further message
+		f.Try(t.Context(), newCheck(), TryOptions{}) // it causes a further message
 		f.locked(func() {
 			if got := f.agents["n2"].triggers; !slices.Equal(got, []uint64{1}) {
 				t.Errorf("got the triggers %v", got)
@@ -165,11 +165,11 @@ func TestUnansweredTrialsAreLimitedAndThenForgotten(t *testing.T) {
 		f.sleep(time.Second)
 		f.open("n1")
 		for range maxTrialAttempts / MaxTrialTargets {
-			go f.Try(t.Context(), newCheck(manyTargets(MaxTrialTargets)))
+			go f.Try(t.Context(), newCheck(manyTargets(MaxTrialTargets)), TryOptions{})
 		}
 		synctest.Wait()
 		for _, want := range []error{ErrTooManyTrials, nil} {
-			if _, err := f.Try(t.Context(), newCheck()); !errors.Is(err, want) {
+			if _, err := f.Try(t.Context(), newCheck(), TryOptions{}); !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
 			}
 			f.sleep(10 * time.Second)

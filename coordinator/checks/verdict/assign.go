@@ -25,6 +25,8 @@ type pool struct {
 	lost map[string]time.Time
 	// lacksUpgrade means that the cluster has an agent that is too old for the check.
 	lacksUpgrade bool
+	// lacksTrust means that an outpost is left out only because the check has a Secret.
+	lacksTrust bool
 }
 
 func allowsOutposts(check *spec.Check) bool {
@@ -42,10 +44,13 @@ func (t *Table) newPool(check *spec.Check) *pool {
 	handler, version := check.Handler(), check.NeededVersion()
 	outpostsAllowed := allowsOutposts(check)
 	for _, node := range t.nodes {
-		trusted := outpostsAllowed || !node.Outpost
 		eligible.lacksUpgrade = eligible.lacksUpgrade || node.Version < version
 		able := node.Version >= version && slices.Contains(node.Handlers, handler)
-		if !trusted || !able || !selector.Matches(node.Labels) {
+		if !able || !selector.Matches(node.Labels) {
+			continue
+		}
+		if node.Outpost && !outpostsAllowed {
+			eligible.lacksTrust = true
 			continue
 		}
 		eligible.nodes = append(eligible.nodes, node)
@@ -293,15 +298,20 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, ta
 	return check.Check, targets
 }
 
-// TrialNodes returns the nodes that would probe each target of a valid check.
-func (t *Table) TrialNodes(check *spec.Check) map[string][]string {
-	nodes := map[string][]string{}
+// TrialNodes returns the nodes that probe each target of a valid check, or that would do so. With all, it returns every node that
+// may probe the check. whyNone is the explanation for an empty result.
+func (t *Table) TrialNodes(check *spec.Check, all bool) (nodes map[string][]string, whyNone string) {
+	nodes = map[string][]string{}
 	trial := &checkState{Check: check, pool: t.newPool(check)}
 	for _, url := range check.Spec.Targets {
-		target := newTarget(trial, url, nil, time.Time{})
-		for _, node := range choose(target.hash, trial.pool.nodes, trial.size(), target.unsound) {
+		chosen := trial.pool.nodes
+		if !all {
+			target := cmp.Or(t.target(TargetID{Check: check.Key(), URL: url}), newTarget(trial, url, nil, time.Time{}))
+			chosen = choose(target.hash, chosen, trial.size(), target.unsound)
+		}
+		for _, node := range chosen {
 			nodes[url] = append(nodes[url], node.Name)
 		}
 	}
-	return nodes
+	return nodes, trial.whyNoNodes()
 }

@@ -389,12 +389,12 @@ func (t *targetState) whyUnconfirmed() string {
 }
 
 func (c *checkState) whyNoNodes() string {
+	if c.pool.lacksTrust {
+		return "only outposts could probe the check, and they get a check with a Secret only with from.secretsOnOutposts"
+	}
 	message := c.WhyNoNode()
 	if c.pool.lacksUpgrade {
 		message += "; agents of an older build don't know the check's settings, so upgrade them"
-	}
-	if !allowsOutposts(c.Check) {
-		message += "; outposts get a check with a Secret only with from.secretsOnOutposts"
 	}
 	return message
 }

@@ -157,7 +157,8 @@ func TestEachCheckGetsExactlyItsEligibleNodesAfterAnyChange(test *testing.T) {
 						want := trusted && selected && slices.Contains(node.Handlers, c.Handler())
 						_, targets := w.table.Assignment(name, c.Key())
 						_, listed := w.table.AssignedChecks(name)[c.UID]
-						tries := slices.Contains(w.table.TrialNodes(c)[c.Spec.Targets[0]], name)
+						tried, _ := w.table.TrialNodes(c, rapid.Bool().Draw(t, "all nodes"))
+						tries := slices.Contains(tried[c.Spec.Targets[0]], name)
 						if (len(targets) > 0) != want || listed != want || tries != want {
 							t.Fatalf("%+v has %v of %+v (listed %t, in a trial %t)", node, targets, c.Spec, listed, tries)
 						}

@@ -4737,7 +4737,7 @@ type RunCheckRequest struct {
 	Namespace string `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	// If true, every node that may probe the check makes an attempt. from.nodeSelector and secretsOnOutposts still apply.
 	AllNodes bool `protobuf:"varint,4,opt,name=all_nodes,json=allNodes,proto3" json:"all_nodes,omitempty"`
-	// If true, each node traces its path after its attempt.
+	// If true, each node traces its path after its attempt. The check must then have at most 20 targets.
 	Trace         bool `protobuf:"varint,5,opt,name=trace,proto3" json:"trace,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

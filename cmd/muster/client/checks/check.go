@@ -20,23 +20,27 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/kind"
 	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wire"
 )
 
-// Try makes one attempt at each target of a check from each of its nodes, and prints the results. It fails if one fails or none passes.
-func Try(ctx context.Context, o *command.Options, c *object.Client, check *musterv1.Check) error {
-	r, err := c.Checks.RunCheck(ctx, &musterv1.RunCheckRequest{Check: check})
+// Try lets the nodes make one attempt at each target of a check, and prints the results. It fails if one fails or none passes.
+func Try(ctx context.Context, o *command.Options, c *object.Client, req *musterv1.RunCheckRequest) error {
+	r, err := c.Checks.RunCheck(ctx, req)
 	if err != nil {
 		return err
 	}
-	if len(r.GetResults()) == 0 {
-		parsed, _ := kind.Check.FromProto(check) // the coordinator has accepted it
-		return fmt.Errorf("cannot probe %s: %s", check.GetSpec().GetTargets()[0], parsed.(*spec.Check).WhyNoNode())
+	if err := printResults(o, r.GetResults()); err != nil {
+		return err
+	}
+	if req.GetTrace() && o.Output != "json" {
+		fmt.Fprintln(o.Env.Stdout)
+		err = output.Table(o.Env.Stdout, []string{"NODE", "TARGET", "PATH"}, output.Map(r.GetResults(), func(r *musterv1.CheckResult) []string {
+			return []string{r.GetNode(), r.GetTarget(), display.PathText(r.GetPath())}
+		}))
 	}
 	outcomes := output.Map(r.GetResults(), func(r *musterv1.CheckResult) string { return wire.Text(r.GetAttempt().GetOutcome()) })
 	passed := slices.Contains(outcomes, "success") || slices.Contains(outcomes, "warning")
-	return cmp.Or(printResults(o, r.GetResults()), cli.ReportedIf(!passed || slices.Contains(outcomes, "failure")))
+	return cmp.Or(err, cli.ReportedIf(!passed || slices.Contains(outcomes, "failure")))
 }
 
 var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}

@@ -179,7 +179,7 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	r.check.Namespace = o.Namespace
 	check := kind.Check.ToProto(&r.check).(*musterv1.Check)
 	if r.try {
-		return Try(ctx, o, c, check)
+		return Try(ctx, o, c, &musterv1.RunCheckRequest{Check: check})
 	}
 	token := ""
 	if r.check.Spec.Probe.Push != nil {

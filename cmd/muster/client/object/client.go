@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,8 +17,14 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// callTimeout limits each unary call, regardless of --timeout.
+// callTimeout limits a unary call, regardless of --timeout.
 const callTimeout = 30 * time.Second
+
+// slowMethods have no callTimeout, because a registry, a receiver or a target may be slow. The server ends these calls if they stall.
+var slowMethods = []string{
+	musterv1.ImageService_PullImage_FullMethodName, musterv1.AlertService_TestReceivers_FullMethodName,
+	musterv1.CheckService_RunCheck_FullMethodName,
+}
 
 // Client is a connection to a coordinator's API.
 type Client struct {
@@ -70,8 +77,7 @@ func CopyData[M interface{ GetData() []byte }](out io.Writer, stream interface{ 
 func unaryInterceptor(target clientconfig.Context) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 		opts ...grpc.CallOption) error {
-		// A registry or a receiver may be slow. The server ends these calls if they stall.
-		if method != musterv1.ImageService_PullImage_FullMethodName && method != musterv1.AlertService_TestReceivers_FullMethodName {
+		if !slices.Contains(slowMethods, method) {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, callTimeout)
 			defer cancel()

@@ -27,7 +27,7 @@ import (
 
 func probeCommand(o *command.Options) *cobra.Command {
 	return cli.Parent("probe", "Inspect, test and lint probes",
-		probeHistoryCommand(o), probeTailCommand(o), probeRunCommand(o), probeLintCommand(o))
+		probeHistoryCommand(o), probeTailCommand(o), checks.NowCommand(o), probeRunCommand(o), probeLintCommand(o))
 }
 
 func probeHistoryCommand(o *command.Options) *cobra.Command {

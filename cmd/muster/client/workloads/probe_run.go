@@ -141,7 +141,7 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 func tryCheck(ctx context.Context, o *command.Options, x object.Manifest) bool {
 	err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		x.Value.GetMeta().Namespace = cmp.Or(x.Namespace, o.Namespace)
-		return checks.Try(ctx, o, c, x.Value.(*musterv1.Check))
+		return checks.Try(ctx, o, c, &musterv1.RunCheckRequest{Check: x.Value.(*musterv1.Check)})
 	})
 	if err != nil && !errors.Is(err, cli.ErrReported) {
 		o.Report(x, err)

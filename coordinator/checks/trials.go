@@ -1,0 +1,143 @@
+package checks
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// MaxTrialTargets limits the targets of a trial that traces, or whose check is not stored.
+	MaxTrialTargets = 20
+	// maxTrialAttempts limits the attempts of all running trials.
+	maxTrialAttempts = 1000
+	// trialSlack is how much longer than the check's timeout a trial waits for a node's attempts.
+	trialSlack = 3 * time.Second
+	// trialTraceWait is how long it then waits for paths, plus a second for each target, because a node starts one trace a second.
+	// It is enough for 30 hops that each answer only the second packet.
+	trialTraceWait = time.Minute
+)
+
+// Errors of Try.
+var (
+	// ErrTooManyTrials means that the running calls of Try leave no room for the attempts of another one.
+	ErrTooManyTrials = errors.New("too many checks are being tried at a time")
+	// ErrCannotTry means that no node may probe a check, or that it alone needs too many attempts.
+	ErrCannotTry = errors.New("cannot probe")
+)
+
+// TryOptions are the options of Try.
+type TryOptions struct {
+	// AllNodes selects every node that may probe the check. Trace adds a path to each result.
+	AllNodes, Trace bool
+}
+
+// trial is one node's part of a call of Try, for one target. Checks.mu guards its result.
+type trial struct {
+	spec.CheckResult
+	// handle is 0 if the node is not connected.
+	handle uint64
+	// traces means that the node was asked for a path.
+	traces bool
+	// woken is notified for each accepted report.
+	woken chan struct{}
+}
+
+// accept takes the first attempt, and the first path if one was requested.
+func (t *trial) accept(report spec.VoteReport) {
+	t.Attempt = cmp.Or(t.Attempt, report.Attempt)
+	if t.traces {
+		t.Path = cmp.Or(t.Path, report.Path)
+	}
+	wake.Notify(t.woken)
+}
+
+// Try makes one attempt at each target of a valid check, from each node that would probe it. It changes no vote and stores nothing.
+// A node that does not respond in time gets an errored attempt, and a missing path gets a message.
+func (c *Checks) Try(ctx context.Context, check *spec.Check, options TryOptions) (results []spec.CheckResult, err error) {
+	start := time.Now()
+	var trials []*trial
+	c.Do(func(table *verdict.Table, _ time.Time) { trials, err = c.startTrials(table, check, options) })
+	c.awaitTrials(ctx, trials, check.Spec.Probe.Timeout+trialSlack, func(t *trial) bool { return t.handle != 0 && t.Attempt == nil })
+	traceWait := trialTraceWait + time.Duration(len(check.Spec.Targets))*time.Second
+	c.awaitTrials(ctx, trials, traceWait, func(t *trial) bool { return t.traces && t.Attempt != nil && t.Path == nil })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, t := range trials {
+		delete(c.trials, t.handle)
+		if options.Trace && t.Path == nil {
+			t.Path = &spec.Path{Time: start, Message: "the node has sent no path in time"}
+			if t.handle != 0 && !t.traces {
+				t.Path.Message = "the agent has --check-trace=false, or is of an older build"
+			}
+		}
+		silence := &spec.CheckAttempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
+		t.Attempt = cmp.Or(t.Attempt, silence)
+		results = append(results, t.CheckResult)
+	}
+	return results, err
+}
+
+// startTrials queues the requests for the nodes. It returns the trials in the order of the targets, and then of the nodes' names.
+func (c *Checks) startTrials(table *verdict.Table, check *spec.Check, options TryOptions) (trials []*trial, err error) {
+	nodes, whyNone := table.TrialNodes(check, options.AllNodes)
+	attempts := 0
+	for _, names := range nodes {
+		attempts += len(names)
+	}
+	switch {
+	case attempts == 0:
+		return nil, fmt.Errorf("%w %s: %s", ErrCannotTry, check.Spec.Targets[0], whyNone)
+	case attempts > maxTrialAttempts:
+		return nil, fmt.Errorf("%w all targets at once: %d attempts, at most %d", ErrCannotTry, attempts, maxTrialAttempts)
+	case attempts+len(c.trials) > maxTrialAttempts:
+		return nil, ErrTooManyTrials
+	}
+	traces := func(node string) bool {
+		info, _, ok := store.Get[*spec.NodeInfo](c.synced[store.NodeInfo], store.Key{Family: store.NodeInfo, Name: node})
+		return options.Trace && ok && info.CheckTrace
+	}
+	targets := map[*stream][]verdict.AssignedTarget{}
+	for _, url := range check.Spec.Targets {
+		for _, node := range slices.Sorted(slices.Values(nodes[url])) {
+			t := &trial{CheckResult: spec.CheckResult{Target: url, Node: node}, woken: make(chan struct{}, 1)}
+			trials = append(trials, t)
+			if stream := c.streams[node]; stream != nil {
+				c.lastTrial++
+				t.handle, t.traces = c.lastTrial, traces(node)
+				c.trials[t.handle] = t
+				targets[stream] = append(targets[stream], verdict.AssignedTarget{Handle: t.handle, URL: url})
+			}
+		}
+	}
+	for stream := range targets {
+		dropped := max(0, len(stream.trials)-maxTrialAttempts) // the agent may have stopped reading
+		stream.trials = append(stream.trials[dropped:], &agentv1.Trial{Check: c.assignment(check, targets[stream]), Trace: traces(stream.node)})
+		wake.Notify(stream.woken)
+	}
+	return trials, nil
+}
+
+// awaitTrials returns when no trial is pending, or after the timeout. It calls pending with the lock held.
+func (c *Checks) awaitTrials(ctx context.Context, trials []*trial, timeout time.Duration, pending func(*trial) bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, t := range trials {
+		for pending(t) && ctx.Err() == nil {
+			c.mu.Unlock()
+			wake.Wait(ctx, t.woken)
+			c.mu.Lock()
+		}
+	}
+}

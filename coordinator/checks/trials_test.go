@@ -1,0 +1,139 @@
+package checks
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func nodesOf(results []spec.CheckResult) (nodes []string) {
+	for _, r := range results {
+		nodes = append(nodes, r.Node)
+	}
+	return nodes
+}
+
+func usesSecret(c *spec.Check) { c.Spec.Probe.TLS = &spec.CheckTLS{SecretName: "s"} }
+
+func TestTrialOfAStoredCheckUsesTheNodesOfItsTarget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3", "n4", "n5")
+		f.apply()
+		errored := f.Targets(shop)[0].Votes[0].Node // the target gets a fourth node for it
+		f.agents[errored].disconnect()
+		call := f.open(errored)
+		f.sleep(time.Second)
+		var handle uint64
+		f.Do(func(table *verdict.Table, _ time.Time) {
+			_, targets := table.Assignment(errored, shop)
+			handle = targets[0].Handle
+		})
+		attempt := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: "denied"}
+		call.report([]spec.VoteReport{{Handle: handle, Vote: spec.VoteMissing, Since: attempt.Time, Attempt: attempt}}, nil)
+		f.sleep(2 * time.Second)
+		var want []string
+		for _, vote := range f.Targets(shop)[0].Votes {
+			want = append(want, vote.Node)
+		}
+		slices.Sort(want)
+		results, err := f.Try(t.Context(), newCheck(), TryOptions{})
+		if got := nodesOf(results); err != nil || len(want) != 4 || !slices.Equal(got, want) {
+			t.Errorf("got %v, %v, want the four nodes %v", got, err, want)
+		}
+	})
+}
+
+func TestTrialOnAllNodesObeysTheSelectorAndKeepsSecretsFromOutposts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3", "n4")
+		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		f.put(store.Key{Family: store.NodeInfo, Name: "n2"},
+			&spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}, Labels: map[string]string{"site": "office"}})
+		f.sleep(time.Second)
+		for want, change := range map[string]func(*spec.Check){
+			"[n1 n2 n3 n4 outpost]": func(*spec.Check) {},
+			"[n1 n2 n3 n4]":         usesSecret,
+			"[n2]":                  func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{"site": "office"} },
+		} {
+			if results, err := f.Try(t.Context(), newCheck(change), TryOptions{AllNodes: true}); err != nil || fmt.Sprint(nodesOf(results)) != want {
+				t.Errorf("got %v, %v, want %s", nodesOf(results), err, want)
+			}
+		}
+	})
+}
+
+func TestTrialWithOnlyOutpostsBlamesTheSecret(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t)
+		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		f.sleep(time.Second)
+		_, err := f.Try(t.Context(), newCheck(usesSecret), TryOptions{})
+		if !errors.Is(err, ErrCannotTry) || !strings.Contains(err.Error(), "secretsOnOutposts") || strings.Contains(err.Error(), "handler") {
+			t.Errorf("got %v", err)
+		}
+	})
+}
+
+func TestTrialWithTooManyAttemptsStartsNone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1", "n2", "n3", "n4")
+		f.sleep(time.Second)
+		_, err := f.Try(t.Context(), newCheck(manyTargets(251)), TryOptions{AllNodes: true})
+		if !errors.Is(err, ErrCannotTry) || f.lastTrial > 0 {
+			t.Errorf("got %v after %d attempts", err, f.lastTrial)
+		}
+		if results, err := f.Try(t.Context(), newCheck(manyTargets(250)), TryOptions{AllNodes: true}); len(results) != maxTrialAttempts {
+			t.Errorf("got %d results and %v", len(results), err)
+		}
+	})
+}
+
+func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
+	const silent, off = "the node has sent no path in time", "the agent has --check-trace=false, or is of an older build"
+	for name, c := range map[string]struct {
+		traces, asked, attempts bool
+		pathAfter, took         time.Duration
+		message                 string
+	}{
+		"a slow trace":        {true, true, true, 40 * time.Second, 40 * time.Second, ""},
+		"a lost path":         {true, true, true, time.Hour, trialTraceWait + time.Second, silent},
+		"a silent node":       {true, true, false, time.Hour, newCheck().Spec.Probe.Timeout + trialSlack, silent},
+		"tracing is off":      {false, true, true, 0, 0, off},
+		"an unrequested path": {true, false, true, 0, 0, ""},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t)
+			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}, CheckTrace: c.traces}
+			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, info)
+			call, began := f.open("n1"), time.Now()
+			path := &spec.Path{Time: began, Address: "10.0.0.1", Hops: []spec.PathHop{{TTL: 1, Address: "10.0.0.9"}}}
+			var results []spec.CheckResult
+			var took time.Duration
+			go func() {
+				got, _ := f.Try(t.Context(), newCheck(), TryOptions{Trace: c.asked})
+				f.locked(func() { results, took = got, time.Since(began) })
+			}()
+			synctest.Wait()
+			if c.attempts && c.pathAfter > 0 {
+				call.report(nil, failure(1))
+			}
+			time.Sleep(c.pathAfter)
+			call.report(nil, append([]spec.VoteReport{{Handle: 1, Vote: spec.VoteMissing, Path: path}}, failure(1)...))
+			synctest.Wait()
+			f.locked(func() {
+				got := results[0].Path
+				if took != c.took || (got != nil) != c.asked || got != nil && (got.Message != c.message || (len(got.Hops) > 0) != (c.message == "")) {
+					t.Errorf("%s: got %+v after %v", name, got, took)
+				}
+			})
+		})
+	}
+}
