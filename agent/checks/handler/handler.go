@@ -7,7 +7,7 @@
 //
 // resolve.go finds the addresses of a name, and addresses.go tries one or all of them.
 // dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach. match.go limits
-// the CPU time of patterns.
+// the CPU time of patterns. trace.go finds the routers on the way to an address.
 package handler
 
 import (
@@ -30,6 +30,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/time/rate"
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -70,6 +71,8 @@ type Config struct {
 	NoProxy []string
 	// PluginDir has the programs that exec:// checks may run. If it is empty, the node does not have that handler.
 	PluginDir string
+	// Trace allows Handlers.Trace.
+	Trace bool
 }
 
 // Handlers is the state that all attempts of a node share. It is safe for concurrent use.
@@ -85,6 +88,8 @@ type Handlers struct {
 	controls *lru.Cache[controlKey, *controlQuery]
 	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
 	plugins, largeBodies, documents, judges *semaphore.Weighted
+	// traces spaces the starts of traces, because routers limit their ICMP errors.
+	traces *rate.Limiter
 }
 
 // New validates the configuration and reads its files.
@@ -97,6 +102,7 @@ func New(cfg Config) (h *Handlers, err error) {
 	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
 	h.controls, _ = lru.New[controlKey, *controlQuery](maxControls)
 	h.dialer = fast.NewDialer()
+	h.traces = rate.NewLimiter(1, 1)
 	h.resolver.etc = os.DirFS("/etc")
 	if h.access, err = newAccess(cfg); err != nil {
 		return nil, err
@@ -213,7 +219,7 @@ func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAtt
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	if p.spec.Addresses == spec.AllAddresses && !a.usesProxy() { // dialProxy explains why that can't work
+	if p.spec.Addresses == spec.AllAddresses && !p.usesProxy(target) { // dialProxy explains why that can't work
 		a.probeAll()
 	} else {
 		a.probe()

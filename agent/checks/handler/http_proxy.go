@@ -72,10 +72,10 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	return a.attach(best.value), nil
 }
 
-// usesProxy reports whether the first request of the attempt goes through the proxy.
-func (a *attempt) usesProxy() bool {
-	u := a.target.URL
-	proxy, _ := a.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host}) // nil for other schemes
+// usesProxy reports whether the first request to a target goes through the proxy.
+func (h *Handlers) usesProxy(target *spec.Target) bool {
+	u := target.URL
+	proxy, _ := h.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host}) // nil for other schemes
 	return proxy != nil
 }
 

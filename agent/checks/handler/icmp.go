@@ -60,15 +60,12 @@ func ping(a *attempt) error {
 
 func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echoes, *problem) {
 	ip := address.Addr()
-	family := syscall.AF_INET6
+	family, to := socketAddress(address)
 	request := icmp.Type(ipv6.ICMPTypeEchoRequest)
 	reply := byte(ipv6.ICMPTypeEchoReply)
-	to := syscall.Sockaddr(&syscall.SockaddrInet6{Addr: ip.As16()})
 	if ip.Is4() {
-		family = syscall.AF_INET
 		request = ipv4.ICMPTypeEcho
 		reply = byte(ipv4.ICMPTypeEchoReply)
-		to = &syscall.SockaddrInet4{Addr: ip.As4()}
 	}
 	fd, err := pingSocket(family, request.Protocol())
 	if err != nil {

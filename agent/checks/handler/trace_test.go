@@ -1,0 +1,285 @@
+package handler
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"net"
+	"net/netip"
+	"os/exec"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/net/icmp"
+	"golang.org/x/net/ipv4"
+	"golang.org/x/net/ipv6"
+	"golang.org/x/sys/unix"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+func traceFrom(ctx context.Context, node *Handlers, url, address string) *spec.Path {
+	return node.Trace(ctx, new(must(spec.ParseTarget(url))), address)
+}
+
+// pathText returns the message of a path, or else its hops. A silent hop is "*", and "reached" is the last word of a complete path.
+func pathText(p *spec.Path) string {
+	var words []string
+	for i, hop := range p.Hops {
+		if int(hop.TTL) != i+1 || (hop.RTT > 0) != (hop.Address != "") {
+			return fmt.Sprintf("invalid hop %+v", hop)
+		}
+		words = append(words, cmp.Or(hop.Address, "*"))
+	}
+	if p.Reached {
+		words = append(words, "reached")
+	}
+	return p.Message + strings.Join(words, " ")
+}
+
+// network plays the routers behind a link of the test's network namespace. The kernel handles their ICMP errors like real ones.
+type network struct {
+	mu sync.Mutex
+	// scripts has one letter for each hop on the way to an address. All later hops are silent.
+	//
+	//	r  a router
+	//	*  a silent router
+	//	2  a router that answers only the second packet
+	//	l  a router that answers when the next hop's packet arrives
+	//	!  a router that rejects the packet
+	//	T  the target, which rejects the packet
+	scripts map[netip.Addr]string
+	packets map[netip.Addr][][]byte
+}
+
+func startNetwork(t *testing.T) *network {
+	out, err := exec.Command("sh", "-ec", `"$0" link add out type veth peer name in; "$0" link set out arp off up; "$0" link set in up
+		"$0" address add 192.0.2.1/24 dev out; "$0" address add 2001:db8::1/64 dev out nodad`, program(t, "ip")).CombinedOutput()
+	if err != nil {
+		unavailable(t, string(out))
+	}
+	sysctl(t, "ipv4/ip_nonlocal_bind", "1")
+	sysctl(t, "ipv6/ip_nonlocal_bind", "1")
+	fd := must(unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM, 0))
+	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
+	must(0, unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: must(net.InterfaceByName("out")).Index}))
+	n := &network{scripts: map[netip.Addr]string{}, packets: map[netip.Addr][][]byte{}}
+	go func() { // ends with the process
+		for {
+			packet := make([]byte, 1500)
+			if length, _ := unix.Read(fd, packet); length >= 40 {
+				n.forward(packet[:length])
+			}
+		}
+	}()
+	return n
+}
+
+// headersOf returns a packet's destination and TTL. flow has the fields by which routers choose a path.
+func headersOf(packet []byte) (to netip.Addr, ttl int, flow string) {
+	if packet[0]>>4 == 4 {
+		return netip.AddrFrom4([4]byte(packet[16:])), int(packet[8]), fmt.Sprint(packet[9], packet[12:24])
+	}
+	return netip.AddrFrom16([16]byte(packet[24:])), int(packet[7]), fmt.Sprint(packet[6], packet[1:4], packet[8:44])
+}
+
+func (n *network) forward(packet []byte) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	to, ttl, _ := headersOf(packet)
+	earlier := n.packets[to]
+	n.packets[to] = append(earlier, packet)
+	script := n.scripts[to] + strings.Repeat("*", 255)
+	previous := 0
+	if len(earlier) > 0 {
+		_, previous, _ = headersOf(earlier[len(earlier)-1])
+	}
+	if previous > 0 && previous < ttl && script[previous-1] == 'l' {
+		sendError(earlier[len(earlier)-1], routerAt(to, previous), false)
+	}
+	switch letter := script[ttl-1]; {
+	case letter == 'T':
+		sendError(packet, to, true)
+	case letter == 'r', letter == '!', letter == '2' && previous == ttl:
+		sendError(packet, routerAt(to, ttl), letter == '!')
+	}
+}
+
+func routerAt(to netip.Addr, ttl int) netip.Addr {
+	if to.Is4() {
+		return netip.AddrFrom4([4]byte{10, 0, 0, byte(ttl)})
+	}
+	return netip.AddrFrom16([16]byte{0xfd, 15: byte(ttl)})
+}
+
+// sendError sends "time exceeded" or "port unreachable" for a packet.
+func sendError(packet []byte, from netip.Addr, rejects bool) {
+	protocol, node := "ip4:icmp", packet[12:16]
+	message := icmp.Message{Type: ipv4.ICMPTypeTimeExceeded, Body: &icmp.RawBody{Data: append(make([]byte, 4), packet...)}}
+	if rejects {
+		message.Type, message.Code = ipv4.ICMPTypeDestinationUnreachable, 3
+	}
+	if from.Is6() {
+		protocol, node = "ip6:ipv6-icmp", packet[8:24]
+		message.Type = ipv6.ICMPTypeTimeExceeded
+		if rejects {
+			message.Type, message.Code = ipv6.ICMPTypeDestinationUnreachable, 4
+		}
+	}
+	socket := must(net.ListenPacket(protocol, from.String()))
+	defer socket.Close()
+	must(0, must(socket.(*net.IPConn).SyscallConn()).Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TRANSPARENT, 1) // only IPv4 needs it for a foreign source address
+	}))
+	must(socket.WriteTo(must(message.Marshal(nil)), &net.IPAddr{IP: node}))
+}
+
+// Linux 7.3 gives each IPv6 socket its own flow label, and its routers choose among several paths by that label (ip-sysctl.rst:
+// auto_flowlabels, fib_multipath_hash_policy). So one source port does not keep a trace on one path.
+func TestTraceWithoutPrivilegesNamesEachRouterWithinItsBounds(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	n := startNetwork(t)
+	var traces sync.WaitGroup
+	for _, last := range []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")} {
+		for url, protocol := range map[string]int{
+			"https://site.test/": unix.IPPROTO_TCP, "icmp://site.test": unix.IPPROTO_UDP, "dns://site.test": unix.IPPROTO_UDP,
+		} {
+			for script, shown := range map[string]string{
+				"rrT": "rrT", "r!r": "rr", "r2T": "rrT", "rl2T": "r*rT", "r**rT": "r**rT", "r***r": "r***", "": "***",
+				strings.Repeat("r", 31): strings.Repeat("r", 30),
+			} {
+				last = last.Next()
+				to := last
+				n.mu.Lock()
+				n.scripts[to] = script
+				n.mu.Unlock()
+				var want []string
+				for i, letter := range shown {
+					want = append(want, map[rune]string{'r': routerAt(to, i+1).String(), '*': "*", 'T': to.String() + " reached"}[letter])
+				}
+				traces.Go(func() {
+					runtime.LockOSThread() // capabilities belong to the thread, which ends with the goroutine
+					must(0, unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &new([2]unix.CapUserData)[0]))
+					path := traceFrom(t.Context(), newNode(Config{Trace: true}), url, to.String())
+					if got := pathText(path); got != strings.Join(want, " ") || path.Address != to.String() {
+						t.Errorf("%s at %s behind %q: got %s, want %s", url, path.Address, script, got, want)
+					}
+					n.mu.Lock()
+					defer n.mu.Unlock()
+					flows := map[string]bool{}
+					for _, packet := range n.packets[to] {
+						_, _, flow := headersOf(packet)
+						flows[flow] = true
+						if !strings.HasPrefix(flow, fmt.Sprint(protocol, " ")) {
+							t.Errorf("%s: got the flow %s, want the protocol %d", url, flow, protocol)
+						}
+					}
+					if len(flows) != 1 {
+						t.Errorf("%s at %s: got the flows %v, want one", url, to, flows)
+					}
+				})
+			}
+		}
+	}
+	traces.Wait()
+}
+
+func TestTraceEndsAtATargetThatAnswersInAnyWay(t *testing.T) {
+	for _, url := range []string{
+		"tcp://" + listen(t, "127.0.0.1").Addr().String(), "tcp://" + listen(t, "::1").Addr().String(), "tcp://" + closedPort(t),
+		"icmp://127.0.0.1", "icmp://[::1]", "dns://" + nameServer,
+	} {
+		host := must(spec.ParseTarget(url)).Host
+		if got := pathText(traceFrom(t.Context(), newNode(Config{Trace: true}), url, host)); got != host+" reached" {
+			t.Errorf("%s: got %s", url, got)
+		}
+	}
+}
+
+func TestTraceSendsANameServerAValidQuery(t *testing.T) {
+	server := must(net.ListenPacket("udp", "127.0.0.1:0"))
+	defer server.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	var tracing sync.WaitGroup
+	defer tracing.Wait()
+	defer cancel()
+	tracing.Go(func() { traceFrom(ctx, newNode(Config{Trace: true}), "dns://"+server.LocalAddr().String(), "127.0.0.1") })
+	packet, query := make([]byte, 512), new(dns.Msg)
+	must(0, server.SetDeadline(time.Now().Add(patience)))
+	length, _, _ := server.ReadFrom(packet)
+	if err := query.Unpack(packet[:length]); err != nil || len(query.Question) != 1 {
+		t.Errorf("got %v, %v", query, err)
+	}
+}
+
+// Linux delays the last ACK for 200 ms at most, so a stalled test may complete a handshake.
+func TestTraceOpensNoConnectionThatAServerSees(t *testing.T) {
+	for range 5 {
+		l := listen(t, "127.0.0.1").(*net.TCPListener)
+		path := traceFrom(t.Context(), newNode(Config{Trace: true}), "tcp://"+l.Addr().String(), "127.0.0.1")
+		must(0, l.SetDeadline(time.Now().Add(300*time.Millisecond)))
+		if _, err := l.Accept(); err != nil && path.Reached {
+			return
+		}
+	}
+	t.Error("the server has accepted a connection of each trace")
+}
+
+func TestTraceThatCannotRunSaysWhy(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	on, proxied := Config{Trace: true}, Config{Trace: true, Proxy: "http://proxy.test"}
+	for _, tc := range []struct {
+		cfg                Config
+		url, address, want string
+	}{
+		{Config{}, "http://site.test/", "127.0.0.1", spec.NoTrace},
+		{on, "exec://check_load", "127.0.0.1", "a plugin opens its own connections"},
+		{proxied, "wss://site.test/", "127.0.0.1", "the node reaches the target through a proxy"},
+		{proxied, "tcp://site.test:1", "127.0.0.1", "127.0.0.1 reached"},
+		{on, "http://site.test/", "", "the attempt has no address"},
+		{on, "http://site.test/", "192.0.2.1", "the node has no route to the address"},
+		{on, "http://site.test/", "::ffff:169.254.0.1", "169.254.0.1 is denied, because it is a link-local address"},
+		{Config{Trace: true, DenyPrivate: true}, "icmp://site.test", "10.0.0.1", "10.0.0.1 is denied, because it is a private address"},
+		{Config{Trace: true, Deny: []string{"2001:db8::/32"}}, "dns://site.test", "2001:db8::1", "2001:db8::1 is denied: remove"},
+	} {
+		path := traceFrom(t.Context(), newNode(tc.cfg), tc.url, tc.address)
+		if !strings.HasPrefix(pathText(path), tc.want) || path.Time.IsZero() {
+			t.Errorf("%s at %q: got %+v, want %s", tc.url, tc.address, path, tc.want)
+		}
+	}
+}
+
+func TestNodeStartsOneTraceASecondAndRefusesALongQueue(t *testing.T) {
+	node := newNode(Config{Trace: true})
+	synctest.Test(t, func(t *testing.T) {
+		start, paths := time.Now(), make([]*spec.Path, 100)
+		var traces sync.WaitGroup
+		for i := range paths {
+			traces.Go(func() { paths[i] = traceFrom(t.Context(), node, "icmp://site.test", "127.0.0.1") })
+		}
+		traces.Wait()
+		paths = slices.DeleteFunc(paths, func(p *spec.Path) bool {
+			return p.Message == "too many traces are waiting on the node" && p.Time.Equal(start)
+		})
+		if len(paths) < 40 || len(paths) > 41 {
+			t.Errorf("%d traces have run, want those of 40 s", len(paths))
+		}
+		slices.SortFunc(paths, func(a, b *spec.Path) int { return a.Time.Compare(b.Time) })
+		for i, path := range paths {
+			if path.Time.Sub(start) != time.Duration(i)*time.Second || !path.Reached {
+				t.Errorf("trace %d has started after %v: %s", i, path.Time.Sub(start), pathText(path))
+			}
+		}
+	})
+}
