@@ -29,7 +29,7 @@ func (a *Agent) buildVoter(context.Context) error {
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
 		// An attempt usually has up to two sockets open, and the pods need the other half of the descriptors.
-		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Log: a.log,
+		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Trace: a.handlers.Trace, Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
 				return a.cfg.SimulateAttempt
@@ -95,7 +95,7 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func())
 	// Only a coordinator of an earlier build reads the labels. Without them, it would erase the stored ones.
 	info := &spec.NodeInfo{
 		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, CheckVersion: spec.CheckVersion,
-		Version: version.Version, OS: runtime.GOOS, Arch: arch,
+		CheckTrace: a.cfg.Checks.Trace, Version: version.Version, OS: runtime.GOOS, Arch: arch,
 	}
 	var following sync.WaitGroup
 	defer following.Wait()

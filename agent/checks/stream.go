@@ -143,7 +143,7 @@ func (v *Voter) receive(stream agentv1.VoterService_VoteClient, out *outbox, acc
 				v.hurryLocked(target)
 			}
 		}
-		v.tryLocked(message.GetTrial().GetCheck(), out)
+		v.tryLocked(stream.Context(), message.GetTrial(), out)
 		v.mu.Unlock()
 	}
 }
@@ -247,24 +247,45 @@ func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *s
 	return s
 }
 
-// tryLocked starts one attempt at each target of a trial. The coordinator limits their number.
-func (v *Voter) tryLocked(assignment *agentv1.CheckAssignment, out *outbox) {
+// tryLocked starts an attempt, a trace or both at each target of a trial. The coordinator limits their number. ctx is the stream's.
+func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox) {
+	assignment := trial.GetCheck()
 	if assignment == nil || v.ctx.Err() != nil {
 		return
 	}
-	settings := v.compile(keyOf(assignment), assignment)
+	var settings *settings
+	if trial.GetTraceAddress() == "" {
+		settings = v.compile(keyOf(assignment), assignment)
+	}
 	for _, assigned := range assignment.GetTargets() {
+		respond := func(attempt *spec.CheckAttempt, path *spec.Path) {
+			v.mu.Lock()
+			defer v.mu.Unlock()
+			out.trials = append(out.trials, spec.VoteReport{Handle: assigned.GetHandle(), Vote: spec.VoteMissing, Attempt: attempt, Path: path})
+			wake.Notify(out.pending)
+			wake.Notify(out.urgent)
+		}
 		v.attempts.Go(func() {
-			if !v.acquire(settings) {
-				return
-			}
 			parsed, _ := spec.ParseTarget(assigned.GetUrl())
-			if attempt := v.attempt(settings, &parsed); attempt != nil {
-				v.mu.Lock()
-				defer v.mu.Unlock()
-				out.trials = append(out.trials, spec.VoteReport{Handle: assigned.GetHandle(), Vote: spec.VoteMissing, Attempt: attempt})
-				wake.Notify(out.pending)
-				wake.Notify(out.urgent)
+			address := trial.GetTraceAddress()
+			if settings != nil {
+				if !v.acquire(settings) {
+					return
+				}
+				attempt := v.attempt(settings, &parsed)
+				if attempt == nil {
+					return
+				}
+				respond(attempt, nil)
+				address = attempt.Address
+			}
+			if trial.GetTrace() {
+				ctx, cancel := context.WithCancel(ctx) // the next stream's traces must not wait for this one's
+				defer cancel()
+				defer context.AfterFunc(v.ctx, cancel)()
+				if path := v.cfg.Trace(ctx, &parsed, address); ctx.Err() == nil {
+					respond(nil, path)
+				}
 			}
 		})
 	}

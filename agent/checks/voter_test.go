@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -36,12 +37,13 @@ type fixture struct {
 	takes           time.Duration
 	attempts        map[string][]time.Time // by host
 	running, most   int
+	tracing         int
 	reports, trials []spec.VoteReport
 }
 
 func start(t *testing.T, maxInFlight int) *fixture {
 	f := &fixture{t: t, out: make(chan *agentv1.VoteResponse), outcome: spec.OutcomeSuccess, attempts: map[string][]time.Time{}}
-	f.voter = New(Config{MaxInFlight: maxInFlight, Log: slog.New(slog.DiscardHandler),
+	f.voter = New(Config{MaxInFlight: maxInFlight, Trace: f.trace, Log: slog.New(slog.DiscardHandler),
 		Compile: func(spec.CheckHandler, *spec.CheckProbe, map[string][]byte) AttemptFunc { return f.attempt }})
 	server, l := grpc.NewServer(), bufconn.Listen(1<<20)
 	agentv1.RegisterVoterServiceServer(server, f)
@@ -64,7 +66,7 @@ func start(t *testing.T, maxInFlight int) *fixture {
 
 func (f *fixture) attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
 	f.mu.Lock()
-	a := &spec.CheckAttempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes, Message: "scripted"}
+	a := &spec.CheckAttempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes, Message: "scripted", Address: "192.0.2.1"}
 	if a.Outcome == spec.OutcomeFailure {
 		a.Reason = spec.CheckRefused
 	}
@@ -75,6 +77,14 @@ func (f *fixture) attempt(ctx context.Context, target *spec.Target) *spec.CheckA
 	wake.Sleep(ctx, a.Duration)
 	f.locked(func() { f.running-- })
 	return a
+}
+
+// trace takes a minute.
+func (f *fixture) trace(ctx context.Context, _ *spec.Target, address string) *spec.Path {
+	f.locked(func() { f.tracing++ })
+	defer f.locked(func() { f.tracing-- })
+	wake.Sleep(ctx, time.Minute)
+	return &spec.Path{Time: time.Now(), Address: address, Hops: []spec.PathHop{{TTL: 1}}}
 }
 
 func (f *fixture) locked(do func()) {
@@ -395,6 +405,57 @@ func TestTrialMakesOneAttemptAndKeepsNothing(t *testing.T) {
 			if len(f.trials) != 2 || f.trials[0].Attempt.Outcome != spec.OutcomeSuccess || len(f.attempts["t0"]) != 1 ||
 				!strings.Contains(f.trials[1].Attempt.Message, "upgrade the agent") {
 				t.Errorf("trials %+v, attempts %v", f.trials, f.attempts)
+			}
+		})
+	})
+}
+
+func (f *fixture) requestTrace(handle uint64, address string) {
+	trial := &agentv1.Trial{Check: assignment("traced", 1, handle, false), Trace: true, TraceAddress: address}
+	f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trial{Trial: trial}}
+	synctest.Wait()
+}
+
+func TestTraceFollowsItsAttemptAndDelaysNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, 1)
+		wantTrials := func(want string) {
+			t.Helper()
+			var words []string
+			f.locked(func() {
+				for _, r := range f.trials {
+					words = append(words, fmt.Sprint(r.Handle, ":", cmp.Or(r.Path, &spec.Path{Address: "attempt"}).Address))
+				}
+			})
+			if got := strings.Join(words, " "); got != want {
+				t.Errorf("trials: got %q, want %q", got, want)
+			}
+		}
+		f.requestTrace(5, "")
+		f.after(time.Second)
+		f.requestTrace(6, "2001:db8::1")
+		f.assignAll(assignment("t", 1, 1, true))
+		if got := f.after(time.Second); !strings.HasPrefix(got, "1:") {
+			t.Errorf("got the reports %q while two traces run", got)
+		}
+		wantTrials("5:attempt")
+		f.after(time.Minute)
+		wantTrials("5:attempt 5:192.0.2.1 6:2001:db8::1")
+		if n := f.count("traced0"); n != 1 {
+			t.Errorf("got %d attempts, want none for the trace with an address", n)
+		}
+	})
+}
+
+func TestTracesEndWithTheirStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, 1)
+		f.requestTrace(5, "192.0.2.1")
+		f.out <- nil
+		f.after(2 * time.Second)
+		f.locked(func() {
+			if f.tracing > 0 || len(f.trials) > 0 {
+				t.Errorf("%d traces run, and the trials are %v", f.tracing, f.trials)
 			}
 		})
 	})

@@ -128,6 +128,7 @@ func CheckFlags(f *pflag.FlagSet, to *handler.Config) {
 	f.StringVar(&to.Proxy, "check-proxy", "", "proxy for HTTP checks, http://[USER:PASSWORD@]HOST:PORT")
 	f.StringSliceVar(&to.NoProxy, "check-no-proxy", nil, "domains and networks that HTTP checks reach without --check-proxy")
 	f.StringVar(&to.PluginDir, "check-plugins", "", "directory with the monitoring plugins that exec:// checks may run")
+	f.BoolVar(&to.Trace, "check-trace", true, "trace the path to a target when it does not answer, and on request")
 	config.Secret(f, "check-proxy")
 }
 
