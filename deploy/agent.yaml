@@ -38,6 +38,9 @@ data-dir: /var/lib/muster/agent
 # proxy for HTTP checks, http://[USER:PASSWORD@]HOST:PORT
 #check-proxy: ""
 
+# trace the path to a target when it does not answer, and on request
+#check-trace: true
+
 # probe the targets of checks
 #checks: true
 

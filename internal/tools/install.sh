@@ -4,7 +4,8 @@
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node and ws as servers for probes,
 # PostgreSQL for shared volumes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
-# nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, OpenSSL, curl and borgmatic for checks and alerts,
+# nginx, Postfix, dnsmasq, monitoring plugins, Alertmanager, ntfy, iproute2, traceroute, OpenSSL, curl and borgmatic for checks
+# and alerts,
 # Chromium and axe-core for the page and for load tests' reports, grpcurl, Python and protoc for the examples of the API,
 # actionlint for the workflows, and Helm for the chart.
 set -eu
@@ -34,6 +35,7 @@ need /usr/sbin/postfix postfix
 need prometheus-alertmanager prometheus-alertmanager
 need ss iproute2
 need curl curl
+need traceroute traceroute
 need borgmatic borgmatic
 need openssl openssl
 need /usr/lib/nagios/plugins/check_http monitoring-plugins-basic

@@ -22,10 +22,15 @@ func applyManyTargets(w *world, n int, fields string) {
 	for address := netip.MustParseAddr("198.18.0.1"); len(urls) < n; address = address.Next() {
 		urls = append(urls, "http://"+address.String()+"/")
 	}
+	applyTargets(w, fields, urls)
+}
+
+// applyTargets creates as many checks as the targets need, and waits until all are Up.
+func applyTargets(w *world, fields string, urls []string) {
 	for i, part := range slices.Collect(slices.Chunk(urls, spec.MaxCheckTargets)) {
 		w.Apply(checkManifest(fmt.Sprint("many-", i), fields, part...))
 	}
-	w.await(w.patience(), "all targets have three passing votes", func() bool { return int(totals(w).GetPassingVotes()) == 3*n })
+	w.await(w.patience(), "all targets have three passing votes", func() bool { return int(totals(w).GetPassingVotes()) == 3*len(urls) })
 }
 
 // totals adds up the counters of all checks. That costs much less than a list of their targets.
