@@ -362,7 +362,8 @@ func TestOnHostsTracesCostAtMostATenthMoreTimeAndCPU(t *testing.T) {
 		time.Sleep(window - time.Since(start))
 		used := cpuTime(t, agents) - before
 		withPath := len(slices.DeleteFunc(w.targets(nil), func(g *musterv1.CheckTarget) bool {
-			return len(pathsOf(g)["node-1"].GetHops()) == 0
+			path := pathsOf(g)["node-1"]
+			return len(path.GetHops()) == 0 || path.GetTime().AsTime().Before(start)
 		}))
 		t.Logf("--check-trace=%v: all Down after %v, %v of CPU in %v, %d targets with a path", traces, took, used, window, withPath)
 		if (withPath > 0) != traces {

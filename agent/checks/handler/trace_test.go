@@ -212,7 +212,9 @@ func TestTraceSendsANameServerAValidQuery(t *testing.T) {
 	var tracing sync.WaitGroup
 	defer tracing.Wait()
 	defer cancel()
-	tracing.Go(func() { traceFrom(ctx, newNode(Config{Trace: true}), "dns://"+server.LocalAddr().String(), "127.0.0.1") })
+	tracing.Go(func() {
+		traceFrom(ctx, newNode(Config{Trace: true}), "dns://"+server.LocalAddr().String(), "127.0.0.1")
+	})
 	packet, query := make([]byte, 512), new(dns.Msg)
 	must(0, server.SetDeadline(time.Now().Add(patience)))
 	length, _, _ := server.ReadFrom(packet)
