@@ -100,8 +100,11 @@ func TestDiscoverGivesTheTargetsOfPromtoolAndSurvivesBrokenFiles(t *testing.T) {
 			t.Errorf("with %q: got %v and %v", text, err, storedChecks(c))
 		}
 	}
-	c.Muster(append(once, "--allow-empty", "--dry-run")...)
 	writeFile(c, "a.yml", "[]")
+	c.Muster(append(once, "--allow-empty", "--dry-run")...)
+	if got := storedChecks(c); len(got) != len(before) {
+		t.Errorf("after a dry run: got %v", got)
+	}
 	c.Muster(append(once, "--allow-empty")...)
 	if got := allTargets(c); got != "tcp://b.test:3" {
 		t.Errorf("with --allow-empty: got %s", got)
@@ -138,7 +141,7 @@ func TestDiscoverSparesTheChangesOfOthers(t *testing.T) {
 
 	round("a:2", "another client", "tcp://a:1", run("pause", check, "--for=1h", "--reason=move"))
 	round("a:2", "", "tcp://a:2", func() {})
-	if got := storedChecks(c)[0].Metadata.Annotations; len(got) != 2 {
+	if got := storedChecks(c)[0].Metadata.Annotations; got["muster.dev/pause-reason"] != "move" || got["muster.dev/pause-until"] == "" {
 		t.Errorf("the pause is lost: %v", got)
 	}
 	adopt, giveBack := run("label", check, "muster.dev/source-"), run("label", check, "muster.dev/source=s")
@@ -148,7 +151,8 @@ func TestDiscoverSparesTheChangesOfOthers(t *testing.T) {
 	round("icmp://a", "another client", "icmp://a tcp://a:2", adopt)
 	giveBack()
 
-	round("a:4", "cannot reach", "icmp://a tcp://a:2", func() {
+	// The error's text depends on whether the client has noticed the closed connection, but it always names the address.
+	round("a:4", c.Address("coordinator", "listen"), "icmp://a tcp://a:2", func() {
 		_ = c.Process("coordinator").Signal(syscall.SIGKILL)
 		<-c.Process("coordinator").done
 	})
