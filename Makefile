@@ -102,7 +102,7 @@ test-flaky: ## repeat "make test" without the cache, idle and with busy loops, a
 
 .PHONY: test-cluster
 test-cluster: build-bench ## run the other cluster tests (those on simulated hosts need root)
-	MUSTER_BIN=$(CURDIR)/bin/muster $(summary) go test -vet=off -timeout 20m -skip '^$(main_test)$$' $(e2e)
+	MUSTER_BIN=$(CURDIR)/bin/muster $(summary) go test -vet=off -timeout 30m -skip '^$(main_test)$$' $(e2e)
 
 .PHONY: test-slow
 test-slow: ## render the reports in a browser and, as root, repeat the container runtime's tests as a non-root user

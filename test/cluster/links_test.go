@@ -15,6 +15,7 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^):#]*)#?([^):]*)\)`)
 	code := regexp.MustCompile("(?ms)^```go$.*?^```$") // a call of a generic function looks like a link
 	punctuation := regexp.MustCompile(`[^\w\n #-]`)
+	anchors := map[string]string{} // by file
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/decisions/*.md"} {
 		pages, _ := filepath.Glob(filepath.Join(root(), pattern))
 		if len(pages) == 0 {
@@ -33,9 +34,11 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 				if _, err := os.Stat(target); err != nil {
 					t.Errorf("%s: %v", page, err)
 				} else if anchor != "" {
-					content, _ := os.ReadFile(target)
-					anchors := strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(string(content)), ""), " ", "-")
-					if !strings.Contains(anchors, "#-"+anchor+"\n") {
+					if anchors[target] == "" {
+						content, _ := os.ReadFile(target)
+						anchors[target] = strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(string(content)), ""), " ", "-")
+					}
+					if !strings.Contains(anchors[target], "#-"+anchor+"\n") {
 						t.Errorf("%s: %s has no heading #%s", page, target, anchor)
 					}
 				}

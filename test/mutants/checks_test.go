@@ -11,7 +11,7 @@ var checkMutants = []mutant{
 	// Restarts hide a dead job for ever.
 	{"verdicts", "coordinator/checks/verdict/push.go", ` || s.Gaps >= maxExcuses`, ``},
 	// The end of a stored start stays in memory.
-	{"verdicts", "coordinator/checks/verdict/push.go", `if changed || !push.StartTime.Equal(`, `if changed || false && !push.StartTime.Equal(`},
+	{"verdicts", "coordinator/checks/verdict/push.go", `if changed || !push`, `if changed || false && !push`},
 	// The ping that meets the schedule stays in memory.
 	{"verdicts", "coordinator/checks/verdict/push.go", `if metSchedule || `, `if metSchedule && false || `},
 	// A record is forgotten if its write fails.
