@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -43,6 +44,10 @@ type trace struct {
 	asked   time.Time
 	address string
 	network netip.Prefix
+	// passing means that it was requested for a passing vote, and that the node has not failed at its address since.
+	passing bool
+	// recovered is when the first of its votes passed again. A later failure is another outage.
+	recovered time.Time
 	// path is nil until the node responds.
 	path *spec.Path
 }
@@ -75,7 +80,13 @@ func (p *Paths) update(target *targetState, now time.Time) {
 			if vote.trace == nil || vote.trace.predates(vote.since) {
 				vote.trace = p.request(target, vote, now)
 			}
-		case vote.fails(), vote.passes() && vote.trace != nil && vote.since.After(vote.trace.asked):
+			if vote.trace.address == vote.cause.Address {
+				vote.trace.passing = false
+			}
+		case vote.fails():
+			vote.trace = nil
+		case vote.passes() && vote.trace != nil && vote.since.After(vote.trace.asked):
+			vote.trace.recovered = cmp.Or(vote.trace.recovered, vote.since)
 			vote.trace = nil
 		}
 		if vote.trace != nil && !vote.passes() {
@@ -89,8 +100,9 @@ func (p *Paths) update(target *targetState, now time.Time) {
 		case failing == nil:
 			vote.trace = nil
 		case !compared && failing.handle != 0 && vote.passes() && vote.node.Trace && vote.cause.Address != "" && vote.since.Before(failing.asked):
-			vote.trace = p.request(target, vote, now)
-			compared = true
+			if trace := p.request(target, vote, now); trace.passing { // the node may fail at another target of the network
+				vote.trace, compared = trace, true
+			}
 		}
 		if path := vote.trace.result(now); path != vote.path {
 			vote.path = path
@@ -112,7 +124,10 @@ func unconnected(url string, attempt *spec.CheckAttempt) bool {
 
 // predates reports whether a failure needs a newer trace.
 func (t *trace) predates(failure time.Time) bool {
-	return failure.Sub(t.asked) > traceInterval || t.path != nil && t.path.Reached && failure.After(t.asked)
+	if t.path != nil && t.path.Reached {
+		return t.passing || failure.After(t.asked)
+	}
+	return failure.Sub(t.asked) > traceInterval || !t.recovered.IsZero() && failure.After(t.recovered)
 }
 
 // result returns nil without a trace, and while it runs.
@@ -144,7 +159,7 @@ func (p *Paths) request(target *targetState, vote *voteState, now time.Time) *tr
 			queued++
 		}
 	}
-	next := &trace{asked: now, address: vote.cause.Address, network: network}
+	next := &trace{asked: now, address: vote.cause.Address, network: network, passing: vote.passes()}
 	switch {
 	case !node.Trace:
 		next.fail(spec.NoTrace)

@@ -17,7 +17,7 @@ type pathFixture struct {
 	t     *testing.T
 	now   time.Time
 	check *spec.Check
-	// failing has the nodes that fail with the attempt in failure.
+	// failing has the nodes that fail with the attempt in failure. "n1@10.80.6.2" fails only at that target.
 	failing string
 	failure spec.CheckAttempt
 	reports map[string]spec.VoteReport
@@ -64,7 +64,7 @@ func (f *pathFixture) run(duration time.Duration, failing string) {
 			_, targets := f.Assignment(node, f.check.Key())
 			for _, target := range targets {
 				attempt := spec.CheckAttempt{Outcome: spec.OutcomeSuccess}
-				if strings.Contains(failing, node) {
+				if f.fails(node, f.handles[target.Handle].host) {
 					attempt = f.failure
 				}
 				attempt.Time, attempt.Address = f.now, f.handles[target.Handle].host
@@ -87,6 +87,10 @@ func (f *pathFixture) run(duration time.Duration, failing string) {
 	}
 }
 
+func (f *pathFixture) fails(node, address string) bool {
+	return slices.ContainsFunc(strings.Fields(f.failing), func(word string) bool { return word == node || word == node+"@"+address })
+}
+
 func pathOver(address string, hops ...string) spec.Path {
 	path := spec.Path{Address: address, Reached: slices.Contains(hops, address)}
 	for i, hop := range hops {
@@ -99,7 +103,7 @@ func pathOver(address string, hops ...string) spec.Path {
 func (f *pathFixture) respond() {
 	for _, request := range f.asked {
 		last := request.Address
-		if strings.Contains(f.failing, request.Node) {
+		if f.fails(request.Node, request.Address) {
 			last = ""
 		}
 		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", last))
@@ -207,6 +211,45 @@ func TestOneTraceCountsForAllTargetsOfItsNetwork(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestSecondOutageWithinAMinuteGetsItsOwnPathsAfterThatMinute(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.run(time.Second, "n1 n2 n3")
+	f.respond()
+	f.run(20*time.Second, "")
+	f.run(30*time.Second, "n1 n2 n3")
+	f.want(f.first().Votes, "ends", "ends", "ends")
+	f.run(10*time.Second, f.failing)
+	for _, request := range f.asked {
+		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.4.1", ""))
+	}
+	f.run(5*time.Minute, f.failing)
+	if got := f.first().LastHop; got != "10.80.4.1" || len(f.asked) != 3 {
+		t.Errorf("got the last hop %q after %d requests", got, len(f.asked))
+	}
+}
+
+func TestPassingVoteDoesNotShowTheBrokenPathToANeighbour(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2", "10.80.6.3")
+	f.run(time.Second, "n1@10.80.6.3 n2@10.80.6.3 n3@10.80.6.3")
+	f.respond()
+	f.run(time.Minute, "n1 n2@10.80.6.3 n3@10.80.6.3")
+	f.respond()
+	f.want(f.first().Votes, "complete", "ends")
+}
+
+func TestFailingVoteDoesNotKeepTheCompletePathToANeighbour(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2", "10.80.6.3")
+	began := f.now
+	f.run(time.Second, "n1@10.80.6.3")
+	f.respond()
+	for _, node := range []string{"n2", "n3"} { // a vote changes at its threshold, which is later than the failure's start
+		f.reports[node+f.check.Spec.Targets[0]] = spec.VoteReport{Vote: spec.VoteFail, Since: began}
+	}
+	f.run(time.Minute, "n1 n2@10.80.6.2 n3@10.80.6.2")
+	f.respond()
+	f.want(f.first().Votes, "ends", "ends", "ends")
 }
 
 func TestRequestsBeyondTheQueueAreDroppedAndSayWhy(t *testing.T) {
