@@ -27,7 +27,7 @@ const (
 var ErrNoSession = errors.New("no session with the node")
 
 // ErrTooManyRequests means that the limit of concurrent requests to a node is reached.
-var ErrTooManyRequests = fmt.Errorf("more than %d concurrent requests", maxRequests)
+var ErrTooManyRequests = fmt.Errorf("more than %d concurrent requests, such as logs and exec", maxRequests)
 
 // ErrTooManyForwards means that the limit of port-forward connections to a node is reached.
 var ErrTooManyForwards = fmt.Errorf("more than %d open connections to the node's pods", maxForwards)

@@ -87,7 +87,7 @@ var hints = map[string]string{
 	reason.ImageInUse:      "delete or move the pods that use it first",
 	"NOT_RUNNING":          `"muster describe pod NAME" shows why it is not running`,
 	"CANNOT_CONNECT":       `"muster get pod NAME -o wide" shows whether it is ready`,
-	"TOO_MANY_REQUESTS":    "close other logs, exec or port-forward sessions to that node, or try again later",
+	"TOO_MANY_REQUESTS":    "try again later",
 	"NOT_LEADER":           "the cluster has no leader at the moment; run the command again",
 	"NO_QUORUM":            "nothing was changed, so you can run the command again",
 	"QUORUM_RISK":          `add or start another coordinator first; --force allows two voters`,
