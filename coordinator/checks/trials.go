@@ -77,7 +77,7 @@ func (c *Checks) Try(ctx context.Context, check *spec.Check, options TryOptions)
 		if options.Trace && t.Path == nil {
 			t.Path = &spec.Path{Time: start, Message: "the node has sent no path in time"}
 			if t.handle != 0 && !t.traces {
-				t.Path.Message = "the agent has --check-trace=false, or is of an older build"
+				t.Path.Message = spec.NoTrace
 			}
 		}
 		silence := &spec.CheckAttempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}

@@ -97,7 +97,7 @@ func TestTrialWithTooManyAttemptsStartsNone(t *testing.T) {
 }
 
 func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
-	const silent, off = "the node has sent no path in time", "the agent has --check-trace=false, or is of an older build"
+	const silent, off = "the node has sent no path in time", spec.NoTrace
 	for name, c := range map[string]struct {
 		traces, asked, attempts bool
 		pathAfter, took         time.Duration
