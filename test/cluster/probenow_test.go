@@ -7,9 +7,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-func TestProbeNowNeedsTheRoleEditor(t *testing.T) {
+func TestProbeNowNeedsTheRoleEditorAndPrintsTheNodesPaths(t *testing.T) {
 	t.Parallel()
 	g := newLocalGroup(t)
 	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
@@ -26,6 +30,22 @@ func TestProbeNowNeedsTheRoleEditor(t *testing.T) {
 		})
 		if out, err := g.Try("probe", "now", what, "--config", viewer); !strings.Contains(fmt.Sprint(err), "denied to user/bob") {
 			t.Errorf("a viewer probes %s: %s, %v", what, out, err)
+		}
+	}
+
+	var result musterv1.CheckResult
+	out := g.Muster("probe", "now", "check/shop", "--all-nodes", "--trace", "-o", "json")
+	if err := protojson.Unmarshal([]byte(out), &result); err != nil || hopsOf(result.GetPath()) != "127.0.0.1" {
+		t.Errorf("got %s, %v", out, err)
+	}
+	for url, want := range map[string]string{
+		site.URL:                  "127.0.0.1 (127.0.0.1 reached)",
+		"tcp://127.0.0.1:1":       "127.0.0.1 (127.0.0.1 reached)",
+		"tcp://169.254.169.254:1": "no trace: 169.254.169.254 is denied",
+	} {
+		out, err := g.Try("probe", "now", url, "--trace")
+		if !strings.Contains(out, want) || (err == nil) != (url == site.URL) {
+			t.Errorf("%s: want the path %q, got %v:\n%s", url, want, err, out)
 		}
 	}
 }
