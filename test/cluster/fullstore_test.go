@@ -16,7 +16,7 @@ import (
 func TestOnHostsAFullStoreStillElectsALeaderAndAdmitsAgents(t *testing.T) {
 	t.Parallel()
 	t.Run("external", func(t *testing.T) {
-		testFullStore(startThreeMachines(t, machinesConfig{spare: 1, timed: true, externalEtcd: true, etcdQuota: 64 << 20}), 0, 1, 2)
+		testFullStore(startThreeMachines(t, machinesConfig{spare: 1, timed: true, externalEtcd: true, etcdQuota: 128 << 20}), 0, 1, 2)
 	})
 	t.Run("three", func(t *testing.T) {
 		needRoomForFullStores(t)

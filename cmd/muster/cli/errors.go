@@ -76,7 +76,7 @@ func (e *ServerError) GRPCStatus() *status.Status { return status.Convert(e.Err)
 var hints = map[string]string{
 	"REVISION_CONFLICT": "the object was modified concurrently; run the command again",
 	"OUTCOME_UNKNOWN":   "check whether the change was made before you run the command again",
-	"STORE_FULL":        "free disk space, or delete objects and wait 10 minutes or restart a coordinator; compact an external etcd",
+	"STORE_FULL":        "free disk space, or delete objects and wait 10 minutes or restart a coordinator; compact and defrag your own etcd",
 	"NODE_IN_USE": "stop its agent, let its pods move if it has any, and delete it again. " +
 		`"muster describe node NAME" lists the pods, and "muster why POD" says how to free one`,
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,

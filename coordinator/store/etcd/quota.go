@@ -73,6 +73,10 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 		defer cancel()
 		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{}) // etcd's own quota still applies
 		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
+		// etcd's quota counts the whole file, whose free pages may be too scattered for a large value.
+		if size := status.GetDbSize(); quota > 0 && size >= quota+quota/16+quota/8*int64(max(p, userObjects)) {
+			return fmt.Errorf("%w: etcd's file has %d MiB, which is near its quota", store.ErrFull, size>>20)
+		}
 	}
 	if quota <= 0 { // etcd reports it since version 3.6
 		return nil

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -67,6 +68,50 @@ func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
 		if err := s.Writable(t.Context()); !errors.Is(err, store.ErrFull) || !strings.Contains(err.Error(), "quota") {
 			t.Errorf("Writable returns %v", err)
 		}
+	}
+}
+
+// The quota of etcd 3.7.5 limits the file, and not the size in use (storage/quota.go). bbolt needs adjacent pages for a value, so with
+// values of 400 KiB the file grows although up to a fifth of it is free.
+func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
+	t.Parallel()
+	const quota = 16 << 20
+	server := etcdtest.Start(t, etcdtest.Config{QuotaBytes: quota})
+	s := connect(t, configFor(server))
+	// commit compacts, because etcd measures its size only at a commit.
+	commit := func(op clientv3.Op) *clientv3.StatusResponse {
+		resp, err := s.client.Txn(t.Context()).Then(op).Commit()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, compactErr := s.client.Compact(t.Context(), resp.Header.Revision, clientv3.WithCompactPhysical())
+		status, err := s.client.Status(t.Context(), server.URL)
+		if err := errors.Join(compactErr, err); err != nil {
+			t.Fatal(err)
+		}
+		return status
+	}
+	for i, size := 0, int64(0); size < quota/100*86; i++ {
+		size = commit(clientv3.OpPut(fmt.Sprint("foreign/", i), strings.Repeat("x", 64<<10))).DbSize
+	}
+	commit(clientv3.OpDelete("foreign/", clientv3.WithPrefix()))
+	for commit(clientv3.OpPut("foreign", "")).DbSizeInUse > quota/2 {
+		time.Sleep(10 * time.Millisecond)
+	}
+	for p, writes := range samples() {
+		if _, err := s.Commit(t.Context(), store.Txn{Then: writes}); errors.Is(err, store.ErrFull) != (priority(p) == userObjects) {
+			t.Errorf("priority %d: %v", p, err)
+		}
+	}
+	frame := store.Write{Key: store.Key{Family: store.CheckSeries, Name: "frame"}, Value: &spec.Blob{}}
+	if _, err := s.Commit(t.Context(), store.Txn{Then: []store.Write{frame}}); !errors.Is(err, store.ErrFull) {
+		t.Error("a frame:", err)
+	}
+	if _, err := s.client.Defragment(t.Context(), server.URL); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Writable(t.Context()); err != nil {
+		t.Error("after a defragmentation:", err)
 	}
 }
 
