@@ -1,9 +1,12 @@
 package agent
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/musterhq/muster/internal/spec"
 )
 
 func TestGivenNodeLabelsOverrideDefaults(t *testing.T) {
@@ -15,5 +18,19 @@ func TestGivenNodeLabelsOverrideDefaults(t *testing.T) {
 	}
 	if got := nodeLabels("n1", nil)["kubernetes.io/hostname"]; got != "n1" {
 		t.Errorf("host name %q", got)
+	}
+}
+
+// With an invalid label, each update of the node fails. Without the label, an anti-affinity would not apply.
+func TestNodesWithLongNamesHaveValidAndDifferentHostnameLabels(t *testing.T) {
+	seen := map[string]bool{"": true}
+	for racks := range 40 {
+		for _, host := range []string{"a", "b"} {
+			value := nodeLabels(strings.Repeat("rack.", racks)+host, nil)[spec.LabelHostname]
+			if why := spec.CheckLabelValue(value); why != "" || seen[value] {
+				t.Errorf("%q is repeated or invalid: %s", value, why)
+			}
+			seen[value] = true
+		}
 	}
 }

@@ -64,7 +64,7 @@ const arch = runtime.GOARCH
 // nodeLabels returns Kubernetes' standard node labels, overridden by the given ones.
 func nodeLabels(node string, given map[string]string) map[string]string {
 	labels := map[string]string{
-		"kubernetes.io/hostname": node, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
+		spec.LabelHostname: spec.HostnameLabel(node), "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
 		"beta.kubernetes.io/os": "linux", "beta.kubernetes.io/arch": arch,
 	}
 	maps.Copy(labels, given)

@@ -8,12 +8,10 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 )
 
-const labelHostname = "kubernetes.io/hostname"
-
 // surgeWarnings warns if a rolling update must start a new pod before it stops an old one, but the two pods exclude each other.
 func surgeWarnings(v *store.View, w spec.Workload, pod *spec.Pod) []string {
 	var strategy string
-	sameNode := pod.Spec.NodeName != "" || pod.Spec.NodeSelector[labelHostname] != ""
+	sameNode := pod.Spec.NodeName != "" || pod.Spec.NodeSelector[spec.LabelHostname] != ""
 	switch w := w.(type) {
 	case *spec.Deployment:
 		if surge, unavailable := w.Spec.Bounds(); surge > 0 && unavailable == 0 {
@@ -45,7 +43,7 @@ func twinConflict(v *store.View, pod *spec.Pod, sameNode bool) string {
 		return "both need the same hostPort of one node (spec.template.spec.containers[].ports)"
 	}
 	for _, term := range pod.Spec.Affinity.PodAnti.Required {
-		if sameNode && term.TopologyKey == labelHostname && term.Matches(pod.Namespace, pod.Namespace, pod.Labels) {
+		if sameNode && term.TopologyKey == spec.LabelHostname && term.Matches(pod.Namespace, pod.Namespace, pod.Labels) {
 			return "both need the same node, which spec.template.spec.affinity.podAntiAffinity forbids"
 		}
 	}

@@ -48,7 +48,7 @@ func TestOnlyAnUpdateThatCanNeverFinishGetsAWarning(t *testing.T) {
 		pod.Spec.Containers = []spec.Container{{Ports: []spec.Port{{HostPort: tt.port}}}}
 		pod.Spec.Volumes = []spec.Volume{{Claim: &spec.ClaimVolume{ClaimName: tt.claim}}}
 		avoided := &spec.Selector{Labels: map[string]string{"app": tt.avoids}}
-		pod.Spec.Affinity.PodAnti.Required = []spec.PodTerm{{Selector: avoided, TopologyKey: labelHostname}}
+		pod.Spec.Affinity.PodAnti.Required = []spec.PodTerm{{Selector: avoided, TopologyKey: spec.LabelHostname}}
 		got := strings.Join(surgeWarnings(w.cache.View(), tt.workload, pod), "")
 		if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)

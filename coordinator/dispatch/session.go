@@ -396,10 +396,7 @@ func outpostLabels(ctx context.Context, authority Authority, node string, stored
 	if info, ok := stored.Value.(*spec.NodeInfo); ok && info.Outpost {
 		return info.Labels, nil
 	}
-	labels := map[string]string{}
-	if spec.CheckLabelValue(node) == "" { // with an invalid label, each update of the node would fail
-		labels["kubernetes.io/hostname"] = node
-	}
+	labels := map[string]string{spec.LabelHostname: spec.HostnameLabel(node)}
 	granted, err := authority.TokenLabels(ctx, node)
 	maps.Copy(labels, granted)
 	return labels, err

@@ -1,6 +1,10 @@
 package spec
 
-import "strings"
+import (
+	"crypto/sha256"
+	"fmt"
+	"strings"
+)
 
 const alphanumericEnds = ", and must start and end with an alphanumeric character"
 
@@ -46,6 +50,17 @@ func checkSubdomain(s string) string {
 
 // CheckNodeName returns the reason why s is not a valid node name, or "" if it is valid.
 func CheckNodeName(s string) string { return checkSubdomain(s) }
+
+// LabelHostname is the label that a node gets with the value of HostnameLabel.
+const LabelHostname = "kubernetes.io/hostname"
+
+// HostnameLabel returns a node's name as a label value. A name of over 63 characters is shortened, and ends in its hash.
+func HostnameLabel(node string) string {
+	if isQualifiedName(node) {
+		return node
+	}
+	return fmt.Sprintf("%.54s-%.4x", node, sha256.Sum256([]byte(node)))
+}
 
 // isQualifiedName reports whether s is valid as the name part of a label key or as a non-empty label value.
 func isQualifiedName(s string) bool {

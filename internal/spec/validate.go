@@ -255,7 +255,7 @@ func (c *checker) template(kind, at string, m *Meta, t *PodTemplate) {
 // warnAboutHostData warns if a workload's next pod may start on another node than the one with its data.
 func warnAboutHostData(c *checker, kind, at string, t *PodTemplate) {
 	_, bad := SplitWarnings(c.errs) // the volumes and mounts may be invalid or too many
-	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector["kubernetes.io/hostname"] != ""
+	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])
 	if len(bad) > 0 || pinned || class == Fenced || class == Fast {
 		return
