@@ -5,8 +5,13 @@ import "time"
 // MaxPathHops limits Path.Hops, and the TTL of a hop.
 const MaxPathHops = 30
 
-// NoTrace is the Path.Message for a node without NodeInfo.CheckTrace.
-const NoTrace = "the node's agent has --check-trace=false, or is of an older build"
+// Values of Path.Message.
+const (
+	// NoTrace is for a node without NodeInfo.CheckTrace.
+	NoTrace = "the node's agent has --check-trace=false, or is of an older build"
+	// TooManyTraces is for a request that the coordinator or the agent has dropped.
+	TooManyTraces = "too many traces are waiting on the node"
+)
 
 // Path is the result of a trace: the routers between a node and an address. It is not changed after it has been reported.
 type Path struct {

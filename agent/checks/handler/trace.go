@@ -57,7 +57,7 @@ func (h *Handlers) trace(ctx context.Context, target *spec.Target, address strin
 	queued, cancel := context.WithTimeout(ctx, maxTraceWait)
 	defer cancel()
 	if h.traces.Wait(queued) != nil { // at once, if the turn would come too late
-		return errors.New("too many traces are waiting on the node")
+		return errors.New(spec.TooManyTraces)
 	}
 	path.Time = time.Now()
 	t := tracer{path: path, to: netip.AddrPortFrom(ip, uint16(cmp.Or(target.Port, tracePort))), kind: syscall.SOCK_STREAM}

@@ -164,7 +164,7 @@ func (p *Paths) request(target *targetState, vote *voteState, now time.Time) *tr
 	case !node.Trace:
 		next.fail(spec.NoTrace)
 	case queued >= maxQueuedTraces || len(node.traces) >= maxTraces:
-		next.fail("too many traces are waiting on the node")
+		next.fail(spec.TooManyTraces)
 	default:
 		p.count++
 		next.handle = firstTraceHandle + p.count
