@@ -259,7 +259,7 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
 		status.PausedUntil, status.PausedBy = target.PausedUntil, target.PausedBy
 		addVotes(&status, target.Votes)
-		if len(target.Votes) == 0 && target.Last != nil { // a push check
+		if target.Last != nil && spec.HandlerOf(target.Target) == spec.HandlerPush {
 			status.Duration = target.Last.Duration
 		}
 	}

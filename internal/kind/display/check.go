@@ -127,8 +127,8 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		}
 		notes = append(notes, fmt.Sprintf("The paths of %d nodes end after %s.", count, router))
 	}
-	const withZone = time.DateTime + " MST"                         // the page's reader may be in another zone
-	if last := t.GetLast(); last != nil && len(t.GetVotes()) == 0 { // a push check
+	const withZone = time.DateTime + " MST" // the page's reader may be in another zone
+	if last := t.GetLast(); last != nil && spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
 		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
 		if took := Latency(last.GetDuration()); took != "-" {
 			note += ", after " + took
