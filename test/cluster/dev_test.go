@@ -35,8 +35,12 @@ func TestDevSurvivesTheLossOfItsLeaderAndStartsAgain(t *testing.T) {
 	})
 	t.Run("second start, without the flag", func(t *testing.T) {
 		s := &shell{t, s.dir, s.env, s.port}
-		s.startDev("muster dev --nodes 1" + dev)
+		s.startDev("muster dev --nodes 1 --check-trace=false" + dev)
 		allVote(s)
+		s.eventually("the agent has the flag", func() bool {
+			out, _ := s.command(t.Context(), "muster probe now tcp://127.0.0.1:1 --trace").Output()
+			return strings.Contains(string(out), "--check-trace=false")
+		})
 		if s.run("muster get nodes -l kept=yes -o name") != "node/node-1" {
 			t.Error("the label is lost")
 		}
