@@ -182,7 +182,7 @@ func TestPostgreSQLAsAStatefulSetKeepsItsRows(t *testing.T) {
 	c.serveImages(registry, images, []realServer{{image: "postgres"}})
 	c.agentFlags = []string{"--images=", "--run-as=", "--allow-privileged-pods=false", "--insecure-registry", registry} // a default node
 	c.StartAgent(onlyNode)
-	example, err := os.ReadFile("../../deploy/examples/postgres.yaml")
+	example, err := os.ReadFile("../../deploy/examples/database/postgres.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

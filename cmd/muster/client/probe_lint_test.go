@@ -47,7 +47,7 @@ func TestGoodExamplesHaveNoWarnings(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatal(files, err)
 	}
-	for _, f := range files {
+	for _, f := range append(files, "../../../deploy/examples/database") {
 		got := s.run("probe", "lint", "-f", f)
 		for line := range strings.Lines(got.stdout) {
 			if strings.HasPrefix(line, " ") || strings.Contains(line, ": no-liveness") || strings.Contains(f, "bad-liveness") {
