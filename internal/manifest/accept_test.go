@@ -22,7 +22,7 @@ var kubernetesDefaults = map[string]string{
 }
 
 // withoutDefault lists the unsupported fields that have no default value, so muster rejects every value. Volume sources are not listed.
-var withoutDefault = strings.Fields("activeDeadlineSeconds fileKeyRef localhostProfile")
+var withoutDefault = strings.Fields("activeDeadlineSeconds backoffLimitPerIndex fileKeyRef localhostProfile maxFailedIndexes")
 
 // This test fails if Kubernetes adds a field and muster rejects the field's default value. Either accept that value, or add the
 // field to withoutDefault.

@@ -26,6 +26,8 @@ func emptyValues(t reflect.Type, support fieldSupport, key string) []string {
 		return all
 	case t.Kind() == reflect.Slice:
 		return append(all, `[]`)
+	case key == "spec.resources.requests" && support == supported, strings.HasSuffix(key, "ClaimTemplates.spec.resources.requests"):
+		return append(all, `{}`, `{"storage":null}`)
 	case t.Name() == "ResourceList" && support == supported:
 		return append(all, `{}`, `{"cpu":null,"memory":""}`, `{"example.com/gpu":0}`)
 	case t.Kind() == reflect.Map, t.Kind() == reflect.Struct && (!optional || support == 0 && !source.MatchString(key)):

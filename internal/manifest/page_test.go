@@ -16,8 +16,11 @@ const (
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/manifest -->\n"
 )
 
-// known lists the kinds in the order in which docs/kubernetes.md describes them.
-var known = []*Form{PodForm, DeploymentForm, ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm}
+// known lists Kubernetes' kinds in the order in which docs/kubernetes.md describes them.
+var known = []*Form{
+	PodForm, DeploymentForm, StatefulSetForm, DaemonSetForm, JobForm, CronJobForm, ClaimForm,
+	ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm, ServiceAccountForm,
+}
 
 // row is one row of a table in docs/kubernetes.md. It groups the fields of one struct by their level of support.
 type row struct {
@@ -80,9 +83,11 @@ func generated() string {
 		fmt.Fprintf(&b, "\n### %s\n\n| where | supported | left out, with a warning | refused |\n|---|---|---|---|\n", k.Kind)
 		all := rows(k.schema, "", "", k.fields())
 		var same []string
-		if k.Kind == "Deployment" && reflect.DeepEqual(below(all, "spec.template.spec"), below(pod, "spec")) {
-			all = without(all, "spec.template.spec")
-			same = append(same, "`spec.template.spec`: as a Pod's `spec`.")
+		for _, template := range []string{"spec.template.spec", "spec.jobTemplate.spec.template.spec"} {
+			if reflect.DeepEqual(below(all, template), below(pod, "spec")) {
+				all = without(all, template)
+				same = append(same, "`"+template+"`: as a Pod's `spec`.")
+			}
 		}
 		if reflect.DeepEqual(below(all, "spec.initContainers[]"), below(all, "spec.containers[]")) && len(below(all, "spec.containers[]")) > 0 {
 			all = without(all, "spec.initContainers[]")
