@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -144,14 +145,15 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 		switch {
 		case address == "":
 			class = "silent"
-		case address == previous: // a router also answers the next TTL if it has no route
+		case address == previous: // a router also answers the next TTL if it rejects the packet
 			continue
 		case path.GetReached() && address == path.GetAddress(): // it is the last stop
 			continue
 		case !seen[address]:
 			class = "router"
 		}
-		seen[address], previous = true, address
+		seen[address] = true
+		previous = cmp.Or(address, previous)
 		if class == "router" {
 			stops = append(stops, stopKey{Class: class, Label: address})
 			continue

@@ -35,6 +35,7 @@ func TestPathsJoinAndEndInThePicture(t *testing.T) {
 		{[]string{"a * x T", "b * x T"}, "n1, =a, =1 hop silent, n2, =b, =1 hop silent, =x<2, =T (reached)"},
 		{[]string{"a x y x y x y"}, "n1, a, x, y, 4 hops in a loop (last answer on 1 path), T (not reached)"},
 		{[]string{"a x x"}, "n1, a, x (last answer on 1 path), T (not reached)"},
+		{[]string{"a x * x"}, "n1, a, x (last answer on 1 path), 1 hop silent, T (not reached)"},
 		{[]string{"* * *", "* * *"}, "n1, 3 hops silent, n2, 3 hops silent, T<2 (not reached)"},
 		{[]string{"T", "T"}, "n1, n2, =T<2 (reached)"},
 	} {
