@@ -50,6 +50,7 @@ func TestProbeNowSaysWhatItCannotProbe(t *testing.T) {
 		"check/backup":       `no node probes a push:// target.*exit 1`,
 		"push://backup":      `no node probes a push:// target.*exit 2`,
 		"gopher://a.test":    `targets\[0\].*exit 1`,
+		"dns://127.0.0.1":    `spec.dns: .*A URL alone works with http://.*apply a check.*exit 1`,
 		"icmp://127.0.0.1":   `no node has the handler icmp.*exit 1`,
 		"check/many":         `/20 .*exit 0`,
 		"check/many --trace": `21 targets, and at most 20 can be traced.*exit 1`,

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -40,7 +41,11 @@ With --trace, also print each node's path. That allows at most 20 targets, and c
 			} else {
 				req.Check = &musterv1.Check{Meta: &musterv1.ObjectMeta{Namespace: o.Namespace, Name: "now"}, Spec: &musterv1.CheckSpec{Targets: args}}
 			}
-			return o.Ref(kind.Check, req.Name).WrapNotFound(Try(ctx, o, c, req))
+			err := Try(ctx, o, c, req)
+			if len(cli.FieldViolations(err)) > 0 {
+				return fmt.Errorf("%s\nA URL alone works with %s. For others, apply a check", cli.Explain(err), spec.SchemesWithoutSettings())
+			}
+			return o.Ref(kind.Check, req.Name).WrapNotFound(err)
 		}),
 	}
 	cmd.Flags().BoolVar(&req.AllNodes, "all-nodes", false, "use every node that from.nodeSelector and from.secretsOnOutposts allow")
