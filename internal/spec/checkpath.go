@@ -1,6 +1,9 @@
 package spec
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // MaxPathHops limits Path.Hops, and the TTL of a hop.
 const MaxPathHops = 30
@@ -33,4 +36,29 @@ type PathHop struct {
 	// Address is the IP address that has answered, and RTT the round trip. Both are zero for a silent hop.
 	Address string
 	RTT     time.Duration
+}
+
+// End returns the last router that has answered. It is "" without one, for a complete path, and for nil.
+func (p *Path) End() (router string) {
+	if p == nil || p.Reached {
+		return ""
+	}
+	for _, hop := range p.Hops {
+		router = cmp.Or(hop.Address, router)
+	}
+	return router
+}
+
+// LastHop returns the most common End of some paths, and how many have it. It is "" if no two have the same. The lowest text wins a tie.
+func LastHop(paths []*Path) (router string, count int) {
+	counts := map[string]int{}
+	for _, path := range paths {
+		end := path.End()
+		counts[end]++
+		if n := counts[end]; end != "" && n > 1 && (n > count || n == count && end < router) {
+			router = end
+			count = n
+		}
+	}
+	return router, count
 }

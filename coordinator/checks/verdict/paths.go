@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -46,8 +45,6 @@ type trace struct {
 	network netip.Prefix
 	// passing means that it was requested for a passing vote, and that the node has not failed at its address since.
 	passing bool
-	// recovered is when the first of its votes passed again. A later failure is another outage.
-	recovered time.Time
 	// path is nil until the node responds.
 	path *spec.Path
 }
@@ -83,10 +80,7 @@ func (p *Paths) update(target *targetState, now time.Time) {
 			if vote.trace.address == vote.cause.Address {
 				vote.trace.passing = false
 			}
-		case vote.fails():
-			vote.trace = nil
-		case vote.passes() && vote.trace != nil && vote.since.After(vote.trace.asked):
-			vote.trace.recovered = cmp.Or(vote.trace.recovered, vote.since)
+		case vote.fails(), vote.passes() && vote.trace != nil && vote.since.After(vote.trace.asked):
 			vote.trace = nil
 		}
 		if vote.trace != nil && !vote.passes() {
@@ -104,10 +98,10 @@ func (p *Paths) update(target *targetState, now time.Time) {
 				vote.trace, compared = trace, true
 			}
 		}
-		if path := vote.trace.result(now); path != vote.path {
+		if path := vote.nextPath(now); path != vote.path {
 			vote.path = path
 			p.table.publish(target)
-			p.store(target, vote)
+			p.store(target, vote, now)
 		}
 	}
 }
@@ -124,10 +118,21 @@ func unconnected(url string, attempt *spec.CheckAttempt) bool {
 
 // predates reports whether a failure needs a newer trace.
 func (t *trace) predates(failure time.Time) bool {
-	if t.path != nil && t.path.Reached {
-		return t.passing || failure.After(t.asked)
+	return failure.After(t.asked) || t.passing && t.path != nil && t.path.Reached
+}
+
+// nextPath returns the path that a vote is to show. Until it passes, only another broken path replaces a broken one, because the
+// fault may have ended before the vote. It never shows a complete path from before its failure.
+func (v *voteState) nextPath(now time.Time) *spec.Path {
+	path := v.trace.result(now)
+	switch {
+	case v.trace == nil || v.passes():
+	case (path == nil || path.Hops == nil || path.Reached) && v.path.End() != "":
+		return v.path
+	case path != nil && path.Reached && path.Time.Before(v.since):
+		return nil
 	}
-	return failure.Sub(t.asked) > traceInterval || !t.recovered.IsZero() && failure.After(t.recovered)
+	return path
 }
 
 // result returns nil without a trace, and while it runs.
@@ -183,14 +188,18 @@ func networkOf(address string) netip.Prefix {
 	return netip.PrefixFrom(ip, 48).Masked()
 }
 
-// store adds the result of a request to the target's current transition. It replaces the record's slices, because readers share them.
-func (p *Paths) store(target *targetState, vote *voteState) {
+// store adds the result of a request to the target's current transition. It stores the whole vote, which may have begun to fail since.
+// A stored vote that fails stays so. It replaces the record's slices, because readers share them.
+func (p *Paths) store(target *targetState, vote *voteState, now time.Time) {
 	votes, i := target.storedVote(vote.node)
-	if i < 0 || vote.path == nil || vote.trace.handle == 0 || votes[i].Path == vote.path {
+	if i < 0 || vote.path == nil || vote.trace.handle == 0 || votes[i].Vote == spec.VoteFail && !vote.fails() {
+		return
+	}
+	if stored := votes[i].Path; stored != nil && !vote.path.Time.After(stored.Time) { // an outpost could alternate between two paths
 		return
 	}
 	votes = slices.Clone(votes)
-	votes[i].Path = vote.path
+	votes[i] = target.nodeVote(vote, now)
 	target.record.Transitions = slices.Clone(target.record.Transitions)
 	target.record.Transitions[len(target.record.Transitions)-1].Votes = votes
 	p.table.publishRecord(target)
@@ -216,29 +225,10 @@ func (t *targetState) restorePath(vote *voteState) {
 func (t *targetState) lastHop() string {
 	var paths []*spec.Path
 	for _, vote := range t.votes {
-		if vote.path != nil && !vote.passes() {
+		if !vote.passes() {
 			paths = append(paths, vote.path)
 		}
 	}
-	return commonEnd(paths)
-}
-
-// commonEnd returns the router after which the most paths end, or "" if no two end after the same one. The lowest text wins a tie.
-func commonEnd(paths []*spec.Path) (router string) {
-	counts := map[string]int{}
-	for _, path := range paths {
-		for _, hop := range slices.Backward(path.Hops) {
-			if hop.Address != "" && !path.Reached {
-				counts[hop.Address]++
-				break
-			}
-		}
-	}
-	most := 2
-	for address, count := range counts {
-		if count > most || count == most && (router == "" || address < router) {
-			router, most = address, count
-		}
-	}
+	router, _ := spec.LastHop(paths)
 	return router
 }

@@ -176,9 +176,9 @@ func TestOneFailingNodeIsComparedWithOnePassingNode(t *testing.T) {
 		t.Errorf("got %+v, and %d writes", got, f.writes)
 	}
 	f.run(time.Second, "n1 n2 n3")
-	f.want(f.storedVotes(), "complete", "ends")
+	f.want(f.storedVotes(), "ends")
 
-	// The complete path is older than the failure, so it is replaced as soon as its node may be asked again.
+	// The complete path is older than the failure, so it goes. Its node traces again as soon as it may.
 	f.respond()
 	f.run(time.Minute, f.failing)
 	f.respond()
@@ -227,6 +227,76 @@ func TestSecondOutageWithinAMinuteGetsItsOwnPathsAfterThatMinute(t *testing.T) {
 	f.run(5*time.Minute, f.failing)
 	if got := f.first().LastHop; got != "10.80.4.1" || len(f.asked) != 3 {
 		t.Errorf("got the last hop %q after %d requests", got, len(f.asked))
+	}
+}
+
+func TestPathFromBeforeAFailureStaysUntilANewTraceReplacesIt(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2", "10.80.6.3")
+	f.run(time.Second, "n1@10.80.6.3 n2@10.80.6.3 n3@10.80.6.3")
+	f.respond()
+	f.run(20*time.Second, f.failing)
+	for range 60 {
+		f.run(time.Second, "n1 n2 n3")
+		f.want(f.first().Votes, "ends", "ends", "ends")
+	}
+	for _, request := range f.asked {
+		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.4.1", ""))
+	}
+	f.run(5*time.Minute, f.failing)
+	targets := f.Targets(f.check.Key(), f.now)
+	if targets[0].LastHop != "10.80.4.1" || targets[1].LastHop != "10.80.5.1" || len(f.asked) != 3 {
+		t.Errorf("got the last hops %q and %q after %d requests", targets[0].LastHop, targets[1].LastHop, len(f.asked))
+	}
+}
+
+func TestATraceAfterTheFaultKeepsThePathsOfItsOutage(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2", "10.80.6.3")
+	f.run(time.Second, "n1@10.80.6.3 n2@10.80.6.3 n3@10.80.6.3")
+	f.respond()
+	f.run(time.Minute, "n1 n2 n3")
+	for _, request := range f.asked {
+		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, request.Address))
+	}
+	f.run(time.Second, f.failing)
+	f.want(f.first().Votes, "ends", "ends", "ends")
+	f.want(f.storedVotes(), "ends", "ends", "ends")
+}
+
+func TestANodeThatAlternatesBetweenTwoPathsCausesNoWrites(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.run(time.Second, "n1 n2 n3")
+	_, targets := f.Assignment("n1", f.check.Key())
+	for i := range 20 {
+		f.now = f.now.Add(time.Millisecond)
+		attempt := f.failure
+		attempt.Time, attempt.Address = f.now, fmt.Sprintf("10.80.%d.2", 6+i%2)
+		f.Observe("n1", spec.VoteReport{Handle: targets[0].Handle, Vote: spec.VoteFail, Since: f.now, Attempt: &attempt}, f.now)
+		for _, request := range append(f.asked, f.Paths.Take()...) {
+			f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", ""))
+		}
+		if f.Take().Targets[f.targetsOf(f.check.Key())[0].id()] && i > 5 {
+			t.Fatal("a write after the report", i)
+		}
+	}
+}
+
+func TestStoredVotesAgreeWithTheirPaths(t *testing.T) {
+	f := newPathFixture(t, "10.80.6.2")
+	f.run(time.Second, "n1 n2")
+	f.respond()
+	f.run(90*time.Second, "n1 n2 n3") // the stored vote of n3 still passes
+	f.respond()
+	f.failure.Reason = spec.CheckRefused
+	f.run(time.Minute, "n2 n3")
+	f.failure.Reason = spec.CheckTimeout
+	f.run(time.Second, f.failing) // n1 now traces for comparison
+	f.respond()
+	f.want(f.first().Votes, "complete", "ends", "ends")
+	f.want(f.storedVotes(), "ends", "ends", "ends")
+	for _, vote := range f.storedVotes() {
+		if vote.Vote != spec.VoteFail {
+			t.Errorf("got %+v", vote)
+		}
 	}
 }
 
@@ -343,7 +413,7 @@ func TestLastHopIsTheCommonestEndOfAtLeastTwoPaths(t *testing.T) {
 		for hops := range strings.FieldsSeq(text) {
 			paths = append(paths, new(pathOver("T", strings.Split(hops, ",")...)))
 		}
-		if got := commonEnd(paths); got != want {
+		if got, _ := spec.LastHop(paths); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
 	}

@@ -114,15 +114,19 @@ func (t *targetState) latestEvidence(verdict spec.CheckVerdict) (latest *spec.Ch
 func (t *targetState) nodeVotes(now time.Time) []spec.NodeVote {
 	votes := make([]spec.NodeVote, len(t.votes))
 	for i, vote := range t.votes {
-		votes[i] = spec.NodeVote{Node: vote.node.Name, Zone: vote.node.zone, Vote: vote.reported, Since: vote.since, Cause: vote.cause}
-		votes[i].Path = vote.path
-		if why := vote.missing(t.check, now); why != "" {
-			votes[i].Vote, votes[i].Missing = spec.VoteMissing, why
-			votes[i].Cause = vote.last
-		}
+		votes[i] = t.nodeVote(vote, now)
 	}
 	slices.SortFunc(votes, func(a, b spec.NodeVote) int { return strings.Compare(a.Node, b.Node) })
 	return votes
+}
+
+func (t *targetState) nodeVote(v *voteState, now time.Time) spec.NodeVote {
+	vote := spec.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.path}
+	if why := v.missing(t.check, now); why != "" {
+		vote.Vote, vote.Missing = spec.VoteMissing, why
+		vote.Cause = v.last
+	}
+	return vote
 }
 
 // Targets returns the current state of a check's targets, sorted by URL.
