@@ -36,6 +36,9 @@ func CheckVerdictFromProto(v musterv1.CheckVerdict) (spec.CheckVerdict, error) {
 	return parseEnum(v, decodeCheckVerdict)
 }
 
+// PathFromProto converts a path from the coordinator, which has validated it. It may be nil.
+func PathFromProto(pb *musterv1.Path) *spec.Path { return dec.path(&parser{}, pb) }
+
 // TargetRecordSize returns the size of a record in the store, in bytes.
 func TargetRecordSize(r *spec.TargetRecord) int { return proto.Size(enc.targetRecord(r)) }
 

@@ -1411,7 +1411,7 @@ func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v11.NodeVote, context
 		specNodeVote.Since = decodeTime(context, (*source).Since)
 		specNodeVote.Cause = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Cause, context)
 		specNodeVote.Missing = (*source).Missing
-		specNodeVote.Path = c.pMusterv1PathToPSpecPath((*source).Path, context)
+		specNodeVote.Path = c.path(context, (*source).Path)
 	}
 	return specNodeVote
 }
@@ -1473,24 +1473,6 @@ func (c *decoding) pMusterv1PathHopToSpecPathHop(source *v11.PathHop, context *p
 		specPathHop.RTT = decodeDuration(context, (*source).Rtt)
 	}
 	return specPathHop
-}
-func (c *decoding) pMusterv1PathToPSpecPath(source *v11.Path, context *parser) *spec.Path {
-	var pSpecPath *spec.Path
-	if source != nil {
-		var specPath spec.Path
-		specPath.Time = decodeTime(context, (*source).Time)
-		specPath.Address = (*source).Address
-		specPath.Reached = (*source).Reached
-		if (*source).Hops != nil {
-			specPath.Hops = make([]spec.PathHop, len((*source).Hops))
-			for i := 0; i < len((*source).Hops); i++ {
-				specPath.Hops[i] = c.pMusterv1PathHopToSpecPathHop((*source).Hops[i], context)
-			}
-		}
-		specPath.Message = (*source).Message
-		pSpecPath = &specPath
-	}
-	return pSpecPath
 }
 func (c *decoding) pMusterv1PersistentVolumeClaimSpecToSpecPersistentVolumeClaimSpec(source *v11.PersistentVolumeClaimSpec, context *parser) spec.PersistentVolumeClaimSpec {
 	var specPersistentVolumeClaimSpec spec.PersistentVolumeClaimSpec
@@ -1833,6 +1815,24 @@ func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v11.Wei
 		specWeightedPodTerm.Term = c.podTerm(context, (*source).Term)
 	}
 	return specWeightedPodTerm
+}
+func (c *decoding) path(context *parser, source *v11.Path) *spec.Path {
+	var pSpecPath *spec.Path
+	if source != nil {
+		var specPath spec.Path
+		specPath.Time = decodeTime(context, (*source).Time)
+		specPath.Address = (*source).Address
+		specPath.Reached = (*source).Reached
+		if (*source).Hops != nil {
+			specPath.Hops = make([]spec.PathHop, len((*source).Hops))
+			for i := 0; i < len((*source).Hops); i++ {
+				specPath.Hops[i] = c.pMusterv1PathHopToSpecPathHop((*source).Hops[i], context)
+			}
+		}
+		specPath.Message = (*source).Message
+		pSpecPath = &specPath
+	}
+	return pSpecPath
 }
 func (c *decoding) persistentVolume(context *parser, source *v11.PersistentVolume) *spec.PersistentVolume {
 	var pSpecPersistentVolume *spec.PersistentVolume
@@ -2241,7 +2241,7 @@ func (c *decoding) voteReport(context *parser, source *v1.VoteReport) spec.VoteR
 		specVoteReport.Since = decodeTime(context, (*source).Since)
 		specVoteReport.Attempt = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Attempt, context)
 		specVoteReport.Resent = (*source).Resent
-		specVoteReport.Path = c.pMusterv1PathToPSpecPath((*source).Path, context)
+		specVoteReport.Path = c.path(context, (*source).Path)
 	}
 	return specVoteReport
 }

@@ -145,6 +145,7 @@ type decoder interface {
 	// goverter:map Cpu CPU | negativeIfUnset
 	// goverter:map Lag | negativeIfUnset
 	attempt(p *parser, pb *musterv1.ProbeAttempt) spec.Attempt
+	path(p *parser, pb *musterv1.Path) *spec.Path
 	// goverter:ignore ID Pod Handler Period
 	probeChange(p *parser, pb *agentv1.ProbeChange) spec.ProbeState
 	probeRecord(p *parser, pb *musterv1.ProbeRecord) *spec.ProbeRecord

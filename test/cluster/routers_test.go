@@ -245,6 +245,7 @@ func TestOnHostsPathsShowWhereThePacketsEnd(t *testing.T) {
 			w := &world{Cluster: r.in(t).Cluster}
 			core := r.onBridge(r.core)[family]
 			w.mustPrint("why check/"+check, "The paths of 3 nodes end after "+core+".", "path:")
+			w.mustPrint("probe history check/"+check+" --changes", "The paths of 3 nodes end after "+core+".")
 			if took := explained[check] - down[check]; targets[check].GetLastHop() != core || took > 15*time.Second {
 				t.Errorf("the last hop is %q %v after Down, want %s within 15s", targets[check].GetLastHop(), took, core)
 			}

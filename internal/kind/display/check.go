@@ -117,15 +117,9 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
 		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
 	}
-	if router := t.GetLastHop(); router != "" {
-		count := 0
-		for _, vote := range t.GetVotes() {
-			passes := vote.GetVote() == musterv1.Vote_VOTE_PASS || vote.GetVote() == musterv1.Vote_VOTE_WARN
-			if !passes && pathEnd(vote.GetPath()) == router {
-				count++
-			}
-		}
-		notes = append(notes, fmt.Sprintf("The paths of %d nodes end after %s.", count, router))
+	notes = append(notes, LastHopNote(t.GetVotes())...)
+	if slices.ContainsFunc(t.GetVotes(), hasBorrowedPath) {
+		notes = append(notes, "A node traces each network once a minute. So a path may lead to another target, or be older than the failure.")
 	}
 	const withZone = time.DateTime + " MST" // the page's reader may be in another zone
 	if last := t.GetLast(); last != nil && spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
@@ -149,14 +143,25 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	return notes
 }
 
-// pathEnd returns the last router that has answered. It is "" without one, and for a complete path.
-func pathEnd(p *musterv1.Path) (router string) {
-	for _, hop := range p.GetHops() {
-		if hop.GetAddress() != "" && !p.GetReached() {
-			router = hop.GetAddress()
+// LastHopNote returns a sentence about the router after which the paths of the failing nodes end, if there is one.
+func LastHopNote(votes []*musterv1.NodeVote) []string {
+	var paths []*spec.Path
+	for _, vote := range votes {
+		if vote.GetVote() != musterv1.Vote_VOTE_PASS && vote.GetVote() != musterv1.Vote_VOTE_WARN {
+			paths = append(paths, wire.PathFromProto(vote.GetPath()))
 		}
 	}
-	return router
+	if router, count := spec.LastHop(paths); router != "" {
+		return []string{fmt.Sprintf("The paths of %d nodes end after %s.", count, router)}
+	}
+	return nil
+}
+
+// hasBorrowedPath reports whether a failing vote has the path of another target, or of an earlier outage.
+func hasBorrowedPath(vote *musterv1.NodeVote) bool {
+	path := vote.GetPath()
+	return vote.GetVote() == musterv1.Vote_VOTE_FAIL && path.GetHops() != nil &&
+		(path.GetAddress() != vote.GetCause().GetAddress() || path.GetTime().AsTime().Before(vote.GetSince().AsTime()))
 }
 
 // PathText returns a text such as "10.0.0.1 > 10.80.5.1 > * > * (10.80.6.2 not reached)", or why the trace could not run.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -93,7 +94,8 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 					row[2] = "(earlier URL)"
 				}
 			}
-			rows = append(rows, []string{display.LocalTime(t.GetTime()), verdict, target, display.CheckReason(t.GetReason(), t.GetMessage())})
+			reason := append([]string{display.CheckReason(t.GetReason(), t.GetMessage())}, display.LastHopNote(t.GetVotes())...)
+			rows = append(rows, []string{display.LocalTime(t.GetTime()), verdict, target, strings.Join(reason, ". ")})
 		}
 	}
 	if o.Output == "json" {

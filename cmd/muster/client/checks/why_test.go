@@ -4,6 +4,9 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -26,6 +29,23 @@ func TestWhyHasEachPathAndTheirCommonEnd(t *testing.T) {
 	} {
 		if !regexp.MustCompile(want).MatchString(out.String()) {
 			t.Errorf("%s is missing in:\n%s", want, &out)
+		}
+	}
+}
+
+func TestWhySaysIfAPathIsNotOfThisFailure(t *testing.T) {
+	since := time.Now()
+	for _, test := range []struct {
+		address string
+		after   time.Duration
+		shared  bool
+	}{{"10.80.6.2", time.Second, false}, {"10.80.6.3", time.Second, true}, {"10.80.6.2", -time.Second, true}} {
+		notes := targetNotes(&musterv1.CheckTarget{Votes: []*musterv1.NodeVote{{
+			Vote: musterv1.Vote_VOTE_FAIL, Since: timestamppb.New(since), Cause: &musterv1.CheckAttempt{Address: "10.80.6.2"},
+			Path: &musterv1.Path{Address: test.address, Time: timestamppb.New(since.Add(test.after)), Hops: []*musterv1.PathHop{{}}},
+		}}}, nil)
+		if strings.Contains(strings.Join(notes, ""), "another target") != test.shared {
+			t.Errorf("%+v: %q", test, notes)
 		}
 	}
 }
