@@ -293,6 +293,22 @@ func TestARestartedAgentGetsTimeToReconnectAfterItsLeaseHasExpired(t *testing.T)
 	}
 }
 
+func TestPodsStayReadyWhileARestartedAgentReconnects(t *testing.T) {
+	f := newFleet(4, 1)
+	f.runFor(time.Minute)
+	f.cut("n1", GuardAgentDown)
+	f.runFor(NotReadyAfter + MaxRenewalAge)
+	f.node("n1").Guard = GuardAgentRuns
+	f.runFor(time.Second)
+	if f.node("n1").Stored != spec.VerdictAgentDown || f.node("n1").StoredNotReady {
+		t.Errorf("while the agent starts: %+v", f.node("n1"))
+	}
+	f.runFor(reconnectWait)
+	if f.node("n1").Stored != spec.VerdictUnreachable || !f.node("n1").StoredNotReady {
+		t.Errorf("the agent does not reconnect: %+v", f.node("n1"))
+	}
+}
+
 func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 	f := newFleet(4, 1)
 	f.cut("n1", GuardAgentRuns)

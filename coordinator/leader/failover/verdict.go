@@ -122,6 +122,7 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	witnessed := len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded
 	excused := n.excused(s, in)
 	sharesOverload := excused && s.Local // its guard may be as starved as the coordinator
+	starting := cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait
 	switch {
 	case s.Guard == GuardAgentDown:
 		n.lastSeenDown = in.Now
@@ -133,10 +134,13 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload:
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
 	case s.LeaseExpired && !excused && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
-		if cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait && (n.verdict != spec.VerdictLost || n.graceExpired) {
+		if starting && (n.verdict != spec.VerdictLost || n.graceExpired) {
 			return spec.VerdictAgentDown, why + ", the agent is starting", true // the lease has expired while it was down
 		}
 		return spec.VerdictLost, why + ", its lease has expired", true
+	case starting && n.verdict == spec.VerdictAgentDown:
+		n.lastSeenRunning = in.Now
+		return spec.VerdictAgentDown, why + ", the agent is starting", true
 	case cutOff:
 		n.lastSeenRunning, n.reason = in.Now, spec.CutOff
 		return spec.VerdictUnreachable, why + ", cut off from us", true
