@@ -468,28 +468,40 @@ func (c *Cluster) ReadyNodes() []string {
 // Eventually polls until cond is true and returns the elapsed time. It fails the test on timeout.
 func (c *Cluster) Eventually(timeout time.Duration, what string, cond func() bool) time.Duration {
 	c.t.Helper()
+	start := time.Now()
+	if !poll(timeout, 20*time.Millisecond, cond) {
+		c.dump()
+		c.t.Fatalf("timed out after %v waiting until: %s", timeout, what)
+	}
+	return time.Since(start)
+}
+
+// poll reports whether cond becomes true within the timeout. It sleeps for at least pause between two calls, and longer after a slow
+// one: most calls start a client, and parallel tests would spend most of the CPU on that.
+func poll(timeout, pause time.Duration, cond func() bool) bool {
+	factor := time.Duration(5)
+	if os.Getenv("MUSTER_ROUNDS") != "" { // the long tests measure times
+		factor = 2
+	}
 	for start := time.Now(); ; {
 		asked := time.Now()
 		if cond() {
-			return time.Since(start)
+			return true
 		}
 		if time.Since(start) > timeout {
-			c.dump()
-			c.t.Fatalf("timed out after %v waiting until: %s", timeout, what)
+			return false
 		}
-		// The callback cond usually runs a CLI command. Sleep longer after a slow call, so that parallel tests do not saturate the CPU.
-		time.Sleep(max(20*time.Millisecond, 2*time.Since(asked)))
+		time.Sleep(max(pause, min(factor*time.Since(asked), time.Second)))
 	}
 }
 
 // Throughout polls cond for the duration d and fails the test if it is ever false.
 func (c *Cluster) Throughout(d time.Duration, what string, cond func() bool) {
 	c.t.Helper()
-	for start := time.Now(); time.Since(start) < d; time.Sleep(100 * time.Millisecond) {
-		if !cond() {
-			c.dump()
-			c.t.Fatalf("no longer true after %v: %s", time.Since(start).Round(time.Millisecond), what)
-		}
+	start := time.Now()
+	if poll(d, 100*time.Millisecond, func() bool { return time.Since(start) < d && !cond() }) {
+		c.dump()
+		c.t.Fatalf("no longer true after %v: %s", time.Since(start).Round(time.Millisecond), what)
 	}
 }
 

@@ -295,10 +295,8 @@ func (w *world) certify(name string, left time.Duration) time.Time {
 func (w *world) await(timeout time.Duration, what string, cond func() bool) time.Duration {
 	w.t.Helper()
 	start := time.Now()
-	for ; !cond(); time.Sleep(200 * time.Millisecond) {
-		if time.Since(start) > timeout {
-			w.fail("timed out after %v waiting until: %s", timeout, what)
-		}
+	if !poll(timeout, 200*time.Millisecond, cond) {
+		w.fail("timed out after %v waiting until: %s", timeout, what)
 	}
 	return time.Since(start)
 }

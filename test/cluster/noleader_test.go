@@ -41,38 +41,38 @@ func startChatMachines(t *testing.T, options ...Option) *machines {
 	return m
 }
 
+// These are no subtests, because parallel subtests start after all other tests, and these take minutes.
+func TestOnHostsChatLearnsOfALostLeaderAndThenAFollower(t *testing.T) { testLostMachines(t, false) }
+
+func TestOnHostsChatLearnsOfALostFollowerAndThenTheLeader(t *testing.T) {
+	onlyInSoak(t)
+	testLostMachines(t, true)
+}
+
 // The survivor has joined, so it has the receiver only from the stored settings.
-func TestOnHostsChatLearnsOfEachLostMachine(t *testing.T) {
-	t.Parallel()
-	for _, role := range []string{"leader", "follower"} {
-		t.Run(role, func(t *testing.T) {
-			if role == "follower" {
-				onlyInSoak(t)
-			}
-			m := startChatMachines(t)
-			first := m.awaitHealthy()
-			survivor := 1 + first%2
-			second := 3 - first - survivor
-			if role == "follower" {
-				first, second = second, first
-			}
-			m.powerOff(first)
-			m.awaitChat(0, 90*time.Second, "NodeLost", nodeName(first))
-			m.mustKeepChatAt(1, pick(t, 0, 3*time.Minute))
-
-			m.powerOff(second)
-			m.awaitChat(1, 75*time.Second, "NoLeader", coordinatorName(survivor))
-			m.mustKeepChatAt(2, 0)
-
-			m.powerOn(first)
-			m.powerOn(second)
-			m.awaitChat(2, machinesPatience, "reaches no leader", coordinatorName(survivor), "resolved")
-			m.awaitChat(2, machinesPatience, nodeName(first), "resolved")
-			seen := m.awaitChat(2, machinesPatience, "MonitoringGap")
-			m.mustKeepChatAt(seen, pick(t, 0, 3*time.Minute))
-			m.mustHaveSingleWriters()
-		})
+func testLostMachines(t *testing.T, followerFirst bool) {
+	m := startChatMachines(t)
+	first := m.awaitHealthy()
+	survivor := 1 + first%2
+	second := 3 - first - survivor
+	if followerFirst {
+		first, second = second, first
 	}
+	m.powerOff(first)
+	m.awaitChat(0, 90*time.Second, "NodeLost", nodeName(first))
+	m.mustKeepChatAt(1, pick(t, 0, 3*time.Minute))
+
+	m.powerOff(second)
+	m.awaitChat(1, 75*time.Second, "NoLeader", coordinatorName(survivor))
+	m.mustKeepChatAt(2, 0)
+
+	m.powerOn(first)
+	m.powerOn(second)
+	m.awaitChat(2, machinesPatience, "reaches no leader", coordinatorName(survivor), "resolved")
+	m.awaitChat(2, machinesPatience, nodeName(first), "resolved")
+	seen := m.awaitChat(2, machinesPatience, "MonitoringGap")
+	m.mustKeepChatAt(seen, pick(t, 0, 3*time.Minute))
+	m.mustHaveSingleWriters()
 }
 
 func TestOnHostsNoLeaderNeedsNoStore(t *testing.T) {

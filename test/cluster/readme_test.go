@@ -140,10 +140,8 @@ func (s *shell) start(line string) (output func() string) {
 
 func (s *shell) eventually(what string, done func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(200 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatal("timed out waiting for " + what)
-		}
+	if !poll(time.Minute, 200*time.Millisecond, done) {
+		s.t.Fatal("timed out waiting for " + what)
 	}
 }
 
