@@ -16,10 +16,10 @@ e2e  := -parallel 7 ./test/cluster/...
 # The packages with the longest tests come first, so that they start first.
 rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-serial := alert/rules|test/promise|test/workloads|checks/verdict|leader/failover|leader/placement|internal/fence|internal/manifest
+serial := alert/rules|test/(mutants|promise|structure|workloads)|checks/verdict|leader/(failover|placement)|internal/(fence|manifest)
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # The tests of these packages use fake time or none, so CI can run them with the lowest priority.
-untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)|test/(mutants|structure)
+untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
 race_test = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short
@@ -313,8 +313,8 @@ fresh: ## run demo, test and test-cluster in fresh clones with empty caches, as 
 tools-ci: ## install the tests' system dependencies with apt-get
 	internal/tools/install.sh
 
+ci_untimed := lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race test-race-untimed
 .PHONY: ci
 ci: ## run all checks that a change must pass
-	internal/tools/ci.sh test \
-		'test-cluster test-user-quick / lint lint-workflows gen-check proto-check crosscheck oracle model build-arm64 build-race test-race-untimed' \
-		compare-recorded compare-checks-recorded test-slow fuzz test-race-timed
+	internal/tools/ci.sh test 'test-cluster / $(ci_untimed)' 'test-user-quick compare-recorded compare-checks-recorded / fuzz' \
+		test-slow test-race-timed

@@ -25,6 +25,9 @@ func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(dat
 
 // The expected files follow layer.md of the OCI image specification. Cases that the specification does not cover follow docs/images.md.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	t.Parallel()
 	const gone = ""
 	layer := func(files ...file) []v1.Layer { return []v1.Layer{imagetest.Layer(t, files...)} }
@@ -127,6 +130,9 @@ func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 }
 
 func TestNonRootUserGetsTheSameFiles(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	if os.Geteuid() != 0 {
 		t.Skip("all tests run as an ordinary user already")
 	}

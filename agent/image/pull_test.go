@@ -100,6 +100,9 @@ func TestPullChoosesTheNodesPlatform(t *testing.T) {
 }
 
 func TestInvalidImagesAreRefusedAndLeaveNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	s, reg := newStore(t), imagetest.NewRegistry(t)
 	good := imagetest.Layer(t, file{Name: "f"})
 	with := func(layers ...v1.Layer) v1.Image {

@@ -149,6 +149,9 @@ func TestBlockedWatchKeepsNoOldObjects(t *testing.T) {
 }
 
 func TestPagesOfEveryKindEndAt2MiB(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	for _, k := range kind.All() {
 		t.Run(k.Name, func(t *testing.T) {
 			w := serve(t)

@@ -164,6 +164,9 @@ func TestAssignmentMarksAPodThatHasMoved(t *testing.T) {
 }
 
 func TestOneChangeAmongManyServicesSendsOneService(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes too many steps for the race detector")
+	}
 	const services, changes = 5000, 100
 	w := serve(t)
 	for i := range 4 * services {

@@ -671,6 +671,9 @@ func TestDeploymentPodsAreCreatedAndDeleted(t *testing.T) {
 }
 
 func TestNodePollsAreFairAndRateLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes too many steps for the race detector")
+	}
 	const nodes = 1200
 	lead(t, nodes, func(w *world) {
 		w.mu.Lock()

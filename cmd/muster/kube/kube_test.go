@@ -58,6 +58,9 @@ func TestListReadsEveryPage(t *testing.T) {
 }
 
 func TestAFailedPageFailsTheList(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	endless := `{"kind": "NodeList", "metadata": {"continue": "a"}}` + strings.Repeat(" ", 8<<20)
 	for _, tc := range []struct {
 		code       int

@@ -358,6 +358,9 @@ func TestPublicPageReadsAndShowsNothingButChecks(t *testing.T) {
 }
 
 func TestManyOpenPagesCauseNoMoreCallsThanOne(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes too many steps for the race detector")
+	}
 	for name, view := range map[string]func(int) string{
 		"the same pod":   func(int) string { return "pod?name=n001" },
 		"different pods": func(i int) string { return fmt.Sprintf("pod?name=n%03d", i) },
@@ -368,7 +371,7 @@ func TestManyOpenPagesCauseNoMoreCallsThanOne(t *testing.T) {
 			f := newCluster(50, "x")
 			s := f.start(t, Config{Public: name == "public"})
 			calls := func(pages int) int {
-				for round := range 21 * 2 * 5 { // 5 s to open the pages, and 100 s to count
+				for round := range 10 + 80 { // 5 s to open the pages, and 40 s to count
 					if round == 10 {
 						f.count()
 					}

@@ -52,6 +52,9 @@ var faults = []struct {
 }
 
 func TestAProblemGivesOneAlertAndOneEndDespiteFlappingAndTakeovers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes too many steps for the race detector")
+	}
 	for seed := range 10 * len(faults) {
 		fault := faults[seed%len(faults)]
 		inCluster(t, fmt.Sprint(fault.alert, seed), func(f *fixture) {

@@ -231,6 +231,9 @@ func TestStoreRecoversAfterEtcdOutage(t *testing.T) {
 }
 
 func TestFullExternalEtcdReturnsErrFull(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	t.Parallel()
 	db := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{QuotaBytes: minQuota})))
 	var err error

@@ -77,6 +77,9 @@ func TestPreloadFreesEachValueAfterDecodingIt(t *testing.T) {
 }
 
 func TestPagesOfLargeRecordsAreLimitedInBytes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	const small, large = 10 * store.MaxOps, 64
 	s := open(t, t.TempDir(), 0)
 	for i := 0; i < small; i += store.MaxOps { // they come first, and must not enlarge the pages of the next family

@@ -36,6 +36,9 @@ func samples() [][]store.Write {
 // fillUp writes new keys until the store refuses the priority.
 func fillUp(t *testing.T, s *Store, p priority) {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	w := samples()[p][0]
 	for i := range 1000 {
 		w.Key.Name = fmt.Sprint(i)
@@ -74,6 +77,9 @@ func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
 // The quota of etcd 3.7.5 limits the file, and not the size in use (storage/quota.go). bbolt needs adjacent pages for a value, so with
 // values of 400 KiB the file grows although up to a fifth of it is free.
 func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	t.Parallel()
 	const quota = 16 << 20
 	server := etcdtest.Start(t, etcdtest.Config{QuotaBytes: quota})

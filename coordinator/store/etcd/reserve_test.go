@@ -142,6 +142,9 @@ func TestStoreSurvivesAFullDisk(t *testing.T) {
 }
 
 func TestObsoleteSegmentsAreDeleted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves too many bytes for the race detector")
+	}
 	dir := t.TempDir()
 	s := open(t, dir, 0)
 	var revision int64
