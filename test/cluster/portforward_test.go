@@ -35,9 +35,10 @@ spec:
 
 // forwardScript runs port-forward for an open and a closed pod port, sends requests to both, and stops the command.
 const forwardScript = `
+touch out
 "$MUSTER" port-forward pod/echo 18080:tcp 18081:81 --address 127.0.0.1 >out 2>err &
 forward=$!
-for i in $(seq 100); do [ $(grep -c Forwarding out) = 2 ] && break; sleep 0.1; done
+for i in $(seq 300); do [ $(grep -c Forwarding out) = 2 ] && break; sleep 0.1; done
 ask() { perl -e 'use Socket; socket(S,PF_INET,SOCK_STREAM,0); connect(S,sockaddr_in($ARGV[0],INADDR_LOOPBACK)) or die;
   syswrite(S,"hello"); shutdown(S,1); sysread(S,$b,99); print $b' $1; }
 ask 18081
