@@ -153,6 +153,7 @@ func TestQuietConnectionLastsAndASilentOneBreaksAfterAnUnansweredPing(t *testing
 				t.Fatal(err)
 			}
 		}
+		synctest.Wait() // a ping is due at the same instant, and must get its response
 		close(l.cut)
 		began := time.Now()
 		err := s.RecvMsg(m)
