@@ -33,7 +33,7 @@ func TestDevSurvivesTheLossOfItsLeaderAndStartsAgain(t *testing.T) {
 			return strings.Contains(out, leader+" is unreachable") && strings.Contains(out, "AT RISK")
 		})
 	})
-	t.Run("second start, without the flag", func(t *testing.T) {
+	t.Run("second start, without --coordinators", func(t *testing.T) {
 		s := &shell{t, s.dir, s.env, s.port}
 		s.startDev("muster dev --nodes 1 --check-trace=false" + dev)
 		allVote(s)

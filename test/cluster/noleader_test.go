@@ -41,7 +41,7 @@ func startChatMachines(t *testing.T, options ...Option) *machines {
 	return m
 }
 
-// These are no subtests, because parallel subtests start after all other tests, and these take minutes.
+// These two tests take minutes. As parallel subtests they would start last, and prolong the whole run.
 func TestOnHostsChatLearnsOfALostLeaderAndThenAFollower(t *testing.T) { testLostMachines(t, false) }
 
 func TestOnHostsChatLearnsOfALostFollowerAndThenTheLeader(t *testing.T) {

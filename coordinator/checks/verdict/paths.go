@@ -121,8 +121,8 @@ func (t *trace) predates(failure time.Time) bool {
 	return failure.After(t.asked) || t.passing && t.path != nil && t.path.Reached
 }
 
-// nextPath returns the path that a vote is to show. Until it passes, only another broken path replaces a broken one, because the
-// fault may have ended before the vote. It never shows a complete path from before its failure.
+// nextPath returns the path that a vote is to show. A vote that does not pass keeps a broken path until another broken one
+// arrives: a later trace may be complete only because the fault has ended. Such a vote shows no complete path from before its failure.
 func (v *voteState) nextPath(now time.Time) *spec.Path {
 	path := v.trace.result(now)
 	switch {
@@ -189,7 +189,7 @@ func networkOf(address string) netip.Prefix {
 }
 
 // store adds the result of a request to the target's current transition. It stores the whole vote, which may have begun to fail since.
-// A stored vote that fails stays so. It replaces the record's slices, because readers share them.
+// It keeps a stored failing vote. It replaces the record's slices, because readers share them.
 func (p *Paths) store(target *targetState, vote *voteState, now time.Time) {
 	votes, i := target.storedVote(vote.node)
 	if i < 0 || vote.path == nil || vote.trace.handle == 0 || votes[i].Vote == spec.VoteFail && !vote.fails() {

@@ -74,6 +74,7 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{}) // etcd's own quota still applies
 		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
 		// etcd's quota counts the whole file, whose free pages may be too scattered for a large value.
+		// Frames and users' objects may fill it to 85% of etcd's quota, and muster's own objects to 95%.
 		if size := status.GetDbSize(); quota > 0 && size >= quota+quota/16+quota/8*int64(max(p, userObjects)) {
 			return fmt.Errorf("%w: etcd's file has %d MiB, which is near its quota", store.ErrFull, size>>20)
 		}
