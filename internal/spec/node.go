@@ -53,6 +53,8 @@ type NodeInfo struct {
 	CheckVersion int32
 	// CheckTrace is true if the node traces paths on request.
 	CheckTrace bool `json:",omitempty"`
+	// TestsPaths is true if the agent serves a PathTest, and echoes the large datagrams of such tests. An older agent does neither.
+	TestsPaths bool `json:",omitempty"`
 	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.
 	Outpost bool
 	// ReservedPorts has at most MaxReservedPorts ports in each list.
@@ -131,7 +133,11 @@ const (
 	VerdictUnreachable Verdict = "Unreachable"
 	VerdictAgentDown   Verdict = "AgentDown"
 	VerdictLost        Verdict = "Lost"
+	VerdictPartitioned Verdict = "Partitioned"
 )
+
+// Renews reports whether a node with this verdict renews its lease. Its agent then runs the pods and reports on them.
+func (v Verdict) Renews() bool { return v == VerdictReady || v == VerdictPartitioned }
 
 // UnreachableReason is the reason why a node has the verdict Unreachable.
 type UnreachableReason string
@@ -161,6 +167,8 @@ type NodeStatus struct {
 	// Frozen is true if failover is paused, and the loss of this node was one of the causes. A new leader reads this field to
 	// continue the pause.
 	Frozen bool
+	// Paths is nil until the node's paths have been tested.
+	Paths *NodePaths `json:",omitempty"`
 }
 
 // Binding is the record that assigns a pod to a node. The epoch of a binding is the store revision at which the record was
@@ -193,7 +201,7 @@ const (
 // Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
-	// Reason appears in events. It is drain, move, taint, shutdown or cannot-start.
+	// Reason appears in events. It is drain, move, taint, shutdown, cannot-start or Partitioned.
 	Reason string
 }
 

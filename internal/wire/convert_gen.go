@@ -595,6 +595,7 @@ func (c *decoding) nodeInfo(context *parser, source *v11.NodeInfo) *spec.NodeInf
 		specNodeInfo.CheckHandlers = decodeCheckHandlers((*source).CheckHandlers)
 		specNodeInfo.CheckVersion = (*source).CheckVersion
 		specNodeInfo.CheckTrace = (*source).CheckTrace
+		specNodeInfo.TestsPaths = (*source).TestsPaths
 		specNodeInfo.Outpost = (*source).Outpost
 		specNodeInfo.ReservedPorts = c.pMusterv1ReservedPortsToSpecReservedPorts((*source).ReservedPorts)
 		specNodeInfo.CannotStart = (*source).CannotStart
@@ -645,6 +646,7 @@ func (c *decoding) nodeStatus(context *parser, source *v11.NodeStatus) *spec.Nod
 		specNodeStatus.PodsNotReady = (*source).PodsNotReady
 		specNodeStatus.Member = decodeMemberState(context, (*source).Member)
 		specNodeStatus.Frozen = (*source).Frozen
+		specNodeStatus.Paths = c.pMusterv1NodePathsToPSpecNodePaths((*source).Paths, context)
 		pSpecNodeStatus = &specNodeStatus
 	}
 	return pSpecNodeStatus
@@ -708,6 +710,16 @@ func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v11.Affinity, context
 		specAffinity.PodAnti = c.pMusterv1PodAffinityToSpecPodAffinity((*source).PodAnti, context)
 	}
 	return specAffinity
+}
+func (c *decoding) pMusterv1BlockedPathToSpecBlockedPath(source *v11.BlockedPath, context *parser) spec.BlockedPath {
+	var specBlockedPath spec.BlockedPath
+	if source != nil {
+		specBlockedPath.Path = decodeNodePath(context, (*source).Path)
+		specBlockedPath.Direction = decodePathDirection(context, (*source).Direction)
+		specBlockedPath.Outcome = decodePathOutcome(context, (*source).Outcome)
+		specBlockedPath.Witnesses = (*source).Witnesses
+	}
+	return specBlockedPath
 }
 func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v11.CheckAttempt, context *parser) *spec.CheckAttempt {
 	var pSpecCheckAttempt *spec.CheckAttempt
@@ -1379,6 +1391,22 @@ func (c *decoding) pMusterv1NodeImageToSpecNodeImage(source *v11.NodeImage) spec
 	}
 	return specNodeImage
 }
+func (c *decoding) pMusterv1NodePathsToPSpecNodePaths(source *v11.NodePaths, context *parser) *spec.NodePaths {
+	var pSpecNodePaths *spec.NodePaths
+	if source != nil {
+		var specNodePaths spec.NodePaths
+		specNodePaths.Mesh = (*source).Mesh
+		if (*source).Blocked != nil {
+			specNodePaths.Blocked = make([]spec.BlockedPath, len((*source).Blocked))
+			for i := 0; i < len((*source).Blocked); i++ {
+				specNodePaths.Blocked[i] = c.pMusterv1BlockedPathToSpecBlockedPath((*source).Blocked[i], context)
+			}
+		}
+		specNodePaths.Message = (*source).Message
+		pSpecNodePaths = &specNodePaths
+	}
+	return pSpecNodePaths
+}
 func (c *decoding) pMusterv1NodeRequirementToSpecNodeRequirement(source *v11.NodeRequirement, context *parser) spec.NodeRequirement {
 	var specNodeRequirement spec.NodeRequirement
 	if source != nil {
@@ -1833,6 +1861,42 @@ func (c *decoding) path(context *parser, source *v11.Path) *spec.Path {
 		pSpecPath = &specPath
 	}
 	return pSpecPath
+}
+func (c *decoding) pathReport(context *parser, source *v1.PathReport) *spec.PathReport {
+	var pSpecPathReport *spec.PathReport
+	if source != nil {
+		var specPathReport spec.PathReport
+		specPathReport.Guard = decodePathOutcome(context, (*source).Guard)
+		specPathReport.GossipUDP = decodePathOutcome(context, (*source).GossipUdp)
+		specPathReport.GossipTCP = decodePathOutcome(context, (*source).GossipTcp)
+		specPathReport.PodNetwork = decodePathOutcome(context, (*source).PodNetwork)
+		specPathReport.AgentRuns = (*source).AgentRuns
+		specPathReport.PodsRun = (*source).PodsRun
+		pSpecPathReport = &specPathReport
+	}
+	return pSpecPathReport
+}
+func (c *decoding) pathTest(context *parser, source *v1.PathTest) *spec.PathTest {
+	var pSpecPathTest *spec.PathTest
+	if source != nil {
+		var specPathTest spec.PathTest
+		specPathTest.Mode = decodePathTestMode(context, (*source).Mode)
+		if (*source).Paths != nil {
+			specPathTest.Paths = make([]spec.NodePath, len((*source).Paths))
+			for i := 0; i < len((*source).Paths); i++ {
+				specPathTest.Paths[i] = decodeNodePath(context, (*source).Paths[i])
+			}
+		}
+		specPathTest.Target = (*source).Target
+		specPathTest.BootID = (*source).BootId
+		specPathTest.Address = (*source).Address
+		specPathTest.GuardAddress = (*source).GuardAddress
+		specPathTest.GossipAddress = (*source).GossipAddress
+		specPathTest.PodCIDR = (*source).PodCidr
+		specPathTest.Echoes = (*source).Echoes
+		pSpecPathTest = &specPathTest
+	}
+	return pSpecPathTest
 }
 func (c *decoding) persistentVolume(context *parser, source *v11.PersistentVolume) *spec.PersistentVolume {
 	var pSpecPersistentVolume *spec.PersistentVolume
@@ -2999,6 +3063,7 @@ func (c *encoding) nodeInfo(source *spec.NodeInfo) *v11.NodeInfo {
 		musterv1NodeInfo.Shared = encodeSharedStorage((*source).Shared)
 		musterv1NodeInfo.CheckVersion = (*source).CheckVersion
 		musterv1NodeInfo.CheckTrace = (*source).CheckTrace
+		musterv1NodeInfo.TestsPaths = (*source).TestsPaths
 		pMusterv1NodeInfo = &musterv1NodeInfo
 	}
 	return pMusterv1NodeInfo
@@ -3033,6 +3098,7 @@ func (c *encoding) nodeStatus(source *spec.NodeStatus) *v11.NodeStatus {
 		musterv1NodeStatus.PodsNotReady = (*source).PodsNotReady
 		musterv1NodeStatus.Member = encodeMemberState((*source).Member)
 		musterv1NodeStatus.Frozen = (*source).Frozen
+		musterv1NodeStatus.Paths = c.pSpecNodePathsToPMusterv1NodePaths((*source).Paths)
 		pMusterv1NodeStatus = &musterv1NodeStatus
 	}
 	return pMusterv1NodeStatus
@@ -3240,6 +3306,22 @@ func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v11.
 	}
 	return pMusterv1KeyReference
 }
+func (c *encoding) pSpecNodePathsToPMusterv1NodePaths(source *spec.NodePaths) *v11.NodePaths {
+	var pMusterv1NodePaths *v11.NodePaths
+	if source != nil {
+		var musterv1NodePaths v11.NodePaths
+		musterv1NodePaths.Mesh = (*source).Mesh
+		if (*source).Blocked != nil {
+			musterv1NodePaths.Blocked = make([]*v11.BlockedPath, len((*source).Blocked))
+			for i := 0; i < len((*source).Blocked); i++ {
+				musterv1NodePaths.Blocked[i] = c.specBlockedPathToPMusterv1BlockedPath((*source).Blocked[i])
+			}
+		}
+		musterv1NodePaths.Message = (*source).Message
+		pMusterv1NodePaths = &musterv1NodePaths
+	}
+	return pMusterv1NodePaths
+}
 func (c *encoding) pSpecNodeSelectorToPMusterv1NodeSelector(source *spec.NodeSelector) *v11.NodeSelector {
 	var pMusterv1NodeSelector *v11.NodeSelector
 	if source != nil {
@@ -3370,6 +3452,42 @@ func (c *encoding) pathHop(source spec.PathHop) *v11.PathHop {
 	musterv1PathHop.Address = source.Address
 	musterv1PathHop.Rtt = unsetIfZero(source.RTT)
 	return &musterv1PathHop
+}
+func (c *encoding) pathReport(source *spec.PathReport) *v1.PathReport {
+	var pAgentv1PathReport *v1.PathReport
+	if source != nil {
+		var agentv1PathReport v1.PathReport
+		agentv1PathReport.Guard = encodePathOutcome((*source).Guard)
+		agentv1PathReport.GossipUdp = encodePathOutcome((*source).GossipUDP)
+		agentv1PathReport.GossipTcp = encodePathOutcome((*source).GossipTCP)
+		agentv1PathReport.PodNetwork = encodePathOutcome((*source).PodNetwork)
+		agentv1PathReport.AgentRuns = (*source).AgentRuns
+		agentv1PathReport.PodsRun = (*source).PodsRun
+		pAgentv1PathReport = &agentv1PathReport
+	}
+	return pAgentv1PathReport
+}
+func (c *encoding) pathTest(source *spec.PathTest) *v1.PathTest {
+	var pAgentv1PathTest *v1.PathTest
+	if source != nil {
+		var agentv1PathTest v1.PathTest
+		agentv1PathTest.Mode = encodePathTestMode((*source).Mode)
+		if (*source).Paths != nil {
+			agentv1PathTest.Paths = make([]v11.NodePath, len((*source).Paths))
+			for i := 0; i < len((*source).Paths); i++ {
+				agentv1PathTest.Paths[i] = encodeNodePath((*source).Paths[i])
+			}
+		}
+		agentv1PathTest.Target = (*source).Target
+		agentv1PathTest.BootId = (*source).BootID
+		agentv1PathTest.Address = (*source).Address
+		agentv1PathTest.GuardAddress = (*source).GuardAddress
+		agentv1PathTest.GossipAddress = (*source).GossipAddress
+		agentv1PathTest.PodCidr = (*source).PodCIDR
+		agentv1PathTest.Echoes = (*source).Echoes
+		pAgentv1PathTest = &agentv1PathTest
+	}
+	return pAgentv1PathTest
 }
 func (c *encoding) persistentVolume(source *spec.PersistentVolume) *v11.PersistentVolume {
 	var pMusterv1PersistentVolume *v11.PersistentVolume
@@ -3732,6 +3850,14 @@ func (c *encoding) specAssignedVolumeToPAgentv1AssignedVolume(source spec.Assign
 	agentv1AssignedVolume.StorageBytes = source.StorageBytes
 	agentv1AssignedVolume.SharedId = source.SharedID
 	return &agentv1AssignedVolume
+}
+func (c *encoding) specBlockedPathToPMusterv1BlockedPath(source spec.BlockedPath) *v11.BlockedPath {
+	var musterv1BlockedPath v11.BlockedPath
+	musterv1BlockedPath.Path = encodeNodePath(source.Path)
+	musterv1BlockedPath.Direction = encodePathDirection(source.Direction)
+	musterv1BlockedPath.Outcome = encodePathOutcome(source.Outcome)
+	musterv1BlockedPath.Witnesses = source.Witnesses
+	return &musterv1BlockedPath
 }
 func (c *encoding) specCheckDayToPMusterv1CheckDay(source spec.CheckDay) *v11.CheckDay {
 	var musterv1CheckDay v11.CheckDay

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -28,6 +29,11 @@ var (
 	encodeFailoverCause, decodeFailoverCause         = byText[musterv1.FailoverCause, string](optional)
 	encodeEventType, decodeEventType                 = byText[musterv1.EventType, string](optional)
 	encodeEventSource, decodeEventSource             = byText[musterv1.EventSource, string](optional)
+
+	encodeNodePath, decodeNodePath           = byText[musterv1.NodePath, spec.NodePath](required)
+	encodePathOutcome, decodePathOutcome     = byText[musterv1.PathOutcome, spec.PathOutcome](optional)
+	encodePathDirection, decodePathDirection = byText[musterv1.PathDirection, spec.PathDirection](required)
+	encodePathTestMode, decodePathTestMode   = byText[agentv1.PathTestMode, spec.PathTestMode](required)
 
 	encodePhase, decodePhase                         = byText[musterv1.PodPhase, spec.Phase](optional)
 	encodeConditionStatus, decodeConditionStatus     = byText[musterv1.ConditionStatus, spec.ConditionStatus](optional)

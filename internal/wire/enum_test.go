@@ -27,7 +27,7 @@ var (
 	configKinds   = []string{spec.KindConfigMap, spec.KindSecret}
 	filesKinds    = []string{spec.FilesConfigMap, spec.FilesSecret, spec.FilesDownwardAPI, spec.FilesProjected}
 	hostPathTypes = []string{"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice"}
-	stopReasons   = []string{"drain", "move", "taint", "shutdown", "cannot-start"}
+	stopReasons   = []string{"drain", "move", "taint", "shutdown", "cannot-start", "Partitioned"}
 )
 
 // closedSets lists the values of the string fields in package spec that are enums in the API.

@@ -41,6 +41,8 @@ var (
 	NodeInfoToProto           = enc.nodeInfo
 	NodeLeaseToProto          = enc.nodeLease
 	NodeStatusToProto         = enc.nodeStatus
+	PathTestToProto           = enc.pathTest
+	PathReportToProto         = enc.pathReport
 	NodeToProto               = enc.node
 	NoticeStatusToProto       = enc.noticeStatus
 	NoticeToProto             = enc.notice
@@ -73,6 +75,8 @@ var (
 	NodeFromProto                = parseWith(dec.node)
 	NodeLeaseFromProto           = parseWith(dec.nodeLease)
 	NodeStatusFromProto          = parseWith(dec.nodeStatus)
+	PathTestFromProto            = parseWith(dec.pathTest)
+	PathReportFromProto          = parseWith(dec.pathReport)
 	NoticeFromProto              = parseWith(dec.notice)
 	NoticeStatusFromProto        = parseWith(dec.noticeStatus)
 	PodDisruptionBudgetFromProto = parseWith(dec.budget)

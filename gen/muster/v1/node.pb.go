@@ -204,6 +204,8 @@ const (
 	NodeVerdict_NODE_VERDICT_AGENT_DOWN NodeVerdict = 3
 	// The node is considered dead, and its pods fail over.
 	NodeVerdict_NODE_VERDICT_LOST NodeVerdict = 4
+	// The agent renews its lease, but the other nodes can't reach the node. Its pods leave their Services, and move 30s later.
+	NodeVerdict_NODE_VERDICT_PARTITIONED NodeVerdict = 5
 )
 
 // Enum value maps for NodeVerdict.
@@ -214,6 +216,7 @@ var (
 		2: "NODE_VERDICT_UNREACHABLE",
 		3: "NODE_VERDICT_AGENT_DOWN",
 		4: "NODE_VERDICT_LOST",
+		5: "NODE_VERDICT_PARTITIONED",
 	}
 	NodeVerdict_value = map[string]int32{
 		"NODE_VERDICT_UNSPECIFIED": 0,
@@ -221,6 +224,7 @@ var (
 		"NODE_VERDICT_UNREACHABLE": 2,
 		"NODE_VERDICT_AGENT_DOWN":  3,
 		"NODE_VERDICT_LOST":        4,
+		"NODE_VERDICT_PARTITIONED": 5,
 	}
 )
 
@@ -365,6 +369,193 @@ func (UnreachableReason) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_node_proto_rawDescGZIP(), []int{5}
 }
 
+// NodePath is a way in which other machines reach a node.
+type NodePath int32
+
+const (
+	// This value is never stored.
+	NodePath_NODE_PATH_UNSPECIFIED NodePath = 0
+	// TCP to the node's guard.
+	NodePath_NODE_PATH_GUARD NodePath = 1
+	// UDP to the gossip port.
+	NodePath_NODE_PATH_GOSSIP_UDP NodePath = 2
+	// TCP to the gossip port.
+	NodePath_NODE_PATH_GOSSIP_TCP NodePath = 3
+	// From a pod's address on another node to a pod's address on this node.
+	NodePath_NODE_PATH_POD_NETWORK NodePath = 4
+)
+
+// Enum value maps for NodePath.
+var (
+	NodePath_name = map[int32]string{
+		0: "NODE_PATH_UNSPECIFIED",
+		1: "NODE_PATH_GUARD",
+		2: "NODE_PATH_GOSSIP_UDP",
+		3: "NODE_PATH_GOSSIP_TCP",
+		4: "NODE_PATH_POD_NETWORK",
+	}
+	NodePath_value = map[string]int32{
+		"NODE_PATH_UNSPECIFIED": 0,
+		"NODE_PATH_GUARD":       1,
+		"NODE_PATH_GOSSIP_UDP":  2,
+		"NODE_PATH_GOSSIP_TCP":  3,
+		"NODE_PATH_POD_NETWORK": 4,
+	}
+)
+
+func (x NodePath) Enum() *NodePath {
+	p := new(NodePath)
+	*p = x
+	return p
+}
+
+func (x NodePath) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (NodePath) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[6].Descriptor()
+}
+
+func (NodePath) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[6]
+}
+
+func (x NodePath) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use NodePath.Descriptor instead.
+func (NodePath) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+}
+
+// PathOutcome is the result of testing one NodePath.
+type PathOutcome int32
+
+const (
+	// The path was not tested.
+	PathOutcome_PATH_OUTCOME_UNSPECIFIED PathOutcome = 0
+	// The node has answered.
+	PathOutcome_PATH_OUTCOME_ANSWERED PathOutcome = 1
+	// The node has answered small packets, but none of full size.
+	PathOutcome_PATH_OUTCOME_SMALL_ONLY PathOutcome = 2
+	// No answer has arrived in time.
+	PathOutcome_PATH_OUTCOME_SILENT PathOutcome = 3
+	// The node's kernel or a firewall has refused the connection.
+	PathOutcome_PATH_OUTCOME_REFUSED PathOutcome = 4
+	// A machine with another boot ID has answered.
+	PathOutcome_PATH_OUTCOME_OTHER_MACHINE PathOutcome = 5
+)
+
+// Enum value maps for PathOutcome.
+var (
+	PathOutcome_name = map[int32]string{
+		0: "PATH_OUTCOME_UNSPECIFIED",
+		1: "PATH_OUTCOME_ANSWERED",
+		2: "PATH_OUTCOME_SMALL_ONLY",
+		3: "PATH_OUTCOME_SILENT",
+		4: "PATH_OUTCOME_REFUSED",
+		5: "PATH_OUTCOME_OTHER_MACHINE",
+	}
+	PathOutcome_value = map[string]int32{
+		"PATH_OUTCOME_UNSPECIFIED":   0,
+		"PATH_OUTCOME_ANSWERED":      1,
+		"PATH_OUTCOME_SMALL_ONLY":    2,
+		"PATH_OUTCOME_SILENT":        3,
+		"PATH_OUTCOME_REFUSED":       4,
+		"PATH_OUTCOME_OTHER_MACHINE": 5,
+	}
+)
+
+func (x PathOutcome) Enum() *PathOutcome {
+	p := new(PathOutcome)
+	*p = x
+	return p
+}
+
+func (x PathOutcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PathOutcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[7].Descriptor()
+}
+
+func (PathOutcome) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[7]
+}
+
+func (x PathOutcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PathOutcome.Descriptor instead.
+func (PathOutcome) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+}
+
+// PathDirection names the two ends of a tested path.
+type PathDirection int32
+
+const (
+	// This value is never stored.
+	PathDirection_PATH_DIRECTION_UNSPECIFIED PathDirection = 0
+	// From the leading coordinator to the node.
+	PathDirection_PATH_DIRECTION_FROM_COORDINATOR PathDirection = 1
+	// From the node to the leading coordinator.
+	PathDirection_PATH_DIRECTION_TO_COORDINATOR PathDirection = 2
+	// From all nodes that were asked, to the node.
+	PathDirection_PATH_DIRECTION_FROM_NODES PathDirection = 3
+	// From some nodes to the node. The path works for others.
+	PathDirection_PATH_DIRECTION_FROM_SOME_NODES PathDirection = 4
+)
+
+// Enum value maps for PathDirection.
+var (
+	PathDirection_name = map[int32]string{
+		0: "PATH_DIRECTION_UNSPECIFIED",
+		1: "PATH_DIRECTION_FROM_COORDINATOR",
+		2: "PATH_DIRECTION_TO_COORDINATOR",
+		3: "PATH_DIRECTION_FROM_NODES",
+		4: "PATH_DIRECTION_FROM_SOME_NODES",
+	}
+	PathDirection_value = map[string]int32{
+		"PATH_DIRECTION_UNSPECIFIED":      0,
+		"PATH_DIRECTION_FROM_COORDINATOR": 1,
+		"PATH_DIRECTION_TO_COORDINATOR":   2,
+		"PATH_DIRECTION_FROM_NODES":       3,
+		"PATH_DIRECTION_FROM_SOME_NODES":  4,
+	}
+)
+
+func (x PathDirection) Enum() *PathDirection {
+	p := new(PathDirection)
+	*p = x
+	return p
+}
+
+func (x PathDirection) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PathDirection) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_node_proto_enumTypes[8].Descriptor()
+}
+
+func (PathDirection) Type() protoreflect.EnumType {
+	return &file_muster_v1_node_proto_enumTypes[8]
+}
+
+func (x PathDirection) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PathDirection.Descriptor instead.
+func (PathDirection) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+}
+
 // LeaseState shows whether a node's lease can still be renewed.
 type LeaseState int32
 
@@ -406,11 +597,11 @@ func (x LeaseState) String() string {
 }
 
 func (LeaseState) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_node_proto_enumTypes[6].Descriptor()
+	return file_muster_v1_node_proto_enumTypes[9].Descriptor()
 }
 
 func (LeaseState) Type() protoreflect.EnumType {
-	return &file_muster_v1_node_proto_enumTypes[6]
+	return &file_muster_v1_node_proto_enumTypes[9]
 }
 
 func (x LeaseState) Number() protoreflect.EnumNumber {
@@ -419,7 +610,7 @@ func (x LeaseState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use LeaseState.Descriptor instead.
 func (LeaseState) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 // Node is a machine with an agent.
@@ -621,7 +812,9 @@ type NodeInfo struct {
 	// The version of the settings that the handlers know. The node gets no check with a newer setting, which it would ignore.
 	CheckVersion int32 `protobuf:"varint,50,opt,name=check_version,json=checkVersion,proto3" json:"check_version,omitempty"`
 	// Whether the node traces paths on request. It is false for an older agent, and with --check-trace=false.
-	CheckTrace    bool `protobuf:"varint,51,opt,name=check_trace,json=checkTrace,proto3" json:"check_trace,omitempty"`
+	CheckTrace bool `protobuf:"varint,51,opt,name=check_trace,json=checkTrace,proto3" json:"check_trace,omitempty"`
+	// Whether the agent tests the paths to other nodes on request, and echoes their large datagrams. It is false for an older agent.
+	TestsPaths    bool `protobuf:"varint,52,opt,name=tests_paths,json=testsPaths,proto3" json:"tests_paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -908,6 +1101,13 @@ func (x *NodeInfo) GetCheckTrace() bool {
 	return false
 }
 
+func (x *NodeInfo) GetTestsPaths() bool {
+	if x != nil {
+		return x.TestsPaths
+	}
+	return false
+}
+
 // SharedStorage describes how a node sees the directory of the storage class "shared".
 type SharedStorage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1181,7 +1381,9 @@ type NodeStatus struct {
 	// The node's state according to the gossip protocol.
 	Member MemberState `protobuf:"varint,7,opt,name=member,proto3,enum=muster.v1.MemberState" json:"member,omitempty"`
 	// Whether the node is one of the lost nodes that caused failover to be frozen.
-	Frozen        bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	Frozen bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	// What the tests of the node's network paths have found. It is unset until the first test, and for an outpost.
+	Paths         *NodePaths `protobuf:"bytes,9,opt,name=paths,proto3" json:"paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1265,6 +1467,150 @@ func (x *NodeStatus) GetFrozen() bool {
 	return false
 }
 
+func (x *NodeStatus) GetPaths() *NodePaths {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+// BlockedPath is a path that has failed three tests in a row, while its node renewed its lease.
+type BlockedPath struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The path.
+	Path NodePath `protobuf:"varint,1,opt,name=path,proto3,enum=muster.v1.NodePath" json:"path,omitempty"`
+	// Where the tests began and ended.
+	Direction PathDirection `protobuf:"varint,2,opt,name=direction,proto3,enum=muster.v1.PathDirection" json:"direction,omitempty"`
+	// How the tests failed.
+	Outcome PathOutcome `protobuf:"varint,3,opt,name=outcome,proto3,enum=muster.v1.PathOutcome" json:"outcome,omitempty"`
+	// For FROM_SOME_NODES, up to two nodes whose tests failed.
+	Witnesses     []string `protobuf:"bytes,4,rep,name=witnesses,proto3" json:"witnesses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockedPath) Reset() {
+	*x = BlockedPath{}
+	mi := &file_muster_v1_node_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockedPath) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockedPath) ProtoMessage() {}
+
+func (x *BlockedPath) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockedPath.ProtoReflect.Descriptor instead.
+func (*BlockedPath) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *BlockedPath) GetPath() NodePath {
+	if x != nil {
+		return x.Path
+	}
+	return NodePath_NODE_PATH_UNSPECIFIED
+}
+
+func (x *BlockedPath) GetDirection() PathDirection {
+	if x != nil {
+		return x.Direction
+	}
+	return PathDirection_PATH_DIRECTION_UNSPECIFIED
+}
+
+func (x *BlockedPath) GetOutcome() PathOutcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return PathOutcome_PATH_OUTCOME_UNSPECIFIED
+}
+
+func (x *BlockedPath) GetWitnesses() []string {
+	if x != nil {
+		return x.Witnesses
+	}
+	return nil
+}
+
+// NodePaths is what the tests of a node's paths have found. It is written only when it changes.
+type NodePaths struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies the set of nodes between which paths have worked. It is empty if no other node has ever reached this one.
+	Mesh string `protobuf:"bytes,1,opt,name=mesh,proto3" json:"mesh,omitempty"`
+	// The paths that do not work. If there is one, the node has the condition NetworkBlocked.
+	Blocked []*BlockedPath `protobuf:"bytes,2,rep,name=blocked,proto3" json:"blocked,omitempty"`
+	// The condition's message, with the ports and the remedy. It is empty if no path is blocked. The wording may change.
+	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodePaths) Reset() {
+	*x = NodePaths{}
+	mi := &file_muster_v1_node_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodePaths) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodePaths) ProtoMessage() {}
+
+func (x *NodePaths) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodePaths.ProtoReflect.Descriptor instead.
+func (*NodePaths) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *NodePaths) GetMesh() string {
+	if x != nil {
+		return x.Mesh
+	}
+	return ""
+}
+
+func (x *NodePaths) GetBlocked() []*BlockedPath {
+	if x != nil {
+		return x.Blocked
+	}
+	return nil
+}
+
+func (x *NodePaths) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 // GetNodeRequest is the request of GetNode.
 type GetNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1276,7 +1622,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1634,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[7]
+	mi := &file_muster_v1_node_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1647,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetNodeRequest) GetName() string {
@@ -1322,7 +1668,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1334,7 +1680,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[8]
+	mi := &file_muster_v1_node_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1347,7 +1693,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -1372,7 +1718,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1384,7 +1730,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[9]
+	mi := &file_muster_v1_node_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1397,7 +1743,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListNodesRequest) GetLabelSelector() string {
@@ -1436,7 +1782,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1794,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[10]
+	mi := &file_muster_v1_node_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1807,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -1500,7 +1846,7 @@ type WatchNodesRequest struct {
 
 func (x *WatchNodesRequest) Reset() {
 	*x = WatchNodesRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1512,7 +1858,7 @@ func (x *WatchNodesRequest) String() string {
 func (*WatchNodesRequest) ProtoMessage() {}
 
 func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[11]
+	mi := &file_muster_v1_node_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1525,7 +1871,7 @@ func (x *WatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*WatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *WatchNodesRequest) GetLabelSelector() string {
@@ -1564,7 +1910,7 @@ type WatchNodesResponse struct {
 
 func (x *WatchNodesResponse) Reset() {
 	*x = WatchNodesResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1922,7 @@ func (x *WatchNodesResponse) String() string {
 func (*WatchNodesResponse) ProtoMessage() {}
 
 func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[12]
+	mi := &file_muster_v1_node_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1935,7 @@ func (x *WatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*WatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WatchNodesResponse) GetType() ChangeType {
@@ -1624,7 +1970,7 @@ type UpdateNodeRequest struct {
 
 func (x *UpdateNodeRequest) Reset() {
 	*x = UpdateNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1982,7 @@ func (x *UpdateNodeRequest) String() string {
 func (*UpdateNodeRequest) ProtoMessage() {}
 
 func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[13]
+	mi := &file_muster_v1_node_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1995,7 @@ func (x *UpdateNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *UpdateNodeRequest) GetNode() *Node {
@@ -1672,7 +2018,7 @@ type UpdateNodeResponse struct {
 
 func (x *UpdateNodeResponse) Reset() {
 	*x = UpdateNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +2030,7 @@ func (x *UpdateNodeResponse) String() string {
 func (*UpdateNodeResponse) ProtoMessage() {}
 
 func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[14]
+	mi := &file_muster_v1_node_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +2043,7 @@ func (x *UpdateNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNodeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *UpdateNodeResponse) GetNode() *Node {
@@ -1729,7 +2075,7 @@ type DeleteNodeRequest struct {
 
 func (x *DeleteNodeRequest) Reset() {
 	*x = DeleteNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[15]
+	mi := &file_muster_v1_node_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1741,7 +2087,7 @@ func (x *DeleteNodeRequest) String() string {
 func (*DeleteNodeRequest) ProtoMessage() {}
 
 func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[15]
+	mi := &file_muster_v1_node_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1754,7 +2100,7 @@ func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteNodeRequest) GetName() string {
@@ -1780,7 +2126,7 @@ type DeleteNodeResponse struct {
 
 func (x *DeleteNodeResponse) Reset() {
 	*x = DeleteNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[16]
+	mi := &file_muster_v1_node_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1792,7 +2138,7 @@ func (x *DeleteNodeResponse) String() string {
 func (*DeleteNodeResponse) ProtoMessage() {}
 
 func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[16]
+	mi := &file_muster_v1_node_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1805,7 +2151,7 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{16}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{18}
 }
 
 // NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
@@ -1843,7 +2189,7 @@ type NodeLease struct {
 
 func (x *NodeLease) Reset() {
 	*x = NodeLease{}
-	mi := &file_muster_v1_node_proto_msgTypes[17]
+	mi := &file_muster_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +2201,7 @@ func (x *NodeLease) String() string {
 func (*NodeLease) ProtoMessage() {}
 
 func (x *NodeLease) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[17]
+	mi := &file_muster_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +2214,7 @@ func (x *NodeLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLease.ProtoReflect.Descriptor instead.
 func (*NodeLease) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *NodeLease) GetState() LeaseState {
@@ -1963,7 +2309,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xd4\f\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xf5\f\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2003,7 +2349,9 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x06shared\x181 \x01(\v2\x18.muster.v1.SharedStorageR\x06shared\x12#\n" +
 	"\rcheck_version\x182 \x01(\x05R\fcheckVersion\x12\x1f\n" +
 	"\vcheck_trace\x183 \x01(\bR\n" +
-	"checkTrace\x1a9\n" +
+	"checkTrace\x12\x1f\n" +
+	"\vtests_paths\x184 \x01(\bR\n" +
+	"testsPaths\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -2028,7 +2376,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\tNodeImage\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xc1\x02\n" +
+	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xed\x02\n" +
 	"\n" +
 	"NodeStatus\x120\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x120\n" +
@@ -2037,7 +2385,17 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x12unreachable_reason\x18\b \x01(\x0e2\x1c.muster.v1.UnreachableReasonR\x11unreachableReason\x12$\n" +
 	"\x0epods_not_ready\x18\x04 \x01(\bR\fpodsNotReady\x12.\n" +
 	"\x06member\x18\a \x01(\x0e2\x16.muster.v1.MemberStateR\x06member\x12\x16\n" +
-	"\x06frozen\x18\x06 \x01(\bR\x06frozen\"$\n" +
+	"\x06frozen\x18\x06 \x01(\bR\x06frozen\x12*\n" +
+	"\x05paths\x18\t \x01(\v2\x14.muster.v1.NodePathsR\x05paths\"\xbe\x01\n" +
+	"\vBlockedPath\x12'\n" +
+	"\x04path\x18\x01 \x01(\x0e2\x13.muster.v1.NodePathR\x04path\x126\n" +
+	"\tdirection\x18\x02 \x01(\x0e2\x18.muster.v1.PathDirectionR\tdirection\x120\n" +
+	"\aoutcome\x18\x03 \x01(\x0e2\x16.muster.v1.PathOutcomeR\aoutcome\x12\x1c\n" +
+	"\twitnesses\x18\x04 \x03(\tR\twitnesses\"k\n" +
+	"\tNodePaths\x12\x12\n" +
+	"\x04mesh\x18\x01 \x01(\tR\x04mesh\x120\n" +
+	"\ablocked\x18\x02 \x03(\v2\x16.muster.v1.BlockedPathR\ablocked\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"$\n" +
 	"\x0eGetNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"6\n" +
 	"\x0fGetNodeResponse\x12#\n" +
@@ -2094,13 +2452,14 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\vNetworkMode\x12\x1c\n" +
 	"\x18NETWORK_MODE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11NETWORK_MODE_NONE\x10\x01\x12%\n" +
-	"\x14NETWORK_MODE_HOST_GW\x10\x02\x1a\v\x82\xb5\x18\ahost-gw*\xca\x01\n" +
+	"\x14NETWORK_MODE_HOST_GW\x10\x02\x1a\v\x82\xb5\x18\ahost-gw*\xf9\x01\n" +
 	"\vNodeVerdict\x12\x1c\n" +
 	"\x18NODE_VERDICT_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x12NODE_VERDICT_READY\x10\x01\x1a\t\x82\xb5\x18\x05Ready\x12-\n" +
 	"\x18NODE_VERDICT_UNREACHABLE\x10\x02\x1a\x0f\x82\xb5\x18\vUnreachable\x12*\n" +
 	"\x17NODE_VERDICT_AGENT_DOWN\x10\x03\x1a\r\x82\xb5\x18\tAgentDown\x12\x1f\n" +
-	"\x11NODE_VERDICT_LOST\x10\x04\x1a\b\x82\xb5\x18\x04Lost*q\n" +
+	"\x11NODE_VERDICT_LOST\x10\x04\x1a\b\x82\xb5\x18\x04Lost\x12-\n" +
+	"\x18NODE_VERDICT_PARTITIONED\x10\x05\x1a\x0f\x82\xb5\x18\vPartitioned*q\n" +
 	"\vMemberState\x12\x1c\n" +
 	"\x18MEMBER_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12MEMBER_STATE_ALIVE\x10\x01\x12\x15\n" +
@@ -2111,7 +2470,30 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x1fUNREACHABLE_REASON_SESSION_DOWN\x10\x01\x1a\x0f\x82\xb5\x18\vSessionDown\x126\n" +
 	" UNREACHABLE_REASON_RENEWALS_LATE\x10\x02\x1a\x10\x82\xb5\x18\fRenewalsLate\x12*\n" +
 	"\x1aUNREACHABLE_REASON_CUT_OFF\x10\x03\x1a\n" +
-	"\x82\xb5\x18\x06CutOff*p\n" +
+	"\x82\xb5\x18\x06CutOff*\xba\x01\n" +
+	"\bNodePath\x12\x19\n" +
+	"\x15NODE_PATH_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fNODE_PATH_GUARD\x10\x01\x12(\n" +
+	"\x14NODE_PATH_GOSSIP_UDP\x10\x02\x1a\x0e\x82\xb5\x18\n" +
+	"gossip-udp\x12(\n" +
+	"\x14NODE_PATH_GOSSIP_TCP\x10\x03\x1a\x0e\x82\xb5\x18\n" +
+	"gossip-tcp\x12*\n" +
+	"\x15NODE_PATH_POD_NETWORK\x10\x04\x1a\x0f\x82\xb5\x18\vpod-network*\xd9\x01\n" +
+	"\vPathOutcome\x12\x1c\n" +
+	"\x18PATH_OUTCOME_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15PATH_OUTCOME_ANSWERED\x10\x01\x12+\n" +
+	"\x17PATH_OUTCOME_SMALL_ONLY\x10\x02\x1a\x0e\x82\xb5\x18\n" +
+	"small-only\x12\x17\n" +
+	"\x13PATH_OUTCOME_SILENT\x10\x03\x12\x18\n" +
+	"\x14PATH_OUTCOME_REFUSED\x10\x04\x121\n" +
+	"\x1aPATH_OUTCOME_OTHER_MACHINE\x10\x05\x1a\x11\x82\xb5\x18\rother-machine*\x89\x02\n" +
+	"\rPathDirection\x12\x1e\n" +
+	"\x1aPATH_DIRECTION_UNSPECIFIED\x10\x00\x129\n" +
+	"\x1fPATH_DIRECTION_FROM_COORDINATOR\x10\x01\x1a\x14\x82\xb5\x18\x10from-coordinator\x125\n" +
+	"\x1dPATH_DIRECTION_TO_COORDINATOR\x10\x02\x1a\x12\x82\xb5\x18\x0eto-coordinator\x12-\n" +
+	"\x19PATH_DIRECTION_FROM_NODES\x10\x03\x1a\x0e\x82\xb5\x18\n" +
+	"from-nodes\x127\n" +
+	"\x1ePATH_DIRECTION_FROM_SOME_NODES\x10\x04\x1a\x13\x82\xb5\x18\x0ffrom-some-nodes*p\n" +
 	"\n" +
 	"LeaseState\x12\x1b\n" +
 	"\x17LEASE_STATE_UNSPECIFIED\x10\x00\x12\x14\n" +
@@ -2140,8 +2522,8 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 	return file_muster_v1_node_proto_rawDescData
 }
 
-var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_muster_v1_node_proto_goTypes = []any{
 	(Isolation)(0),                // 0: muster.v1.Isolation
 	(ImageMode)(0),                // 1: muster.v1.ImageMode
@@ -2149,84 +2531,94 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(NodeVerdict)(0),              // 3: muster.v1.NodeVerdict
 	(MemberState)(0),              // 4: muster.v1.MemberState
 	(UnreachableReason)(0),        // 5: muster.v1.UnreachableReason
-	(LeaseState)(0),               // 6: muster.v1.LeaseState
-	(*Node)(nil),                  // 7: muster.v1.Node
-	(*NodeInfo)(nil),              // 8: muster.v1.NodeInfo
-	(*SharedStorage)(nil),         // 9: muster.v1.SharedStorage
-	(*ReservedPorts)(nil),         // 10: muster.v1.ReservedPorts
-	(*HostPolicy)(nil),            // 11: muster.v1.HostPolicy
-	(*NodeImage)(nil),             // 12: muster.v1.NodeImage
-	(*NodeStatus)(nil),            // 13: muster.v1.NodeStatus
-	(*GetNodeRequest)(nil),        // 14: muster.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),       // 15: muster.v1.GetNodeResponse
-	(*ListNodesRequest)(nil),      // 16: muster.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),     // 17: muster.v1.ListNodesResponse
-	(*WatchNodesRequest)(nil),     // 18: muster.v1.WatchNodesRequest
-	(*WatchNodesResponse)(nil),    // 19: muster.v1.WatchNodesResponse
-	(*UpdateNodeRequest)(nil),     // 20: muster.v1.UpdateNodeRequest
-	(*UpdateNodeResponse)(nil),    // 21: muster.v1.UpdateNodeResponse
-	(*DeleteNodeRequest)(nil),     // 22: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 23: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 24: muster.v1.NodeLease
-	nil,                           // 25: muster.v1.NodeInfo.LabelsEntry
-	nil,                           // 26: muster.v1.NodeInfo.VolumesEntry
-	(*ObjectMeta)(nil),            // 27: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 28: muster.v1.Taint
-	(*ResourceList)(nil),          // 29: muster.v1.ResourceList
-	(CheckHandler)(0),             // 30: muster.v1.CheckHandler
-	(*timestamppb.Timestamp)(nil), // 31: google.protobuf.Timestamp
-	(ChangeType)(0),               // 32: muster.v1.ChangeType
-	(WriteResult)(0),              // 33: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 34: google.protobuf.Duration
+	(NodePath)(0),                 // 6: muster.v1.NodePath
+	(PathOutcome)(0),              // 7: muster.v1.PathOutcome
+	(PathDirection)(0),            // 8: muster.v1.PathDirection
+	(LeaseState)(0),               // 9: muster.v1.LeaseState
+	(*Node)(nil),                  // 10: muster.v1.Node
+	(*NodeInfo)(nil),              // 11: muster.v1.NodeInfo
+	(*SharedStorage)(nil),         // 12: muster.v1.SharedStorage
+	(*ReservedPorts)(nil),         // 13: muster.v1.ReservedPorts
+	(*HostPolicy)(nil),            // 14: muster.v1.HostPolicy
+	(*NodeImage)(nil),             // 15: muster.v1.NodeImage
+	(*NodeStatus)(nil),            // 16: muster.v1.NodeStatus
+	(*BlockedPath)(nil),           // 17: muster.v1.BlockedPath
+	(*NodePaths)(nil),             // 18: muster.v1.NodePaths
+	(*GetNodeRequest)(nil),        // 19: muster.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),       // 20: muster.v1.GetNodeResponse
+	(*ListNodesRequest)(nil),      // 21: muster.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),     // 22: muster.v1.ListNodesResponse
+	(*WatchNodesRequest)(nil),     // 23: muster.v1.WatchNodesRequest
+	(*WatchNodesResponse)(nil),    // 24: muster.v1.WatchNodesResponse
+	(*UpdateNodeRequest)(nil),     // 25: muster.v1.UpdateNodeRequest
+	(*UpdateNodeResponse)(nil),    // 26: muster.v1.UpdateNodeResponse
+	(*DeleteNodeRequest)(nil),     // 27: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),    // 28: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),             // 29: muster.v1.NodeLease
+	nil,                           // 30: muster.v1.NodeInfo.LabelsEntry
+	nil,                           // 31: muster.v1.NodeInfo.VolumesEntry
+	(*ObjectMeta)(nil),            // 32: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 33: muster.v1.Taint
+	(*ResourceList)(nil),          // 34: muster.v1.ResourceList
+	(CheckHandler)(0),             // 35: muster.v1.CheckHandler
+	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
+	(ChangeType)(0),               // 37: muster.v1.ChangeType
+	(WriteResult)(0),              // 38: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	27, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
-	8,  // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
-	13, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	24, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	28, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	25, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
-	29, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
-	29, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	32, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	11, // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
+	16, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
+	29, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	33, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	30, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
+	34, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	34, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
 	0,  // 8: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
 	1,  // 9: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
 	2,  // 10: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
-	12, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
-	10, // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
-	11, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	30, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
-	26, // 15: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
-	9,  // 16: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
+	15, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
+	13, // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
+	14, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
+	35, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
+	31, // 15: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
+	12, // 16: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
 	3,  // 17: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	31, // 18: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	36, // 18: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
 	5,  // 19: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
 	4,  // 20: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
-	7,  // 21: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	7,  // 22: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	32, // 23: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	7,  // 24: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	7,  // 25: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	7,  // 26: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	33, // 27: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	6,  // 28: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	34, // 29: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	34, // 30: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	34, // 31: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	14, // 32: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	16, // 33: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	18, // 34: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	20, // 35: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	22, // 36: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	15, // 37: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	17, // 38: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	19, // 39: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	21, // 40: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	23, // 41: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	37, // [37:42] is the sub-list for method output_type
-	32, // [32:37] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	18, // 21: muster.v1.NodeStatus.paths:type_name -> muster.v1.NodePaths
+	6,  // 22: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
+	8,  // 23: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
+	7,  // 24: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
+	17, // 25: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
+	10, // 26: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	10, // 27: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	37, // 28: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	10, // 29: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	10, // 30: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	10, // 31: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	38, // 32: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	9,  // 33: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	39, // 34: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	39, // 35: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	39, // 36: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	19, // 37: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	21, // 38: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	23, // 39: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	25, // 40: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	27, // 41: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	20, // 42: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	22, // 43: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	24, // 44: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	26, // 45: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	28, // 46: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	42, // [42:47] is the sub-list for method output_type
+	37, // [37:42] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -2243,8 +2635,8 @@ func file_muster_v1_node_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
-			NumEnums:      7,
-			NumMessages:   20,
+			NumEnums:      10,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -39,6 +39,8 @@ const (
 	StopReason_STOP_REASON_SHUTDOWN StopReason = 4
 	// The pod cannot start on its node.
 	StopReason_STOP_REASON_CANNOT_START StopReason = 5
+	// The other nodes can't reach the pod's node.
+	StopReason_STOP_REASON_PARTITIONED StopReason = 6
 )
 
 // Enum value maps for StopReason.
@@ -50,6 +52,7 @@ var (
 		3: "STOP_REASON_TAINT",
 		4: "STOP_REASON_SHUTDOWN",
 		5: "STOP_REASON_CANNOT_START",
+		6: "STOP_REASON_PARTITIONED",
 	}
 	StopReason_value = map[string]int32{
 		"STOP_REASON_UNSPECIFIED":  0,
@@ -58,6 +61,7 @@ var (
 		"STOP_REASON_TAINT":        3,
 		"STOP_REASON_SHUTDOWN":     4,
 		"STOP_REASON_CANNOT_START": 5,
+		"STOP_REASON_PARTITIONED":  6,
 	}
 )
 
@@ -108,6 +112,8 @@ const (
 	FailoverCause_FAILOVER_CAUSE_SHUTDOWN FailoverCause = 6
 	// The pod could not start on its node.
 	FailoverCause_FAILOVER_CAUSE_CANNOT_START FailoverCause = 7
+	// The other nodes could not reach the node.
+	FailoverCause_FAILOVER_CAUSE_PARTITIONED FailoverCause = 8
 )
 
 // Enum value maps for FailoverCause.
@@ -121,6 +127,7 @@ var (
 		5: "FAILOVER_CAUSE_TAINT",
 		6: "FAILOVER_CAUSE_SHUTDOWN",
 		7: "FAILOVER_CAUSE_CANNOT_START",
+		8: "FAILOVER_CAUSE_PARTITIONED",
 	}
 	FailoverCause_value = map[string]int32{
 		"FAILOVER_CAUSE_UNSPECIFIED":  0,
@@ -131,6 +138,7 @@ var (
 		"FAILOVER_CAUSE_TAINT":        5,
 		"FAILOVER_CAUSE_SHUTDOWN":     6,
 		"FAILOVER_CAUSE_CANNOT_START": 7,
+		"FAILOVER_CAUSE_PARTITIONED":  8,
 	}
 )
 
@@ -901,7 +909,7 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x05place\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05place\x123\n" +
 	"\adeliver\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\adeliver\x12/\n" +
 	"\x05start\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x05start\x12/\n" +
-	"\x05ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05ready*\xb7\x01\n" +
+	"\x05ready\x18\a \x01(\v2\x19.google.protobuf.DurationR\x05ready*\xe5\x01\n" +
 	"\n" +
 	"StopReason\x12\x1b\n" +
 	"\x17STOP_REASON_UNSPECIFIED\x10\x00\x12\x15\n" +
@@ -909,7 +917,8 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x10STOP_REASON_MOVE\x10\x02\x12\x15\n" +
 	"\x11STOP_REASON_TAINT\x10\x03\x12\x18\n" +
 	"\x14STOP_REASON_SHUTDOWN\x10\x04\x12.\n" +
-	"\x18STOP_REASON_CANNOT_START\x10\x05\x1a\x10\x82\xb5\x18\fcannot-start*\x9d\x02\n" +
+	"\x18STOP_REASON_CANNOT_START\x10\x05\x1a\x10\x82\xb5\x18\fcannot-start\x12,\n" +
+	"\x17STOP_REASON_PARTITIONED\x10\x06\x1a\x0f\x82\xb5\x18\vPartitioned*\xce\x02\n" +
 	"\rFailoverCause\x12\x1e\n" +
 	"\x1aFAILOVER_CAUSE_UNSPECIFIED\x10\x00\x12!\n" +
 	"\x13FAILOVER_CAUSE_LOST\x10\x01\x1a\b\x82\xb5\x18\x04Lost\x12,\n" +
@@ -918,7 +927,8 @@ const file_muster_v1_records_proto_rawDesc = "" +
 	"\x13FAILOVER_CAUSE_MOVE\x10\x04\x12\x18\n" +
 	"\x14FAILOVER_CAUSE_TAINT\x10\x05\x12\x1b\n" +
 	"\x17FAILOVER_CAUSE_SHUTDOWN\x10\x06\x121\n" +
-	"\x1bFAILOVER_CAUSE_CANNOT_START\x10\a\x1a\x10\x82\xb5\x18\fcannot-startB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
+	"\x1bFAILOVER_CAUSE_CANNOT_START\x10\a\x1a\x10\x82\xb5\x18\fcannot-start\x12/\n" +
+	"\x1aFAILOVER_CAUSE_PARTITIONED\x10\b\x1a\x0f\x82\xb5\x18\vPartitionedB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
 	file_muster_v1_records_proto_rawDescOnce sync.Once

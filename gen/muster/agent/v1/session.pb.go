@@ -24,6 +24,63 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// PathTestMode says how long a PathTest tries, and when it ends.
+type PathTestMode int32
+
+const (
+	// This value is refused.
+	PathTestMode_PATH_TEST_MODE_UNSPECIFIED PathTestMode = 0
+	// A quick test of a node that does not renew its lease. It takes at most 600ms.
+	PathTestMode_PATH_TEST_MODE_POLL PathTestMode = 1
+	// A patient test that ends with the first answer on any path. It takes at most 1s.
+	PathTestMode_PATH_TEST_MODE_ANY PathTestMode = 2
+	// A test of each path with packets of full size. It takes at most 2s.
+	PathTestMode_PATH_TEST_MODE_EACH PathTestMode = 3
+)
+
+// Enum value maps for PathTestMode.
+var (
+	PathTestMode_name = map[int32]string{
+		0: "PATH_TEST_MODE_UNSPECIFIED",
+		1: "PATH_TEST_MODE_POLL",
+		2: "PATH_TEST_MODE_ANY",
+		3: "PATH_TEST_MODE_EACH",
+	}
+	PathTestMode_value = map[string]int32{
+		"PATH_TEST_MODE_UNSPECIFIED": 0,
+		"PATH_TEST_MODE_POLL":        1,
+		"PATH_TEST_MODE_ANY":         2,
+		"PATH_TEST_MODE_EACH":        3,
+	}
+)
+
+func (x PathTestMode) Enum() *PathTestMode {
+	p := new(PathTestMode)
+	*p = x
+	return p
+}
+
+func (x PathTestMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (PathTestMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_agent_v1_session_proto_enumTypes[0].Descriptor()
+}
+
+func (PathTestMode) Type() protoreflect.EnumType {
+	return &file_muster_agent_v1_session_proto_enumTypes[0]
+}
+
+func (x PathTestMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use PathTestMode.Descriptor instead.
+func (PathTestMode) EnumDescriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{0}
+}
+
 // JoinRequest requests a node certificate. It authenticates with a token or with the node's previous certificate.
 type JoinRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3192,6 +3249,7 @@ type Ask struct {
 	//	*Ask_Forward
 	//	*Ask_History
 	//	*Ask_Image
+	//	*Ask_PathTest
 	Question      isAsk_Question `protobuf_oneof:"question"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3304,6 +3362,15 @@ func (x *Ask) GetImage() *ImageAsk {
 	return nil
 }
 
+func (x *Ask) GetPathTest() *PathTest {
+	if x != nil {
+		if x, ok := x.Question.(*Ask_PathTest); ok {
+			return x.PathTest
+		}
+	}
+	return nil
+}
+
 type isAsk_Question interface {
 	isAsk_Question()
 }
@@ -3345,6 +3412,11 @@ type Ask_Image struct {
 	Image *ImageAsk `protobuf:"bytes,50,opt,name=image,proto3,oneof"`
 }
 
+type Ask_PathTest struct {
+	// Tests the paths to another machine. Only an agent with NodeInfo.tests_paths gets this request.
+	PathTest *PathTest `protobuf:"bytes,51,opt,name=path_test,json=pathTest,proto3,oneof"`
+}
+
 func (*Ask_Logs) isAsk_Question() {}
 
 func (*Ask_Results) isAsk_Question() {}
@@ -3358,6 +3430,217 @@ func (*Ask_Forward) isAsk_Question() {}
 func (*Ask_History) isAsk_Question() {}
 
 func (*Ask_Image) isAsk_Question() {}
+
+func (*Ask_PathTest) isAsk_Question() {}
+
+// PathTest asks an agent to test the paths to a node or coordinator, the target.
+type PathTest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How to test.
+	Mode PathTestMode `protobuf:"varint,1,opt,name=mode,proto3,enum=muster.agent.v1.PathTestMode" json:"mode,omitempty"`
+	// The paths to test.
+	Paths []v1.NodePath `protobuf:"varint,2,rep,packed,name=paths,proto3,enum=muster.v1.NodePath" json:"paths,omitempty"`
+	// The target's name in the gossip.
+	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	// The target's boot ID. A guard with another one belongs to another machine.
+	BootId string `protobuf:"bytes,4,opt,name=boot_id,json=bootId,proto3" json:"boot_id,omitempty"`
+	// The target's IP address.
+	Address string `protobuf:"bytes,5,opt,name=address,proto3" json:"address,omitempty"`
+	// The target's guard, as HOST:PORT.
+	GuardAddress string `protobuf:"bytes,6,opt,name=guard_address,json=guardAddress,proto3" json:"guard_address,omitempty"`
+	// The target's gossip port, as HOST:PORT.
+	GossipAddress string `protobuf:"bytes,7,opt,name=gossip_address,json=gossipAddress,proto3" json:"gossip_address,omitempty"`
+	// The target's pod subnet. It is empty if the target is not part of the pod network.
+	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
+	// Whether the target echoes large datagrams. If not, UDP is tested only with small ones.
+	Echoes        bool `protobuf:"varint,9,opt,name=echoes,proto3" json:"echoes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PathTest) Reset() {
+	*x = PathTest{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PathTest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PathTest) ProtoMessage() {}
+
+func (x *PathTest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PathTest.ProtoReflect.Descriptor instead.
+func (*PathTest) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *PathTest) GetMode() PathTestMode {
+	if x != nil {
+		return x.Mode
+	}
+	return PathTestMode_PATH_TEST_MODE_UNSPECIFIED
+}
+
+func (x *PathTest) GetPaths() []v1.NodePath {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *PathTest) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *PathTest) GetBootId() string {
+	if x != nil {
+		return x.BootId
+	}
+	return ""
+}
+
+func (x *PathTest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *PathTest) GetGuardAddress() string {
+	if x != nil {
+		return x.GuardAddress
+	}
+	return ""
+}
+
+func (x *PathTest) GetGossipAddress() string {
+	if x != nil {
+		return x.GossipAddress
+	}
+	return ""
+}
+
+func (x *PathTest) GetPodCidr() string {
+	if x != nil {
+		return x.PodCidr
+	}
+	return ""
+}
+
+func (x *PathTest) GetEchoes() bool {
+	if x != nil {
+		return x.Echoes
+	}
+	return false
+}
+
+// PathReport is the result of a PathTest.
+type PathReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The outcome for the guard.
+	Guard v1.PathOutcome `protobuf:"varint,1,opt,name=guard,proto3,enum=muster.v1.PathOutcome" json:"guard,omitempty"`
+	// The outcome for gossip over UDP.
+	GossipUdp v1.PathOutcome `protobuf:"varint,2,opt,name=gossip_udp,json=gossipUdp,proto3,enum=muster.v1.PathOutcome" json:"gossip_udp,omitempty"`
+	// The outcome for gossip over TCP.
+	GossipTcp v1.PathOutcome `protobuf:"varint,3,opt,name=gossip_tcp,json=gossipTcp,proto3,enum=muster.v1.PathOutcome" json:"gossip_tcp,omitempty"`
+	// The outcome for the pod network.
+	PodNetwork v1.PathOutcome `protobuf:"varint,4,opt,name=pod_network,json=podNetwork,proto3,enum=muster.v1.PathOutcome" json:"pod_network,omitempty"`
+	// Whether the guard has reported that the agent runs.
+	AgentRuns bool `protobuf:"varint,5,opt,name=agent_runs,json=agentRuns,proto3" json:"agent_runs,omitempty"`
+	// Whether the guard has reported at least one live pod.
+	PodsRun       bool `protobuf:"varint,6,opt,name=pods_run,json=podsRun,proto3" json:"pods_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PathReport) Reset() {
+	*x = PathReport{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PathReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PathReport) ProtoMessage() {}
+
+func (x *PathReport) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PathReport.ProtoReflect.Descriptor instead.
+func (*PathReport) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *PathReport) GetGuard() v1.PathOutcome {
+	if x != nil {
+		return x.Guard
+	}
+	return v1.PathOutcome(0)
+}
+
+func (x *PathReport) GetGossipUdp() v1.PathOutcome {
+	if x != nil {
+		return x.GossipUdp
+	}
+	return v1.PathOutcome(0)
+}
+
+func (x *PathReport) GetGossipTcp() v1.PathOutcome {
+	if x != nil {
+		return x.GossipTcp
+	}
+	return v1.PathOutcome(0)
+}
+
+func (x *PathReport) GetPodNetwork() v1.PathOutcome {
+	if x != nil {
+		return x.PodNetwork
+	}
+	return v1.PathOutcome(0)
+}
+
+func (x *PathReport) GetAgentRuns() bool {
+	if x != nil {
+		return x.AgentRuns
+	}
+	return false
+}
+
+func (x *PathReport) GetPodsRun() bool {
+	if x != nil {
+		return x.PodsRun
+	}
+	return false
+}
 
 // ImageAsk requests an operation on the image store.
 type ImageAsk struct {
@@ -3377,7 +3660,7 @@ type ImageAsk struct {
 
 func (x *ImageAsk) Reset() {
 	*x = ImageAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3389,7 +3672,7 @@ func (x *ImageAsk) String() string {
 func (*ImageAsk) ProtoMessage() {}
 
 func (x *ImageAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[37]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3402,7 +3685,7 @@ func (x *ImageAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImageAsk.ProtoReflect.Descriptor instead.
 func (*ImageAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{37}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImageAsk) GetOperation() isImageAsk_Operation {
@@ -3493,7 +3776,7 @@ type HistoryAsk struct {
 
 func (x *HistoryAsk) Reset() {
 	*x = HistoryAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3788,7 @@ func (x *HistoryAsk) String() string {
 func (*HistoryAsk) ProtoMessage() {}
 
 func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[38]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3801,7 @@ func (x *HistoryAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryAsk.ProtoReflect.Descriptor instead.
 func (*HistoryAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{38}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *HistoryAsk) GetUid() string {
@@ -3556,7 +3839,7 @@ type ContainerHistory struct {
 
 func (x *ContainerHistory) Reset() {
 	*x = ContainerHistory{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3568,7 +3851,7 @@ func (x *ContainerHistory) String() string {
 func (*ContainerHistory) ProtoMessage() {}
 
 func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[39]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3581,7 +3864,7 @@ func (x *ContainerHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerHistory.ProtoReflect.Descriptor instead.
 func (*ContainerHistory) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{39}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ContainerHistory) GetContainer() string {
@@ -3657,7 +3940,7 @@ type TerminationRecord struct {
 
 func (x *TerminationRecord) Reset() {
 	*x = TerminationRecord{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3669,7 +3952,7 @@ func (x *TerminationRecord) String() string {
 func (*TerminationRecord) ProtoMessage() {}
 
 func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[40]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3682,7 +3965,7 @@ func (x *TerminationRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TerminationRecord.ProtoReflect.Descriptor instead.
 func (*TerminationRecord) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{40}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TerminationRecord) GetAttempt() int32 {
@@ -3775,7 +4058,7 @@ type ForwardAsk struct {
 
 func (x *ForwardAsk) Reset() {
 	*x = ForwardAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +4070,7 @@ func (x *ForwardAsk) String() string {
 func (*ForwardAsk) ProtoMessage() {}
 
 func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[41]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +4083,7 @@ func (x *ForwardAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForwardAsk.ProtoReflect.Descriptor instead.
 func (*ForwardAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{41}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ForwardAsk) GetUid() string {
@@ -3838,7 +4121,7 @@ type ExecAsk struct {
 
 func (x *ExecAsk) Reset() {
 	*x = ExecAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +4133,7 @@ func (x *ExecAsk) String() string {
 func (*ExecAsk) ProtoMessage() {}
 
 func (x *ExecAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[42]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +4146,7 @@ func (x *ExecAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecAsk.ProtoReflect.Descriptor instead.
 func (*ExecAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{42}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ExecAsk) GetUid() string {
@@ -3931,7 +4214,7 @@ type LogsAsk struct {
 
 func (x *LogsAsk) Reset() {
 	*x = LogsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4226,7 @@ func (x *LogsAsk) String() string {
 func (*LogsAsk) ProtoMessage() {}
 
 func (x *LogsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[43]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4239,7 @@ func (x *LogsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogsAsk.ProtoReflect.Descriptor instead.
 func (*LogsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{43}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *LogsAsk) GetUid() string {
@@ -4025,7 +4308,7 @@ type ResultsAsk struct {
 
 func (x *ResultsAsk) Reset() {
 	*x = ResultsAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4037,7 +4320,7 @@ func (x *ResultsAsk) String() string {
 func (*ResultsAsk) ProtoMessage() {}
 
 func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[44]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4050,7 +4333,7 @@ func (x *ResultsAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultsAsk.ProtoReflect.Descriptor instead.
 func (*ResultsAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{44}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ResultsAsk) GetUid() string {
@@ -4096,7 +4379,7 @@ type FollowAsk struct {
 
 func (x *FollowAsk) Reset() {
 	*x = FollowAsk{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4391,7 @@ func (x *FollowAsk) String() string {
 func (*FollowAsk) ProtoMessage() {}
 
 func (x *FollowAsk) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[45]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4404,7 @@ func (x *FollowAsk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowAsk.ProtoReflect.Descriptor instead.
 func (*FollowAsk) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{45}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FollowAsk) GetUid() string {
@@ -4159,6 +4442,7 @@ type AnswerRequest struct {
 	//	*AnswerRequest_Error
 	//	*AnswerRequest_Followed
 	//	*AnswerRequest_History
+	//	*AnswerRequest_PathReport
 	Answer        isAnswerRequest_Answer `protobuf_oneof:"answer"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4166,7 +4450,7 @@ type AnswerRequest struct {
 
 func (x *AnswerRequest) Reset() {
 	*x = AnswerRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4178,7 +4462,7 @@ func (x *AnswerRequest) String() string {
 func (*AnswerRequest) ProtoMessage() {}
 
 func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[46]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4191,7 +4475,7 @@ func (x *AnswerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerRequest.ProtoReflect.Descriptor instead.
 func (*AnswerRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{46}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AnswerRequest) GetId() uint64 {
@@ -4253,6 +4537,15 @@ func (x *AnswerRequest) GetHistory() *ContainerHistory {
 	return nil
 }
 
+func (x *AnswerRequest) GetPathReport() *PathReport {
+	if x != nil {
+		if x, ok := x.Answer.(*AnswerRequest_PathReport); ok {
+			return x.PathReport
+		}
+	}
+	return nil
+}
+
 type isAnswerRequest_Answer interface {
 	isAnswerRequest_Answer()
 }
@@ -4282,6 +4575,11 @@ type AnswerRequest_History struct {
 	History *ContainerHistory `protobuf:"bytes,40,opt,name=history,proto3,oneof"`
 }
 
+type AnswerRequest_PathReport struct {
+	// The result of a PathTest. This is the only message.
+	PathReport *PathReport `protobuf:"bytes,51,opt,name=path_report,json=pathReport,proto3,oneof"`
+}
+
 func (*AnswerRequest_Data) isAnswerRequest_Answer() {}
 
 func (*AnswerRequest_Results) isAnswerRequest_Answer() {}
@@ -4291,6 +4589,8 @@ func (*AnswerRequest_Error) isAnswerRequest_Answer() {}
 func (*AnswerRequest_Followed) isAnswerRequest_Answer() {}
 
 func (*AnswerRequest_History) isAnswerRequest_Answer() {}
+
+func (*AnswerRequest_PathReport) isAnswerRequest_Answer() {}
 
 // FollowedResults contains a pod's probe results since the previous message.
 type FollowedResults struct {
@@ -4305,7 +4605,7 @@ type FollowedResults struct {
 
 func (x *FollowedResults) Reset() {
 	*x = FollowedResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4317,7 +4617,7 @@ func (x *FollowedResults) String() string {
 func (*FollowedResults) ProtoMessage() {}
 
 func (x *FollowedResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[47]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4330,7 +4630,7 @@ func (x *FollowedResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedResults.ProtoReflect.Descriptor instead.
 func (*FollowedResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{47}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FollowedResults) GetResults() []*v1.ProbeAttempt {
@@ -4358,7 +4658,7 @@ type ProbeResults struct {
 
 func (x *ProbeResults) Reset() {
 	*x = ProbeResults{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4670,7 @@ func (x *ProbeResults) String() string {
 func (*ProbeResults) ProtoMessage() {}
 
 func (x *ProbeResults) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[48]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4683,7 @@ func (x *ProbeResults) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResults.ProtoReflect.Descriptor instead.
 func (*ProbeResults) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{48}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ProbeResults) GetResults() []*v1.ProbeAttempt {
@@ -4406,7 +4706,7 @@ type AnswerError struct {
 
 func (x *AnswerError) Reset() {
 	*x = AnswerError{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4418,7 +4718,7 @@ func (x *AnswerError) String() string {
 func (*AnswerError) ProtoMessage() {}
 
 func (x *AnswerError) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[49]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4431,7 +4731,7 @@ func (x *AnswerError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerError.ProtoReflect.Descriptor instead.
 func (*AnswerError) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{49}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AnswerError) GetReason() string {
@@ -4472,7 +4772,7 @@ type InteractRequest struct {
 
 func (x *InteractRequest) Reset() {
 	*x = InteractRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4484,7 +4784,7 @@ func (x *InteractRequest) String() string {
 func (*InteractRequest) ProtoMessage() {}
 
 func (x *InteractRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[50]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4497,7 +4797,7 @@ func (x *InteractRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractRequest.ProtoReflect.Descriptor instead.
 func (*InteractRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{50}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *InteractRequest) GetId() uint64 {
@@ -4665,7 +4965,7 @@ type InteractResponse struct {
 
 func (x *InteractResponse) Reset() {
 	*x = InteractResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4677,7 +4977,7 @@ func (x *InteractResponse) String() string {
 func (*InteractResponse) ProtoMessage() {}
 
 func (x *InteractResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[51]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4690,7 +4990,7 @@ func (x *InteractResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InteractResponse.ProtoReflect.Descriptor instead.
 func (*InteractResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{51}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *InteractResponse) GetInput() isInteractResponse_Input {
@@ -4761,7 +5061,7 @@ type AnswerResponse struct {
 
 func (x *AnswerResponse) Reset() {
 	*x = AnswerResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4773,7 +5073,7 @@ func (x *AnswerResponse) String() string {
 func (*AnswerResponse) ProtoMessage() {}
 
 func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[52]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4786,7 +5086,7 @@ func (x *AnswerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnswerResponse.ProtoReflect.Descriptor instead.
 func (*AnswerResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{52}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
 }
 
 // RenewRequest renews a node's lease. It is limited to 4 KiB, including the probe results.
@@ -4801,14 +5101,16 @@ type RenewRequest struct {
 	// The longest time that any fenced pod on the node can keep running if the lease is not renewed.
 	Longest *durationpb.Duration `protobuf:"bytes,4,opt,name=longest,proto3" json:"longest,omitempty"`
 	// Recent probe results, if they fit into the message.
-	Results       *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
+	Results *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
+	// A member that has missed a gossip probe of this agent since the previous renewal, and has not answered a second test either.
+	Suspect       string `protobuf:"bytes,6,opt,name=suspect,proto3" json:"suspect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +5122,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[53]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +5135,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{53}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RenewRequest) GetSession() int64 {
@@ -4871,6 +5173,13 @@ func (x *RenewRequest) GetResults() *ResultBatch {
 	return nil
 }
 
+func (x *RenewRequest) GetSuspect() string {
+	if x != nil {
+		return x.Suspect
+	}
+	return ""
+}
+
 // RenewResponse acknowledges one renewal.
 type RenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4890,7 +5199,7 @@ type RenewResponse struct {
 
 func (x *RenewResponse) Reset() {
 	*x = RenewResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +5211,7 @@ func (x *RenewResponse) String() string {
 func (*RenewResponse) ProtoMessage() {}
 
 func (x *RenewResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[54]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +5224,7 @@ func (x *RenewResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewResponse.ProtoReflect.Descriptor instead.
 func (*RenewResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{54}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RenewResponse) GetNumber() uint64 {
@@ -4966,7 +5275,7 @@ type ResumeLeaseRequest struct {
 
 func (x *ResumeLeaseRequest) Reset() {
 	*x = ResumeLeaseRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4978,7 +5287,7 @@ func (x *ResumeLeaseRequest) String() string {
 func (*ResumeLeaseRequest) ProtoMessage() {}
 
 func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[55]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4991,7 +5300,7 @@ func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{55}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ResumeLeaseRequest) GetHello() *Hello {
@@ -5022,7 +5331,7 @@ type ResumeLeaseResponse struct {
 
 func (x *ResumeLeaseResponse) Reset() {
 	*x = ResumeLeaseResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5034,7 +5343,7 @@ func (x *ResumeLeaseResponse) String() string {
 func (*ResumeLeaseResponse) ProtoMessage() {}
 
 func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[56]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5047,7 +5356,7 @@ func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{56}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
@@ -5075,7 +5384,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5087,7 +5396,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5100,7 +5409,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -5119,7 +5428,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5131,7 +5440,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5144,7 +5453,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
@@ -5398,7 +5707,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04name\x18\x03 \x01(\tR\x04name\"=\n" +
 	"\tObjectKey\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x95\x03\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xcf\x03\n" +
 	"\x03Ask\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12.\n" +
 	"\x04logs\x18\x02 \x01(\v2\x18.muster.agent.v1.LogsAskH\x00R\x04logs\x127\n" +
@@ -5407,9 +5716,32 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x06follow\x18\x14 \x01(\v2\x1a.muster.agent.v1.FollowAskH\x00R\x06follow\x127\n" +
 	"\aforward\x18\x15 \x01(\v2\x1b.muster.agent.v1.ForwardAskH\x00R\aforward\x127\n" +
 	"\ahistory\x18( \x01(\v2\x1b.muster.agent.v1.HistoryAskH\x00R\ahistory\x121\n" +
-	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05imageB\n" +
+	"\x05image\x182 \x01(\v2\x19.muster.agent.v1.ImageAskH\x00R\x05image\x128\n" +
+	"\tpath_test\x183 \x01(\v2\x19.muster.agent.v1.PathTestH\x00R\bpathTestB\n" +
 	"\n" +
-	"\bquestion\"w\n" +
+	"\bquestion\"\xb2\x02\n" +
+	"\bPathTest\x121\n" +
+	"\x04mode\x18\x01 \x01(\x0e2\x1d.muster.agent.v1.PathTestModeR\x04mode\x12)\n" +
+	"\x05paths\x18\x02 \x03(\x0e2\x13.muster.v1.NodePathR\x05paths\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\tR\x06target\x12\x17\n" +
+	"\aboot_id\x18\x04 \x01(\tR\x06bootId\x12\x18\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\x12#\n" +
+	"\rguard_address\x18\x06 \x01(\tR\fguardAddress\x12%\n" +
+	"\x0egossip_address\x18\a \x01(\tR\rgossipAddress\x12\x19\n" +
+	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12\x16\n" +
+	"\x06echoes\x18\t \x01(\bR\x06echoes\"\x9b\x02\n" +
+	"\n" +
+	"PathReport\x12,\n" +
+	"\x05guard\x18\x01 \x01(\x0e2\x16.muster.v1.PathOutcomeR\x05guard\x125\n" +
+	"\n" +
+	"gossip_udp\x18\x02 \x01(\x0e2\x16.muster.v1.PathOutcomeR\tgossipUdp\x125\n" +
+	"\n" +
+	"gossip_tcp\x18\x03 \x01(\x0e2\x16.muster.v1.PathOutcomeR\tgossipTcp\x127\n" +
+	"\vpod_network\x18\x04 \x01(\x0e2\x16.muster.v1.PathOutcomeR\n" +
+	"podNetwork\x12\x1d\n" +
+	"\n" +
+	"agent_runs\x18\x05 \x01(\bR\tagentRuns\x12\x19\n" +
+	"\bpods_run\x18\x06 \x01(\bR\apodsRun\"w\n" +
 	"\bImageAsk\x12\x14\n" +
 	"\x04list\x18\x01 \x01(\bH\x00R\x04list\x12\x14\n" +
 	"\x04pull\x18\x02 \x01(\tH\x00R\x04pull\x12\x18\n" +
@@ -5475,14 +5807,16 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\tFollowAsk\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\tR\x03uid\x12\x1c\n" +
 	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
-	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"\xaf\x02\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\"\xef\x02\n" +
 	"\rAnswerRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x129\n" +
 	"\aresults\x18\x03 \x01(\v2\x1d.muster.agent.v1.ProbeResultsH\x00R\aresults\x124\n" +
 	"\x05error\x18\x04 \x01(\v2\x1c.muster.agent.v1.AnswerErrorH\x00R\x05error\x12>\n" +
 	"\bfollowed\x18\x14 \x01(\v2 .muster.agent.v1.FollowedResultsH\x00R\bfollowed\x12=\n" +
-	"\ahistory\x18( \x01(\v2!.muster.agent.v1.ContainerHistoryH\x00R\ahistoryB\b\n" +
+	"\ahistory\x18( \x01(\v2!.muster.agent.v1.ContainerHistoryH\x00R\ahistory\x12>\n" +
+	"\vpath_report\x183 \x01(\v2\x1b.muster.agent.v1.PathReportH\x00R\n" +
+	"pathReportB\b\n" +
 	"\x06answer\"^\n" +
 	"\x0fFollowedResults\x121\n" +
 	"\aresults\x18\x01 \x03(\v2\x17.muster.v1.ProbeAttemptR\aresults\x12\x18\n" +
@@ -5508,13 +5842,14 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fstdin_closed\x18\x02 \x01(\bH\x00R\vstdinClosed\x12-\n" +
 	"\x04size\x18\x03 \x01(\v2\x17.muster.v1.TerminalSizeH\x00R\x04sizeB\a\n" +
 	"\x05input\"\x10\n" +
-	"\x0eAnswerResponse\"\xc5\x01\n" +
+	"\x0eAnswerResponse\"\xdf\x01\n" +
 	"\fRenewRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x03R\asession\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
-	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\"\xdb\x02\n" +
+	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\x12\x18\n" +
+	"\asuspect\x18\x06 \x01(\tR\asuspect\"\xdb\x02\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\"\n" +
@@ -5533,7 +5868,12 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x04turn\x18\x02 \x01(\bR\x04turn\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
-	"\x13ReviewTokenResponse2\xb7\x05\n" +
+	"\x13ReviewTokenResponse*x\n" +
+	"\fPathTestMode\x12\x1e\n" +
+	"\x1aPATH_TEST_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13PATH_TEST_MODE_POLL\x10\x01\x12\x16\n" +
+	"\x12PATH_TEST_MODE_ANY\x10\x02\x12\x17\n" +
+	"\x13PATH_TEST_MODE_EACH\x10\x032\xb7\x05\n" +
 	"\fAgentService\x12C\n" +
 	"\x04Join\x12\x1c.muster.agent.v1.JoinRequest\x1a\x1d.muster.agent.v1.JoinResponse\x12j\n" +
 	"\x11RotateCertificate\x12).muster.agent.v1.RotateCertificateRequest\x1a*.muster.agent.v1.RotateCertificateResponse\x12X\n" +
@@ -5556,219 +5896,233 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 	return file_muster_agent_v1_session_proto_rawDescData
 }
 
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_muster_agent_v1_session_proto_goTypes = []any{
-	(*JoinRequest)(nil),               // 0: muster.agent.v1.JoinRequest
-	(*JoinResponse)(nil),              // 1: muster.agent.v1.JoinResponse
-	(*RotateCertificateRequest)(nil),  // 2: muster.agent.v1.RotateCertificateRequest
-	(*RotateCertificateResponse)(nil), // 3: muster.agent.v1.RotateCertificateResponse
-	(*ConnectRequest)(nil),            // 4: muster.agent.v1.ConnectRequest
-	(*LocalPods)(nil),                 // 5: muster.agent.v1.LocalPods
-	(*LocalPod)(nil),                  // 6: muster.agent.v1.LocalPod
-	(*Hello)(nil),                     // 7: muster.agent.v1.Hello
-	(*Digests)(nil),                   // 8: muster.agent.v1.Digests
-	(*StatusBatch)(nil),               // 9: muster.agent.v1.StatusBatch
-	(*ResultBatch)(nil),               // 10: muster.agent.v1.ResultBatch
-	(*ProbeChange)(nil),               // 11: muster.agent.v1.ProbeChange
-	(*EventBatch)(nil),                // 12: muster.agent.v1.EventBatch
-	(*UsageBatch)(nil),                // 13: muster.agent.v1.UsageBatch
-	(*Bye)(nil),                       // 14: muster.agent.v1.Bye
-	(*ConnectResponse)(nil),           // 15: muster.agent.v1.ConnectResponse
-	(*StandbyImages)(nil),             // 16: muster.agent.v1.StandbyImages
-	(*StandbyImage)(nil),              // 17: muster.agent.v1.StandbyImage
-	(*Welcome)(nil),                   // 18: muster.agent.v1.Welcome
-	(*Assignments)(nil),               // 19: muster.agent.v1.Assignments
-	(*Assignment)(nil),                // 20: muster.agent.v1.Assignment
-	(*AssignedVolume)(nil),            // 21: muster.agent.v1.AssignedVolume
-	(*RestartPermits)(nil),            // 22: muster.agent.v1.RestartPermits
-	(*RestartPermit)(nil),             // 23: muster.agent.v1.RestartPermit
-	(*RestartBatch)(nil),              // 24: muster.agent.v1.RestartBatch
-	(*RestartReport)(nil),             // 25: muster.agent.v1.RestartReport
-	(*PodRef)(nil),                    // 26: muster.agent.v1.PodRef
-	(*StatusAck)(nil),                 // 27: muster.agent.v1.StatusAck
-	(*Network)(nil),                   // 28: muster.agent.v1.Network
-	(*NetworkNode)(nil),               // 29: muster.agent.v1.NetworkNode
-	(*Services)(nil),                  // 30: muster.agent.v1.Services
-	(*NamedService)(nil),              // 31: muster.agent.v1.NamedService
-	(*Configs)(nil),                   // 32: muster.agent.v1.Configs
-	(*ConfigObject)(nil),              // 33: muster.agent.v1.ConfigObject
-	(*ConfigKey)(nil),                 // 34: muster.agent.v1.ConfigKey
-	(*ObjectKey)(nil),                 // 35: muster.agent.v1.ObjectKey
-	(*Ask)(nil),                       // 36: muster.agent.v1.Ask
-	(*ImageAsk)(nil),                  // 37: muster.agent.v1.ImageAsk
-	(*HistoryAsk)(nil),                // 38: muster.agent.v1.HistoryAsk
-	(*ContainerHistory)(nil),          // 39: muster.agent.v1.ContainerHistory
-	(*TerminationRecord)(nil),         // 40: muster.agent.v1.TerminationRecord
-	(*ForwardAsk)(nil),                // 41: muster.agent.v1.ForwardAsk
-	(*ExecAsk)(nil),                   // 42: muster.agent.v1.ExecAsk
-	(*LogsAsk)(nil),                   // 43: muster.agent.v1.LogsAsk
-	(*ResultsAsk)(nil),                // 44: muster.agent.v1.ResultsAsk
-	(*FollowAsk)(nil),                 // 45: muster.agent.v1.FollowAsk
-	(*AnswerRequest)(nil),             // 46: muster.agent.v1.AnswerRequest
-	(*FollowedResults)(nil),           // 47: muster.agent.v1.FollowedResults
-	(*ProbeResults)(nil),              // 48: muster.agent.v1.ProbeResults
-	(*AnswerError)(nil),               // 49: muster.agent.v1.AnswerError
-	(*InteractRequest)(nil),           // 50: muster.agent.v1.InteractRequest
-	(*InteractResponse)(nil),          // 51: muster.agent.v1.InteractResponse
-	(*AnswerResponse)(nil),            // 52: muster.agent.v1.AnswerResponse
-	(*RenewRequest)(nil),              // 53: muster.agent.v1.RenewRequest
-	(*RenewResponse)(nil),             // 54: muster.agent.v1.RenewResponse
-	(*ResumeLeaseRequest)(nil),        // 55: muster.agent.v1.ResumeLeaseRequest
-	(*ResumeLeaseResponse)(nil),       // 56: muster.agent.v1.ResumeLeaseResponse
-	(*ReviewTokenRequest)(nil),        // 57: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 58: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 59: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 60: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 61: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 62: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 63: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 64: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 65: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 66: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 67: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 68: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 69: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 70: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 71: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 72: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 73: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 74: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 75: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 76: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 77: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 78: muster.v1.ConfigKind
-	(*v1.ContainerTerminated)(nil),    // 79: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 80: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 81: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 82: muster.v1.Image
+	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
+	(*JoinRequest)(nil),               // 1: muster.agent.v1.JoinRequest
+	(*JoinResponse)(nil),              // 2: muster.agent.v1.JoinResponse
+	(*RotateCertificateRequest)(nil),  // 3: muster.agent.v1.RotateCertificateRequest
+	(*RotateCertificateResponse)(nil), // 4: muster.agent.v1.RotateCertificateResponse
+	(*ConnectRequest)(nil),            // 5: muster.agent.v1.ConnectRequest
+	(*LocalPods)(nil),                 // 6: muster.agent.v1.LocalPods
+	(*LocalPod)(nil),                  // 7: muster.agent.v1.LocalPod
+	(*Hello)(nil),                     // 8: muster.agent.v1.Hello
+	(*Digests)(nil),                   // 9: muster.agent.v1.Digests
+	(*StatusBatch)(nil),               // 10: muster.agent.v1.StatusBatch
+	(*ResultBatch)(nil),               // 11: muster.agent.v1.ResultBatch
+	(*ProbeChange)(nil),               // 12: muster.agent.v1.ProbeChange
+	(*EventBatch)(nil),                // 13: muster.agent.v1.EventBatch
+	(*UsageBatch)(nil),                // 14: muster.agent.v1.UsageBatch
+	(*Bye)(nil),                       // 15: muster.agent.v1.Bye
+	(*ConnectResponse)(nil),           // 16: muster.agent.v1.ConnectResponse
+	(*StandbyImages)(nil),             // 17: muster.agent.v1.StandbyImages
+	(*StandbyImage)(nil),              // 18: muster.agent.v1.StandbyImage
+	(*Welcome)(nil),                   // 19: muster.agent.v1.Welcome
+	(*Assignments)(nil),               // 20: muster.agent.v1.Assignments
+	(*Assignment)(nil),                // 21: muster.agent.v1.Assignment
+	(*AssignedVolume)(nil),            // 22: muster.agent.v1.AssignedVolume
+	(*RestartPermits)(nil),            // 23: muster.agent.v1.RestartPermits
+	(*RestartPermit)(nil),             // 24: muster.agent.v1.RestartPermit
+	(*RestartBatch)(nil),              // 25: muster.agent.v1.RestartBatch
+	(*RestartReport)(nil),             // 26: muster.agent.v1.RestartReport
+	(*PodRef)(nil),                    // 27: muster.agent.v1.PodRef
+	(*StatusAck)(nil),                 // 28: muster.agent.v1.StatusAck
+	(*Network)(nil),                   // 29: muster.agent.v1.Network
+	(*NetworkNode)(nil),               // 30: muster.agent.v1.NetworkNode
+	(*Services)(nil),                  // 31: muster.agent.v1.Services
+	(*NamedService)(nil),              // 32: muster.agent.v1.NamedService
+	(*Configs)(nil),                   // 33: muster.agent.v1.Configs
+	(*ConfigObject)(nil),              // 34: muster.agent.v1.ConfigObject
+	(*ConfigKey)(nil),                 // 35: muster.agent.v1.ConfigKey
+	(*ObjectKey)(nil),                 // 36: muster.agent.v1.ObjectKey
+	(*Ask)(nil),                       // 37: muster.agent.v1.Ask
+	(*PathTest)(nil),                  // 38: muster.agent.v1.PathTest
+	(*PathReport)(nil),                // 39: muster.agent.v1.PathReport
+	(*ImageAsk)(nil),                  // 40: muster.agent.v1.ImageAsk
+	(*HistoryAsk)(nil),                // 41: muster.agent.v1.HistoryAsk
+	(*ContainerHistory)(nil),          // 42: muster.agent.v1.ContainerHistory
+	(*TerminationRecord)(nil),         // 43: muster.agent.v1.TerminationRecord
+	(*ForwardAsk)(nil),                // 44: muster.agent.v1.ForwardAsk
+	(*ExecAsk)(nil),                   // 45: muster.agent.v1.ExecAsk
+	(*LogsAsk)(nil),                   // 46: muster.agent.v1.LogsAsk
+	(*ResultsAsk)(nil),                // 47: muster.agent.v1.ResultsAsk
+	(*FollowAsk)(nil),                 // 48: muster.agent.v1.FollowAsk
+	(*AnswerRequest)(nil),             // 49: muster.agent.v1.AnswerRequest
+	(*FollowedResults)(nil),           // 50: muster.agent.v1.FollowedResults
+	(*ProbeResults)(nil),              // 51: muster.agent.v1.ProbeResults
+	(*AnswerError)(nil),               // 52: muster.agent.v1.AnswerError
+	(*InteractRequest)(nil),           // 53: muster.agent.v1.InteractRequest
+	(*InteractResponse)(nil),          // 54: muster.agent.v1.InteractResponse
+	(*AnswerResponse)(nil),            // 55: muster.agent.v1.AnswerResponse
+	(*RenewRequest)(nil),              // 56: muster.agent.v1.RenewRequest
+	(*RenewResponse)(nil),             // 57: muster.agent.v1.RenewResponse
+	(*ResumeLeaseRequest)(nil),        // 58: muster.agent.v1.ResumeLeaseRequest
+	(*ResumeLeaseResponse)(nil),       // 59: muster.agent.v1.ResumeLeaseResponse
+	(*ReviewTokenRequest)(nil),        // 60: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 61: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 62: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 63: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 64: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 65: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 66: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 67: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 68: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 69: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 70: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 71: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 72: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 73: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 74: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 75: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 76: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 77: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 78: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 79: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 80: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 81: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 82: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 83: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 84: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 85: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 86: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 87: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
-	7,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
-	9,   // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
-	10,  // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
-	12,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
-	14,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
-	13,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
-	24,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
-	5,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	62,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
-	6,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	62,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
-	8,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	63,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	64,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
-	11,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	65,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	64,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	66,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	67,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	66,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	68,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	69,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	69,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	70,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	70,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	70,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	71,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	69,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
-	18,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
-	19,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
-	27,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
-	36,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
-	28,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
-	30,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
-	32,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
-	22,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
-	16,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
-	17,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	69,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	69,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	69,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
-	20,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
-	26,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	72,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	73,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	74,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	59,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	64,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
-	21,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
-	23,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	69,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
-	25,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	69,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
-	26,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
-	26,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
-	29,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
-	31,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
-	35,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
-	35,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	75,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	76,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	77,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	75,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
-	33,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
-	34,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
-	34,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	60,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	78,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
-	43,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
-	44,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
-	42,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
-	45,  // 71: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
-	41,  // 72: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
-	38,  // 73: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
-	37,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
-	40,  // 75: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	64,  // 76: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	69,  // 77: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	66,  // 78: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	79,  // 79: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	80,  // 80: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	64,  // 81: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	69,  // 82: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	66,  // 83: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	64,  // 84: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	81,  // 85: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	69,  // 86: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	80,  // 87: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	80,  // 88: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
-	48,  // 89: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
-	49,  // 90: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
-	47,  // 91: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
-	39,  // 92: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
-	66,  // 93: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	66,  // 94: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
-	49,  // 95: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	82,  // 96: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	81,  // 97: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	69,  // 98: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
-	10,  // 99: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	69,  // 100: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	69,  // 101: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	61,  // 102: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	7,   // 103: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	69,  // 104: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	0,   // 105: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	2,   // 106: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	57,  // 107: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	4,   // 108: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	53,  // 109: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	55,  // 110: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	46,  // 111: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	50,  // 112: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	1,   // 113: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	3,   // 114: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	58,  // 115: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	15,  // 116: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	54,  // 117: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	56,  // 118: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	52,  // 119: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	51,  // 120: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	113, // [113:121] is the sub-list for method output_type
-	105, // [105:113] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	8,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
+	10,  // 1: muster.agent.v1.ConnectRequest.statuses:type_name -> muster.agent.v1.StatusBatch
+	11,  // 2: muster.agent.v1.ConnectRequest.results:type_name -> muster.agent.v1.ResultBatch
+	13,  // 3: muster.agent.v1.ConnectRequest.events:type_name -> muster.agent.v1.EventBatch
+	15,  // 4: muster.agent.v1.ConnectRequest.bye:type_name -> muster.agent.v1.Bye
+	14,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
+	25,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
+	6,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
+	65,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	7,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
+	65,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	9,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
+	66,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	67,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	12,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
+	68,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	67,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	69,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	70,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	69,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	71,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	72,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	72,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	73,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	73,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	73,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	74,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	72,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	19,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
+	20,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
+	28,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
+	37,  // 31: muster.agent.v1.ConnectResponse.ask:type_name -> muster.agent.v1.Ask
+	29,  // 32: muster.agent.v1.ConnectResponse.network:type_name -> muster.agent.v1.Network
+	31,  // 33: muster.agent.v1.ConnectResponse.services:type_name -> muster.agent.v1.Services
+	33,  // 34: muster.agent.v1.ConnectResponse.configs:type_name -> muster.agent.v1.Configs
+	23,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
+	17,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
+	18,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
+	72,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	72,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	72,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	21,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
+	27,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
+	75,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	76,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	77,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	62,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	67,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	22,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
+	24,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
+	72,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	26,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
+	72,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	27,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
+	27,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
+	30,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
+	32,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
+	36,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
+	36,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
+	78,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	79,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	80,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	78,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	34,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
+	35,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
+	35,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
+	63,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	81,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	46,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
+	47,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
+	45,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
+	48,  // 71: muster.agent.v1.Ask.follow:type_name -> muster.agent.v1.FollowAsk
+	44,  // 72: muster.agent.v1.Ask.forward:type_name -> muster.agent.v1.ForwardAsk
+	41,  // 73: muster.agent.v1.Ask.history:type_name -> muster.agent.v1.HistoryAsk
+	40,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
+	38,  // 75: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
+	0,   // 76: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
+	82,  // 77: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	83,  // 78: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	83,  // 79: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	83,  // 80: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	83,  // 81: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	43,  // 82: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
+	67,  // 83: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	72,  // 84: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	69,  // 85: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	84,  // 86: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	85,  // 87: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	67,  // 88: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	72,  // 89: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	69,  // 90: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	67,  // 91: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	86,  // 92: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	72,  // 93: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	85,  // 94: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	85,  // 95: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	51,  // 96: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
+	52,  // 97: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
+	50,  // 98: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
+	42,  // 99: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
+	39,  // 100: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
+	69,  // 101: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	69,  // 102: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	52,  // 103: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
+	87,  // 104: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	86,  // 105: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	72,  // 106: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	11,  // 107: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
+	72,  // 108: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	72,  // 109: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	64,  // 110: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	8,   // 111: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	72,  // 112: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	1,   // 113: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	3,   // 114: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	60,  // 115: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	5,   // 116: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	56,  // 117: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	58,  // 118: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	49,  // 119: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	53,  // 120: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	2,   // 121: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	4,   // 122: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	61,  // 123: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	16,  // 124: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	57,  // 125: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	59,  // 126: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	55,  // 127: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	54,  // 128: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	121, // [121:129] is the sub-list for method output_type
+	113, // [113:121] is the sub-list for method input_type
+	113, // [113:113] is the sub-list for extension type_name
+	113, // [113:113] is the sub-list for extension extendee
+	0,   // [0:113] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -5806,22 +6160,24 @@ func file_muster_agent_v1_session_proto_init() {
 		(*Ask_Forward)(nil),
 		(*Ask_History)(nil),
 		(*Ask_Image)(nil),
+		(*Ask_PathTest)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[37].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[39].OneofWrappers = []any{
 		(*ImageAsk_List)(nil),
 		(*ImageAsk_Pull)(nil),
 		(*ImageAsk_Import)(nil),
 		(*ImageAsk_Remove)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[43].OneofWrappers = []any{}
-	file_muster_agent_v1_session_proto_msgTypes[46].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[45].OneofWrappers = []any{}
+	file_muster_agent_v1_session_proto_msgTypes[48].OneofWrappers = []any{
 		(*AnswerRequest_Data)(nil),
 		(*AnswerRequest_Results)(nil),
 		(*AnswerRequest_Error)(nil),
 		(*AnswerRequest_Followed)(nil),
 		(*AnswerRequest_History)(nil),
+		(*AnswerRequest_PathReport)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[50].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[52].OneofWrappers = []any{
 		(*InteractRequest_Stdout)(nil),
 		(*InteractRequest_Stderr)(nil),
 		(*InteractRequest_ExitCode)(nil),
@@ -5831,7 +6187,7 @@ func file_muster_agent_v1_session_proto_init() {
 		(*InteractRequest_StdoutClosed)(nil),
 		(*InteractRequest_Image)(nil),
 	}
-	file_muster_agent_v1_session_proto_msgTypes[51].OneofWrappers = []any{
+	file_muster_agent_v1_session_proto_msgTypes[53].OneofWrappers = []any{
 		(*InteractResponse_Stdin)(nil),
 		(*InteractResponse_StdinClosed)(nil),
 		(*InteractResponse_Size)(nil),
@@ -5841,13 +6197,14 @@ func file_muster_agent_v1_session_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   62,
+			NumEnums:      1,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_muster_agent_v1_session_proto_goTypes,
 		DependencyIndexes: file_muster_agent_v1_session_proto_depIdxs,
+		EnumInfos:         file_muster_agent_v1_session_proto_enumTypes,
 		MessageInfos:      file_muster_agent_v1_session_proto_msgTypes,
 	}.Build()
 	File_muster_agent_v1_session_proto = out.File

@@ -1,0 +1,160 @@
+package spec
+
+import (
+	"slices"
+	"strings"
+)
+
+// NodePath is a way in which other machines reach a node.
+type NodePath string
+
+// The paths to a node.
+const (
+	PathGuard     NodePath = "guard"
+	PathGossipUDP NodePath = "gossip-udp"
+	PathGossipTCP NodePath = "gossip-tcp"
+	// PathPodNetwork leads from a pod's address on one node to a pod's address on another.
+	PathPodNetwork NodePath = "pod-network"
+)
+
+// AllNodePaths lists the paths in the order in which messages name them.
+var AllNodePaths = []NodePath{PathGuard, PathGossipUDP, PathGossipTCP, PathPodNetwork}
+
+// PathOutcome is the result of testing one NodePath.
+type PathOutcome string
+
+// The outcomes of a test.
+const (
+	// PathUntested is no evidence. The path was left out, or the tester could not use it.
+	PathUntested PathOutcome = ""
+	PathAnswered PathOutcome = "answered"
+	// PathSmallOnly means that the target has answered small packets, but none of full size.
+	PathSmallOnly PathOutcome = "small-only"
+	PathSilent    PathOutcome = "silent"
+	// PathRefused means that the target's kernel or a firewall has refused the connection.
+	PathRefused PathOutcome = "refused"
+	// PathOtherMachine means that a guard with another boot ID has answered.
+	PathOtherMachine PathOutcome = "other-machine"
+)
+
+// Reached reports whether the target itself has sent an answer. A refusal does not count, because a firewall can send it.
+func (o PathOutcome) Reached() bool { return o == PathAnswered || o == PathSmallOnly }
+
+// PathTestMode says how long a PathTest tries, and when it ends.
+type PathTestMode string
+
+// The modes of a PathTest.
+const (
+	// TestPoll is for a node that does not renew its lease. Its failover waits for the result, so the test takes at most 600 ms.
+	TestPoll PathTestMode = "poll"
+	// TestAny ends with the first answer on any path. It takes at most 1 s.
+	TestAny PathTestMode = "any"
+	// TestEach tests each path with packets of full size. It takes at most 2 s.
+	TestEach PathTestMode = "each"
+)
+
+// PathTest is a request to test the paths to a node or coordinator, the target.
+type PathTest struct {
+	Mode  PathTestMode
+	Paths []NodePath
+	// Target is the target's name in the gossip.
+	Target string
+	// BootID is the target's boot ID. If it is empty, the answer of any guard counts.
+	BootID string
+	// Address is the target's IP address.
+	Address string
+	// GuardAddress and GossipAddress are HOST:PORT.
+	GuardAddress, GossipAddress string
+	// PodCIDR is empty if the target is not part of the pod network.
+	PodCIDR string
+	// Echoes is the target's NodeInfo.TestsPaths. Without it, UDP is tested only with small datagrams.
+	Echoes bool
+}
+
+// PathReport is the result of a PathTest. The zero value is no evidence.
+type PathReport struct {
+	Guard, GossipUDP, GossipTCP, PodNetwork PathOutcome
+	// AgentRuns and PodsRun are from the guard's answer. They are false without one.
+	AgentRuns, PodsRun bool
+}
+
+// Outcome returns the outcome for one path.
+func (r *PathReport) Outcome(path NodePath) PathOutcome {
+	switch path {
+	case PathGuard:
+		return r.Guard
+	case PathGossipUDP:
+		return r.GossipUDP
+	case PathGossipTCP:
+		return r.GossipTCP
+	case PathPodNetwork:
+		return r.PodNetwork
+	}
+	return PathUntested
+}
+
+// Reached reports whether the target has answered on any path.
+func (r *PathReport) Reached() bool {
+	return r.Guard.Reached() || r.GossipUDP.Reached() || r.GossipTCP.Reached() || r.PodNetwork.Reached()
+}
+
+// PathDirection names the two ends of a tested path.
+type PathDirection string
+
+// The directions of a BlockedPath.
+const (
+	FromCoordinator PathDirection = "from-coordinator"
+	ToCoordinator   PathDirection = "to-coordinator"
+	// FromNodes means that all witnesses fail.
+	FromNodes PathDirection = "from-nodes"
+	// FromSomeNodes means that the path fails for some witnesses, and works for others.
+	FromSomeNodes PathDirection = "from-some-nodes"
+)
+
+// BlockedPath is a path that has failed three tests in a row, while its node renewed its lease.
+type BlockedPath struct {
+	Path      NodePath
+	Direction PathDirection
+	Outcome   PathOutcome
+	// Witnesses has up to two nodes whose tests failed. It is empty unless Direction is FromSomeNodes.
+	Witnesses []string
+}
+
+// NodePaths is what the tests of a node's paths have found. A value is never modified after it is part of a NodeStatus.
+type NodePaths struct {
+	// Mesh identifies the set of nodes between which paths have worked. It is empty if no other node has ever reached this one.
+	Mesh string
+	// Blocked has the paths that do not work. If there is one, the node has the condition NetworkBlocked.
+	Blocked []BlockedPath
+	// Message describes Blocked, with the ports and the remedy.
+	Message string
+}
+
+// Equal reports whether two values have the same content. Both may be nil.
+func (p *NodePaths) Equal(other *NodePaths) bool {
+	if p == other || p == nil || other == nil {
+		return p == other
+	}
+	samePath := func(a, b BlockedPath) bool {
+		return a.Path == b.Path && a.Direction == b.Direction && a.Outcome == b.Outcome && slices.Equal(a.Witnesses, b.Witnesses)
+	}
+	return p.Mesh == other.Mesh && p.Message == other.Message && slices.EqualFunc(p.Blocked, other.Blocked, samePath)
+}
+
+// Cause returns a key that is the same for all nodes on which the same paths fail in the same way, such as "guard/silent". It returns
+// "" if p is nil or no path is blocked.
+func (p *NodePaths) Cause() string {
+	if p == nil {
+		return ""
+	}
+	var parts []string
+	for _, blocked := range p.Blocked {
+		part := string(blocked.Path) + "/" + string(blocked.Outcome)
+		if blocked.Direction == ToCoordinator {
+			part = string(ToCoordinator) + "/" + part
+		}
+		parts = append(parts, part)
+	}
+	slices.Sort(parts)
+	return strings.Join(slices.Compact(parts), ",")
+}
