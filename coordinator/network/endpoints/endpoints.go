@@ -4,7 +4,7 @@
 //
 // Normally only ready pods get traffic. A Service without ready pods uses its terminating pods that still pass their readiness
 // probes, if it has a cluster IP. Without such pods it keeps using the pods on unreachable nodes, because the fault may be in the
-// coordinator's own network.
+// coordinator's own network. A pod on a Partitioned node is an endpoint as usual while no pod on another node serves.
 //
 // Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts. No extra write is
 // therefore needed to stop the traffic to a pod that becomes unready, is deleted or loses its node.
@@ -34,6 +34,8 @@ type member struct {
 	endpoint backend // the ports are unset, because they depend on the Service
 	node     string
 	revision int64
+	// partitioned is the result of isPartitioned for the pod's node.
+	partitioned bool
 }
 
 type backend struct {
@@ -50,6 +52,9 @@ type fallback struct {
 	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is set if the pod's node is
 	// Unreachable or its failover is frozen, unless the pod is terminating.
 	lastResort bool
+	// isolated is true if the Service's clients may be unable to reach the pod, because its node is partitioned. Endpoint.Ready and
+	// terminating then apply only while the Service has no reachable backend.
+	isolated bool
 }
 
 // label is an index key that consists of a pod label and a namespace.
@@ -166,8 +171,8 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 }
 
 // lookup reads a pod from v. It returns nil if the pod does not exist or is not bound. member.endpoint is empty if the pod has no
-// IP address or has finished.
-func lookup(v *store.View, name spec.ObjectName) *member {
+// IP address or has finished. was is the previous result, or nil.
+func lookup(v *store.View, name spec.ObjectName, was *member) *member {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil {
 		return nil
@@ -182,7 +187,10 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
 	}
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
-	if ok && st.Ready() && (node.PodsNotReady || failover.Silent(node)) {
+	wasPartitioned := was != nil && was.node == m.node && was.partitioned
+	m.partitioned = ok && isPartitioned(node, wasPartitioned)
+	unreachable := ok && !m.partitioned && (node.PodsNotReady || failover.Silent(node))
+	if unreachable && st.Ready() {
 		m.endpoint.lastResort = m.endpoint.Ready && (node.Verdict == spec.VerdictUnreachable || node.Frozen)
 		m.endpoint.Ready, m.endpoint.unreachable = false, true
 	} else {
@@ -191,13 +199,27 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	return m
 }
 
+// isPartitioned reports whether a node is Partitioned, or has briefly left that verdict because its agent is away. The status of an
+// Unreachable node does not show its earlier verdict, so the caller passes the previous result.
+func isPartitioned(node *spec.NodeStatus, wasPartitioned bool) bool {
+	switch node.Verdict {
+	case spec.VerdictPartitioned:
+		return true
+	case spec.VerdictAgentDown:
+		return node.PodsNotReady
+	case spec.VerdictUnreachable:
+		return node.PodsNotReady && wasPartitioned
+	}
+	return false
+}
+
 // syncPodLocked updates the table with a pod's state in v. It adds the Services whose endpoints have changed to the set dirty.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
 	}
 	was := t.pods[name.Namespace][name.Name]
-	is := lookup(v, name)
+	is := lookup(v, name, was)
 	if was != nil {
 		t.forgetLocked(name, was)
 	}
@@ -372,6 +394,8 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 		e.Hostname = ""
 	}
 	e.Ready = e.Ready || s.Spec.PublishNotReady
+	serves := e.Ready || e.terminating
+	e.isolated = m.partitioned && serves && !s.Spec.PublishNotReady && !onlyLocalTraffic(&s.Spec)
 	for i := range s.Spec.Ports {
 		p := &s.Spec.Ports[i]
 		if number, ok := m.spec.PortOf(p); ok {
@@ -379,6 +403,26 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 		}
 	}
 	return e, true
+}
+
+// onlyLocalTraffic reports whether each node forwards a Service's traffic only to its own pods.
+func onlyLocalTraffic(s *spec.ServiceSpec) bool {
+	externalIsLocal := !s.HasNodePorts() || s.ExternalPolicy == spec.TrafficLocal
+	return s.NeedsAddress() && s.InternalPolicy == spec.TrafficLocal && externalIsLocal
+}
+
+// drains reports whether a pod is terminating, and may still get the Service's traffic.
+func (e *entry) drains(b backend) bool { return b.terminating && e.service.Spec.NeedsAddress() }
+
+// hasReachableBackend reports whether a pod that is not isolated can serve the Service's traffic.
+func (e *entry) hasReachableBackend() bool {
+	for _, b := range e.members {
+		serves := b.Ready || e.drains(b)
+		if serves && !b.isolated {
+			return true
+		}
+	}
+	return false
 }
 
 // endpoints returns the Service's Endpoints object. ok is false if the Service has no selector and the user has not created
@@ -389,7 +433,11 @@ func (e *entry) endpoints() (out spec.Endpoints, ok bool) {
 		out = spec.Endpoints{Meta: e.manual.Meta, Endpoints: slices.Clone(e.manual.Endpoints)}
 	case e.service.Spec.SelectsPods():
 		out.Meta = e.service.Meta
+		reachable := e.hasReachableBackend()
 		for _, b := range e.members {
+			if b.isolated && reachable {
+				b.Ready = false
+			}
 			out.Endpoints = append(out.Endpoints, b.Endpoint)
 		}
 		slices.SortFunc(out.Endpoints, func(a, b spec.Endpoint) int { return cmp.Or(cmp.Compare(a.IP, b.IP), cmp.Compare(a.Pod, b.Pod)) })
@@ -425,18 +473,21 @@ func (e *entry) newRoute() *spec.ServiceRoute {
 		InternalLocal: s.InternalPolicy == spec.TrafficLocal, ExternalLocal: s.ExternalPolicy == spec.TrafficLocal,
 	}
 	all, _ := e.endpoints()
-	serving := func(x spec.Endpoint) bool { return x.Ready || e.members[x.Pod].terminating && s.NeedsAddress() }
-	anyServing := slices.ContainsFunc(all.Endpoints, serving)
+	reachable := e.hasReachableBackend()
 	for _, x := range all.Endpoints {
+		b := e.members[x.Pod]
+		usesLastResort := b.lastResort && !reachable
 		sent := x
 		sent.Pod, sent.PodUID = "", ""
 		switch {
-		case x.Ready || !anyServing && e.members[x.Pod].lastResort:
+		case b.isolated && reachable:
+			r.Unreachable++
+		case x.Ready || usesLastResort:
 			sent.Ready = true
 			r.Endpoints = append(r.Endpoints, sent)
-		case serving(x):
+		case e.drains(b):
 			r.Terminating = append(r.Terminating, sent)
-		case e.members[x.Pod].unreachable:
+		case b.unreachable:
 			r.Unreachable++
 		}
 	}
@@ -454,7 +505,7 @@ func (t *Table) HasSubstitute(pod spec.ObjectName) bool {
 	for _, e := range t.candidatesLocked(pod.Namespace, t.pods[pod.Namespace][pod.Name]) {
 		_, selected := e.members[pod.Name]
 		for name, b := range e.members {
-			if selected && b.Ready && name != pod.Name {
+			if selected && b.Ready && !b.isolated && name != pod.Name {
 				return true
 			}
 		}
