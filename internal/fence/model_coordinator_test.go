@@ -49,6 +49,7 @@ type term struct {
 	early       bool             // injected bug: grant a longer lease (ShutdownTTL) before storing it
 	unloaded    [modelNodes]bool // see loadLate
 	recovery
+	partitions
 
 	// The remaining fields are zero for a lone coordinator.
 	of           *coordinator
@@ -370,15 +371,19 @@ func (t *term) lead() {
 		} else if t.lostAt[i] == 0 {
 			t.lostAt[i] = now
 		}
+		t.judgePartition(i, lost[i])
 	}
 	v := t.view
 	bind := func(cond func(*snap) bool) {
 		to := w.rng.IntN(modelNodes)
 		for range modelNodes {
-			if !lost[to] && v.leases[to].State == Open && (v.epoch == 0 || to != v.node) {
+			if !lost[to] && !t.partitioned[to] && v.leases[to].State == Open && (v.epoch == 0 || to != v.node) {
 				break
 			}
 			to = (to + 1) % modelNodes
+		}
+		if t.partitioned[to] {
+			return
 		}
 		t.commit(cond, func(s *snap, rev int64) {
 			if s.epoch != 0 {
@@ -405,7 +410,11 @@ func (t *term) lead() {
 		bind(same)
 		return
 	case v.stopped == v.epoch:
+		w.note(stoppedWhilePartitioned, t.stopsForPartition() && t.partitioned[v.node])
 		t.commit(same, end, func(int64, error) {})
+		return
+	case t.partitioned[v.node] && v.stop != v.epoch && w.chance(0.3):
+		t.stopForPartition(same)
 		return
 	case w.chance(w.f.drain * 0.2):
 		stopRequested := v.stop == v.epoch
@@ -432,6 +441,7 @@ func (t *term) lead() {
 	}
 	if rec, revision, ok := t.sealers[i].Seal(now); ok {
 		w.logf("%s seals node %d, session %d", t.id, i, rec.Session)
+		w.note(sealedAfterPartitionStop, t.stopsForPartition())
 		t.commit(
 			func(s *snap) bool {
 				return s.leaseAt[i] == revision || w.bug == bugSealByState && s.leases[i].State == Open

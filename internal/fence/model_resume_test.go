@@ -50,6 +50,9 @@ const (
 	lowered
 	restoredMovedBinding
 	confirmedBinding
+	stoppedWhilePartitioned
+	sealedAfterPartitionStop
+	readyAfterPartitionStop
 	situations // their number
 )
 

@@ -12,6 +12,7 @@ import (
 // This file simulates a cluster with an unreliable store, three nodes and one fenced pod. One simulation, called a history, is
 // single-threaded and determined by its seed. Each history starts with a lone coordinator. Some grow to three coordinators
 // (model_election_test.go). In most, agents resume their sessions (model_resume_test.go). Some restore a snapshot (model_restore_test.go).
+// In some, the leader judges nodes as Partitioned (model_partition_test.go).
 //
 // Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
 // are suspended, paused and rebooted. Their clocks differ in offset and rate. When a lease expires, the pod may be killed as late
@@ -154,6 +155,7 @@ func (p *process) resumesAt() time.Duration { return max(p.pausedUntil, p.on.pau
 type modelFaults struct {
 	freeze, suspend, pause, reboot, kill, loss, storeFault, wrong, drain, restart, shutdown, term, reconnect, hang float64
 	lag                                                                                                            time.Duration
+	partition                                                                                                      float64
 }
 
 // snap is a snapshot of the store.
@@ -427,6 +429,9 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	}
 	if w.resumes && w.chance(0.1) {
 		w.planRestore()
+	}
+	if seed%7 == 5 {
+		w.f.partition = 0.3 * w.rng.Float64()
 	}
 	return w
 }
