@@ -339,6 +339,13 @@ func (f *Followers) Reachable() (addresses []string) {
 	return addresses
 }
 
+// HasOlderBuild reports whether a coordinator can't read the verdict Partitioned, according to its last response in this term. Such a
+// coordinator exits when it finds that verdict in the store.
+func (f *Followers) HasOlderBuild() bool {
+	isOlder := func(s status) bool { return s.HeartbeatResponse != nil && !s.GetReadsPartitioned() }
+	return slices.ContainsFunc(f.statuses(), isOlder)
+}
+
 // supervise promotes learners and hands over, until ctx ends.
 func (f *Followers) supervise(ctx context.Context) {
 	for before := ""; wake.Sleep(ctx, heartbeatInterval); {

@@ -289,3 +289,17 @@ func TestACrowdOfWaitingNodesIsWokenGraduallyAndOnlyByTheLeader(t *testing.T) {
 		w.equal("waiting at the end", w.report().GetWaitingNodes(), 0)
 	})
 }
+
+func TestFollowerIsAnOlderBuildUntilItAnswersAsANewOne(t *testing.T) {
+	inCluster(t, "dead ok", func(w *world) {
+		f := w.lead()
+		for _, step := range []struct {
+			state string
+			older bool
+		}{{"dead", false}, {"older", true}, {"dead", true}, {"ok", false}} {
+			w.states.Store(2, step.state)
+			sleep(2 * maxSilence)
+			w.equal(step.state, f.HasOlderBuild(), step.older)
+		}
+	})
+}

@@ -291,7 +291,7 @@ func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	resp := &peerv1.HeartbeatResponse{
 		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
-		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(),
+		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), ReadsPartitioned: true,
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -94,7 +94,7 @@ func TestAFollowerReportsItsCopyAndItsDisk(t *testing.T) {
 	inCluster(t, "ok ok", func(w *world) {
 		w.raft.full.Store(true)
 		w.equal("response", w.report(), &peerv1.HeartbeatResponse{
-			Id: "1", Revision: w.deps.Cache.View().Revision(), DiskFull: true, Time: timestamppb.Now(),
+			Id: "1", Revision: w.deps.Cache.View().Revision(), DiskFull: true, ReadsPartitioned: true, Time: timestamppb.Now(),
 		})
 	})
 }

@@ -406,9 +406,11 @@ type HeartbeatResponse struct {
 	// When its certificate expires. Older builds don't set it.
 	CertificateExpiry *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=certificate_expiry,json=certificateExpiry,proto3" json:"certificate_expiry,omitempty"`
 	// Whether it is certain of its term, and is not handing over. Older builds don't set it.
-	KeepsTerm     bool `protobuf:"varint,8,opt,name=keeps_term,json=keepsTerm,proto3" json:"keeps_term,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeepsTerm bool `protobuf:"varint,8,opt,name=keeps_term,json=keepsTerm,proto3" json:"keeps_term,omitempty"`
+	// Whether it can read the verdict Partitioned in the store. Older builds don't set it, and exit when they read that verdict.
+	ReadsPartitioned bool `protobuf:"varint,9,opt,name=reads_partitioned,json=readsPartitioned,proto3" json:"reads_partitioned,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *HeartbeatResponse) Reset() {
@@ -497,6 +499,13 @@ func (x *HeartbeatResponse) GetKeepsTerm() bool {
 	return false
 }
 
+func (x *HeartbeatResponse) GetReadsPartitioned() bool {
+	if x != nil {
+		return x.ReadsPartitioned
+	}
+	return false
+}
+
 var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
@@ -530,7 +539,7 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x10HeartbeatRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\"\xd9\x02\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\"\x86\x03\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
@@ -540,7 +549,8 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x04time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12I\n" +
 	"\x12certificate_expiry\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry\x12\x1d\n" +
 	"\n" +
-	"keeps_term\x18\b \x01(\bR\tkeepsTerm2\xe8\x01\n" +
+	"keeps_term\x18\b \x01(\bR\tkeepsTerm\x12+\n" +
+	"\x11reads_partitioned\x18\t \x01(\bR\x10readsPartitioned2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
 	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
