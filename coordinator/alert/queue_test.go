@@ -297,6 +297,22 @@ func TestOldFailedTestDoesNotCountAsTimeOfFailing(t *testing.T) {
 	})
 }
 
+func TestNewNodesInNodeNetworkBlockedCauseNoMessage(t *testing.T) {
+	run(t, func(f *fixture) {
+		fire := func(nodes string) {
+			f.fireWith("a", func(a *rules.Alert) {
+				a.Labels["alertname"] = rules.NodeNetworkBlocked
+				a.Annotations["summary"] = nodes
+				a.Annotations["description"] = nodes
+			})
+		}
+		fire("n2")
+		f.wantMessages(time.Minute, "chat", 1)
+		fire("n1, n2")
+		f.wantMessages(2*time.Minute, "chat", 0)
+	})
+}
+
 func TestLateLastHopNeitherRepeatsNorDelaysAMessage(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.fire("a")

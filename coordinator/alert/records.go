@@ -89,6 +89,10 @@ func differs(a, b *rules.Alert) bool {
 	texts := func(alert *rules.Alert) map[string]string {
 		all := maps.Clone(alert.Annotations)
 		delete(all, rules.LastHop)
+		if alert.Labels["alertname"] == rules.NodeNetworkBlocked { // its texts change with each node that joins or leaves it
+			delete(all, "summary")
+			delete(all, "description")
+		}
 		return all
 	}
 	return !maps.Equal(texts(a), texts(b)) || !a.StartsAt.Equal(b.StartsAt)

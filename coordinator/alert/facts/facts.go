@@ -1,7 +1,7 @@
 // Package facts collects what the rules about the cluster need to know, and stores their waits for the next leader.
 //
 // An evaluation reads only the store's cache and the results of background work, so neither the store nor an agent can block it.
-// objects.go finds the nodes and workloads with problems.
+// objects.go finds the nodes and workloads with problems, and network.go the nodes with blocked paths.
 package facts
 
 import (
@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -215,7 +216,12 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 		o.collect(c.deps.Cache.View(), e, maps.Keys(c.failures))
 		maps.DeleteFunc(c.failures, func(_ *spec.Job, seen time.Time) bool { return e.Now.Sub(seen) > keepTime })
 	}
-	facts := rules.ClusterFacts{Control: c.control, Nodes: o.nodes, Workloads: o.workloads, Resolution: o.resolution, Why: c.whyLocked}
+	facts := rules.ClusterFacts{
+		Control: c.control, Nodes: o.nodes, Workloads: o.workloads, Blocked: o.blocked, Resolution: o.resolution, Why: c.whyLocked,
+	}
+	if !slices.ContainsFunc(facts.SplitNodes, o.getsAlerts) {
+		facts.SplitGroups = ""
+	}
 	if o.simulatedLoss && len(o.nodes) == 0 {
 		facts.Frozen = ""
 	}

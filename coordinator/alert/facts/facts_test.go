@@ -36,6 +36,7 @@ var faults = []struct {
 	set   func(f *fixture, bad bool)
 }{
 	{rules.NodeLost, func(f *fixture, bad bool) { f.setLost("n1", bad) }},
+	{rules.NodeNetworkBlocked, func(f *fixture, bad bool) { f.setBlocked("n1", spec.VerdictReady, bad) }},
 	{rules.PodCrashLooping, podFault(crashing)},
 	{rules.WorkloadUnavailable, podFault(unready)},
 	{rules.FailoverWaiting, func(f *fixture, bad bool) {

@@ -32,6 +32,9 @@ type objects struct {
 	// unready also has the nodes whose alerts are turned off. simulatedLoss is true if a load test has lost a node.
 	unready       map[string]*spec.NodeStatus
 	simulatedLoss bool
+	// blocked is rules.ClusterFacts.Blocked. unblocked has the resolution for each cause whose last nodes were deleted or muted.
+	blocked   map[string][]rules.BlockedNode
+	unblocked map[string]string
 }
 
 func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.Seq[*spec.Job]) {
@@ -40,7 +43,11 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 			o.suspects[key.ObjectName()] = true
 		}
 	}
+	earlier := o.view
 	o.view = view
+	if nodesChanged(view, earlier) {
+		o.collectBlocked()
+	}
 	o.workloads = map[string]*rules.Workload{}
 	o.collectNodes()
 	o.collectStatuses()
@@ -55,6 +62,7 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	byName := func(a, b rules.Pod) int { return cmp.Compare(a.Name.Name, b.Name.Name) }
 	for _, node := range o.nodes {
 		slices.SortFunc(node.Pods, byName)
+		slices.SortFunc(node.Staying, byName)
 	}
 	for _, w := range o.workloads {
 		slices.SortFunc(w.Pods, byName)
@@ -100,6 +108,7 @@ func (o *objects) collectNodes() {
 			o.nodes[node.Name] = &rules.Node{
 				Host: node.Info.Address, Cause: fmt.Sprintf("Node %s is %s: %s", node.Name, status.Verdict, status.Cause),
 				Outpost: node.Outpost(), Cordoned: node.User != nil && node.User.Unschedulable,
+				Partitioned: status.Verdict == spec.VerdictPartitioned,
 			}
 		}
 	}
@@ -192,8 +201,13 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	}
 	pod := rules.Pod{Name: p.Key(), Node: p.Node(), Failed: state == fleet.Failed}
 	needsNode := !pod.Failed && !p.OwnerRules().PerNode
-	if node := o.nodes[pod.Node]; node != nil && needsNode && !p.Deleting() {
-		node.Pods = append(node.Pods, pod)
+	if node := o.nodes[pod.Node]; node != nil && !p.Deleting() {
+		if needsNode {
+			node.Pods = append(node.Pods, pod)
+		}
+		if node.Partitioned && !pod.Failed && p.Stop == nil {
+			node.Staying = append(node.Staying, pod)
+		}
 	}
 	if state == fleet.Ready {
 		return o.unready[pod.Node] != nil
@@ -268,16 +282,18 @@ func workloadName(alert *rules.Alert) spec.ObjectName {
 
 // resolution implements rules.ClusterFacts.Resolution.
 func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
-	var object spec.Object
 	kind := alert.Labels["kind"]
-	if kind != "" {
-		object = o.lookup(kind, workloadName(alert))
-	} else if key.Name != rules.NodeLost {
-		return ""
-	} else if node, ok := fleet.LookupNode(o.view, key.Subject); ok {
-		object = new(node.Meta())
-	}
 	switch {
+	case key == rules.SplitKey:
+		return ""
+	case key.Name == rules.NodeLost, key.Name == rules.NodePartitioned:
+		return o.nodeResolution(key.Subject)
+	case key.Name == rules.NodeNetworkBlocked:
+		return o.unblocked[key.Subject]
+	case kind == "":
+		return ""
+	}
+	switch object := o.lookup(kind, workloadName(alert)); {
 	case object == nil && o.workloads[key.Subject] != nil: // a Job that was deleted right after its failure
 		return ""
 	case object == nil:
@@ -286,6 +302,18 @@ func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
 		return rules.TurnedOff
 	case key.Name == rules.JobFailed && o.succeededSince(kind, workloadName(alert), alert.StartsAt):
 		return "resolved"
+	}
+	return ""
+}
+
+// nodeResolution returns why a node gets no alerts, or "" if it gets them.
+func (o *objects) nodeResolution(name string) string {
+	node, ok := fleet.LookupNode(o.view, name)
+	switch {
+	case !ok:
+		return "deleted"
+	case isObjectMuted(new(node.Meta())):
+		return rules.TurnedOff
 	}
 	return ""
 }

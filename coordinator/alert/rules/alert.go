@@ -21,6 +21,8 @@ const (
 	ChecksUnconfirmed      = "ChecksUnconfirmed"
 	ChecksUnknown          = "ChecksUnknown"
 	NodeLost               = "NodeLost"
+	NodePartitioned        = "NodePartitioned"
+	NodeNetworkBlocked     = "NodeNetworkBlocked"
 	CoordinatorUnreachable = "CoordinatorUnreachable"
 	NoLeader               = "NoLeader"
 	StoreAlmostFull        = "StoreAlmostFull"

@@ -21,7 +21,7 @@ const (
 	fullShare = 0.8
 	// A certificate gets an alert this long before it expires. A coordinator should have renewed its own 30 days before.
 	caNotice, coordinatorNotice = 180 * 24 * time.Hour, 7 * 24 * time.Hour
-	// maxNamedPods limits the waiting pods, and the moved pods, in the text of NodeLost.
+	// maxNamedPods limits the waiting pods, and the moved pods, in the text of an alert about a node.
 	maxNamedPods = 5
 )
 
@@ -29,7 +29,7 @@ const (
 const TurnedOff = "turned off"
 
 var clusterAlerts = []string{
-	NodeLost, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
+	NodeLost, NodePartitioned, NodeNetworkBlocked, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
 	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed,
 }
 
@@ -43,6 +43,10 @@ type Control struct {
 	// Frozen is why failover is frozen.
 	Frozen   string
 	CAExpiry time.Time
+	// SplitGroups is a sentence that names the groups into which the cluster has fallen. It is "" unless the split leaves all nodes
+	// without the verdict Partitioned. SplitNodes has the nodes of all groups.
+	SplitGroups string
+	SplitNodes  []string
 }
 
 // Coordinator is a coordinator as the leader sees it.
@@ -59,6 +63,9 @@ type Coordinator struct {
 type Node struct {
 	Host, Cause       string
 	Outpost, Cordoned bool
+	// Partitioned means that the node has this verdict. Staying then has its unfinished pods of all kinds, except those that must stop.
+	Partitioned bool
+	Staying     []Pod
 	// Pods has the pods that wait for the node. Moves has a text for each pod that has left because of its loss.
 	Pods  []Pod
 	Moves []string
@@ -73,6 +80,8 @@ type ClusterFacts struct {
 	// The keys of Nodes and Workloads are the subjects of their alerts.
 	Nodes     map[string]*Node
 	Workloads map[string]*Workload
+	// Blocked has the nodes with the condition NetworkBlocked, sorted by name. The key is spec.NodePaths.Cause.
+	Blocked map[string][]BlockedNode
 	// Resolution returns why a firing alert ends at once, or "".
 	Resolution func(Key, *Alert) string
 	// Why returns the cause that "muster why" gives. It may return "" for some seconds, and the alert then waits.
@@ -116,7 +125,12 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 		}
 	}
 	for name, node := range facts.Nodes {
+		c.judgePartition(name, node)
 		c.judgeNode(name, node)
+	}
+	c.judgeSplit()
+	for cause, nodes := range facts.Blocked {
+		c.judgeBlocked(cause, nodes)
 	}
 	c.judgeControl()
 	for _, coordinator := range facts.Coordinators {
@@ -132,8 +146,29 @@ func (c *Cluster) fires(name, subject string) bool { return c.Firing[keyOf(name,
 
 func keyOf(name, subject string) Key { return Key{Name: name, Subject: subject} }
 
+// reportsNode reports whether a firing alert says that a node is not Ready.
+func (e *Evaluation) reportsNode(name string) bool {
+	return e.Firing[keyOf(NodeLost, name)] != nil || e.Firing[keyOf(NodePartitioned, name)] != nil
+}
+
+// lossIsCovered reports whether a node that is not Ready gets no NodeLost.
+func (c *Cluster) lossIsCovered(name string, node *Node) bool {
+	return node.drained() || c.isPartitioned(name)
+}
+
+// explainPods returns a sentence for each of the first pods, such as "Pod web waits: …". It returns false until all causes are known.
+func (c *Cluster) explainPods(pods []Pod, verb string) (sentences []string, explained bool) {
+	explained = true
+	for _, pod := range pods[:min(len(pods), maxNamedPods)] {
+		why := c.facts.Why(pod)
+		explained = explained && why != ""
+		sentences = append(sentences, fmt.Sprintf("Pod %s %s: %s", pod.Name, verb, why))
+	}
+	return sentences, explained
+}
+
 func (c *Cluster) judgeNode(name string, node *Node) {
-	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: node.drained()}
+	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: c.lossIsCovered(name, node)}
 	kind := "Node"
 	if node.Outpost {
 		kind = "Outpost"
@@ -142,13 +177,7 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 	if !c.due(lost) {
 		return
 	}
-	var sentences []string
-	explained := true
-	for _, pod := range node.Pods[:min(len(node.Pods), maxNamedPods)] {
-		why := c.facts.Why(pod)
-		explained = explained && why != ""
-		sentences = append(sentences, fmt.Sprintf("Pod %s waits: %s", pod.Name, why))
-	}
+	sentences, explained := c.explainPods(node.Pods, "waits")
 	if !explained {
 		return
 	}
@@ -218,7 +247,7 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 		w := c.waits[keyOf(CoordinatorUnreachable, name)]
 		named := w != nil && c.fires(NodeLost, w.NamedBy)
 		for nodeName, node := range c.facts.Nodes {
-			willBeNamed := node.Host == coordinator.Host && !node.drained() && !c.fires(NodeLost, nodeName)
+			willBeNamed := node.Host == coordinator.Host && !c.lossIsCovered(nodeName, node) && !c.fires(NodeLost, nodeName)
 			named = named || willBeNamed
 		}
 		report(CoordinatorUnreachable, named, Critical, "is unreachable", coordinator.Absence+". "+c.quorumText())

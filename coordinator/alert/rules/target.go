@@ -92,7 +92,7 @@ func (c *checkEvaluation) ruleFor(target *verdict.Facts) *targetRule {
 }
 
 func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
-	unreported := func(node string) bool { return c.Firing[Key{Name: NodeLost, Subject: node}] == nil }
+	unreported := func(node string) bool { return !c.reportsNode(node) }
 	return target.Nodes > 0 && len(target.Unready) == target.Nodes && !slices.ContainsFunc(target.Unready, unreported)
 }
 
