@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -53,7 +54,8 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 		}
 		resp.Warnings = slices.Concat(resp.Warnings,
 			nodeWarning(f.Nodes, "the pod network is unavailable", func(i *spec.NodeInfo) string { return i.NetworkUnavailable }),
-			nodeWarning(f.Nodes, "no pod can start", func(i *spec.NodeInfo) string { return i.CannotStart }))
+			nodeWarning(f.Nodes, "no pod can start", func(i *spec.NodeInfo) string { return i.CannotStart }),
+			partitionWarning(f.Nodes), blockedWarnings(f.Nodes))
 		resp.PodStates, resp.Pods = f.CountPods()
 	})
 	if why := s.deps.Leader.Frozen(); why != "" {
@@ -76,16 +78,56 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	return resp, nil
 }
 
-// nodeWarning counts the Ready nodes for which cause is not empty, and describes the first. It returns nil if there is none.
+// nodeWarning counts the renewing nodes for which cause is not empty, and describes the first. It returns nil if there is none.
 func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
-		return n.Verdict() != spec.VerdictReady || n.Info == nil || cause(n.Info) == ""
+		return !n.Verdict().Renews() || n.Info == nil || cause(n.Info) == ""
 	})
 	if len(affected) == 0 {
 		return nil
 	}
 	first := affected[0]
 	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
+}
+
+// partitionWarning names the Partitioned nodes, with the evidence about the first. It returns nil if there is none.
+func partitionWarning(nodes []*fleet.Node) []string {
+	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool { return n.Verdict() != spec.VerdictPartitioned })
+	if len(affected) == 0 {
+		return nil
+	}
+	return []string{"the other nodes can't reach " + describeNodes(affected, affected[0].Status.Cause)}
+}
+
+// blockedWarnings returns one warning for each cause of the condition NetworkBlocked. It omits nodes that are not Ready, because
+// their verdict is the greater problem.
+func blockedWarnings(nodes []*fleet.Node) (warnings []string) {
+	byCause := map[string][]*fleet.Node{}
+	for _, n := range nodes {
+		if n.Verdict() != spec.VerdictReady {
+			continue
+		}
+		if cause := n.Status.Paths.Cause(); cause != "" {
+			byCause[cause] = append(byCause[cause], n)
+		}
+	}
+	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
+		affected := byCause[cause]
+		warnings = append(warnings, "the network is blocked for "+describeNodes(affected, affected[0].Status.Paths.Message))
+	}
+	return warnings
+}
+
+// describeNodes names some of the nodes, and adds a detail about the first.
+func describeNodes(nodes []*fleet.Node, detail string) string {
+	if len(nodes) == 1 {
+		return "node " + nodes[0].Name + ": " + detail
+	}
+	var names []string
+	for _, n := range nodes {
+		names = append(names, n.Name)
+	}
+	return fmt.Sprintf("the nodes %s; on %s: %s", display.Some(names), names[0], detail)
 }
 
 func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersRequest) (*musterv1.ListMembersResponse, error) {

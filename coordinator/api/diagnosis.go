@@ -54,6 +54,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 			f.Refusal = fleet.Stuck(v, &p)
 		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {
 			f.Refusal = s.whyNotMoved(&p)
+		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictPartitioned {
+			f.Refusal = s.whyStaysPartitioned(&p)
 		}
 		if fleet.Withheld(v, &p) {
 			f.Withheld = p.WithheldReason()
@@ -79,6 +81,9 @@ func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 	if node, ok := fleet.LookupNode(view, pod.Node()); ok && node.Verdict() != spec.VerdictReady && !pod.Phase().Final() {
 		if node.Verdict() == spec.VerdictAgentDown {
 			return "its agent is down, and pods stay for --agent-grace"
+		}
+		if node.Verdict() == spec.VerdictPartitioned {
+			return cmp.Or(a.whyStaysPartitioned(&pod), diagnosis.MovesAfterPartition)
 		}
 		return cmp.Or(a.whyNotMoved(&pod), "it may still run or write on "+node.Name)
 	}
@@ -152,6 +157,20 @@ func (a *API) whyNotMoved(p *fleet.Pod) string {
 		return "failover is frozen: " + why
 	}
 	if why := a.deps.Leader.Explain(p.Pod); why != "" {
+		return "the pod fits on no other node: " + why
+	}
+	return ""
+}
+
+// whyStaysPartitioned explains why a pod keeps running on a Partitioned node. It returns "" if the pod moves.
+func (a *API) whyStaysPartitioned(p *fleet.Pod) string {
+	if p.Stop != nil {
+		return ""
+	}
+	if why := p.PartitionStayReason(); why != "" {
+		return why
+	}
+	if why := a.deps.Leader.ExplainMove(p); why != "" {
 		return "the pod fits on no other node: " + why
 	}
 	return ""

@@ -37,3 +37,10 @@ func TestAPodThatARolloutHoldsOnALostNodeNamesTheRemedy(t *testing.T) {
 		}
 	}
 }
+
+func TestAMoveFromAPartitionedNodeNamesItsCause(t *testing.T) {
+	got := causeText(&spec.Failover{Cause: "Partitioned", From: "n1"})
+	if want := "the other nodes could not reach node n1"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

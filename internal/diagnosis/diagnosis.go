@@ -16,6 +16,9 @@ import (
 // MaxSteps limits the length of Diagnosis.Steps. The oldest steps are dropped.
 const MaxSteps = 64
 
+// MovesAfterPartition describes a pod that nothing keeps on its Partitioned node.
+const MovesAfterPartition = "the pod stops and moves to another node once its node has been Partitioned for 30s"
+
 // Input is the information about a pod that a diagnosis is based on.
 type Input struct {
 	Now time.Time
@@ -26,7 +29,7 @@ type Input struct {
 	Epoch int64
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
-	// Refusal is the reason why the pod is not scheduled, or why it stays on a lost node.
+	// Refusal is the reason why the pod is not scheduled, or why it stays on a Lost or Partitioned node.
 	Refusal string
 	// Withheld is the reason why the agent of the pod's node does not get the pod, or "".
 	Withheld string
@@ -247,6 +250,8 @@ func (t *builder) explainNode() {
 	t.step(Step{Time: n.Since, Kind: State, Text: what})
 	if t.Refusal != "" {
 		t.step(Step{Time: n.Since, Kind: State, Text: "stays on the node: " + t.Refusal})
+	} else if n.Verdict == spec.VerdictPartitioned {
+		t.step(Step{Time: n.Since, Kind: State, Text: MovesAfterPartition})
 	}
 	for _, e := range t.Events { // only the leader knows that a rollout holds the pod
 		if t.Refusal == "" && e.Reason == "FailoverWaits" && !e.LastTime.Before(n.Since) {

@@ -105,6 +105,8 @@ func causeText(m *spec.Failover) string {
 		return "node " + m.From + " was lost"
 	case string(spec.VerdictAgentDown):
 		return "the agent of node " + m.From + " was down for longer than its grace period"
+	case string(spec.VerdictPartitioned):
+		return "the other nodes could not reach node " + m.From
 	case "drain":
 		return "node " + m.From + " was drained"
 	case "shutdown":
