@@ -280,7 +280,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 		Name: name, Labels: node.Meta().Labels, Handlers: node.Info.CheckHandlers, Version: node.Info.CheckVersion, Outpost: node.Outpost(),
 		Trace: node.Info.CheckTrace,
 	}
-	healthy := node.Status == nil || node.Verdict() == spec.VerdictReady
+	healthy := node.Status == nil || node.Verdict().Renews()
 	if !healthy {
 		update.UnreadySince = node.Status.Since
 	}

@@ -68,6 +68,19 @@ func TestVoteCountsOnlyWhileItsNodeIsConnectedAndReady(t *testing.T) {
 	})
 }
 
+func TestVoteOfAPartitionedNodeCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "n1")
+		f.apply()
+		f.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{Verdict: spec.VerdictPartitioned})
+		f.sleep(time.Second)
+		f.open("n1").report(failure(1), nil)
+		if votes := f.Targets(shop)[0].Votes; len(votes) != 1 || votes[0].Vote != spec.VoteFail {
+			t.Errorf("got %+v", votes)
+		}
+	})
+}
+
 func TestReportsLeaveChangesOfOtherNodesToOneSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leaving := []string{"n1", "n2", "n3"}
