@@ -136,8 +136,11 @@ func (n *NodeState) conditions() []spec.Condition {
 	all := []spec.Condition{
 		{Type: "Ready", Status: spec.ConditionUnknown, Reason: n.verdict(), Message: n.Status.Cause, TransitionTime: n.Status.Since},
 	}
-	if n.Status.Verdict == spec.VerdictReady {
+	switch n.Status.Verdict {
+	case spec.VerdictReady:
 		all[0].Status = spec.ConditionTrue
+	case spec.VerdictPartitioned: // the agent still reports, so the state is known
+		all[0].Status = spec.ConditionFalse
 	}
 	if n.Info.ShuttingDown {
 		all[0].Status = spec.ConditionFalse
@@ -150,6 +153,9 @@ func (n *NodeState) conditions() []spec.Condition {
 	}
 	if why := n.Info.NetworkUnavailable; why != "" {
 		all = append(all, spec.Condition{Type: "NetworkUnavailable", Status: spec.ConditionTrue, Reason: "NetworkNotReady", Message: why})
+	}
+	if paths := n.Status.Paths; paths.Cause() != "" {
+		all = append(all, spec.Condition{Type: "NetworkBlocked", Status: spec.ConditionTrue, Reason: "PathTestFailed", Message: paths.Message})
 	}
 	return all
 }

@@ -632,3 +632,27 @@ func TestDeferredRestartsAreShownAndResumed(t *testing.T) {
 		}
 	}
 }
+
+func TestNodeCommandsShowAPartitionAndBlockedPaths(t *testing.T) {
+	f := aCluster()
+	status := f.nodes[0].GetStatus()
+	status.Verdict = musterv1.NodeVerdict_NODE_VERDICT_PARTITIONED
+	status.Cause = "evidence"
+	status.Paths = &musterv1.NodePaths{Message: "open port 7704", Blocked: []*musterv1.BlockedPath{{
+		Path: musterv1.NodePath_NODE_PATH_GUARD, Direction: musterv1.PathDirection_PATH_DIRECTION_FROM_NODES,
+	}}}
+	s := newShell(t, f)
+	for command, want := range map[string]string{
+		"get nodes":         "n1 Partitioned,NetworkBlocked open",
+		"get nodes -o wide": "evidence; open port 7704",
+		"describe node n1":  "Cause: evidence NetworkBlocked: open port 7704",
+		"get node n1 -o jsonpath={.status.conditions[*].type}":   "Ready NetworkBlocked",
+		"get node n1 -o jsonpath={.status.conditions[*].status}": "False True",
+		"get node n1 -o jsonpath={.status.conditions[0].reason}": "Partitioned",
+	} {
+		out := s.ok(strings.Fields(command)...)
+		if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+			t.Errorf("%s lacks %q:\n%s", command, want, out)
+		}
+	}
+}

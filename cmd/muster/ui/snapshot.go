@@ -294,6 +294,10 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(c.coordinators.GetCoordinators()), problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes")})
 	}
 	for _, n := range s.Nodes {
+		if n.State.claim == claimBlocked { // the cluster's warnings have one line for all nodes with the same cause
+			h.add("node", len(s.Nodes), n.State)
+			continue
+		}
 		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link()})
 	}
 	for _, t := range problemsOf(s.Targets) {

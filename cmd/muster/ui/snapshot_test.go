@@ -70,6 +70,21 @@ func TestOverviewListsEachKindOfTroubleOnceForEachOwner(t *testing.T) {
 	}
 }
 
+func TestOverviewListsPartitionedNodesButLeavesBlockedOnesToTheSharedWarning(t *testing.T) {
+	s := newSnapshot(&copied{nodes: parseAll(objectKey[*musterv1.Node],
+		`meta {name: "a"} status {verdict: NODE_VERDICT_PARTITIONED cause: "evidence"}`,
+		`meta {name: "b"} status {verdict: NODE_VERDICT_READY paths {blocked {} message: "open the port"}}`),
+	}, false, time.Now())
+	var got []string
+	for _, n := range s.Nodes {
+		got = append(got, fmt.Sprint(n.State.Level, " ", n.State.Word, ": ", n.State.Reason))
+	}
+	want := []string{"failing Partitioned: evidence", "warning Ready,NetworkBlocked: open the port"}
+	if !slices.Equal(got, want) || len(s.Problems) != 1 {
+		t.Errorf("got %q and %d problems, want %q and 1", got, len(s.Problems), want)
+	}
+}
+
 func TestOnlyTheFirstProblemsGetADiagnosisAndOnlyForTheirCurrentStatus(t *testing.T) {
 	var pods []string
 	for i := range 2 * maxExplained {

@@ -133,6 +133,9 @@ func probeState(p *musterv1.ProbeState) state {
 	return s
 }
 
+// claimBlocked is the claim about a node whose only problem is the condition NetworkBlocked.
+const claimBlocked = "has a blocked network path"
+
 func nodeState(n *musterv1.Node) state {
 	s := state{Level: failing, Word: display.NodeStatus(n), Reason: display.NodeCause(n), Since: n.GetStatus().GetSince()}
 	switch info := n.GetInfo(); n.GetStatus().GetVerdict() {
@@ -142,12 +145,19 @@ func nodeState(n *musterv1.Node) state {
 		s.claim = "is unreachable"
 	case musterv1.NodeVerdict_NODE_VERDICT_AGENT_DOWN:
 		s.claim = "has no agent"
+	case musterv1.NodeVerdict_NODE_VERDICT_PARTITIONED:
+		s.claim = "is partitioned"
 	case musterv1.NodeVerdict_NODE_VERDICT_READY:
 		s.Level = ok
 		s.Reason = cmp.Or(info.GetCannotStart(), info.GetNetworkUnavailable())
 		if s.Reason != "" {
 			s.Level = warning
 			s.claim = "can't start pods"
+			s.Since = nil
+		} else if why := display.NetworkBlocked(n); why != "" {
+			s.Level = warning
+			s.Reason = why
+			s.claim = claimBlocked
 			s.Since = nil
 		}
 	default:

@@ -36,17 +36,26 @@ func NodeStatus(n *musterv1.Node) string {
 	if n.GetInfo().GetNetworkUnavailable() != "" {
 		text += ",NetworkUnavailable"
 	}
+	if NetworkBlocked(n) != "" {
+		text += ",NetworkBlocked"
+	}
 	if n.GetInfo().GetShuttingDown() {
 		text += ",Shutdown"
 	}
 	return text
 }
 
-// NodeCause explains a node's verdict. If the node can't start pods, for example because its disk is full, it adds that reason.
+// NetworkBlocked returns the message of a node's condition NetworkBlocked, or "" if the node does not have it.
+func NetworkBlocked(n *musterv1.Node) string { return n.GetStatus().GetPaths().GetMessage() }
+
+// NodeCause explains a node's verdict. It adds why the node can't start pods, and which of its network paths are blocked.
 func NodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
 	if why := n.GetInfo().GetCannotStart(); why != "" {
 		cause = strings.TrimPrefix(cause+"; can't start pods: "+why, "; ")
+	}
+	if why := NetworkBlocked(n); why != "" {
+		cause = strings.TrimPrefix(cause+"; "+why, "; ")
 	}
 	return cause
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/kind/display"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -130,7 +131,7 @@ func imageSubcommand(o *command.Options, run func(*imageRun, context.Context, []
 	return cmd
 }
 
-// findNodes selects the Ready nodes that support container images.
+// findNodes selects the Ready and Partitioned nodes that support container images.
 func (r *imageRun) findNodes(ctx context.Context, c *object.Client) error {
 	nodes, _, err := object.ListAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
 	if err != nil {
@@ -139,7 +140,7 @@ func (r *imageRun) findNodes(ctx context.Context, c *object.Client) error {
 	for _, n := range nodes {
 		switch name := n.GetMeta().GetName(); {
 		case n.GetInfo().GetImages() != musterv1.ImageMode_IMAGE_MODE_RUN:
-		case n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY:
+		case spec.Verdict(wire.Text(n.GetStatus().GetVerdict())).Renews():
 			r.nodes = append(r.nodes, name)
 		default:
 			fmt.Fprintf(r.env.Stderr, "%s: skipped, since it is not Ready\n", name)

@@ -36,6 +36,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 		d.line(0, diskPressure, "can't start pods: "+f.GetCannotStart())
 	}
 	d.optional(0, "NetworkUnavailable", f.GetNetworkUnavailable())
+	d.optional(0, "NetworkBlocked", display.NetworkBlocked(n))
 	if f.GetShuttingDown() {
 		d.line(0, "Shutdown", "node is shutting down")
 	}
