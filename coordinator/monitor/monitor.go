@@ -29,6 +29,7 @@ var help = telemetry.Help{
 	"muster_nodes":                          "Nodes by verdict.",
 	"muster_node_status":                    "Always 1. The labels contain the node's current verdict.",
 	"muster_node_network_unavailable":       "1 if the pod network does not work on the node, for example because of a firewall.",
+	"muster_node_network_blocked":           "1 if a network path to or from the node does not work, for example because of a firewall.",
 	"muster_node_disk_pressure":             "1 if the node can't start pods because its data directory is full or not writable.",
 	"muster_node_allocatable":               "Capacity of the node for pods: cpu in cores, memory in bytes, and pods.",
 	"muster_node_requested":                 "Sum of the requests of the node's unfinished pods: cpu in cores, memory in bytes, and pods.",
@@ -84,13 +85,16 @@ func copyAll[T any](items []*T) []T {
 }
 
 func reportNodes(report telemetry.Report, nodes []fleet.Node) {
-	counts := map[spec.Verdict]float64{spec.VerdictReady: 0, spec.VerdictUnreachable: 0, spec.VerdictAgentDown: 0, spec.VerdictLost: 0}
+	counts := map[spec.Verdict]float64{
+		spec.VerdictReady: 0, spec.VerdictUnreachable: 0, spec.VerdictAgentDown: 0, spec.VerdictPartitioned: 0, spec.VerdictLost: 0,
+	}
 	for _, n := range nodes {
 		verdict := cmp.Or(n.Verdict(), "Unknown")
 		counts[verdict]++
 		report("muster_node_status", 1, "node", n.Name, "verdict", string(verdict))
 		report("muster_node_disk_pressure", telemetry.Bool(n.Info != nil && n.Info.CannotStart != ""), "node", n.Name)
 		report("muster_node_network_unavailable", telemetry.Bool(n.Info != nil && n.Info.NetworkUnavailable != ""), "node", n.Name)
+		report("muster_node_network_blocked", telemetry.Bool(n.Status != nil && n.Status.Paths.Cause() != ""), "node", n.Name)
 	}
 	for verdict, n := range counts {
 		report("muster_nodes", n, "verdict", string(verdict))

@@ -124,6 +124,18 @@ func TestMetricsDistinguishBrokenPods(t *testing.T) {
 	})
 }
 
+func TestMetricsShowBlockedNodesAndCountPartitionedOnes(t *testing.T) {
+	c := newCluster(t)
+	c.addNode("open", spec.VerdictReady)
+	c.addNode("blocked", spec.VerdictReady)
+	paths := &spec.NodePaths{Blocked: []spec.BlockedPath{{Path: spec.PathGuard, Direction: spec.FromNodes, Outcome: spec.PathSilent}}}
+	c.put(store.NodeStatus, "", "blocked", &spec.NodeStatus{Verdict: spec.VerdictReady, Paths: paths})
+	c.expect(map[string]int{
+		`muster_node_network_blocked{node="open"} 0`: 1, `muster_node_network_blocked{node="blocked"} 1`: 1,
+		`muster_nodes{verdict="Partitioned"} 0`: 1,
+	})
+}
+
 func TestAJobCountsAsFailedBeforeItsPodsHaveStopped(t *testing.T) {
 	c := newCluster(t)
 	c.put(store.Jobs, "shop", "backup", &spec.Job{Meta: spec.Meta{Namespace: "shop", Name: "backup"}})

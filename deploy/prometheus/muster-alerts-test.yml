@@ -30,6 +30,22 @@ tests:
           - {labels: '{alertname="MusterCAExpiring"}', value: 1}
           - {labels: '{alertname="MusterProbesLate"}', value: 1}
           - {labels: '{alertname="MusterAgentsNotDiscovered"}', value: 1}
+  - name: a partitioned node has one alert, and blocked nodes share one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="muster-coordinator"}', values: 1x10}
+      - {series: 'muster_node_status{node="a", verdict="Partitioned"}', values: 1x10}
+      - {series: 'muster_node_status{node="b", verdict="Ready"}', values: 1x10}
+      - {series: 'muster_node_status{node="c", verdict="Ready"}', values: 1x10}
+      - {series: 'muster_node_network_blocked{node="a"}', values: 1x10}
+      - {series: 'muster_node_network_blocked{node="b"}', values: 1x10}
+      - {series: 'muster_node_network_blocked{node="c"}', values: 1x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="MusterNodePartitioned"}', value: 1}
+          - {labels: '{alertname="MusterNodeNetworkBlocked"}', value: 1}
   - name: checks
     interval: 1m
     input_series:

@@ -164,8 +164,30 @@ groups:
           description: "The coordinator considers node {{ $labels.node }} lost."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodelost
 
+      - alert: MusterNodePartitioned
+        expr: max without (instance) (muster_node_status{verdict="Partitioned"})
+        for: 1m
+        keep_firing_for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: The other nodes can't reach a node.
+          description: "Node {{ $labels.node }} reaches the coordinator, but the other nodes can't reach it."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodepartitioned
+
+      - alert: MusterNodeNetworkBlocked
+        expr: count without (node) (max without (instance) (muster_node_network_blocked) == 1 and on (node) muster_node_status{verdict="Ready"})
+        for: 1m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: Network paths between nodes are blocked.
+          description: "A port that muster needs is blocked for {{ $value }} node(s)."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenetworkblocked
+
       - alert: MusterNodeNotReady
-        expr: max without (instance, verdict) (muster_node_status{verdict!~"Ready|Lost"})
+        expr: max without (instance, verdict) (muster_node_status{verdict!~"Ready|Lost|Partitioned"})
         for: 5m
         keep_firing_for: 30s
         labels:
