@@ -26,6 +26,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -108,11 +109,17 @@ type Config struct {
 	Transport memberlist.Transport
 }
 
+// PodPinger sends one ping from this node's pod network to the node with the given pod CIDR, and waits for the answer. It returns
+// PathUntested if it cannot send the ping.
+type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.PathOutcome
+
 // Deps are the dependencies of a Membership.
 type Deps struct {
 	// Guard queries the guard at HOST:PORT. It defaults to QueryGuard.
 	Guard func(ctx context.Context, address string) GuardResult
-	Log   *slog.Logger
+	// PingPods is nil on a machine without a pod network.
+	PingPods PodPinger
+	Log      *slog.Logger
 }
 
 // Membership is the local member of the gossip cluster. It is safe for concurrent use.
@@ -122,6 +129,9 @@ type Membership struct {
 	conf     *memberlist.Config
 	addr     string
 	exchange *exchange
+	// missed has capacity 1. It passes the name of a member that has missed a probe to confirmMisses.
+	missed  chan string
+	suspect atomic.Pointer[string]
 
 	mu sync.Mutex
 	// list is nil before Run starts and after the shutdown begins.
@@ -167,6 +177,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 		return nil, fmt.Errorf("gossip: %w", err)
 	}
 	m = &Membership{cfg: cfg, deps: deps, members: map[string]Member{}, rejoin: make(chan struct{}, 1)}
+	m.missed = make(chan string, 1)
 	m.exchange = newExchange(m)
 	m.conf = m.memberlistConfig()
 	if err := m.setUpTransport(); err != nil {
@@ -185,6 +196,7 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.GossipInterval = 100 * time.Millisecond
 	c.TCPTimeout = 2 * time.Second
 	c.EnableCompression = false
+	c.DisableTcpPingsForNode = m.probeMissed
 	// Let a dead member rejoin from a new address.
 	c.DeadNodeReclaimTime = time.Millisecond
 	c.Logger = log.New(&logWriter{log: m.deps.Log}, "", 0)
@@ -277,6 +289,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.keepJoined(ctx, list) })
 	g.Go(func() error { return m.exchange.run(ctx, list) })
+	g.Go(func() error { return m.confirmMisses(ctx) })
 	err = g.Wait()
 	m.leave(list)
 	return err

@@ -6,18 +6,17 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const (
-	// Check pings the node's agent three times, 150 ms apart.
-	pings        = 3
-	pingInterval = 150 * time.Millisecond
 	// resendInterval is how often an unanswered request is resent. The witness deduplicates requests.
 	resendInterval = 250 * time.Millisecond
 	// maxRequests limits the outgoing requests in flight. Further requests fail with ErrBusy.
@@ -27,7 +26,9 @@ const (
 	// maxCachedResults limits how many results a witness remembers in order to answer repeated requests.
 	maxCachedResults = 256
 	// maxMessage limits a message, in bytes, so that it fits in one datagram.
-	maxMessage = 1024
+	maxMessage = 1400
+	// datagramOverhead is what memberlist adds to a message, apart from the label: 2 bytes before the label, 29 for encryption, and the type.
+	datagramOverhead = 32
 )
 
 // Errors returned by Ask.
@@ -56,12 +57,16 @@ type Reachability struct {
 	Guard GuardResult
 }
 
-// message is the wire format of the witness protocol. Exactly one of Request and Response is set.
+// message is the wire format of the witness protocol. Exactly one of Request, EchoTo and Response is set.
 type message struct {
-	ID       uint64        `json:"id"`
-	From     string        `json:"from"`
-	Request  *Request      `json:"ask,omitempty"`
+	ID      uint64   `json:"id"`
+	From    string   `json:"from"`
+	Request *Request `json:"ask,omitempty"`
+	// EchoTo asks the member named To for an empty Response of full size, at this HOST:PORT.
+	EchoTo   string        `json:"echo,omitempty"`
+	To       string        `json:"to,omitempty"`
 	Response *Reachability `json:"see,omitempty"`
+	Padding  string        `json:"pad,omitempty"`
 }
 
 // exchange tracks outgoing witness requests and serves incoming ones.
@@ -98,21 +103,46 @@ func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	if r.Guard != "" {
 		wg.Go(func() { result.Guard = m.deps.Guard(ctx, r.Guard) })
 	}
-	answered := make(chan bool, pings)
-	for i := range pings {
-		wg.Go(func() {
-			if wake.Sleep(ctx, time.Duration(i)*pingInterval) {
-				_, err := m.ping(r.Node, r.Gossip)
-				answered <- err == nil
-			}
-		})
-	}
+	udp := m.testUDP(ctx, &spec.PathTest{Mode: spec.TestPoll, Target: r.Node, GossipAddress: r.Gossip})
 	wg.Wait()
-	close(answered)
-	for ok := range answered {
-		result.Agent = result.Agent || ok
-	}
+	result.Agent = udp.Reached()
 	return result
+}
+
+// echo sends one datagram of the largest size that gossip uses, and waits for an answer of the same size.
+func (m *Membership) echo(ctx context.Context, name, address string) spec.PathOutcome {
+	m.mu.Lock()
+	list := m.list
+	m.mu.Unlock()
+	if list == nil {
+		return spec.PathUntested
+	}
+	id, answer, err := m.exchange.open()
+	if err != nil {
+		return spec.PathUntested
+	}
+	defer m.exchange.close(id)
+	request := m.padded(message{ID: id, EchoTo: m.addr, To: name})
+	if err := m.send(list, Member{Name: name, Address: address}, request); err != nil {
+		return spec.PathSilent // the kernel has no route, or a local firewall has dropped the datagram
+	}
+	select {
+	case <-answer:
+		return spec.PathAnswered
+	case <-ctx.Done():
+		return spec.PathUntested
+	case <-time.After(m.conf.ProbeTimeout):
+		return spec.PathSilent
+	}
+}
+
+// padded returns msg with as much padding as fits into a datagram of memberlist.
+func (m *Membership) padded(msg message) message {
+	msg.Padding = " "
+	encoded, _ := json.Marshal(msg) // never fails
+	room := m.conf.UDPBufferSize - len(m.conf.Label) - datagramOverhead - len(encoded)
+	msg.Padding += strings.Repeat(" ", room)
+	return msg
 }
 
 // Ask sends a request to another member, called the witness. The witness runs Check, which takes up to 600 ms, and Ask returns
@@ -144,6 +174,20 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 		case <-again:
 		}
 	}
+}
+
+// AskToPoll is like Ask, for a test in the mode TestPoll. The witness tests the guard, and gossip over UDP.
+func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.PathTest) (spec.PathReport, error) {
+	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress})
+	if err != nil {
+		return spec.PathReport{}, err
+	}
+	report := result.Guard.report(t.BootID)
+	report.GossipUDP = spec.PathSilent
+	if result.Agent {
+		report.GossipUDP = spec.PathAnswered
+	}
+	return report, nil
 }
 
 func (a *exchange) open() (uint64, <-chan Reachability, error) {
@@ -197,7 +241,8 @@ func (a *exchange) receive(b []byte) {
 		}
 		return
 	}
-	if msg.Request == nil {
+	isEcho := msg.EchoTo != "" && msg.To == a.m.cfg.Name
+	if msg.Request == nil && !isEcho {
 		return
 	}
 	select {
@@ -215,7 +260,9 @@ func (a *exchange) run(ctx context.Context, list *memberlist.Memberlist) error {
 		case <-ctx.Done():
 			return nil
 		case msg := <-a.inbox:
-			if result, check := a.begin(msg); result != nil {
+			if msg.Request == nil {
+				a.replyToEcho(list, msg)
+			} else if result, check := a.begin(msg); result != nil {
 				a.reply(list, msg, *result)
 			} else if check {
 				wg.Go(func() {
@@ -272,5 +319,17 @@ func (a *exchange) reply(list *memberlist.Memberlist, msg message, result Reacha
 	}
 	if err := a.m.send(list, to, message{ID: msg.ID, From: a.m.cfg.Name, Response: &result}); err != nil {
 		a.m.deps.Log.Debug("gossip: failed to send a response", "to", to.Name, "err", err)
+	}
+}
+
+// replyToEcho answers at the address in the request, because a blocked TCP port may keep the sender out of the member list. The answer
+// is no larger than the request, and only a holder of the gossip key can send one.
+func (a *exchange) replyToEcho(list *memberlist.Memberlist, msg message) {
+	if _, err := netip.ParseAddrPort(msg.EchoTo); err != nil {
+		return
+	}
+	response := a.m.padded(message{ID: msg.ID, Response: &Reachability{}})
+	if err := a.m.send(list, Member{Address: msg.EchoTo}, response); err != nil {
+		a.m.deps.Log.Debug("gossip: failed to send a response", "to", msg.EchoTo, "err", err)
 	}
 }

@@ -1,0 +1,229 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// attemptInterval is the time between the starts of two attempts on one path. Attempts overlap, because a new connection is
+	// quicker than TCP's retransmission of a lost SYN.
+	attemptInterval = 150 * time.Millisecond
+	// pings is the number of UDP pings in a poll. memberlist gives each 250 ms.
+	pings = 3
+	// discardPort is a TCP port on which hardly any machine listens; see connectToNode.
+	discardPort = "9"
+)
+
+// effort says how hard a test tries on each path.
+type effort struct {
+	datagrams, connections int
+	// timeout limits an attempt on TCP or on the pod network.
+	timeout time.Duration
+}
+
+// efforts keeps each mode within the time that package spec promises for it. A path that passes TestEach has the timeout of a poll,
+// so it is also fast enough for polls.
+var efforts = map[spec.PathTestMode]effort{
+	spec.TestPoll: {datagrams: pings, connections: 2, timeout: guardTimeout},
+	spec.TestAny:  {datagrams: 4, connections: 3, timeout: 700 * time.Millisecond},
+	spec.TestEach: {datagrams: 5, connections: 5, timeout: guardTimeout},
+}
+
+// attempt tries a path once.
+type attempt func(ctx context.Context) spec.PathOutcome
+
+// TestPaths tests the paths from this machine to the target of t, all at the same time. It blocks for at most 2 s. A path is
+// untested if this member cannot use it, if ctx ends first, or if the mode is TestAny and another path has answered.
+func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathReport {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var report spec.PathReport
+	var running sync.WaitGroup
+	start := func(path spec.NodePath, outcome *spec.PathOutcome, test func() spec.PathOutcome) {
+		if !slices.Contains(t.Paths, path) {
+			return
+		}
+		running.Go(func() {
+			*outcome = test()
+			if t.Mode == spec.TestAny && outcome.Reached() {
+				cancel()
+			}
+		})
+	}
+	start(spec.PathGuard, &report.Guard, func() spec.PathOutcome {
+		guard := m.testGuard(ctx, t)
+		report.AgentRuns = guard.AgentRuns
+		report.PodsRun = guard.PodsRun
+		return guard.Guard
+	})
+	start(spec.PathGossipUDP, &report.GossipUDP, func() spec.PathOutcome { return m.testUDP(ctx, t) })
+	start(spec.PathGossipTCP, &report.GossipTCP, func() spec.PathOutcome { return m.testTCP(ctx, t) })
+	start(spec.PathPodNetwork, &report.PodNetwork, func() spec.PathOutcome { return m.testPodNetwork(ctx, t) })
+	running.Wait()
+	return report
+}
+
+// repeat starts up to n attempts, and returns the first outcome that is not silence. The remaining attempts end by their own timeouts.
+func repeat(ctx context.Context, n int, try attempt) spec.PathOutcome {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	outcomes := make(chan spec.PathOutcome, n)
+	for i := range n {
+		go func() {
+			if wake.Sleep(ctx, time.Duration(i)*attemptInterval) {
+				outcomes <- try(ctx)
+			}
+		}()
+	}
+	for range n {
+		select {
+		case <-ctx.Done():
+		case outcome := <-outcomes:
+			if outcome != spec.PathSilent {
+				return outcome
+			}
+		}
+	}
+	if ctx.Err() != nil {
+		return spec.PathUntested
+	}
+	return spec.PathSilent
+}
+
+// repeatLargeFirst is like repeat with packets of full size. If these get no answer, it repeats the test with small ones.
+func repeatLargeFirst(ctx context.Context, n int, large, small attempt) spec.PathOutcome {
+	outcome := repeat(ctx, n, large)
+	if outcome != spec.PathSilent {
+		return outcome
+	}
+	outcome = repeat(ctx, n, small)
+	if outcome == spec.PathAnswered {
+		return spec.PathSmallOnly
+	}
+	return outcome
+}
+
+func (m *Membership) testGuard(ctx context.Context, t *spec.PathTest) spec.PathReport {
+	if t.GuardAddress == "" {
+		return spec.PathReport{}
+	}
+	attempts := efforts[t.Mode].connections
+	answers := make(chan spec.PathReport, attempts)
+	outcome := repeat(ctx, attempts, func(ctx context.Context) spec.PathOutcome {
+		report := m.deps.Guard(ctx, t.GuardAddress).report(t.BootID)
+		if report.Guard.Reached() {
+			answers <- report
+		}
+		return report.Guard
+	})
+	if outcome.Reached() {
+		return <-answers
+	}
+	return spec.PathReport{Guard: outcome}
+}
+
+// report converts the result for a node with the given boot ID. If bootID is empty, the answer of any guard counts.
+func (r GuardResult) report(bootID string) spec.PathReport {
+	switch {
+	case r.State == GuardRefused:
+		return spec.PathReport{Guard: spec.PathRefused}
+	case r.State != GuardAnswered:
+		return spec.PathReport{Guard: spec.PathSilent}
+	case bootID != "" && r.Answer.BootID != strings.ReplaceAll(bootID, "-", ""):
+		return spec.PathReport{Guard: spec.PathOtherMachine}
+	}
+	return spec.PathReport{Guard: spec.PathAnswered, AgentRuns: r.Answer.Agent == fence.AgentRunning, PodsRun: r.Answer.Supervisors > 0}
+}
+
+func (m *Membership) testUDP(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
+	small := func(context.Context) spec.PathOutcome {
+		_, err := m.ping(t.Target, t.GossipAddress)
+		if errors.Is(err, ErrNotMember) {
+			return spec.PathUntested
+		}
+		return outcomeOf(err)
+	}
+	attempts := efforts[t.Mode].datagrams
+	if t.Mode != spec.TestEach || !t.Echoes {
+		return repeat(ctx, attempts, small)
+	}
+	large := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t.Target, t.GossipAddress) }
+	return repeatLargeFirst(ctx, attempts, large, small)
+}
+
+func (m *Membership) testTCP(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
+	if t.GossipAddress == "" {
+		return spec.PathUntested
+	}
+	e := efforts[t.Mode]
+	ping := func(padding int) attempt {
+		return func(context.Context) spec.PathOutcome {
+			return outcomeOf(m.pingOverTCP(t.Target, t.GossipAddress, padding, e.timeout))
+		}
+	}
+	if t.Mode != spec.TestEach {
+		return repeat(ctx, e.connections, ping(0))
+	}
+	return repeatLargeFirst(ctx, e.connections, ping(largeStreamPadding), ping(0))
+}
+
+func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.PathOutcome {
+	e := efforts[t.Mode]
+	pods, _ := netip.ParsePrefix(t.PodCIDR) // the zero value means no pod network
+	ping := func(fullSize bool) attempt {
+		return func(ctx context.Context) spec.PathOutcome {
+			if m.deps.PingPods == nil || !pods.IsValid() {
+				return spec.PathUntested
+			}
+			return m.deps.PingPods(ctx, pods, fullSize, e.timeout)
+		}
+	}
+	if t.Mode == spec.TestEach {
+		return repeatLargeFirst(ctx, e.datagrams, ping(true), ping(false))
+	}
+	return repeat(ctx, e.connections, func(ctx context.Context) spec.PathOutcome {
+		if outcome := ping(false)(ctx); outcome != spec.PathUntested {
+			return outcome
+		}
+		return m.connectToNode(t.Address, e.timeout)
+	})
+}
+
+// connectToNode replaces the test over the pod network if one of the two nodes is not part of it. The target's pods then use the
+// node's own address, so any answer of its kernel counts, also a refusal.
+func (m *Membership) connectToNode(address string, timeout time.Duration) spec.PathOutcome {
+	if address == "" {
+		return spec.PathUntested
+	}
+	conn, err := m.conf.Transport.DialTimeout(net.JoinHostPort(address, discardPort), timeout)
+	if err == nil {
+		conn.Close()
+	}
+	if outcomeOf(err) == spec.PathSilent {
+		return spec.PathSilent
+	}
+	return spec.PathAnswered
+}
+
+// outcomeOf converts the result of one attempt.
+func outcomeOf(err error) spec.PathOutcome {
+	switch {
+	case err == nil:
+		return spec.PathAnswered
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return spec.PathRefused
+	}
+	return spec.PathSilent
+}
