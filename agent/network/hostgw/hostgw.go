@@ -6,6 +6,7 @@
 // computes the necessary steps with a pure function (plan.go), and applies them. [Network.Attach] connects a pod (attach.go).
 //
 // [Network.RunSelfTest] sends real packets to detect a firewall (selftest.go), and adds rules to iptables for Docker (iptables.go).
+// [Network.PingPods] tests the path to another node's pods (ping.go).
 //
 // The names of all kernel objects are derived from the agent's ID, so those of other programs are never modified. Pod addresses
 // come from agent/network, and pod CIDRs from the coordinator.
@@ -28,6 +29,7 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/container"
@@ -106,6 +108,9 @@ type Network struct {
 	problems string
 	// unavailable is the conclusion of the last self-test: the constant untested, the reason for a failure, or "".
 	unavailable string
+
+	pingMu sync.RWMutex    // guards pingNS, and keeps it open while PingPods enters it
+	pingNS *netns.NsHandle // the first end of the self-test; nil unless RunSelfTest runs
 
 	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel   *kernel

@@ -55,6 +55,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 		}
 		defer ends[i].Close() // the kernel then deletes the link
 	}
+	n.setPingNamespace(&ends[0])
+	defer n.setPingNamespace(nil)
 	for round := 0; ctx.Err() == nil; round++ {
 		if own := n.desired().cluster.Own; own.IsValid() {
 			last := n.Unavailable()
