@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/membership"
 	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -21,7 +22,9 @@ type gossip struct {
 	cfg        Config
 	address    *address
 	advertised func() datadir.Addresses
-	log        *slog.Logger
+	// pingPods is nil on a node without a pod network.
+	pingPods membership.PodPinger
+	log      *slog.Logger
 	// bound is the listen address, including the port that was actually chosen. When gossip restarts, it binds this address again.
 	bound   string
 	sockets *membership.Sockets
@@ -54,6 +57,29 @@ func (g *gossip) updateKeys(m *membership.Membership) {
 	if err := g.member.SetKeys(w.GossipKey, w.NextGossipKey); err != nil {
 		g.log.Error("cannot use the coordinator's gossip keys", "err", err)
 	}
+}
+
+// current returns the running member, or nil before the first key has arrived.
+func (g *gossip) current() *membership.Membership {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.member
+}
+
+// TestPaths implements session.Witness.
+func (g *gossip) TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport {
+	if member := g.current(); member != nil {
+		return member.TestPaths(ctx, test)
+	}
+	return spec.PathReport{}
+}
+
+// TakeSuspect implements session.Witness.
+func (g *gossip) TakeSuspect() string {
+	if member := g.current(); member != nil {
+		return member.TakeSuspect()
+	}
+	return ""
 }
 
 // rebindInterval is the pause between attempts to bind the gossip port again.
@@ -94,7 +120,7 @@ func (g *gossip) runMember(ctx context.Context) error {
 			Zone: g.cfg.Labels["topology.kubernetes.io/zone"], Guard: g.advertised().Guard, HTTP: g.advertised().HTTP,
 		},
 		Seeds: func() []string { return g.welcome.Load().GossipSeeds },
-	}, membership.Deps{Log: g.log})
+	}, membership.Deps{PingPods: g.pingPods, Log: g.log})
 	if err != nil {
 		return err
 	}

@@ -37,10 +37,11 @@ func (a *Agent) buildSession(context.Context) error {
 	}
 	if a.podNet != nil {
 		cfg.Network = a.updateNetwork
+		a.gossip.pingPods = a.podNet.PingPods
 	}
 	a.session = session.New(cfg, session.Deps{
 		Lease: a.lease, Pods: leasedPods{a.runner, a.lease}, Access: a.runner.Access(), Probes: a.probing, Results: a.results,
-		Events: a.events, Usage: a.usage, Images: a.runtime.Images(), Standby: a.standby.Set, Log: a.log,
+		Events: a.events, Usage: a.usage, Images: a.runtime.Images(), Standby: a.standby.Set, Witness: a.gossip, Log: a.log,
 	})
 	return a.registerMetrics()
 }

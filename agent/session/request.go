@@ -52,10 +52,22 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 		err = o.sendHistory(ctx, w, q.History)
 	case *agentv1.Ask_Follow:
 		err = o.deps.Probes.Follow(ctx, probeFilter(q.Follow), w.followed)
+	case *agentv1.Ask_PathTest:
+		err = o.testPaths(ctx, w, q.PathTest)
 	default:
 		err = fmt.Errorf("this request is %w: upgrade the agent", container.ErrUnsupported)
 	}
 	w.end(err)
+}
+
+// testPaths tests the paths to another machine, and sends the report.
+func (o *connection) testPaths(ctx context.Context, w *responseWriter, pb *agentv1.PathTest) error {
+	test, err := wire.PathTestFromProto(pb)
+	if err != nil {
+		return fmt.Errorf("path test: %w", err)
+	}
+	report := o.deps.Witness.TestPaths(ctx, test)
+	return w.send(&agentv1.AnswerRequest{Answer: &agentv1.AnswerRequest_PathReport{PathReport: wire.PathReportToProto(&report)}})
 }
 
 // probeFilter returns a function that reports whether the request q selects a given probe.

@@ -122,6 +122,12 @@ type Events interface {
 	Next(ctx context.Context, n int) ([]spec.Event, error)
 }
 
+// Witness is the part of membership.Membership that a session uses. The methods are documented on that type.
+type Witness interface {
+	TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport
+	TakeSuspect() string
+}
+
 // Welcome is the coordinator's first message in a session.
 type Welcome struct {
 	ClusterID string
@@ -167,6 +173,7 @@ type Deps struct {
 	Probes  Probes
 	Results *Results
 	Events  Events
+	Witness Witness
 	// Usage is optional. Without it, no resource usage is reported.
 	Usage Usage
 	// Images is nil on a node that does not run images.
@@ -561,6 +568,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, we
 		for n := uint64(1); ; n++ {
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Synced: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
+				Suspect: o.deps.Witness.TakeSuspect(),
 			}
 			// A lease renewal also carries the queued probe results, but it must stay small. If there are too many results, the
 			// session's main stream sends them instead.

@@ -78,6 +78,8 @@ type world struct {
 	clientGone chan struct{}
 	// stuck keeps the coordinator from reading its Connect streams.
 	stuck bool
+	// suspect is the next result of TakeSuspect.
+	suspect string
 
 	holds     []spec.LocalPod
 	numbers   int64
@@ -300,7 +302,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
 		}, Deps{
 			Results: NewResults(), Lease: lease{w}, Pods: w, Access: w, Probes: w, Events: eventQueue(w.events),
-			Usage: w.usage, Log: slog.New(slog.DiscardHandler),
+			Usage: w.usage, Witness: w, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)

@@ -120,6 +120,8 @@ type Deps struct {
 	StandbyImages func(node string) []spec.StandbyImage
 	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
+	// Suspected is called when a node reports that another has missed its gossip probes. It must not block, and may be nil.
+	Suspected func(reporter, suspect string)
 	Log       *slog.Logger
 }
 

@@ -571,6 +571,9 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 				return err
 			}
 		}
+		if r.GetSuspect() != "" && d.deps.Suspected != nil {
+			d.deps.Suspected(node, r.GetSuspect())
+		}
 		if r.GetResults() != nil {
 			if err := d.handleResults(s, r.GetResults()); err != nil {
 				return err
