@@ -82,6 +82,9 @@ type Activity struct {
 	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
 	// that earlier leaders have acknowledged.
 	Expired bool
+	// Exited is true if the agent has announced a restart, or if its session has ended soon after a renewal. Only the node's machine
+	// can end a session so soon: the coordinator needs many seconds to give up on a silent one.
+	Exited bool
 	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
 	RestartGrace time.Duration
 }
@@ -96,6 +99,7 @@ type slot struct {
 	seen            bool
 	opened          bool // the node has opened a session in this term
 	resumed         bool // see Activity.Resumed
+	exited          bool // see Activity.Exited
 	restartDeadline time.Duration
 	lower           *pendingWrite // a queued write that resets an extended lease to the normal TTL; see lowerAll
 }
@@ -252,6 +256,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	s.lastSeen = received
 	s.seen = true
 	s.restartDeadline = 0
+	s.exited = false
 	s.mu.Unlock()
 	l.mu.Lock()
 	extending := l.extending
@@ -330,6 +335,7 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 	s.lastSeen = now
 	s.seen = true
 	s.resumed = true
+	s.exited = false
 	ttl, err := s.grantor.Renew(now, h.Session)
 	if !l.cfg.Certain() {
 		return Ack{}, ErrUncertain
@@ -348,6 +354,9 @@ func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	return s.grantor.Revision(session)
 }
 
+// promptClose is the longest time from a renewal to the end of the session that shows the agent's exit. It covers one late renewal.
+const promptClose = 2 * time.Second
+
 // Closed records that a session has disconnected. Its lease stays valid until it expires.
 func (l *Leases) Closed(node string, session int64) {
 	s := l.slot(node)
@@ -355,6 +364,7 @@ func (l *Leases) Closed(node string, session int64) {
 	defer s.mu.Unlock()
 	if s.session == session {
 		s.session = 0
+		s.exited = s.exited || l.cfg.Now()-s.lastSeen <= promptClose
 	}
 }
 
@@ -365,6 +375,7 @@ func (l *Leases) Bye(node string, session int64, restart time.Duration) {
 	defer s.mu.Unlock()
 	if s.session == session {
 		s.restartDeadline = l.cfg.Now() + restart
+		s.exited = true
 	}
 }
 
@@ -376,7 +387,7 @@ func (l *Leases) Activity(node string) Activity {
 	now := l.cfg.Now()
 	a := Activity{
 		Connected: s.session != 0, Resumed: s.resumed, Seen: s.seen, Expired: s.grantor.Expired(now),
-		RestartGrace: max(0, s.restartDeadline-now),
+		Exited: s.exited, RestartGrace: max(0, s.restartDeadline-now),
 	}
 	if s.seen {
 		a.Ago = now - s.lastSeen

@@ -426,6 +426,23 @@ func TestLostNodeDoesNotBlockShutdown(t *testing.T) {
 	})
 }
 
+func TestOnlyASessionThatEndsSoonAfterARenewalShowsAnExit(t *testing.T) {
+	for silence, want := range map[time.Duration]bool{0: true, 1500 * time.Millisecond: true, 3 * time.Second: false} {
+		bubble(t, func(b *bench) {
+			b.open(hello(1))
+			time.Sleep(silence)
+			b.Closed("n1", 1)
+			if got := b.Activity("n1").Exited; got != want {
+				t.Errorf("closed after %v: Exited is %v, want %v", silence, got, want)
+			}
+			b.open(hello(2))
+			if b.Activity("n1").Exited {
+				t.Error("the exit outlasts the next session's start")
+			}
+		})
+	}
+}
+
 func TestActivity(t *testing.T) {
 	bubble(t, func(b *bench) {
 		if s := b.Activity("n1"); s != (Activity{Expired: true}) {
@@ -446,7 +463,7 @@ func TestActivity(t *testing.T) {
 		b.Bye("n1", 1, 30*time.Second)
 		b.Closed("n1", 1)
 		time.Sleep(time.Second)
-		if s := b.Activity("n1"); s != (Activity{Ago: time.Second, Seen: true, RestartGrace: 29 * time.Second}) {
+		if s := b.Activity("n1"); s != (Activity{Ago: time.Second, Seen: true, Exited: true, RestartGrace: 29 * time.Second}) {
 			t.Errorf("after Bye %+v", s)
 		}
 		b.open(hello(2))
