@@ -1,0 +1,193 @@
+// Package connectivity decides what the leader knows about the network between healthy nodes. It does no I/O. The leader passes in
+// the Facts about each node, carries out the tests that a Tracker asks for, and returns their results.
+//
+// The package answers three questions:
+//   - Which nodes are witnesses for a silent node (witnesses.go)?
+//   - Which paths to a node do not work? A Round tests them (paths.go), and the result is the condition NetworkBlocked.
+//   - Which nodes can the others not reach? Gossip raises the suspicion, and a Survey finds the groups (survey.go). The result is
+//     the verdict Partitioned (partition.go).
+//
+// Silence proves something only on a path that has worked. So a Tracker records between which nodes that was the case (mesh.go).
+//
+// The work for one node never depends on the size of the fleet. Package failover combines the results with the leases.
+package connectivity
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// Facts describe a node at one moment.
+type Facts struct {
+	Zone string
+	// Local is true if the node runs on the leader's machine.
+	Local bool
+	// Renewing is true if the node renews its lease on time.
+	Renewing bool
+	// Session is the number of the session in which the node renews. It is 0 if the node is not Renewing, or only resumes its lease.
+	Session int64
+	// Lost is true if the node has that verdict.
+	Lost bool
+	// Member is the node's state in the gossip: "alive", "dead", "left", or empty if unknown.
+	Member string
+	// TestsPaths is NodeInfo.TestsPaths.
+	TestsPaths bool
+	// HasPodNetwork is true if the node is part of the pod network, and passes its self-test.
+	HasPodNetwork bool
+}
+
+// servesTests reports whether the node can be asked over its session to test a path.
+func (f *Facts) servesTests() bool { return f.Session != 0 && f.TestsPaths }
+
+// Node is a Tracker's state for one node.
+type Node struct {
+	Name  string
+	facts Facts
+	// lastRenewal is when the node last renewed its lease. renewingSince is when it last began to renew on time.
+	lastRenewal, renewingSince time.Duration
+	removed                    bool
+
+	mesh *mesh
+	// wasReached is true if another node has ever reached this one.
+	wasReached bool
+	// pool and zone say where the node is listed as a witness. pool is nil if it is none.
+	pool *pool
+	zone string
+
+	tests     pathTests
+	partition partition
+}
+
+// Tracker follows the connectivity of all nodes during one term. Points in time are durations on the leader's monotonic clock. A Tracker
+// is not safe for concurrent use.
+type Tracker struct {
+	random *rand.Rand
+	nodes  map[string]*Node
+	// storedMeshes has the meshes that an earlier leader has stored, by ID.
+	storedMeshes map[string]*mesh
+
+	witnesses witnessPools
+	// testers has the nodes that take part in the rounds of other nodes.
+	testers set[*Node]
+	// dueRounds has the nodes that wait for a round, oldest first.
+	dueRounds []*Node
+
+	// troubled has the meshes that need a survey.
+	troubled   set[*mesh]
+	surveying  bool
+	nextSurvey time.Duration
+	// splits has the meshes that have fallen into groups.
+	splits set[*mesh]
+}
+
+// NewTracker returns a Tracker without nodes. It uses random to choose witnesses.
+func NewTracker(random *rand.Rand) *Tracker {
+	return &Tracker{random: random, nodes: map[string]*Node{}, storedMeshes: map[string]*mesh{}}
+}
+
+// Node returns the state of the named node. For a new node, it continues from the stored status, which may be nil. wall is the
+// wall-clock time at now.
+func (t *Tracker) Node(name string, stored *spec.NodeStatus, now time.Duration, wall time.Time) *Node {
+	n := t.nodes[name]
+	if n != nil {
+		return n
+	}
+	n = &Node{Name: name}
+	t.nodes[name] = n
+	if stored == nil {
+		stored = &spec.NodeStatus{}
+	}
+	t.loadMesh(n, stored.Paths)
+	n.tests.load(stored.Paths)
+	n.partition.load(stored, now, wall)
+	t.list(n)
+	return n
+}
+
+// Retain forgets the nodes for which exists returns false.
+func (t *Tracker) Retain(exists func(name string) bool) {
+	for name, n := range t.nodes {
+		if exists(name) {
+			continue
+		}
+		delete(t.nodes, name)
+		n.removed = true
+		n.facts = Facts{Lost: true}
+		t.list(n)
+		n.mesh.members.remove(n)
+	}
+}
+
+// Observe records the current facts about a node. The leader calls it for each node in each pass.
+func (t *Tracker) Observe(n *Node, now, lastRenewal time.Duration, facts Facts) {
+	n.lastRenewal = lastRenewal
+	if facts != n.facts {
+		t.changeFacts(n, now, facts)
+	}
+	if !facts.Renewing {
+		return
+	}
+	if facts.Member != "alive" || n.partition.state != connected {
+		t.suspect(n)
+	}
+	t.queueRound(n, now)
+}
+
+func (t *Tracker) changeFacts(n *Node, now time.Duration, facts Facts) {
+	before := n.facts
+	n.facts = facts
+	if facts.Renewing && !before.Renewing {
+		n.renewingSince = now
+	}
+	if !facts.Renewing {
+		n.partition.interrupt()
+	}
+	if facts.Session != before.Session {
+		n.tests.restart(now)
+	}
+	diedInGossip := facts.Member == "dead" && before.Member == "alive"
+	if diedInGossip || facts.HasPodNetwork != before.HasPodNetwork {
+		n.tests.hasten(now)
+	}
+	t.list(n)
+}
+
+// list adds the node to the sets in which it belongs, and removes it from the others.
+func (t *Tracker) list(n *Node) {
+	t.witnesses.update(n)
+	t.testers.put(n, n.facts.servesTests() && !n.facts.Local && !n.CutOff())
+	n.mesh.participants.put(n, n.participates())
+	if !n.participates() {
+		n.mesh.suspects.remove(n)
+	}
+}
+
+// Evidence says which signs of a node's loss prove nothing. The zero value accepts all signs, which is right for a node whose paths
+// have not been tested: its failover must not wait for a test.
+type Evidence struct {
+	// RefusalIsVoid is true if the node's guard seemed to refuse the leader's connections while the node was healthy.
+	RefusalIsVoid bool
+	// SilenceIsVoid is true if a running machine could be just as silent, to the leader's poll and to witnesses.
+	SilenceIsVoid bool
+	// NeverReached is true if other nodes have tried to reach the node, and none has ever succeeded.
+	NeverReached bool
+}
+
+// Evidence returns what the tests of the node's paths imply for a poll.
+func (n *Node) Evidence() Evidence {
+	blocked := n.tests.isBlocked
+	guardWorksForNodes := n.wasReached && !blocked(spec.PathGuard, spec.FromNodes)
+	guardWorks := !blocked(spec.PathGuard, spec.FromCoordinator) || guardWorksForNodes
+	blockedForNodes := blocked(spec.PathGuard, spec.FromNodes) &&
+		blocked(spec.PathGossipUDP, spec.FromNodes) &&
+		blocked(spec.PathGossipTCP, spec.FromNodes)
+	// The paths to a Partitioned node have worked, and it has already lost its traffic. If it falls silent too, nothing speaks for it.
+	witnessesAreBlind := blockedForNodes && n.partition.state != partitioned
+	return Evidence{
+		RefusalIsVoid: n.tests.guardRefused || blocked(spec.PathGuard, spec.FromCoordinator),
+		SilenceIsVoid: !guardWorks || witnessesAreBlind,
+		NeverReached:  blockedForNodes && !n.wasReached,
+	}
+}

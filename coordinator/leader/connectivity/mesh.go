@@ -1,0 +1,69 @@
+package connectivity
+
+import "github.com/musterhq/muster/internal/spec"
+
+// mesh is a set of nodes between which paths have worked, directly or through other nodes. Most clusters have one. Two sites that have
+// never reached each other are two meshes, so neither is cut off from the other. Meshes only grow.
+type mesh struct {
+	// id is the name of one of the first members.
+	id      string
+	members set[*Node]
+	// participants has the members for which Node.participates is true.
+	participants set[*Node]
+	// suspects has the participants that the next survey must include.
+	suspects set[*Node]
+	split    split
+}
+
+// participates reports whether the node counts in the surveys of its mesh.
+func (n *Node) participates() bool { return n.wasReached && !n.facts.Lost }
+
+// loadMesh adds a new node to its stored mesh, or to a mesh of its own.
+func (t *Tracker) loadMesh(n *Node, stored *spec.NodePaths) {
+	n.mesh = &mesh{id: n.Name}
+	n.wasReached = stored != nil && stored.Mesh != ""
+	if n.wasReached {
+		if t.storedMeshes[stored.Mesh] == nil {
+			t.storedMeshes[stored.Mesh] = &mesh{id: stored.Mesh}
+		}
+		n.mesh = t.storedMeshes[stored.Mesh]
+	}
+	n.mesh.members.add(n)
+}
+
+// link records that a witness has reached a node.
+func (t *Tracker) link(witness, n *Node) {
+	// All nodes reach the leader's machine, so a node on it must not join two sites into one mesh.
+	mayJoinSites := n.facts.Local && n.wasReached
+	if mayJoinSites || witness.removed {
+		return
+	}
+	n.wasReached = true
+	if witness.mesh != n.mesh {
+		t.merge(witness.mesh, n.mesh)
+	}
+	n.tests.setMesh(n.mesh.id)
+	t.list(n)
+}
+
+// merge moves the members of the smaller mesh, because each of them needs a write.
+func (t *Tracker) merge(larger, smaller *mesh) {
+	if larger.members.len() < smaller.members.len() {
+		larger, smaller = smaller, larger
+	}
+	for _, n := range smaller.members.items {
+		n.mesh = larger
+		larger.members.add(n)
+		if n.wasReached {
+			n.tests.setMesh(larger.id)
+		}
+		t.list(n)
+	}
+	for _, n := range smaller.suspects.items {
+		t.suspect(n)
+	}
+	*smaller = mesh{id: smaller.id}
+	t.troubled.remove(smaller)
+	t.splits.remove(smaller)
+	delete(t.storedMeshes, smaller.id)
+}

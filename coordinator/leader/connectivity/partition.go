@@ -1,0 +1,355 @@
+package connectivity
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// PartitionAfter is how long witnesses must fail to reach a node before it is Partitioned.
+	PartitionAfter = 10 * time.Second
+	// MoveAfter is how long a node must be Partitioned before its pods move.
+	MoveAfter = 30 * time.Second
+	// maxEvidenceGap is the longest time without a confirmation that does not restart PartitionAfter.
+	maxEvidenceGap = 5 * time.Second
+	// samplePerOutsider is how many random nodes a survey needs for each node outside the largest group. If a third of the mesh is
+	// outside, one sample in 400,000 has none of it. If it has some, the next sample is larger, up to the whole mesh.
+	samplePerOutsider = 32
+	// minSample is the number of random nodes in a survey that expects no outsider.
+	minSample = 6
+	// Unless a verdict is waiting, the pause after a survey is pausePerQuestion for each of its questions, within these bounds.
+	minSurveyPause, maxSurveyPause, pausePerQuestion = time.Second, 30 * time.Second, 5 * time.Millisecond
+)
+
+// partitionState is how far a node is on the way to the verdict Partitioned. A witness that reaches it makes it connected again.
+type partitionState uint8
+
+const (
+	connected partitionState = iota
+	// outside means that the largest group has not reached the node. That group may be too small, or its witnesses may be at fault.
+	outside
+	// cutOff means that a majority has confirmed this.
+	cutOff
+	// partitioned means that the node has been cut off for PartitionAfter.
+	partitioned
+)
+
+// partition is the state of one node in the surveys.
+type partition struct {
+	state partitionState
+	// gossip describes the last failed gossip probe from or to the node. It is "" if there was none since a witness reached it.
+	gossip string
+	// reachedBy is the name of the last witness that has reached the node in a survey.
+	reachedBy string
+	// firstConfirmed and lastConfirmed bound the time in which witnesses have confirmed the cut. They are 0 if there is none.
+	firstConfirmed, lastConfirmed time.Duration
+
+	// These fields are set in the state partitioned.
+	since    time.Duration
+	evidence string
+	mayMove  bool
+}
+
+// load continues a stored verdict, and its wait. The clock of the previous leader may be wrong, so pods move only after a new survey.
+func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.Time) {
+	if stored.Verdict != spec.VerdictPartitioned {
+		return
+	}
+	age := min(max(0, wall.Sub(stored.Since)), MoveAfter)
+	*p = partition{state: partitioned, since: now - age, evidence: stored.Cause}
+}
+
+// interrupt handles a node that does not renew. Its silence then says nothing about the network. A verdict stays.
+func (p *partition) interrupt() {
+	p.firstConfirmed = 0
+	p.mayMove = false
+	if p.state != partitioned {
+		p.state = connected
+	}
+}
+
+// CutOff reports whether a majority of the nodes fails to reach this one. It is then no witness, even before it is Partitioned.
+func (n *Node) CutOff() bool { return n.partition.state >= cutOff }
+
+// Partition returns the evidence for the verdict Partitioned, or "" if the node does not have it.
+func (n *Node) Partition() string { return n.partition.evidence }
+
+// MustEvacuate reports whether the node has been Partitioned for MoveAfter, and witnesses have confirmed the cut since then.
+func (n *Node) MustEvacuate() bool { return n.partition.mayMove }
+
+// Suspect records that the suspect has missed the reporter's gossip probes. Either of them may be cut off. Unknown names are ignored.
+func (t *Tracker) Suspect(reporter, suspect string) {
+	from, to := t.nodes[reporter], t.nodes[suspect]
+	if from == nil || to == nil || from.CutOff() || !to.facts.Renewing {
+		return
+	}
+	to.partition.gossip = "it misses the gossip probes of " + reporter
+	if to.CutOff() {
+		return
+	}
+	if from.partition.gossip == "" {
+		from.partition.gossip = "its gossip probes of " + suspect + " fail"
+	}
+	t.suspect(from)
+	t.suspect(to)
+}
+
+// suspect includes a node in the next survey of its mesh.
+func (t *Tracker) suspect(n *Node) {
+	if n.participates() {
+		n.mesh.suspects.add(n)
+		t.troubled.add(n.mesh)
+	}
+}
+
+// NextSurvey returns a survey that is due, or nil. The caller must run it, and then pass it to FinishSurvey.
+func (t *Tracker) NextSurvey(now time.Duration) *Survey {
+	if t.surveying || now < t.nextSurvey || t.troubled.len() == 0 {
+		return nil
+	}
+	m := t.troubled.items[t.random.IntN(t.troubled.len())]
+	t.troubled.remove(m)
+	t.surveying = true
+	s := &Survey{mesh: m, started: now, total: m.participants.len()}
+	for _, n := range t.sample(m) {
+		s.nodes = append(s.nodes, &surveyed{
+			node: n, name: n.Name, local: n.facts.Local, renewing: n.facts.Renewing,
+			mayTest: n.facts.servesTests() && !n.facts.Local, missed: n.partition.state != connected, reachedBy: n.partition.reachedBy,
+		})
+	}
+	m.suspects = set[*Node]{}
+	return s
+}
+
+// sample returns the suspects of a mesh and some random nodes. Those that are most likely in the largest group come first.
+func (t *Tracker) sample(m *mesh) []*Node {
+	var sample set[*Node]
+	outsiders := 0
+	for _, n := range m.suspects.items {
+		sample.add(n)
+		if known := t.nodes[n.partition.reachedBy]; m.participants.has(known) {
+			sample.add(known)
+		}
+		if n.partition.state != connected {
+			outsiders++
+		}
+	}
+	for n := range m.participants.draw(t.random, max(minSample, samplePerOutsider*outsiders)) {
+		sample.add(n)
+	}
+	doubt := func(n *Node) int {
+		switch {
+		case n.partition.state != connected:
+			return 2
+		case m.suspects.has(n):
+			return 1
+		}
+		return 0
+	}
+	nodes := slices.Collect(sample.draw(t.random, sample.len()))
+	slices.SortStableFunc(nodes, func(a, b *Node) int { return cmp.Compare(doubt(a), doubt(b)) })
+	return nodes
+}
+
+// conclusion is what a survey has shown about a whole mesh.
+type conclusion uint8
+
+const (
+	// inconclusive means that the sample was too small, or that answers are missing.
+	inconclusive conclusion = iota
+	// majority means that one group is the largest, and the other nodes are at most a third.
+	majority
+	// noMajority means that the mesh has fallen into groups, and no verdict may follow.
+	noMajority
+)
+
+// conclude returns the largest group, which is nil if no witness has answered.
+func (s *Survey) conclude() (*group, conclusion) {
+	if len(s.groups) == 0 {
+		return nil, inconclusive
+	}
+	largest := slices.MaxFunc(s.groups, func(a, b *group) int { return s.count(a.has).remote - s.count(b.has).remote })
+	outsiders := s.count(largest.excludes)
+	// After a takeover, the only witnesses may be in a small group. The nodes that none of them reaches could be the majority.
+	ungrouped := s.count(func(n *surveyed) bool { return s.groupOf(n) == nil })
+	mayMissMajority := len(s.groups) < maxGroups && 3*ungrouped.all >= 2*len(s.nodes)
+	switch {
+	case len(s.nodes) < min(s.total, samplePerOutsider*outsiders.all):
+		return largest, inconclusive
+	case largest.isMajority():
+		return largest, majority
+	case outsiders.all > 0 && !largest.outnumbers(outsiders) && !mayMissMajority:
+		return largest, noMajority
+	}
+	return largest, inconclusive
+}
+
+// FinishSurvey records the result of a survey that has ended at now. If verdictsAllowed is false, a cut counts as a split.
+func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed bool) {
+	t.surveying = false
+	largest, result := s.conclude()
+	if result == majority && !verdictsAllowed && s.count(largest.excludes).all > 0 {
+		result = noMajority
+	}
+	mayKeepVerdicts := result != noMajority && !s.hasTooManyVerdicts()
+	waiting := false
+	for _, one := range s.nodes {
+		n := one.node
+		before := n.partition.state
+		if n.partition.state >= cutOff && !mayKeepVerdicts {
+			n.partition.withdraw()
+		}
+		if largest != nil {
+			judgeNode(one, largest, result, now)
+		}
+		if n.partition.state != before {
+			n.tests.hasten(now)
+			t.list(n)
+		}
+		isFirstMiss := before == connected && n.partition.state == outside
+		waiting = waiting || isFirstMiss || n.partition.state == cutOff
+	}
+	t.recordSplit(s, largest, result, now)
+	pause := min(max(minSurveyPause, time.Duration(s.questions)*pausePerQuestion), maxSurveyPause)
+	if waiting && largest != nil && result != noMajority {
+		pause = 0
+	}
+	t.nextSurvey = now + pause
+}
+
+// hasTooManyVerdicts reports whether the Partitioned nodes are no longer a small minority, because other nodes were lost or deleted.
+// No witness may be left to show that.
+func (s *Survey) hasTooManyVerdicts() bool {
+	verdicts := s.count(func(n *surveyed) bool { return n.node.CutOff() })
+	others := s.count(func(n *surveyed) bool { return !n.node.CutOff() })
+	isWholeMesh := len(s.nodes) == s.total
+	outnumbered := isWholeMesh && others.remote <= verdicts.remote
+	return 3*verdicts.all > s.total || outnumbered
+}
+
+// withdraw takes a verdict back although no witness has reached the node.
+func (p *partition) withdraw() {
+	*p = partition{state: outside, gossip: p.gossip}
+}
+
+// judgeNode advances the state of one surveyed node.
+func judgeNode(one *surveyed, largest *group, result conclusion, now time.Duration) {
+	n := one.node
+	p := &n.partition
+	started := largest.survey.started
+	if witness := largest.reachedBy[one]; witness != nil {
+		*p = partition{reachedBy: witness.name}
+		return
+	}
+	if p.state == outside && largest.has(one) && result != inconclusive {
+		p.state = connected // it is the only witness, so no other can reach it
+	}
+	renewedThroughout := n.facts.Renewing && n.renewingSince <= started
+	if !largest.excludes(one) || !renewedThroughout {
+		return
+	}
+	p.state = max(p.state, outside)
+	if !largest.confirmsCut(one) || result == noMajority {
+		return
+	}
+	if p.firstConfirmed == 0 || started-p.lastConfirmed > maxEvidenceGap {
+		p.firstConfirmed = now
+	}
+	p.lastConfirmed = now
+	switch {
+	case result != majority:
+	case p.state == partitioned:
+		p.mayMove = started-p.since >= MoveAfter
+	case now-p.firstConfirmed >= PartitionAfter:
+		p.state = partitioned
+		p.since = now
+		p.evidence = describeCut(n, largest.missedBy[one])
+	default:
+		p.state = cutOff
+	}
+}
+
+func describeCut(n *Node, witnesses []*surveyed) string {
+	gossip := n.partition.gossip
+	switch {
+	case n.facts.Member == "dead":
+		gossip = "gossip reports it as dead"
+	case gossip == "":
+		gossip = "a test of its paths has failed"
+	}
+	return fmt.Sprintf("it renews its lease, but %s, and the witnesses %s reach it on no path", gossip, listNames(namesOf(witnesses)))
+}
+
+func namesOf(nodes []*surveyed) []string {
+	names := make([]string, len(nodes))
+	for i, n := range nodes {
+		names[i] = n.name
+	}
+	return names
+}
+
+// split describes a mesh that has fallen into groups without a majority.
+type split struct {
+	// since and last are the ends of the first and the last survey that found it.
+	since, last time.Duration
+	groups      string
+	nodes       []string
+}
+
+func (t *Tracker) recordSplit(s *Survey, largest *group, result conclusion, now time.Duration) {
+	m := s.mesh
+	hasOutsiders := slices.ContainsFunc(s.nodes, func(n *surveyed) bool { return n.node.partition.state != connected })
+	switch {
+	case result == noMajority && m.members.len() > 0:
+		if !t.splits.has(m) {
+			m.split.since = now
+		}
+		m.split.last = now
+		m.split.groups = describeGroups(s, largest)
+		m.split.nodes = namesOf(s.nodes)
+		t.splits.add(m)
+	case result == majority || !hasOutsiders:
+		t.splits.remove(m)
+	}
+	if t.splits.has(m) {
+		t.troubled.add(m)
+	}
+}
+
+func describeGroups(s *Survey, largest *group) string {
+	byGroup := map[*group][]string{}
+	for _, n := range s.nodes {
+		switch {
+		case n.local && largest.has(n): // it may be in every group
+		case largest.has(n):
+			byGroup[largest] = append(byGroup[largest], n.name)
+		case largest.excludes(n):
+			g := s.groupOf(n) // nil for the nodes whose groups were not explored
+			byGroup[g] = append(byGroup[g], n.name)
+		}
+	}
+	var groups []string
+	for _, names := range byGroup {
+		groups = append(groups, "("+listNames(names)+")")
+	}
+	slices.Sort(groups)
+	return "The nodes have fallen into groups that can't reach each other: " + strings.Join(groups, ", ")
+}
+
+// Split describes the groups if a mesh has had no majority for PartitionAfter, and returns their nodes. Otherwise it returns "".
+func (t *Tracker) Split() (groups string, nodes []string) {
+	var texts []string
+	for _, m := range t.splits.items {
+		if m.split.last-m.split.since >= PartitionAfter {
+			texts = append(texts, m.split.groups)
+			nodes = append(nodes, m.split.nodes...)
+		}
+	}
+	slices.Sort(texts)
+	return strings.Join(texts, ". "), nodes
+}

@@ -1,0 +1,431 @@
+package connectivity
+
+import (
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// A healthy node gets a round every minRoundInterval. In a large fleet it is roundIntervalPerNode for each node, so the leader's
+	// work stays constant: 5 minutes with 5,000 nodes.
+	minRoundInterval, roundIntervalPerNode = 30 * time.Second, 60 * time.Millisecond
+	// blockedSpeedup is how much more often a node with a blocked path is tested, because a person may be waiting for the result.
+	blockedSpeedup = 3
+	// retryInterval is the pause after a round that leaves a question open.
+	retryInterval = time.Second
+	// failuresToBlock is how many rounds in a row a path must fail. With 20% packet loss, one round in fifty does.
+	failuresToBlock = 3
+	// startupRounds is how many rounds of a new session are repeated if a path stays untested. Gossip and the pod network start later.
+	startupRounds = 5
+	// maxTimeAlone is how long rounds without a witness leave the record as it is. After a takeover, the others come a little later.
+	maxTimeAlone = 15 * time.Second
+	// roundWitnesses is the usual number of witnesses in a round.
+	roundWitnesses = 3
+	// maxFailingWitnesses limits the failing witnesses that the next round asks again.
+	maxFailingWitnesses = 2
+)
+
+// Round is one test of all paths of a healthy node. The leader fills in the results, and passes it to Tracker.FinishRound. A result
+// stays empty if there was no answer.
+type Round struct {
+	Node string
+	// Paths has the paths that the witnesses test. The leader tests them too, except for the pod network.
+	Paths     []spec.NodePath
+	Witnesses []string
+	// TestCoordinator is true if the node must test the leader's gossip port over TCP, through which it joins.
+	TestCoordinator bool
+
+	FromCoordinator, ToCoordinator spec.PathReport
+	// FromWitnesses is in the order of Witnesses.
+	FromWitnesses []spec.PathReport
+	Ports         Ports
+
+	node    *Node
+	session int64
+	series  []*series
+}
+
+// series has the recent results of one tester for one node.
+type series struct {
+	// witness is nil if the tester is the leader or the node itself.
+	witness *Node
+	paths   map[spec.NodePath]streak
+}
+
+// streak describes the latest results on one path.
+type streak struct {
+	// outcome is that of the last round. It may be PathUntested, which leaves the counts as they are.
+	outcome spec.PathOutcome
+	// failures counts the rounds since the last success. repeats counts those at the end that had the outcome lastFailure.
+	failures, repeats int
+	lastFailure       spec.PathOutcome
+}
+
+func (s streak) failed() bool {
+	return s.outcome != spec.PathUntested && s.outcome != spec.PathAnswered
+}
+
+func (s *series) add(report *spec.PathReport) {
+	if s.paths == nil {
+		s.paths = map[spec.NodePath]streak{}
+	}
+	for _, path := range spec.AllNodePaths {
+		st := s.paths[path]
+		st.outcome = report.Outcome(path)
+		switch {
+		case st.outcome == spec.PathAnswered:
+			st = streak{outcome: spec.PathAnswered}
+		case st.failed() && st.outcome == st.lastFailure:
+			st.failures++
+			st.repeats++
+		case st.failed():
+			st.failures++
+			st.repeats = 1
+			st.lastFailure = st.outcome
+		}
+		s.paths[path] = st
+	}
+}
+
+func (s *series) answers() (n int) {
+	for _, st := range s.paths {
+		if st.outcome == spec.PathAnswered {
+			n++
+		}
+	}
+	return n
+}
+
+// pathTests is the state of a node's rounds.
+type pathTests struct {
+	// record is nil before the first result. It is replaced, never modified.
+	record *spec.NodePaths
+	due    time.Duration
+	// busy is true from the moment at which a round is queued until its end.
+	busy bool
+	// rounds counts those of the current session.
+	rounds int
+	// aloneSince is the end of the first round in a row that had no witness, or 0.
+	aloneSince time.Duration
+
+	fromCoordinator, toCoordinator series
+	// witnesses has the series that the next round continues.
+	witnesses []*series
+	// unreached has the paths on which all witnesses failed in the last round.
+	unreached []spec.NodePath
+	// guardRefused is true if the leader's last test of the guard was refused.
+	guardRefused bool
+}
+
+// Paths returns what the tests of the node's paths have found, or nil. The result changes only with its content.
+func (n *Node) Paths() *spec.NodePaths { return n.tests.record }
+
+func (p *pathTests) load(stored *spec.NodePaths) {
+	p.record = stored
+	for _, path := range spec.AllNodePaths {
+		if p.isBlocked(path, spec.FromNodes) {
+			p.unreached = append(p.unreached, path)
+		}
+	}
+}
+
+// restart begins again for a new session. The agent may have other ports now, and failures from its absence do not count.
+func (p *pathTests) restart(now time.Duration) {
+	p.rounds = 0
+	p.fromCoordinator = series{}
+	p.toCoordinator = series{}
+	p.witnesses = nil
+	p.hasten(now)
+}
+
+func (p *pathTests) hasten(now time.Duration) { p.due = min(p.due, now) }
+
+func (p *pathTests) blocked() []spec.BlockedPath {
+	if p.record == nil {
+		return nil
+	}
+	return p.record.Blocked
+}
+
+// find returns the recorded entry for a path in one of the directions, or nil.
+func (p *pathTests) find(path spec.NodePath, directions ...spec.PathDirection) *spec.BlockedPath {
+	for i, blocked := range p.blocked() {
+		if blocked.Path == path && slices.Contains(directions, blocked.Direction) {
+			return &p.record.Blocked[i]
+		}
+	}
+	return nil
+}
+
+// isBlocked reports whether not even small packets get an answer on a path. Polls send only those.
+func (p *pathTests) isBlocked(path spec.NodePath, direction spec.PathDirection) bool {
+	blocked := p.find(path, direction)
+	return blocked != nil && !blocked.Outcome.Reached()
+}
+
+func (p *pathTests) setMesh(id string) {
+	var next spec.NodePaths
+	if p.record != nil {
+		next = *p.record
+	}
+	next.Mesh = id
+	p.setRecord(&next)
+}
+
+func (p *pathTests) setBlocked(blocked []spec.BlockedPath, ports Ports) {
+	next := spec.NodePaths{Blocked: blocked, Message: describeBlocked(blocked, ports)}
+	if p.record != nil {
+		next.Mesh = p.record.Mesh
+	}
+	p.setRecord(&next)
+}
+
+// setRecord stores nothing for a node about which there is nothing to say, such as the only node of a cluster.
+func (p *pathTests) setRecord(next *spec.NodePaths) {
+	if next.Mesh == "" && len(next.Blocked) == 0 {
+		next = nil
+	}
+	if !next.Equal(p.record) {
+		p.record = next
+	}
+}
+
+func (t *Tracker) queueRound(n *Node, now time.Duration) {
+	if n.facts.Session != 0 && !n.tests.busy && now >= n.tests.due {
+		n.tests.busy = true
+		t.dueRounds = append(t.dueRounds, n)
+	}
+}
+
+// NextRound returns the round that has been due for the longest time, or nil. The caller must pass it to FinishRound.
+func (t *Tracker) NextRound(now time.Duration) *Round {
+	for len(t.dueRounds) > 0 {
+		n := t.dueRounds[0]
+		t.dueRounds = t.dueRounds[1:]
+		if n.facts.Session != 0 {
+			return t.newRound(n, now)
+		}
+		n.tests.busy = false
+	}
+	return nil
+}
+
+func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
+	n.tests.due = now + t.roundInterval()
+	r := &Round{
+		Node: n.Name, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP},
+		TestCoordinator: n.facts.TestsPaths && !n.facts.Local, node: n, session: n.facts.Session,
+	}
+	if n.facts.HasPodNetwork {
+		r.Paths = append(r.Paths, spec.PathPodNetwork)
+	}
+	add := func(s *series) {
+		if s.witness != n && t.testers.has(s.witness) && !slices.Contains(r.Witnesses, s.witness.Name) {
+			r.Witnesses = append(r.Witnesses, s.witness.Name)
+			r.series = append(r.series, s)
+		}
+	}
+	for _, s := range n.tests.witnesses {
+		add(s)
+	}
+	if n.tests.rounds == 0 { // only the record knows the failing witnesses of an earlier session or leader
+		for _, blocked := range n.tests.blocked() {
+			for _, name := range blocked.Witnesses {
+				add(&series{witness: t.nodes[name]})
+			}
+		}
+	}
+	want := max(roundWitnesses, len(r.Witnesses)+1)
+	for witness := range t.testers.draw(t.random, want+1) {
+		if len(r.Witnesses) < want {
+			add(&series{witness: witness})
+		}
+	}
+	r.FromWitnesses = make([]spec.PathReport, len(r.Witnesses))
+	return r
+}
+
+func (t *Tracker) roundInterval() time.Duration {
+	return max(minRoundInterval, time.Duration(len(t.nodes))*roundIntervalPerNode)
+}
+
+// FinishRound records the results of a round.
+func (t *Tracker) FinishRound(r *Round, now time.Duration) {
+	n := r.node
+	p := &n.tests
+	p.busy = false
+	if n.removed {
+		return
+	}
+	for i, s := range r.series {
+		if r.FromWitnesses[i].Reached() {
+			t.link(s.witness, n)
+		}
+	}
+	// Failures count only while the node is healthy. Otherwise a dying machine would make its own silence void.
+	if n.facts.Session != r.session {
+		return
+	}
+	p.rounds++
+	if len(r.series) > 0 {
+		p.aloneSince = 0
+	} else if p.aloneSince == 0 {
+		p.aloneSince = now
+	}
+	p.guardRefused = r.FromCoordinator.Guard == spec.PathRefused
+	p.fromCoordinator.add(&r.FromCoordinator)
+	p.toCoordinator.add(&r.ToCoordinator)
+	for i, s := range r.series {
+		s.add(&r.FromWitnesses[i])
+		t.followUp(n, s, &r.FromWitnesses[i], now)
+	}
+	j := judgeRound(r, now)
+	p.unreached = j.unreached
+	p.witnesses = j.witnessesToKeep()
+	p.setBlocked(j.blocked, r.Ports)
+	switch {
+	case j.unconfirmed, j.untested && p.rounds < startupRounds:
+		p.due = min(p.due, now+retryInterval)
+	case len(j.blocked) > 0:
+		p.due = min(p.due, now+t.roundInterval()/blockedSpeedup)
+	}
+}
+
+// followUp draws the conclusions from a witness's report that go beyond the node's own record.
+func (t *Tracker) followUp(n *Node, s *series, report *spec.PathReport, now time.Duration) {
+	if AnswerOf(report) == Missed {
+		t.suspect(n)
+	}
+	// The fault may be at the witness, which its own round shows.
+	newFailure := slices.ContainsFunc(spec.AllNodePaths, func(path spec.NodePath) bool {
+		st := s.paths[path]
+		known := slices.Contains(s.witness.tests.unreached, path) || n.tests.find(path, spec.FromNodes, spec.FromSomeNodes) != nil
+		return st.failed() && st.failures == 1 && !known
+	})
+	// The first node of a cluster has had no witness so far.
+	neverTested := !s.witness.wasReached && len(s.witness.tests.unreached) == 0 && n.tests.rounds == 1
+	if newFailure || neverTested {
+		s.witness.tests.hasten(now)
+	}
+}
+
+// judgement is what follows from one round.
+type judgement struct {
+	round     *Round
+	blocked   []spec.BlockedPath
+	unreached []spec.NodePath
+	// failing has the witnesses whose failures count.
+	failing []*series
+	// unconfirmed is true if a failure must be repeated before it changes the record. untested is true if a result is missing.
+	unconfirmed, untested bool
+}
+
+func judgeRound(r *Round, now time.Duration) *judgement {
+	j := &judgement{round: r}
+	p := &r.node.tests
+	// Without other nodes, no path from them is needed.
+	isAlone := p.aloneSince != 0 && now-p.aloneSince > maxTimeAlone
+	for _, path := range r.Paths {
+		if path != spec.PathPodNetwork {
+			j.judgeTester(path, spec.FromCoordinator, p.fromCoordinator.paths[path])
+		}
+		if !isAlone {
+			j.judgeWitnesses(path)
+		}
+	}
+	if r.TestCoordinator {
+		j.judgeTester(spec.PathGossipTCP, spec.ToCoordinator, p.toCoordinator.paths[spec.PathGossipTCP])
+	}
+	return j
+}
+
+// judgeTester judges a path that has only one tester.
+func (j *judgement) judgeTester(path spec.NodePath, direction spec.PathDirection, st streak) {
+	previous := j.round.node.tests.find(path, direction)
+	switch {
+	case st.outcome == spec.PathUntested:
+		j.untested = true
+		j.keep(previous)
+	case st.failed():
+		j.judgeFailure(spec.BlockedPath{Path: path, Direction: direction}, previous, st)
+	}
+}
+
+func (j *judgement) judgeWitnesses(path spec.NodePath) {
+	all := j.round.series
+	works := slices.ContainsFunc(all, func(s *series) bool { return s.paths[path].outcome == spec.PathAnswered })
+	var failing []*series
+	for _, s := range all {
+		// A firewall around the witness makes it fail everywhere. That is the witness's condition, and not this node's.
+		witnessIsBlocked := works && slices.Contains(s.witness.tests.unreached, path)
+		// A missing answer does not end a series of failures.
+		if s.paths[path].failures > 0 && !witnessIsBlocked {
+			failing = append(failing, s)
+		}
+	}
+	previous := j.round.node.tests.find(path, spec.FromNodes, spec.FromSomeNodes)
+	if len(failing) == 0 {
+		if !works {
+			j.untested = true
+			j.keep(previous)
+		}
+		return
+	}
+	j.failing = append(j.failing, failing...)
+	longest := slices.MaxFunc(failing, func(a, b *series) int { return a.paths[path].failures - b.paths[path].failures })
+	if !works {
+		j.unreached = append(j.unreached, path)
+		j.judgeFailure(spec.BlockedPath{Path: path, Direction: spec.FromNodes}, previous, longest.paths[path])
+		return
+	}
+	entry := spec.BlockedPath{Path: path, Direction: spec.FromSomeNodes}
+	for _, s := range failing {
+		recorded := previous != nil && slices.Contains(previous.Witnesses, s.witness.Name)
+		confirmed := recorded || s.paths[path].failures >= failuresToBlock
+		if confirmed && len(entry.Witnesses) < maxFailingWitnesses {
+			entry.Witnesses = append(entry.Witnesses, s.witness.Name)
+		}
+	}
+	slices.Sort(entry.Witnesses)
+	j.judgeFailure(entry, previous, longest.paths[path])
+}
+
+// judgeFailure adds an entry once the failure is confirmed. Until then, the previous entry stays, if there is one.
+func (j *judgement) judgeFailure(entry spec.BlockedPath, previous *spec.BlockedPath, st streak) {
+	if st.failures < failuresToBlock {
+		j.unconfirmed = j.unconfirmed || st.failed()
+		j.keep(previous)
+		return
+	}
+	// Firewalls limit the rate of their refusals, so the outcome varies. Each change of it would be a write and a new alert.
+	entry.Outcome = st.lastFailure
+	if previous != nil && st.repeats < failuresToBlock {
+		entry.Outcome = previous.Outcome
+	}
+	j.blocked = append(j.blocked, entry)
+}
+
+func (j *judgement) keep(previous *spec.BlockedPath) {
+	if previous != nil {
+		j.blocked = append(j.blocked, *previous)
+	}
+}
+
+// witnessesToKeep returns the witnesses that the next round must ask again, so that the record does not change with the random choice.
+// These are the first failing ones, and the best of the others.
+func (j *judgement) witnessesToKeep() []*series {
+	var keep, others []*series
+	for _, s := range j.round.series {
+		if slices.Contains(j.failing, s) && len(keep) < maxFailingWitnesses {
+			keep = append(keep, s)
+		} else if s.answers() > 0 {
+			others = append(others, s)
+		}
+	}
+	if len(keep) > 0 && len(others) > 0 {
+		keep = append(keep, slices.MaxFunc(others, func(a, b *series) int { return a.answers() - b.answers() }))
+	}
+	return keep
+}

@@ -1,0 +1,278 @@
+package connectivity
+
+import (
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// maxGroups limits the groups that a survey explores.
+	maxGroups = 4
+	// questionsPerWitness limits the tests that one witness runs at the same time.
+	questionsPerWitness = 16
+	// A node that a group has not reached is tested by manyWitnesses of its members. If there are more than fewTargets such nodes,
+	// each gets fewWitnesses.
+	manyWitnesses, fewWitnesses, fewTargets = 15, 3, 16
+)
+
+// Question asks a witness whether it reaches the target on any path.
+type Question struct{ Witness, Target string }
+
+// Answer is the result of a Question.
+type Answer uint8
+
+// The possible answers.
+const (
+	// NoAnswer is no evidence, neither about the target nor about the witness.
+	NoAnswer Answer = iota
+	Reached
+	Missed
+)
+
+// AnswerOf converts a witness's report. It is Missed only if the witness could test the guard and both paths of gossip.
+func AnswerOf(report *spec.PathReport) Answer {
+	switch {
+	case report.Reached():
+		return Reached
+	case report.Guard == spec.PathUntested, report.GossipUDP == spec.PathUntested, report.GossipTCP == spec.PathUntested:
+		return NoAnswer
+	}
+	return Missed
+}
+
+// Survey finds the groups among some nodes of a mesh. A group has the nodes that one of its members reaches, beginning with a seed.
+// A Survey has its own copy of the nodes' state, so Run may be called in any goroutine.
+type Survey struct {
+	mesh    *mesh
+	started time.Duration
+	// nodes is in the order in which they are tried as seeds.
+	nodes []*surveyed
+	// total is the number of participants in the mesh, of which nodes is a sample.
+	total int
+
+	groups    []*group
+	questions int
+}
+
+// surveyed is a node in a Survey.
+type surveyed struct {
+	// node must be used only by the Tracker.
+	node                             *Node
+	name                             string
+	local, renewing, mayTest, missed bool
+	// reachedBy is the witness that last reached the node.
+	reachedBy string
+}
+
+// group is the result of exploring from one seed.
+type group struct {
+	survey *Survey
+	ask    func([]Question) []Answer
+	// witnesses has the seed, and the reached nodes that may test others.
+	witnesses []*surveyed
+	// reachedBy has the first witness that has reached a node.
+	reachedBy map[*surveyed]*surveyed
+	missedBy  map[*surveyed][]*surveyed
+	answers   map[pair]Answer
+}
+
+type pair struct{ witness, target *surveyed }
+
+// Run explores groups until one has two thirds of the nodes. ask puts all its questions at the same time, and returns the answers in
+// the same order.
+func (s *Survey) Run(ask func([]Question) []Answer) {
+	seeds := 0
+	for _, seed := range s.nodes {
+		if !seed.mayTest || s.groupOf(seed) != nil {
+			continue
+		}
+		g := s.explore(seed, ask)
+		// A few nodes behind a firewall may reach all others, although those can't reach them. The view of the others counts.
+		if better := g.betterSeed(); better != nil {
+			g = s.explore(better, ask)
+		}
+		if len(g.reachedBy)+len(g.missedBy) > 0 { // otherwise the seed has not answered
+			s.groups = append(s.groups, g)
+		}
+		seeds++
+		if seeds == maxGroups || g.isMajority() {
+			return
+		}
+	}
+}
+
+// groupOf returns the first group that has the node, or nil.
+func (s *Survey) groupOf(n *surveyed) *group {
+	for _, g := range s.groups {
+		if g.has(n) {
+			return g
+		}
+	}
+	return nil
+}
+
+func (s *Survey) explore(seed *surveyed, ask func([]Question) []Answer) *group {
+	g := &group{
+		survey: s, ask: ask, witnesses: []*surveyed{seed},
+		reachedBy: map[*surveyed]*surveyed{}, missedBy: map[*surveyed][]*surveyed{}, answers: map[pair]Answer{},
+	}
+	g.askOnceAboutEach()
+	for grew := true; grew; {
+		before := len(g.witnesses)
+		g.put(g.questionsAboutTheRest())
+		grew = len(g.witnesses) > before
+	}
+	return g
+}
+
+// askOnceAboutEach has one witness test each node that is expected to answer. Each reached node shares the remaining work.
+func (g *group) askOnceAboutEach() {
+	var pending []*surveyed
+	for _, n := range g.survey.nodes {
+		if n.renewing && !n.missed && n != g.witnesses[0] {
+			pending = append(pending, n)
+		}
+	}
+	for len(pending) > 0 {
+		count := min(len(pending), questionsPerWitness*len(g.witnesses))
+		pairs := make([]pair, count)
+		for i := range pairs {
+			pairs[i] = pair{g.witnesses[i%len(g.witnesses)], pending[i]}
+		}
+		pending = pending[count:]
+		before := len(g.reachedBy)
+		g.put(pairs)
+		if len(g.reachedBy) == before {
+			return // the seed is probably alone, and each of its tests takes the full timeout
+		}
+	}
+}
+
+// questionsAboutTheRest has several witnesses test each node that the group has not reached. The first two also test each other.
+func (g *group) questionsAboutTheRest() []pair {
+	var targets []*surveyed
+	for _, n := range g.survey.nodes {
+		if n.renewing && g.reachedBy[n] == nil {
+			targets = append(targets, n)
+		}
+	}
+	each := manyWitnesses
+	if len(targets) > fewTargets {
+		each = fewWitnesses
+	}
+	each = min(each, len(g.witnesses))
+	byName := map[string]*surveyed{}
+	for _, w := range g.witnesses {
+		byName[w.name] = w
+	}
+	var pairs []pair
+	add := func(witness, target *surveyed) {
+		p := pair{witness, target}
+		if _, asked := g.answers[p]; !asked && witness != target {
+			g.answers[p] = NoAnswer
+			pairs = append(pairs, p)
+		}
+	}
+	witness := func(i int) *surveyed { return g.witnesses[i%len(g.witnesses)] }
+	for i, target := range targets {
+		if len(pairs) >= questionsPerWitness*len(g.witnesses) {
+			break
+		}
+		first := i * each
+		for k := range each {
+			add(witness(first+k), target)
+		}
+		add(witness(first), witness(first+1))
+		add(witness(first+1), witness(first))
+		// If few nodes reach the target, a random choice would find them only sometimes, and the verdict would flap.
+		if known := byName[target.reachedBy]; known != nil {
+			add(known, target)
+		}
+	}
+	return pairs
+}
+
+// put asks the questions, and adds the reached nodes to the group.
+func (g *group) put(pairs []pair) {
+	questions := make([]Question, len(pairs))
+	for i, p := range pairs {
+		questions[i] = Question{Witness: p.witness.name, Target: p.target.name}
+	}
+	g.survey.questions += len(questions)
+	for i, answer := range g.ask(questions) {
+		p := pairs[i]
+		g.answers[p] = answer
+		switch {
+		case answer == Missed:
+			g.missedBy[p.target] = append(g.missedBy[p.target], p.witness)
+		case answer == Reached && g.reachedBy[p.target] == nil:
+			g.reachedBy[p.target] = p.witness
+			if p.target.mayTest && p.target != g.witnesses[0] {
+				g.witnesses = append(g.witnesses, p.target)
+			}
+		}
+	}
+}
+
+// betterSeed returns a witness that fails to reach the seed, if most witnesses do. Otherwise it returns nil.
+func (g *group) betterSeed() *surveyed {
+	seed := g.witnesses[0]
+	reached := 0
+	for _, w := range g.witnesses {
+		if g.answers[pair{w, seed}] == Reached {
+			reached++
+		}
+	}
+	// The seed counts for its own side.
+	if missedBy := g.missedBy[seed]; len(missedBy) > reached+1 {
+		return missedBy[0]
+	}
+	return nil
+}
+
+// excludes reports whether members of the group have tested the node, and none has reached it.
+func (g *group) excludes(n *surveyed) bool { return g.reachedBy[n] == nil && len(g.missedBy[n]) > 0 }
+
+// has reports whether the node is in the group. The seed is, unless the others fail to reach it.
+func (g *group) has(n *surveyed) bool {
+	if n == g.witnesses[0] {
+		return !g.excludes(n)
+	}
+	return g.reachedBy[n] != nil
+}
+
+// confirmsCut reports whether the group excludes the node, and two of the witnesses for that reach each other.
+func (g *group) confirmsCut(n *surveyed) bool {
+	reachEachOther := func(a, b *surveyed) bool { return g.answers[pair{a, b}] == Reached && g.answers[pair{b, a}] == Reached }
+	return g.excludes(n) && slices.ContainsFunc(g.missedBy[n], func(a *surveyed) bool {
+		return slices.ContainsFunc(g.missedBy[n], func(b *surveyed) bool { return reachEachOther(a, b) })
+	})
+}
+
+// size is a number of nodes. Nodes on the leader's machine are reachable from every group, so they can't decide which is the largest.
+type size struct{ all, remote int }
+
+func (s *Survey) count(matches func(*surveyed) bool) (c size) {
+	for _, n := range s.nodes {
+		if !matches(n) {
+			continue
+		}
+		c.all++
+		if !n.local {
+			c.remote++
+		}
+	}
+	return c
+}
+
+// outnumbers reports whether the group is larger than the given other nodes, and these are at most a third of the mesh.
+func (g *group) outnumbers(others size) bool {
+	return 3*others.all <= g.survey.total && g.survey.count(g.has).remote > others.remote
+}
+
+// isMajority reports whether the group outnumbers the rest, even if all nodes without an answer belong to the rest.
+func (g *group) isMajority() bool {
+	return g.outnumbers(g.survey.count(func(n *surveyed) bool { return !g.has(n) }))
+}

@@ -1,0 +1,161 @@
+package connectivity
+
+import (
+	"cmp"
+	"slices"
+)
+
+const (
+	// candidatesPerWitness is how many nodes are drawn for each witness. Those that have renewed last are chosen, because the others
+	// may have lost power together with the silent node.
+	candidatesPerWitness = 3
+	// spareDraws is how many unsuitable nodes may be drawn from a zone before the search gives up there.
+	spareDraws = 16
+)
+
+// pool lists possible witnesses by zone.
+type pool struct {
+	byZone map[string]*set[*Node]
+	zones  set[string]
+}
+
+// witnessPools has all possible witnesses for polls. A node is in at most one pool.
+type witnessPools struct {
+	renewing, localRenewing pool
+	// These nodes do not renew, but are alive in the gossip. After a takeover, they may not have found the leader yet.
+	gossiping, localGossiping pool
+}
+
+// poolOf returns the pool in which the node belongs, or nil.
+func (w *witnessPools) poolOf(n *Node) *pool {
+	f := &n.facts
+	gossips := f.Member == "alive" && !f.Lost
+	switch {
+	case n.CutOff():
+		return nil
+	case f.Renewing && f.Local:
+		return &w.localRenewing
+	case f.Renewing:
+		return &w.renewing
+	case gossips && f.Local:
+		return &w.localGossiping
+	case gossips:
+		return &w.gossiping
+	}
+	return nil
+}
+
+func (w *witnessPools) update(n *Node) {
+	to := w.poolOf(n)
+	if to == n.pool && n.zone == n.facts.Zone {
+		return
+	}
+	if n.pool != nil {
+		n.pool.remove(n)
+	}
+	n.pool = to
+	n.zone = n.facts.Zone
+	if to != nil {
+		to.add(n)
+	}
+}
+
+func (p *pool) add(n *Node) {
+	if p.byZone == nil {
+		p.byZone = map[string]*set[*Node]{}
+	}
+	if p.byZone[n.zone] == nil {
+		p.byZone[n.zone] = &set[*Node]{}
+		p.zones.add(n.zone)
+	}
+	p.byZone[n.zone].add(n)
+}
+
+func (p *pool) remove(n *Node) {
+	p.byZone[n.zone].remove(n)
+	if p.byZone[n.zone].len() == 0 {
+		delete(p.byZone, n.zone)
+		p.zones.remove(n.zone)
+	}
+}
+
+// Witness is a node that polls a silent node for the leader.
+type Witness struct {
+	Name, Zone string
+	// InSession is true if the witness can be asked over its session. Otherwise it must be asked by gossip.
+	InSession bool
+}
+
+// Witnesses chooses up to want nodes to poll the target. It keeps the named witnesses of the previous poll while they are suitable, and
+// draws the others at random. It prefers nodes that renew their leases, and among those, nodes in other zones.
+//
+// A node on the leader's machine shares the leader's network faults, so it is a witness only for that machine.
+func (t *Tracker) Witnesses(target *Node, want int, keep []string) []Witness {
+	c := choice{tracker: t, target: target, want: want}
+	for _, name := range keep {
+		if n := t.nodes[name]; n != nil && c.suits(n) && !c.complete() {
+			c.chosen = append(c.chosen, n)
+		}
+	}
+	w := &t.witnesses
+	for _, pools := range [][]*pool{{&w.renewing, &w.localRenewing}, {&w.gossiping, &w.localGossiping}} {
+		for _, p := range pools {
+			c.drawFromOtherZones(p)
+		}
+		for _, p := range pools {
+			c.drawFrom(p.byZone[target.facts.Zone], want)
+		}
+	}
+	witnesses := make([]Witness, len(c.chosen))
+	for i, n := range c.chosen {
+		witnesses[i] = Witness{Name: n.Name, Zone: n.facts.Zone, InSession: n.facts.servesTests()}
+	}
+	return witnesses
+}
+
+// choice is the state of one call of Witnesses.
+type choice struct {
+	tracker *Tracker
+	target  *Node
+	want    int
+	chosen  []*Node
+}
+
+func (c *choice) complete() bool { return len(c.chosen) >= c.want }
+
+func (c *choice) suits(n *Node) bool {
+	sharesLeadersFaults := n.facts.Local && !c.target.facts.Local
+	neverConnected := n.wasReached && c.target.wasReached && n.mesh != c.target.mesh && !c.target.facts.Local
+	return n != c.target && n.pool != nil && !sharesLeadersFaults && !neverConnected && !slices.Contains(c.chosen, n)
+}
+
+// drawFromOtherZones first takes one witness from each zone, because silence in two zones ends a poll early.
+func (c *choice) drawFromOtherZones(p *pool) {
+	for _, limit := range []int{1, c.want} {
+		for zone := range p.zones.draw(c.tracker.random, c.want+1) {
+			if zone != c.target.facts.Zone {
+				c.drawFrom(p.byZone[zone], limit)
+			}
+		}
+	}
+}
+
+// drawFrom chooses up to limit more witnesses from a zone, which may be nil.
+func (c *choice) drawFrom(zone *set[*Node], limit int) {
+	if zone == nil || c.complete() {
+		return
+	}
+	limit = min(limit, c.want-len(c.chosen))
+	wanted := candidatesPerWitness * limit
+	var candidates []*Node
+	for n := range zone.draw(c.tracker.random, wanted+len(c.chosen)+spareDraws) {
+		if c.suits(n) {
+			candidates = append(candidates, n)
+		}
+		if len(candidates) == wanted {
+			break
+		}
+	}
+	slices.SortStableFunc(candidates, func(a, b *Node) int { return cmp.Compare(b.lastRenewal, a.lastRenewal) })
+	c.chosen = append(c.chosen, candidates[:min(limit, len(candidates))]...)
+}
