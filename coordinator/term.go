@@ -250,6 +250,7 @@ func (t *term) buildAlerter() {
 func (t *term) controlFacts(ctx context.Context) rules.Control {
 	control := t.followers.Facts()
 	control.Frozen = t.leader.Frozen()
+	control.SplitGroups, control.SplitNodes = t.leader.Split()
 	control.CAExpiry = t.authority.CA().NotAfter
 	control.StoreError = t.db.Writable(ctx)
 	if t.cfg.Etcd == nil {
@@ -269,10 +270,14 @@ func (t *term) buildLeader() {
 	if !t.lastLeader.IsZero() {
 		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
 	}
+	askInSession := func(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
+		return t.dispatch.TestPaths(ctx, witness, test) // the dispatch is built after the leader
+	}
 	t.leader = leader.New(cfg, leader.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
-		AskGuard:     askGuard, AskWitnesses: askWitnesses(t.gossip, isLocal), Rejoin: t.gossip.Rejoin,
+		TestPaths:    t.gossip.TestPaths, AskInSession: askInSession, AskByGossip: t.gossip.AskToPoll, Rejoin: t.gossip.Rejoin,
+		GossipName: t.cfg.Name, GossipAddress: t.gossip.Address(), HasOlderCoordinator: t.followers.HasOlderBuild,
 		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain, QueueBehindAgents: t.gate.Wait,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
@@ -289,7 +294,7 @@ func (t *term) buildSessions() {
 	}, dispatch.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,
-		Delivered: t.leader.Delivered, StandbyImages: t.leader.StandbyImages, Log: t.log,
+		Delivered: t.leader.Delivered, Suspected: t.leader.Suspect, StandbyImages: t.leader.StandbyImages, Log: t.log,
 	})
 }
 
@@ -322,6 +327,9 @@ func (t *term) warnings() []string {
 	warnings := append(t.alerter.Warnings(), t.followers.ClockWarnings()...)
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
+	}
+	if groups, _ := t.leader.Split(); groups != "" {
+		warnings = append(warnings, groups)
 	}
 	if t.authority.Rotating() {
 		warnings = append(warnings, `the old CA is still valid: "muster rotate finish" ends the rotation`)

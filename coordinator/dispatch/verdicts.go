@@ -125,8 +125,8 @@ func (d *Dispatch) markReported(s *session) {
 	}
 }
 
-// updateStaleLocked marks a node's verdicts as stale, unless its session has delivered them and the node is Ready. The session alone
-// is not enough, because it stays open for a while after a machine has lost power.
+// updateStaleLocked marks a node's verdicts as stale, unless its session has delivered them and the node renews its lease.
+// The session alone is not enough, because it stays open for a while after a machine has lost power.
 func (d *Dispatch) updateStaleLocked(node string) {
 	s := d.sessions[node]
 	status, _, known := store.Get[*spec.NodeStatus](d.deps.Cache.View(), store.Key{Family: store.NodeStatus, Name: node})
@@ -134,5 +134,5 @@ func (d *Dispatch) updateStaleLocked(node string) {
 	for name := range d.byNode[node] {
 		uids = append(uids, d.uids[name])
 	}
-	d.deps.Probes.SetStale(node, s == nil || !s.reported || known && status.Verdict != spec.VerdictReady, uids)
+	d.deps.Probes.SetStale(node, s == nil || !s.reported || known && !status.Verdict.Renews(), uids)
 }

@@ -71,7 +71,7 @@ func BenchmarkPass(b *testing.B) {
 			n++
 			return strconv.Itoa(n)
 		},
-		IsLocal: func(string) bool { return false },
+		IsLocal: func(string) bool { return false }, TestPaths: w.testPaths,
 	})
 	t := l.newLoop(ctx)
 	began := time.Now()

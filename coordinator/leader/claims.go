@@ -99,7 +99,7 @@ func claimNodes(f *fleet.Index) iter.Seq[claims.Node] {
 }
 
 func claimNode(n *fleet.Node) claims.Node {
-	return claims.Node{Name: n.Name, Info: n.Info, Ready: n.Verdict() == spec.VerdictReady}
+	return claims.Node{Name: n.Name, Info: n.Info, Ready: n.Verdict().Renews()}
 }
 
 // acceptEmptyClaims lets an unbound pod start although its claims are in doubt. It reports whether they are.

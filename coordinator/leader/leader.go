@@ -1,15 +1,16 @@
 // Package leader runs the control loop of the leading coordinator. Each pass of the loop reads one view of the store and the
 // health signals of the nodes. It gets decisions from packages that do no I/O, and writes the results.
 //
-// Package failover decides whether pods may leave a node, and package internal/fence decides when that is safe. Package placement
-// chooses the nodes for pods, within the limits from package claims. Package workload decides which pods each workload needs.
+// Package failover decides whether pods may leave a node, and package internal/fence decides when that is safe. Package connectivity
+// decides which paths between nodes work. Package placement chooses the nodes for pods, within the limits from package claims.
+// Package workload decides which pods each workload needs.
 //
 // A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
 // conflict is harmless, because the competing write triggers another pass.
 //
-// loop.go contains the loop and the steps of a pass. nodes.go polls nodes and seals their leases, pods.go decides which pods
-// need a node, and bind.go writes the bindings. commands.go and dryrun.go serve API requests. lag.go measures the
-// coordinator's own delay.
+// loop.go contains the loop and the steps of a pass. nodes.go collects the signals of nodes and seals their leases. polls.go polls
+// silent nodes, and paths.go tests healthy ones. pods.go decides which pods need a node, and bind.go writes the bindings.
+// commands.go and dryrun.go serve API requests. lag.go measures the coordinator's own delay.
 package leader
 
 import (
@@ -65,28 +66,8 @@ type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// GuardPoller asks the guard at the given address whether the node's agent and pods are running. The guard has 400 ms to respond.
-type GuardPoller func(ctx context.Context, address string) failover.GuardResult
-
-// WitnessPoller asks live gossip members whether they can reach a node, preferring members in other zones. It passes each report
-// to the callback as it arrives, and returns the number of members that responded.
-type WitnessPoller func(ctx context.Context, q WitnessRequest, heard func(failover.Witness)) (answered int)
-
-// WitnessRequest describes a request to other gossip members (witnesses) to poll a node.
-type WitnessRequest struct {
-	Node *fleet.Node
-	// Max is the number of witnesses to ask.
-	Max int
-	// Round selects which witnesses are asked. It is normally 0. While failover is frozen, it increases over time, so that the
-	// leader does not keep asking witnesses that never respond.
-	Round int
-	// Answered contains the witnesses whose last answer about Node is still valid. They are not asked again, but still count
-	// toward the number of answers.
-	Answered map[string]bool
-	// Renewing contains the nodes that renew their leases although gossip does not have them as alive. They can be witnesses too.
-	// After a partition, gossip needs up to a minute to recover.
-	Renewing map[string]bool
-}
+// WitnessFunc has the named node run a test, and returns its report. After an error, the report is empty.
+type WitnessFunc func(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error)
 
 // Events records events. *event.Recorder implements it.
 type Events interface {
@@ -113,10 +94,16 @@ type Deps struct {
 	Store store.Store
 	Cache *store.Cache
 	// Fleet is the index of pods and nodes that is used for API requests. The leader loop has a separate index.
-	Fleet        *fleet.SharedIndex
-	Leases       Leases
-	AskGuard     GuardPoller
-	AskWitnesses WitnessPoller
+	Fleet  *fleet.SharedIndex
+	Leases Leases
+	// TestPaths runs a test from this machine.
+	TestPaths func(ctx context.Context, test *spec.PathTest) spec.PathReport
+	// AskInSession needs a witness with NodeInfo.TestsPaths. AskByGossip works with any agent, but only for the mode TestPoll.
+	AskInSession, AskByGossip WitnessFunc
+	// GossipName and GossipAddress identify this coordinator in the gossip.
+	GossipName, GossipAddress string
+	// HasOlderCoordinator reports whether another coordinator could not read the verdict Partitioned from the store.
+	HasOlderCoordinator func() bool
 	// Member returns the gossip state of a node, or "" if it is unknown.
 	Member func(node string) string
 	// Certain reports whether the coordinator may acknowledge renewals now. MeasureLag counts all other time as lag.
@@ -187,6 +174,9 @@ type Leader struct {
 	avoid        map[spec.ObjectName]avoided
 	polls        map[string]*nodePoll
 	standby      map[string][]spec.StandbyImage // by node
+	suspects     map[string]string              // by reporter; see Suspect
+	splitGroups  string                         // see Split
+	splitNodes   []string
 }
 
 type avoided struct {
@@ -200,7 +190,8 @@ func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
-		polls: map[string]*nodePoll{}, dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now},
+		polls: map[string]*nodePoll{}, suspects: map[string]string{},
+		dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now},
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -37,12 +38,10 @@ type world struct {
 	mu    sync.Mutex
 	dead  map[string]time.Duration // when each dead node stopped renewing its lease
 	guard map[string]failover.GuardResult
-	// witnesses lists the gossip members that act as witnesses. They report every guard as silent.
+	// witnesses lists the nodes that answer as witnesses. They report every guard as silent.
 	witnesses []string
 	// witnessAsked counts how often each witness was asked about each node.
 	witnessAsked map[string]int
-	// renewing is WitnessRequest.Renewing of the last request.
-	renewing map[string]bool
 	// hearing is the name of the only witness that can reach the agents.
 	hearing string
 	// guardAsked counts how often each guard was contacted. The key is the guard's address.
@@ -97,17 +96,31 @@ func (w *world) totalPolls() (n int) {
 	return n
 }
 
-func (w *world) witness(_ context.Context, q WitnessRequest, heard func(failover.Witness)) int {
+// testPaths answers the leader's polls of guards. Its tests of healthy nodes get no result.
+func (w *world) testPaths(_ context.Context, test *spec.PathTest) spec.PathReport {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.renewing = q.Renewing
-	for _, member := range w.witnesses {
-		if !q.Answered[member] {
-			w.witnessAsked[member+" about "+q.Node.Name]++
-			heard(failover.Witness{Member: member, Guard: failover.GuardSilent, AgentAnswered: member == w.hearing})
-		}
+	if test.Mode != spec.TestPoll {
+		return spec.PathReport{}
 	}
-	return len(w.witnesses)
+	w.guardAsked[test.GuardAddress]++
+	if w.guard[test.GuardAddress] == failover.GuardRefused {
+		return spec.PathReport{Guard: spec.PathRefused}
+	}
+	return spec.PathReport{Guard: spec.PathSilent}
+}
+
+func (w *world) witness(_ context.Context, name string, test *spec.PathTest) (spec.PathReport, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.witnessAsked[name+" about "+test.Target]++
+	switch {
+	case !slices.Contains(w.witnesses, name):
+		return spec.PathReport{}, errors.New("no answer")
+	case name == w.hearing:
+		return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathAnswered}, nil
+	}
+	return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent}, nil
 }
 
 func (w *world) kill(node string) {
@@ -176,16 +189,10 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 			PodCIDR: netip.MustParsePrefix("10.77.0.0/22"), Now: w.now}, Deps{
 			Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache),
 			Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
-			AskGuard: func(_ context.Context, address string) failover.GuardResult {
-				w.mu.Lock()
-				defer w.mu.Unlock()
-				w.guardAsked[address]++
-				return w.guard[address]
-			},
-			AskWitnesses: w.witness,
-			Member:       func(string) string { return "" },
-			IsLocal:      func(string) bool { return false },
-			Rejoin:       func() {},
+			TestPaths: w.testPaths, AskByGossip: w.witness,
+			Member:  func(string) string { return "" },
+			IsLocal: func(string) bool { return false },
+			Rejoin:  func() {},
 			RestartsDeferred: func(string) (string, bool) {
 				w.passes.Add(1)
 				return "", true
@@ -344,8 +351,8 @@ func TestNodesThatRenewCanBeWitnessesWithoutGossip(t *testing.T) {
 		time.Sleep(3500 * time.Millisecond)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if len(w.renewing) != 2 || !w.renewing["n0"] || !w.renewing["n2"] {
-			t.Errorf("the possible witnesses are %v, want n0 and n2", w.renewing)
+		if len(w.witnessAsked) != 2 || w.witnessAsked["n0 about n1"] == 0 || w.witnessAsked["n2 about n1"] == 0 {
+			t.Errorf("the requests were %v, want n0 and n2 as witnesses", w.witnessAsked)
 		}
 	})
 }

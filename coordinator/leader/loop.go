@@ -23,6 +23,7 @@ type loop struct {
 	leaving      map[spec.ObjectName]*failover.Move
 	pacer        failover.Pacer
 	polling      pollGroup
+	network      *networkTests
 	plan         failover.Plan
 	signals      []failover.Signals        // in the order of index.Nodes
 	podCIDRs     map[string]cidrAllocation // allocations not yet in the store cache, by node
@@ -33,6 +34,8 @@ type loop struct {
 	// described has the records from which each entry of signals was built. It is valid until describedUntil.
 	described      []fleet.Node
 	describedUntil time.Duration
+	// evacuating is the number of Partitioned nodes whose pods may move.
+	evacuating int
 	// totalLag is the reading of the lagMeter in the last pass.
 	totalLag time.Duration
 	// rest is the minimum pause after the last pass. See restFactor.
@@ -63,7 +66,7 @@ func (l *Leader) newLoop(ctx context.Context) *loop {
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
 		leaving:  map[spec.ObjectName]*failover.Move{},
 		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{}, storageFences: map[string]*storageFence{},
-		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)},
+		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)}, network: newNetworkTests(&l.deps, l.cfg.Now),
 	}
 }
 
@@ -74,6 +77,7 @@ func (l *Leader) Run(ctx context.Context) error {
 	standby.Go(func() { l.runStandby(ctx) })
 	t := l.newLoop(ctx)
 	defer t.polling.Wait()
+	defer t.network.running.Wait()
 	defer func() {
 		for _, m := range t.moves {
 			l.deps.Traces.Moved(m, l.cfg.Now(), OutcomeLeadershipLost)
@@ -158,6 +162,7 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
 	t.due = min(t.due, t.reconcileWorkloads(now, v))
+	t.evictPartitioned(nodes, perNode) // it needs the pods that the workloads hold
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
 	t.due = min(t.due, t.reconcilePods(now, v))
 	t.releaseClaims(v)

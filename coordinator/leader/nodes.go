@@ -1,16 +1,12 @@
 package leader
 
 import (
-	"cmp"
-	"context"
-	"maps"
 	"slices"
-	"sync"
+	"strings"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/connectivity"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
@@ -21,22 +17,6 @@ import (
 // labelZone is the label that contains a node's failure domain.
 const labelZone = "topology.kubernetes.io/zone"
 
-// pollGroup tracks the running polls of silent nodes, and limits their rate.
-type pollGroup struct {
-	sync.WaitGroup
-	rate *rate.Limiter
-}
-
-// nodePoll collects the results of all polls of a node since the node was last Ready. It is protected by Leader.mu.
-type nodePoll struct {
-	running   bool
-	last      time.Duration
-	guard     failover.GuardResult
-	witnesses map[string]failover.Witness
-	// responded is the number of witnesses that responded in the last completed poll. It is -1 until the first poll completes.
-	responded int
-}
-
 func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatus, Name: node} }
 
 // clusterRef is the object of the events that concern all nodes.
@@ -45,7 +25,7 @@ var clusterRef = spec.ObjectRef{Kind: "Node", Name: "cluster"}
 // lateEventInterval is the minimum time between two events CoordinatorLate. Each of them is more work for an overloaded leader.
 const lateEventInterval = 10 * time.Minute
 
-// scanNodes updates t.plan and starts the polls that it asks for.
+// scanNodes updates t.plan and starts the polls that it asks for, and the tests of healthy nodes that are due.
 func (t *loop) scanNodes(now, lag time.Duration) {
 	began := t.cfg.Now()
 	was := t.plan
@@ -56,6 +36,9 @@ func (t *loop) scanNodes(now, lag time.Duration) {
 	t.frozen = t.plan.Frozen
 	t.mu.Unlock()
 	t.pollNodes(now, t.index.Nodes)
+	if !t.plan.Doubt { // returning agents need the CPU time more
+		t.network.start(t.ctx, now, t.index.View)
+	}
 	factor := time.Duration(restFactor)
 	if t.plan.Doubt {
 		factor = restFactorInDoubt
@@ -95,8 +78,13 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
 	if len(t.signals) != len(nodes) || now >= t.describedUntil { // this machine's addresses may change too
 		t.signals = slices.Grow(t.signals[:0], len(nodes))[:len(nodes)]
+		t.network.nodes = slices.Grow(t.network.nodes[:0], len(nodes))[:len(nodes)]
 		t.described = make([]fleet.Node, len(nodes))
 		t.describedUntil = now + resyncInterval
+		t.network.tracker.Retain(func(name string) bool {
+			_, found := slices.BinarySearchFunc(nodes, name, func(n *fleet.Node, name string) int { return strings.Compare(n.Name, name) })
+			return found
+		})
 	}
 	in := failover.Input{
 		Now: now, Wall: time.Now(), Lag: lag, AgentGrace: t.cfg.AgentGrace, LeaseTTL: t.cfg.LeaseTTL,
@@ -110,10 +98,14 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		if t.described[i] != *n {
 			t.described[i] = *n
 			*s = t.describe(now, n)
+			t.network.nodes[i] = t.network.tracker.Node(n.Name, n.Status, now, in.Wall)
 		}
 		activity := t.deps.Leases.Activity(n.Name)
 		s.Connected, s.Resumed = activity.Connected, activity.Resumed
 		s.LeaseExpired, s.RestartGrace = activity.Expired, activity.RestartGrace
+		// A machine that shuts down ends its session like an agent that restarts, but it will not be back within the grace.
+		shuttingDown := n.Info != nil && n.Info.ShuttingDown
+		s.AgentExited = activity.Exited && !shuttingDown
 		s.Member = t.deps.Member(n.Name)
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
@@ -122,8 +114,47 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
 			t.readPoll(now, s)
 		}
+		t.network.tracker.Observe(t.network.nodes[i], now, s.LastSeen, factsOf(now, n, s))
+	}
+	// The tracker discards failed tests of nodes that no longer renew, so it needs all facts before the results.
+	t.updateConnectivity()
+	evacuating := 0
+	for i, state := range t.network.nodes {
+		addConnectivity(&t.signals[i], state)
+		if state.MustEvacuate() {
+			evacuating++
+		}
+	}
+	if evacuating != t.evacuating {
+		t.evacuating = evacuating
+		t.reconciled = nil
 	}
 	return in
+}
+
+func factsOf(now time.Duration, n *fleet.Node, s *failover.Signals) connectivity.Facts {
+	facts := connectivity.Facts{
+		Zone: s.Domain, Local: s.Local, Renewing: s.OnTime(now), Member: s.Member,
+		TestsPaths: n.Info != nil && n.Info.TestsPaths, HasPodNetwork: hasPodNetwork(n),
+	}
+	facts.Lost = s.Stored == spec.VerdictLost && !facts.Renewing
+	if facts.Renewing && !s.Resumed && n.Lease != nil {
+		facts.Session = n.Lease.Session
+	}
+	return facts
+}
+
+// addConnectivity adds what the tests of the network have found about a node to its signals.
+func addConnectivity(s *failover.Signals, state *connectivity.Node) {
+	s.Paths = state.Paths()
+	s.Partition = state.Partition()
+	s.CutOffFromNodes = state.CutOff()
+	evidence := state.Evidence()
+	s.SilenceIsVoid = evidence.SilenceIsVoid
+	s.NeverReached = evidence.NeverReached
+	if evidence.RefusalIsVoid && s.Guard == failover.GuardRefused {
+		s.Guard = failover.GuardSilent
+	}
 }
 
 func (t *loop) spareCapacity() (pods int) {
@@ -154,18 +185,10 @@ func (t *loop) describe(now time.Duration, n *fleet.Node) failover.Signals {
 		s.StoredReason = st.UnreachableReason
 		s.StoredNotReady = st.PodsNotReady
 		s.StoredFrozen = st.Frozen
+		s.StoredSince = st.Since
+		s.StoredPaths = st.Paths
 	}
 	return s
-}
-
-// readPoll copies the results of the node's polls to s.
-func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	poll := cmp.Or(t.polls[s.Node], &nodePoll{responded: -1})
-	maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.Expired(now) })
-	s.Guard, s.Responded = poll.guard, poll.responded
-	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
 }
 
 // finished reports whether a pod has succeeded or failed under its current binding. The processes of such a pod never run again.
@@ -190,7 +213,11 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	for i, w := range t.commitAll(txns) {
 		n := changed[i]
 		st := t.plan.Status[n.Name]
-		if t.writeFailed(w.err, "store the verdict of node "+n.Name) || n.Verdict() == st.Verdict {
+		if t.writeFailed(w.err, "store the verdict of node "+n.Name) {
+			continue
+		}
+		t.reportPaths(n, st.Paths)
+		if n.Verdict() == st.Verdict {
 			continue
 		}
 		t.deps.Log.Info("verdict", "node", n.Name, "verdict", st.Verdict, "was", n.Verdict(), "cause", st.Cause)
@@ -203,115 +230,22 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// pollNodes starts contacting the guard and the witnesses of each node in t.plan.Poll. For all other nodes, it discards the
-// results of earlier polls. Polls are rate-limited, so some nodes may have to wait for the next call.
-func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
-	t.mu.Lock()
-	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool { return t.plan.Poll[node] == 0 && !poll.running })
-	t.mu.Unlock()
-	cost := 1
-	if t.plan.Doubt {
-		cost = pollCostInDoubt
+// reportPaths records an event if the node's blocked paths have a new cause, or none any more.
+func (t *loop) reportPaths(n *fleet.Node, paths *spec.NodePaths) {
+	before := ""
+	if n.Status != nil {
+		before = n.Status.Paths.Cause()
 	}
-	clock := time.Time{}.Add(now)
-	first := t.nextPoll
-	renewing := sync.OnceValue(func() map[string]bool { return t.renewingWithoutGossip(now) })
-	for i := range nodes {
-		at := (first + i) % len(nodes)
-		s := &t.signals[at]
-		witnesses := t.plan.Poll[s.Node]
-		if witnesses == 0 {
-			continue
-		}
-		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
-		switch {
-		case evacuated && t.plan.Doubt: // leave the few polls to the other nodes
-		case t.polling.rate.TokensAt(clock) < float64(cost):
-			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)
-			return
-		case t.startPoll(now, nodes[at], witnesses, renewing):
-			t.polling.rate.AllowN(clock, cost)
-			t.nextPoll = at + 1
-		}
+	ref := spec.ObjectRef{Kind: "Node", Name: n.Name}
+	switch cause := paths.Cause(); cause {
+	case before:
+	case "":
+		t.deps.Log.Info("all paths to the node work", "node", n.Name)
+		t.deps.Events.Record(ref, spec.EventNormal, "NetworkUnblocked", "All paths to the node work")
+	default:
+		t.deps.Log.Warn("a path to the node is blocked", "node", n.Name, "cause", paths.Message)
+		t.deps.Events.Record(ref, spec.EventWarning, "NetworkBlocked", paths.Message)
 	}
-}
-
-// renewingWithoutGossip returns the nodes for WitnessRequest.Renewing.
-func (t *loop) renewingWithoutGossip(now time.Duration) map[string]bool {
-	names := map[string]bool{}
-	for i := range t.signals {
-		if s := &t.signals[i]; s.Member != "alive" && s.OnTime(now) {
-			names[s.Node] = true
-		}
-	}
-	return names
-}
-
-// startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
-// already being polled or was polled too recently.
-func (t *loop) startPoll(now time.Duration, n *fleet.Node, witnesses int, renewing func() map[string]bool) bool {
-	t.mu.Lock()
-	poll := t.polls[n.Name]
-	if poll == nil {
-		poll = &nodePoll{witnesses: map[string]failover.Witness{}, responded: -1, last: now - failover.PollInterval}
-		t.polls[n.Name] = poll
-	}
-	if poll.running || now-poll.last < failover.PollInterval || n.Info == nil {
-		t.mu.Unlock()
-		return false
-	}
-	poll.running, poll.last = true, now
-	node := *n
-	q := WitnessRequest{Node: &node, Max: witnesses, Answered: map[string]bool{}, Renewing: renewing()}
-	frozen := t.plan.Frozen != ""
-	// While failover is frozen, many nodes are polled, each by many witnesses. To reduce the load, do not ask a witness again
-	// while its last report is still valid.
-	if frozen {
-		q.Round = int(now / failover.AskAgainAfter)
-		for member, w := range poll.witnesses {
-			q.Answered[member] = w.Reusable(now)
-		}
-	}
-	wake := t.wake
-	if n.Verdict() == spec.VerdictLost && poll.responded >= 0 && !frozen {
-		wake = nil // further results about a lost node can wait for the next regular pass
-	}
-	t.mu.Unlock()
-	t.polling.Go(func() {
-		ctx, cancel := context.WithTimeout(t.ctx, 2*time.Second)
-		defer cancel()
-		asking := sync.WaitGroup{}
-		asking.Go(func() {
-			g := t.deps.AskGuard(ctx, node.Info.GuardAddress)
-			t.mu.Lock()
-			poll.guard = g
-			t.mu.Unlock()
-			wake.Notify()
-		})
-		asking.Go(func() {
-			responded := t.deps.AskWitnesses(ctx, q, func(w failover.Witness) {
-				t.mu.Lock()
-				w.At = t.cfg.Now()
-				poll.witnesses[w.Member] = w
-				t.mu.Unlock()
-				wake.Notify()
-			})
-			t.mu.Lock()
-			poll.responded = responded
-			if responded >= witnesses && !frozen {
-				// All witnesses of this poll have responded. Drop the reports from earlier polls that say that the node is alive.
-				// These outdated reports would delay the verdict Lost.
-				maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.At < now && !w.Silent() })
-			}
-			t.mu.Unlock()
-		})
-		asking.Wait()
-		t.mu.Lock()
-		poll.running = false
-		t.mu.Unlock()
-		wake.Notify()
-	})
-	return true
 }
 
 // sealLeases starts to seal the lease of each lost node that has fenced pods. It returns when to call sealLeases again, at the

@@ -63,8 +63,7 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			ending = append(ending, p)
 			ends = append(ends, mergeTxns(removeTxn(p), extraTxn))
 		case t.heldByRollout(p):
-			t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", fmt.Sprintf(
-				`The pod stays, because its new template may have killed the node: "muster move %s -n %s" tries another`, p.Name, p.Namespace))
+			t.recordHold(p)
 		case p.RunsOnce() && p.Binding != nil:
 			// The pod's node is lost. Mark the pod as Failed instead of moving it, because restartPolicy Never forbids a second
 			// run. Even a Pending pod may have started since its agent last reported.
@@ -171,6 +170,12 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 		}
 	}
 	return extraTxn, false
+}
+
+// recordHold explains why a pod stays for which heldByRollout is true.
+func (t *loop) recordHold(p *fleet.Pod) {
+	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", fmt.Sprintf(
+		`The pod stays, because its new template may have killed the node: "muster move %s -n %s" tries another`, p.Name, p.Namespace))
 }
 
 func (t *loop) recordWait(p *fleet.Pod) {

@@ -1,11 +1,7 @@
 package leader
 
 import (
-	"slices"
-
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader/placement"
-	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
 
@@ -14,7 +10,7 @@ import (
 func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var leaving, waiting []*fleet.Pod
 	for _, n := range nodes {
-		if n.Info == nil || !n.Info.ShuttingDown || n.Verdict() != spec.VerdictReady || t.restoring {
+		if n.Info == nil || !n.Info.ShuttingDown || !n.Verdict().Renews() || t.restoring {
 			continue
 		}
 		for _, p := range perNode[n.Name] {
@@ -27,28 +23,5 @@ func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Po
 			}
 		}
 	}
-	if len(waiting) == 0 {
-		return
-	}
-	for _, p := range t.index.PodsToReconcile(t.plan.Evacuate) {
-		if p.Binding == nil && !p.Deleting() {
-			leaving = append(leaving, p)
-		}
-	}
-	var names []spec.ObjectName
-	var request []placement.Pod
-	for _, p := range slices.Concat(leaving, waiting) { // pods that are already leaving or have no node get their room first
-		set, _ := t.claimsOf(&t.index, p.Pod, func(*fleet.Pod) bool { return true })
-		names = append(names, p.Key())
-		request = append(request, requestWith(p.Pod, set))
-	}
-	var txns []store.Txn
-	for i, r := range placement.Place(t.nodeCache.nodes(&t.index, names), request)[len(leaving):] {
-		if r.Node != "" {
-			txns = append(txns, stopTxn(waiting[i], stopShutdown))
-		}
-	}
-	for _, w := range t.commitAll(txns) {
-		t.writeFailed(w.err, "move a pod off a node that shuts down")
-	}
+	t.stopThoseThatFit(leaving, waiting, stopShutdown)
 }

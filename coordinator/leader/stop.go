@@ -1,9 +1,11 @@
 package leader
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/spec"
 )
@@ -15,6 +17,8 @@ const (
 	stopDrain = "drain"
 	// stopShutdown is the reason for moving a pod whose node shuts down.
 	stopShutdown = "shutdown"
+	// stopPartitioned is the reason for moving a pod whose node the others can't reach.
+	stopPartitioned = string(spec.VerdictPartitioned)
 	// stopStuck is the reason for stopping a pod that cannot start on its node.
 	stopStuck = "cannot-start"
 )
@@ -92,4 +96,35 @@ func removeTxn(p *fleet.Pod) store.Txn {
 		t.Then = append(t.Then, store.Write{Key: store.BindingKey(name)})
 	}
 	return t
+}
+
+// stopThoseThatFit asks the agents to stop those of the waiting pods that fit on another node. Other pods get their room first: the
+// given ones that are already leaving, those without a node, and those that leave a lost node.
+func (t *loop) stopThoseThatFit(leaving, waiting []*fleet.Pod, reason string) {
+	if len(waiting) == 0 {
+		return
+	}
+	for _, p := range t.index.PodsToReconcile(t.plan.Evacuate) {
+		failsOver := t.plan.Evacuate[p.Node()] != "" && !finished(p) && p.ConsentReason() == ""
+		needsNode := p.Binding == nil || failsOver
+		if needsNode && !p.Deleting() {
+			leaving = append(leaving, p)
+		}
+	}
+	var names []spec.ObjectName
+	var request []placement.Pod
+	for _, p := range slices.Concat(leaving, waiting) {
+		set, _ := t.claimsOf(&t.index, p.Pod, func(*fleet.Pod) bool { return true })
+		names = append(names, p.Key())
+		request = append(request, requestWith(p.Pod, set))
+	}
+	var txns []store.Txn
+	for i, r := range placement.Place(t.nodeCache.nodes(&t.index, names), request)[len(leaving):] {
+		if r.Node != "" {
+			txns = append(txns, stopTxn(waiting[i], reason))
+		}
+	}
+	for _, w := range t.commitAll(txns) {
+		t.writeFailed(w.err, "stop a pod that must move ("+reason+")")
+	}
 }

@@ -211,7 +211,7 @@ func provenOn(node *spec.NodeStatus, pod spec.PodStatus) bool {
 func (t *loop) runsOnReadyNode(p *fleet.Pod) bool {
 	node, _ := fleet.LookupNode(t.index.View, p.Node())
 	initializes := slices.ContainsFunc(p.LastStatus().InitContainers, func(c spec.ContainerStatus) bool { return c.State.Running != nil })
-	return (initializes || p.Phase() == spec.PhaseRunning) && node.Verdict() == spec.VerdictReady
+	return (initializes || p.Phase() == spec.PhaseRunning) && node.Verdict().Renews()
 }
 
 // reconcileWorkload calls workload.Decide and writes the result to the store. It returns the time at which the next call is due.

@@ -35,7 +35,7 @@ var mutants = slices.Concat(
 var selections = map[string]string{
 	"agent":                 "Counted",
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
-	"coordinator":           "Outpost|OnlyAnAnswer",
+	"coordinator":           "Outpost",
 	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding",
 	"test/promise":          "Random",
 	"coordinator/lease":     "Deleted",

@@ -10,7 +10,7 @@ import (
 
 const (
 	// partitionWait is a little longer than the 30 s after which the leader stops the pods that can leave a Partitioned node.
-	partitionWait = 34 * time.Second
+	partitionWait = 35 * time.Second
 	// maxNamedNodes limits the nodes in the text of NodeNetworkBlocked.
 	maxNamedNodes = 10
 )

@@ -1,13 +1,16 @@
 // Package failover decides when a node is lost and when its pods may move. It does no I/O: the leader calls Tracker.Decide with
 // the time and the Signals of each node, and carries out the returned Plan.
 //
-// Each node has one of four verdicts (verdict.go). A node returns to Ready as soon as it renews its lease on time again.
+// The leases and the polls give each node one of four verdicts (verdict.go). A node returns to Ready as soon as it renews its lease
+// on time again.
 //
 //	Ready --session closed, or renewals late--> Unreachable --agent is down, pods still run--> AgentDown
 //	                                                 |                                             |
 //	                     no agent or pod is running, |                                             | --agent-grace
 //	                     witnesses get no response,  v                                             | has passed
 //	                     or the lease has expired   Lost <-----------------------------------------+
+//
+// A node that would be Ready is Partitioned instead if the other nodes can't reach it. Package connectivity decides that.
 //
 // The leader polls an unreachable node in two ways. It contacts the node's guard, a small process that outlives the agent. It
 // also asks other nodes, the witnesses, to try the same (signals.go).
@@ -186,9 +189,8 @@ func (t *Tracker) Decide(in Input) Plan {
 		verdict, cause := n.judge(s, &in)
 		changed := n.setVerdict(verdict, cause, s, &in)
 		n.notReady = n.notReadyNow(in.Now)
-		// Also compare with the stored status, because an earlier write may have failed.
-		if changed || s.Stored != verdict || s.StoredNotReady != n.notReady || n.causeNeedsWrite(s) {
-			p.Status[s.Node] = n.status()
+		if status := n.status(); changed || needsWrite(&status, s) {
+			p.Status[s.Node] = status
 		}
 		if verdict != spec.VerdictReady || !n.reconnected || !n.present(s, &in) {
 			if verdict != spec.VerdictReady || s.Member == "dead" || !t.manyReconnecting(&in) {

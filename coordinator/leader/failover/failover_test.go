@@ -323,17 +323,17 @@ func TestFailedWriteOfPodsNotReadyIsRetried(t *testing.T) {
 func TestFailedWriteOfCauseIsRetried(t *testing.T) {
 	f := newFleet(3, 1)
 	s := f.node("n1")
-	s.Member = "dead"
+	s.Partition = "no witness reaches it"
 	f.tick(100 * ms)
-	if s.StoredCause == "" {
-		t.Fatal("no warning for a Ready node that gossip reports as dead")
+	if s.StoredCause != s.Partition {
+		t.Fatalf("the cause of a Partitioned node is %q", s.StoredCause)
 	}
 	s.StoredCause = "" // simulate a failed write to the store
 	f.tick(100 * ms)
 	if s.StoredCause == "" {
 		t.Error("the failed write is not retried")
 	}
-	s.Member = "alive"
+	s.Partition = ""
 	f.Tracker = Tracker{} // a restart of the coordinator
 	f.tick(100 * ms)
 	if s.StoredCause != "" {

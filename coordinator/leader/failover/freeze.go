@@ -96,18 +96,24 @@ func (c *nodeCounts) massLoss() bool {
 func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
 	// Nodes on the coordinator's machine share its network faults, so they cannot confirm the loss of another machine.
 	ready, remote := map[string]int{}, map[string]int{}
+	someHaveWitnesses := false
 	for i := range in.Nodes {
-		if s := &in.Nodes[i]; s.state.verdict == spec.VerdictReady {
+		s := &in.Nodes[i]
+		if s.state.verdict == spec.VerdictReady && !s.CutOffFromNodes {
 			ready[s.Domain]++
 			if !s.Local {
 				remote[s.Domain]++
 			}
+		}
+		if c.recentlyLost[s.Node] && !s.NeverReached {
+			someHaveWitnesses = true
 		}
 	}
 	all := true
 	for i := range in.Nodes {
 		switch s := &in.Nodes[i]; {
 		case !c.recentlyLost[s.Node]:
+		case s.NeverReached && someHaveWitnesses: // no witness can confirm this loss, so the others decide
 		case s.Local && s.confirmed(ready), !s.Local && s.confirmed(remote):
 			p.Poll[s.Node] = min(p.Poll[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
 		default:
@@ -163,6 +169,9 @@ func (s *Signals) confirmed(readyByZone map[string]int) bool {
 func (s *Signals) confirmedNow(readyByZone map[string]int) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
+	}
+	if s.NeverReached {
+		return false
 	}
 	all := 0
 	for _, count := range readyByZone {

@@ -75,6 +75,15 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 			verdict: s.Stored, cause: s.StoredCause, reason: s.StoredReason, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, staleVerdict: true,
 		}
+		if !s.StoredSince.IsZero() {
+			n.wall = s.StoredSince
+		}
+		if s.Stored == spec.VerdictPartitioned {
+			n.verdict = spec.VerdictReady
+			n.partition = s.StoredCause
+			n.cause = ""
+			n.notReady = false
+		}
 		if s.Stored != "" && (s.Stored != spec.VerdictLost || s.StoredFrozen) {
 			// Treat the node as recently Ready. If it is lost, it then counts in the decision to freeze failover.
 			n.lastReady = in.Now
@@ -98,7 +107,13 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	if in.starved && n.verdict != spec.VerdictAgentDown && !n.graceExpired {
 		n.lastSeenRunning = in.Now
 	}
+	partitionChanged := (n.partition == "") != (s.Partition == "")
+	if partitionChanged && n.verdict == spec.VerdictReady {
+		n.wall = in.Wall
+	}
 	n.member = s.Member
+	n.partition = s.Partition
+	n.paths = s.Paths
 	return n
 }
 

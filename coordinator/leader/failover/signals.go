@@ -25,15 +25,31 @@ const (
 	GuardNothingLeft
 )
 
+// GuardResultOf returns the result for the guard in a report. The answer of another machine says nothing about this node, so it
+// counts like none.
+func GuardResultOf(r *spec.PathReport) GuardResult {
+	switch {
+	case r.Guard == spec.PathRefused:
+		return GuardRefused
+	case !r.Guard.Reached():
+		return GuardSilent
+	case r.AgentRuns:
+		return GuardAgentRuns
+	case r.PodsRun:
+		return GuardAgentDown
+	}
+	return GuardNothingLeft
+}
+
 // answered reports whether the guard sent a valid response.
 func (g GuardResult) answered() bool { return g >= GuardAgentRuns }
 
-// Witness is the report of a gossip member that has polled a node for the leader.
+// Witness is the report of another node that has polled a node for the leader.
 type Witness struct {
 	Member, Domain string
 	// Guard is the result of the witness's attempt to contact the node's guard.
 	Guard GuardResult
-	// AgentAnswered is true if the node's agent answered the witness's gossip ping.
+	// AgentAnswered is true if the node's agent answered the witness's gossip ping, over UDP or TCP.
 	AgentAnswered bool
 	// At is when the report arrived, on the clock of Input.Now.
 	At time.Duration
@@ -64,6 +80,9 @@ type Signals struct {
 	// RestartGrace is the time that the agent has left to finish a planned restart. The agent announces the expected downtime
 	// before it stops.
 	RestartGrace time.Duration
+	// AgentExited is true if the agent has announced a restart, or if its machine has closed the session. The machine was then
+	// still running, which a loss of power would not show.
+	AgentExited bool
 	// Member is the node's gossip state: "alive", "dead", "left", or empty if unknown.
 	Member string
 	// Guard is the result of the leader's own attempt to contact the node's guard. It is reset to GuardUnknown when the node is Ready.
@@ -72,11 +91,21 @@ type Signals struct {
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed poll, or -1 if no poll has completed.
 	Responded int
+	// SilenceIsVoid is true if the paths of a poll are known not to work, so that a running machine could be just as silent.
+	SilenceIsVoid bool
+	// NeverReached is true if the paths from other nodes have never worked. No witness can then confirm the node's loss.
+	NeverReached bool
+	// CutOffFromNodes is true if most other nodes fail to reach the node. It is then no witness.
+	CutOffFromNodes bool
+	// Partition is the evidence for the verdict Partitioned, or "". Only a node that would be Ready gets that verdict.
+	Partition string
+	// Paths is the value for NodeStatus.Paths.
+	Paths *spec.NodePaths
 	// HasPods is true if an unfinished pod is bound to the node. The caller does not need to set it if OnTime returns true.
 	HasPods bool
 	// LeaseExpired is true if the lease TTL and the safety margin have passed since the last acknowledged renewal.
 	LeaseExpired bool
-	// Stored is the node's verdict in the store. Decide compares its results with this field and the next three, to see whether
+	// Stored is the node's verdict in the store. Decide compares its results with this field and the following ones, to see whether
 	// the node's status must be written. A new leader also uses these fields as its initial state.
 	Stored spec.Verdict
 	// StoredCause is NodeStatus.Cause in the store.
@@ -87,12 +116,16 @@ type Signals struct {
 	StoredNotReady bool
 	// StoredFrozen is NodeStatus.Frozen in the store.
 	StoredFrozen bool
+	// StoredSince is NodeStatus.Since in the store.
+	StoredSince time.Time
+	// StoredPaths is NodeStatus.Paths in the store.
+	StoredPaths *spec.NodePaths
 
 	// state is set by Tracker.observeFleet, to save lookups. So a caller may reuse a Signals only for the same node.
 	state *node
 }
 
-// OnTime reports whether the node is connected and has renewed its lease recently. Such a node is always Ready.
+// OnTime reports whether the node is connected and has renewed its lease recently. Such a node is Ready or Partitioned.
 func (s *Signals) OnTime(now time.Duration) bool {
 	return s.Connected && s.LastSeen > 0 && now-s.LastSeen <= MaxRenewalAge
 }

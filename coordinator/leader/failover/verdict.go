@@ -27,6 +27,10 @@ type node struct {
 	reason   spec.UnreachableReason // set by judgeAbsent, and cleared by setVerdict for other verdicts
 	notReady bool
 	member   string
+	// partition and paths are copies from Signals. The verdict of a Partitioned node stays Ready in this struct. It reaches the leader,
+	// so it counts as Ready in each decision about other nodes.
+	partition string
+	paths     *spec.NodePaths
 	// staleVerdict is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
 	// never moved because of such a verdict.
 	staleVerdict bool
@@ -72,9 +76,6 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	switch {
 	case n.present(s, in):
 		n.staleVerdict = false
-		if s.Member == "dead" {
-			return spec.VerdictReady, "gossip reports it as dead: is UDP blocked?"
-		}
 		return spec.VerdictReady, ""
 	case n.staleVerdict && n.verdict == spec.VerdictReady && expected:
 		return spec.VerdictReady, n.cause // the node still has time to reconnect
@@ -122,6 +123,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	witnessed := len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded
 	excused := n.excused(s, in)
 	sharesOverload := excused && s.Local // its guard may be as starved as the coordinator
+	// The machine was running when its agent ended. A firewall in front of the guard then explains the silence better than a loss.
+	silentAfterExit := s.AgentExited && s.Guard == GuardSilent && !cutOff && n.verdict != spec.VerdictLost
+	hasGrace := s.RestartGrace > 0 || in.Now-n.lastSeen < in.AgentGrace
 	starting := cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait
 	switch {
 	case s.Guard == GuardAgentDown:
@@ -131,7 +135,13 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
-	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload:
+	case silentAfterExit && hasGrace && n.lastSeenDown > n.lastSeen:
+		// The guard has answered since then, so the machine may really be off. Its pods keep their node, but lose their traffic.
+		n.reason = reason
+		return spec.VerdictUnreachable, why + ", the agent is down and its guard no longer responds", true
+	case silentAfterExit && hasGrace:
+		return spec.VerdictAgentDown, why + ", the agent has ended and its guard does not respond", true
+	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload && !s.SilenceIsVoid:
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
 	case s.LeaseExpired && !excused && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
 		if starting && (n.verdict != spec.VerdictLost || n.graceExpired) {
@@ -148,17 +158,20 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	switch { // without new information, a node that is Lost or AgentDown does not recover
 	case n.graceExpired:
 		return spec.VerdictAgentDown, why + ", the guard last reported that the agent is down", true
-	case n.verdict == spec.VerdictLost || n.verdict == spec.VerdictAgentDown:
+	case n.verdict == spec.VerdictLost, n.verdict == spec.VerdictAgentDown && !silentAfterExit:
 		return n.verdict, n.cause, false
 	}
 	n.reason = reason
 	return spec.VerdictUnreachable, why, true
 }
 
-// causeNeedsWrite reports whether a new NodeStatus.Cause must be stored although the verdict is unchanged. For a Ready node,
-// every change is stored. For other nodes, only a change to or from CutOff is stored, to save writes.
-func (n *node) causeNeedsWrite(s *Signals) bool {
-	return n.verdict == spec.VerdictReady && s.StoredCause != n.cause || (s.StoredReason == spec.CutOff) != (n.reason == spec.CutOff)
+// needsWrite reports whether the stored status is out of date, also because an earlier write has failed. A new cause alone is stored
+// only for a node that renews its lease, or if it changes to or from CutOff. That saves writes.
+func needsWrite(status *spec.NodeStatus, s *Signals) bool {
+	newCause := status.Verdict.Renews() && s.StoredCause != status.Cause
+	newReason := (s.StoredReason == spec.CutOff) != (status.UnreachableReason == spec.CutOff)
+	return s.Stored != status.Verdict || s.StoredNotReady != status.PodsNotReady || newCause || newReason ||
+		!s.StoredPaths.Equal(status.Paths)
 }
 
 // setVerdict records a verdict and reports whether it has changed. It also counts how often the node was lost, to detect flapping.
@@ -211,9 +224,15 @@ func (n *node) notReadyNow(now time.Duration) bool {
 }
 
 func (n *node) status() spec.NodeStatus {
-	return spec.NodeStatus{
-		Verdict: n.verdict, Since: n.wall, Cause: n.cause, UnreachableReason: n.reason, PodsNotReady: n.notReady, Member: n.member,
+	status := spec.NodeStatus{
+		Verdict: n.verdict, Since: n.wall, Cause: n.cause, UnreachableReason: n.reason, Member: n.member, Paths: n.paths,
+		PodsNotReady: n.notReady || n.partition != "",
 	}
+	if n.verdict == spec.VerdictReady && n.partition != "" {
+		status.Verdict = spec.VerdictPartitioned
+		status.Cause = n.partition
+	}
+	return status
 }
 
 // evacuationCause returns why pods may move off the node, or "" if they must stay.

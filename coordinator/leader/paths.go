@@ -1,0 +1,205 @@
+package leader
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/connectivity"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// roundsPerSecond limits the tests of healthy nodes. After a takeover, all nodes are due at once.
+	roundsPerSecond = 50
+	// roundTimeout and questionTimeout give a witness one second more than its test may take.
+	roundTimeout, questionTimeout = 3 * time.Second, 2 * time.Second
+	// maxQuestions limits the questions of a survey that are in flight.
+	maxQuestions = 512
+)
+
+// networkTests runs the rounds and surveys that package connectivity asks for. Only the leader loop calls its methods.
+type networkTests struct {
+	deps    *Deps
+	now     func() time.Duration
+	tracker *connectivity.Tracker
+	// nodes is in the order of loop.signals.
+	nodes   []*connectivity.Node
+	rate    *rate.Limiter
+	running sync.WaitGroup
+
+	mu sync.Mutex
+	// finished has a function for each test that has ended, which passes its result to the tracker.
+	finished []func()
+}
+
+func newNetworkTests(deps *Deps, now func() time.Duration) *networkTests {
+	random := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
+	return &networkTests{
+		deps: deps, now: now, tracker: connectivity.NewTracker(random), rate: rate.NewLimiter(roundsPerSecond, roundsPerSecond),
+	}
+}
+
+// start begins the tests that are due. They use the nodes' addresses from v.
+func (n *networkTests) start(ctx context.Context, now time.Duration, v *store.View) {
+	if survey := n.tracker.NextSurvey(now); survey != nil {
+		n.running.Go(func() { n.runSurvey(ctx, v, survey) })
+	}
+	clock := time.Time{}.Add(now)
+	for n.rate.TokensAt(clock) >= 1 {
+		round := n.tracker.NextRound(now)
+		if round == nil {
+			return
+		}
+		n.rate.AllowN(clock, 1)
+		n.running.Go(func() { n.runRound(ctx, v, round) })
+	}
+}
+
+// finish queues a result for collect. It does not wake the loop, which runs every second anyway.
+func (n *networkTests) finish(record func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.finished = append(n.finished, record)
+}
+
+// collect passes the results of the finished tests to the tracker.
+func (n *networkTests) collect() {
+	n.mu.Lock()
+	finished := n.finished
+	n.finished = nil
+	n.mu.Unlock()
+	for _, record := range finished {
+		record()
+	}
+}
+
+func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectivity.Round) {
+	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
+	defer cancel()
+	node, _ := fleet.LookupNode(v, r.Node)
+	test := pathTest(&node, spec.TestEach, r.Paths...)
+	r.Ports = connectivity.Ports{
+		Guard: portOf(test.GuardAddress), Gossip: portOf(test.GossipAddress), CoordinatorGossip: portOf(n.deps.GossipAddress),
+	}
+	// After an error, a report is empty. That is no evidence, so the errors are of no further use.
+	var asking sync.WaitGroup
+	for i, witness := range r.Witnesses {
+		asking.Go(func() { r.FromWitnesses[i], _ = n.deps.AskInSession(ctx, witness, &test) })
+	}
+	if r.TestCoordinator {
+		back := spec.PathTest{
+			Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathGossipTCP}, Target: n.deps.GossipName, GossipAddress: n.deps.GossipAddress,
+		}
+		asking.Go(func() { r.ToCoordinator, _ = n.deps.AskInSession(ctx, r.Node, &back) })
+	}
+	own := test
+	own.Paths = slices.DeleteFunc(slices.Clone(r.Paths), func(path spec.NodePath) bool { return path == spec.PathPodNetwork })
+	r.FromCoordinator = n.deps.TestPaths(ctx, &own)
+	asking.Wait()
+	ended := n.now()
+	n.finish(func() { n.tracker.FinishRound(r, ended) })
+}
+
+func (n *networkTests) runSurvey(ctx context.Context, v *store.View, s *connectivity.Survey) {
+	s.Run(func(questions []connectivity.Question) []connectivity.Answer {
+		answers := make([]connectivity.Answer, len(questions))
+		var asking errgroup.Group
+		asking.SetLimit(maxQuestions)
+		for i, q := range questions {
+			asking.Go(func() error {
+				answers[i] = n.ask(ctx, v, q)
+				return nil
+			})
+		}
+		_ = asking.Wait() // the goroutines never fail
+		return answers
+	})
+	ended := n.now()
+	n.finish(func() { n.tracker.FinishSurvey(s, ended, !n.deps.HasOlderCoordinator()) })
+}
+
+func (n *networkTests) ask(ctx context.Context, v *store.View, q connectivity.Question) connectivity.Answer {
+	ctx, cancel := context.WithTimeout(ctx, questionTimeout)
+	defer cancel()
+	target, _ := fleet.LookupNode(v, q.Target)
+	test := pathTest(&target, spec.TestAny, spec.AllNodePaths...)
+	report, err := n.deps.AskInSession(ctx, q.Witness, &test)
+	if err != nil {
+		return connectivity.NoAnswer
+	}
+	return connectivity.AnswerOf(&report)
+}
+
+// pathTest returns a test of the given paths to a node. If the node has been deleted, the test has no addresses and proves nothing.
+func pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.NodePath) spec.PathTest {
+	test := spec.PathTest{Mode: mode, Paths: paths, Target: n.Name}
+	if n.Info == nil {
+		return test
+	}
+	test.BootID = n.Info.BootID
+	test.Address = n.Info.Address
+	test.GuardAddress = n.Info.GuardAddress
+	test.GossipAddress = n.Info.GossipAddress
+	test.Echoes = n.Info.TestsPaths
+	if hasPodNetwork(n) {
+		test.PodCIDR = n.Network.PodCIDR.String()
+	}
+	return test
+}
+
+// hasPodNetwork reports whether the node is part of the pod network, and passes its self-test.
+func hasPodNetwork(n *fleet.Node) bool {
+	return n.InNetwork() && n.Network != nil && n.Info.NetworkUnavailable == ""
+}
+
+func portOf(address string) string {
+	_, port, _ := net.SplitHostPort(address)
+	return port
+}
+
+// Suspect records that a node has missed the gossip probes of the reporter. It never blocks. Of each reporter, only the last
+// call before a pass of the leader loop counts.
+func (l *Leader) Suspect(reporter, suspect string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.suspects[reporter] = suspect
+}
+
+// Split returns a sentence that names the groups, and all their nodes, if the cluster has fallen into groups of which none is a
+// majority. Otherwise it returns "". The caller must not change the list.
+func (l *Leader) Split() (groups string, nodes []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.splitGroups, l.splitNodes
+}
+
+// updateConnectivity passes the results of tests and the suspicions of gossip to the tracker, and publishes a split.
+func (t *loop) updateConnectivity() {
+	t.network.collect()
+	groups, nodes := t.network.tracker.Split()
+	t.mu.Lock()
+	for reporter, suspect := range t.suspects {
+		t.network.tracker.Suspect(reporter, suspect)
+	}
+	clear(t.suspects)
+	wasSplit := t.splitGroups != ""
+	t.splitGroups = groups
+	t.splitNodes = nodes
+	t.mu.Unlock()
+	switch {
+	case groups != "" && !wasSplit:
+		t.deps.Log.Error("the nodes have fallen into groups", "groups", groups)
+		t.deps.Events.Record(clusterRef, spec.EventWarning, "NetworkSplit", groups)
+	case groups == "" && wasSplit:
+		t.deps.Log.Info("the nodes have a majority again")
+	}
+}

@@ -1,0 +1,203 @@
+package leader
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/leader/connectivity"
+	"github.com/musterhq/muster/coordinator/leader/failover"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// pollTimeout limits the wait for a witness. Its test takes at most 600 ms.
+	pollTimeout = 1500 * time.Millisecond
+	// maxPollInterval limits the back-off for a Lost node without pods. Its return needs no poll, because it then renews its lease.
+	maxPollInterval = 30 * time.Second
+)
+
+// pollGroup tracks the running polls of silent nodes, and limits their rate.
+type pollGroup struct {
+	sync.WaitGroup
+	rate *rate.Limiter
+}
+
+// nodePoll collects the results of all polls of a node since the node was last Ready. It is protected by Leader.mu.
+type nodePoll struct {
+	running bool
+	// last is when the last poll began, and interval is the time from then until the next one.
+	last, interval time.Duration
+	guard          failover.GuardResult
+	witnesses      map[string]failover.Witness
+	// responded is the number of witnesses that responded in the last completed poll. It is -1 until the first poll completes.
+	responded int
+	// responders has their names. The next poll asks them again, and replaces the others.
+	responders []string
+	// chosenAt is when a poll last began without keeping a witness.
+	chosenAt time.Duration
+}
+
+// readPoll copies the results of the node's polls to s.
+func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	poll := t.polls[s.Node]
+	if poll == nil {
+		poll = &nodePoll{responded: -1}
+	}
+	maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.Expired(now) })
+	s.Guard, s.Responded = poll.guard, poll.responded
+	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
+}
+
+// pollNodes starts contacting the guard and the witnesses of each node in t.plan.Poll. For all other nodes, it discards the
+// results of earlier polls. Polls are rate-limited, so some nodes may have to wait for the next call.
+func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
+	t.mu.Lock()
+	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool { return t.plan.Poll[node] == 0 && !poll.running })
+	t.mu.Unlock()
+	cost := 1
+	if t.plan.Doubt {
+		cost = pollCostInDoubt
+	}
+	clock := time.Time{}.Add(now)
+	first := t.nextPoll
+	for i := range nodes {
+		at := (first + i) % len(nodes)
+		s := &t.signals[at]
+		if t.plan.Poll[s.Node] == 0 {
+			continue
+		}
+		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
+		switch {
+		case evacuated && t.plan.Doubt: // leave the few polls to the other nodes
+		case t.polling.rate.TokensAt(clock) < float64(cost):
+			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)
+			return
+		case t.startPoll(now, nodes[at], t.network.nodes[at], evacuated):
+			t.polling.rate.AllowN(clock, cost)
+			t.nextPoll = at + 1
+		}
+	}
+}
+
+// startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
+// already being polled or was polled too recently. With backOff, each poll doubles that pause.
+func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.Node, backOff bool) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	poll := t.polls[n.Name]
+	if poll == nil {
+		poll = &nodePoll{witnesses: map[string]failover.Witness{}, responded: -1, last: now - failover.PollInterval}
+		t.polls[n.Name] = poll
+	}
+	if !backOff || poll.interval == 0 {
+		poll.interval = failover.PollInterval
+	}
+	if poll.running || now-poll.last < poll.interval || n.Info == nil {
+		return false
+	}
+	poll.running = true
+	poll.last = now
+	poll.interval = min(2*poll.interval, maxPollInterval)
+	run := pollRun{
+		Leader: t.Leader, poll: poll, began: now, wanted: t.plan.Poll[n.Name], frozen: t.plan.Frozen != "", wake: t.wake,
+		test: pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP),
+	}
+	// A freeze may last because the first witnesses were in the wrong zone.
+	if run.frozen && now-poll.chosenAt >= failover.AskAgainAfter {
+		poll.responders = nil
+	}
+	if len(poll.responders) == 0 {
+		poll.chosenAt = now
+	}
+	witnesses := t.network.tracker.Witnesses(state, run.wanted, poll.responders)
+	poll.responders = nil
+	for _, w := range witnesses {
+		// While failover is frozen, many nodes are polled, each by many witnesses. To reduce the load, do not ask a witness again
+		// while its last report is still valid.
+		if report, ok := poll.witnesses[w.Name]; ok && run.frozen && report.Reusable(now) {
+			poll.responders = append(poll.responders, w.Name)
+		} else {
+			run.witnesses = append(run.witnesses, w)
+		}
+	}
+	if n.Verdict() == spec.VerdictLost && poll.responded >= 0 && !run.frozen {
+		run.wake = nil // further results about a lost node can wait for the next regular pass
+	}
+	t.polling.Go(func() { run.complete(t.ctx) })
+	return true
+}
+
+// pollRun is one poll of a node.
+type pollRun struct {
+	*Leader
+	poll  *nodePoll
+	began time.Duration
+	test  spec.PathTest
+	// witnesses has those that must be asked. wanted is the number of witnesses that the plan asks for.
+	witnesses []connectivity.Witness
+	wanted    int
+	frozen    bool
+	// wake is notified of each result. It may be nil.
+	wake Wakeup
+}
+
+func (r *pollRun) complete(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
+	defer cancel()
+	var guard, witnesses sync.WaitGroup
+	guard.Go(func() { r.askGuard(ctx) })
+	for _, w := range r.witnesses {
+		witnesses.Go(func() { r.askWitness(ctx, w) })
+	}
+	witnesses.Wait()
+	r.record(func(poll *nodePoll) {
+		poll.responded = len(poll.responders)
+		// All witnesses of this poll have responded. Drop the reports from earlier polls that say that the node is alive.
+		// These outdated reports would delay the verdict Lost.
+		if poll.responded >= r.wanted && !r.frozen {
+			maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.At < r.began && !w.Silent() })
+		}
+	})
+	guard.Wait()
+	r.record(func(poll *nodePoll) { poll.running = false })
+}
+
+func (r *pollRun) askGuard(ctx context.Context) {
+	test := r.test
+	test.Paths = []spec.NodePath{spec.PathGuard}
+	report := r.deps.TestPaths(ctx, &test)
+	r.record(func(poll *nodePoll) { poll.guard = failover.GuardResultOf(&report) })
+}
+
+func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {
+	ask := r.deps.AskByGossip
+	if w.InSession {
+		ask = r.deps.AskInSession
+	}
+	report, err := ask(ctx, w.Name, &r.test)
+	if err != nil || report == (spec.PathReport{}) {
+		return // a missing response proves nothing about the node
+	}
+	r.record(func(poll *nodePoll) {
+		poll.responders = append(poll.responders, w.Name)
+		poll.witnesses[w.Name] = failover.Witness{
+			Member: w.Name, Domain: w.Zone, Guard: failover.GuardResultOf(&report),
+			AgentAnswered: report.GossipUDP.Reached() || report.GossipTCP.Reached(), At: r.cfg.Now(),
+		}
+	})
+}
+
+func (r *pollRun) record(change func(*nodePoll)) {
+	r.mu.Lock()
+	change(r.poll)
+	r.mu.Unlock()
+	r.wake.Notify()
+}
