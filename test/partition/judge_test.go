@@ -1,0 +1,397 @@
+package partition
+
+import (
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+const (
+	// step is the time between two inspections.
+	step = 500 * time.Millisecond
+	// reactionTime is how long a verdict may outlast its cause. A survey may have begun before the change, and the next one must end.
+	reactionTime = 12 * time.Second
+	// verdictTime is the time from a cut to its verdict, without packet loss.
+	verdictTime = 25 * time.Second
+	// steadyTime is the time after the last change from which the leader must write nothing about nodes.
+	steadyTime = 90 * time.Second
+)
+
+// history is what the judge remembers about a node.
+type history struct {
+	status spec.NodeStatus
+	// cutFor is the length of the last period in which two connected witnesses could not reach the node. cutEnd is its end, or now.
+	cutFor, cutEnd time.Duration
+	// aloneFor is how long the node has run without any witness that could reach it.
+	aloneFor time.Duration
+	// everReached is true if any other node has ever been able to reach it.
+	everReached bool
+	// partitionedAt is when the node got the verdict, or 0. A restart of its agent does not end that.
+	partitionedAt time.Duration
+	// offAt is when the machine was last seen off.
+	offAt time.Duration
+}
+
+// judge compares what users see with the true state of the cluster.
+type judge struct {
+	*cluster
+	histories []history
+	pods      map[string]fleet.Pod
+	// changed is the time of the last fault, repair or takeover.
+	changed time.Duration
+	// refusalsKnown is when the leader must have tested all paths since a firewall began to refuse connections.
+	refusalsKnown time.Duration
+	// meshed is true if all nodes have reached each other for some time.
+	meshed bool
+	// seen counts the situations that the history has reached.
+	seen map[string]int
+
+	// The fields below describe the current moment.
+	links           [][]bool
+	states          []machineState
+	remote          []bool
+	lossy, filtered bool
+}
+
+func newJudge(c *cluster) *judge {
+	return &judge{cluster: c, histories: make([]history, len(c.nodes)), pods: map[string]fleet.Pod{}, seen: map[string]int{}}
+}
+
+// change applies a change to the cluster, under its lock.
+func (j *judge) change(what string, apply func()) {
+	j.logf("%s", what)
+	j.changed = j.now()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	apply()
+}
+
+// run lets time pass, and inspects the cluster after each step.
+func (j *judge) run(d time.Duration) {
+	for range d / step {
+		j.readTruth()
+		time.Sleep(step)
+		view := j.cache.View()
+		for i, n := range j.nodes {
+			stored, _ := fleet.LookupNode(view, n.name)
+			j.inspectNode(i, stored.Status)
+		}
+		j.inspectGroups()
+		j.inspectPods(view)
+		j.inspectServices(view)
+	}
+}
+
+func (j *judge) stableFor() time.Duration { return j.now() - j.changed }
+
+func (j *judge) readTruth() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.lossy = j.loss > 0
+	j.filtered = len(j.rules) > 0
+	if j.links != nil && j.stableFor() > 2*time.Second {
+		return
+	}
+	j.links, j.states, j.remote = nil, nil, nil
+	for _, from := range j.nodes {
+		var row []bool
+		for _, to := range j.nodes {
+			row = append(row, from != to && to.state != off && from.state != off && j.connectedLocked(from.machine, to.machine))
+		}
+		j.links = append(j.links, row)
+		j.states = append(j.states, from.state)
+		j.remote = append(j.remote, from.machine != j.leaderMachine)
+	}
+}
+
+// hasWitnessesAgainst reports whether two remote nodes that reach each other both fail to reach node i.
+func (j *judge) hasWitnessesAgainst(i int) bool {
+	fails := func(w int) bool { return w != i && j.remote[w] && !j.links[w][i] }
+	for a := range j.nodes {
+		for b := range a {
+			if fails(a) && fails(b) && j.links[a][b] && j.links[b][a] {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (j *judge) inspectNode(i int, status *spec.NodeStatus) {
+	h := &j.histories[i]
+	name := j.nodes[i].name
+	now := j.now()
+	j.updateTruth(i)
+	if status == nil {
+		return
+	}
+	before := h.status
+	h.status = *status
+	switch {
+	case status.Verdict == spec.VerdictReady:
+		h.partitionedAt = 0
+	case status.Verdict == spec.VerdictPartitioned && h.partitionedAt == 0:
+		h.partitionedAt = now
+		j.seen["Partitioned"]++
+		if h.cutFor < 10*time.Second-step || now-h.cutEnd > reactionTime {
+			j.failf("%s is Partitioned after a cut of %v that ended %v ago", name, h.cutFor, now-h.cutEnd)
+		}
+		if !h.everReached {
+			j.failf("%s is Partitioned, but no path to it has ever worked", name)
+		}
+	}
+	blocked := status.Paths.Cause() != ""
+	if blocked && before.Paths.Cause() == "" {
+		j.seen["NetworkBlocked"]++
+	}
+	if h.aloneFor > time.Minute && status.Verdict == spec.VerdictReady && !blocked {
+		j.failf("no peer has reached %s for a minute, and it has neither a verdict nor a condition", name)
+	}
+	calm := !j.filtered && !j.lossy && j.states[i] == running
+	if calm && j.stableFor() > reactionTime && status.Verdict != spec.VerdictReady {
+		j.failf("%s is %s in a healthy network", name, status.Verdict)
+	}
+	if calm && j.stableFor() > 45*time.Second && blocked {
+		j.failf("%s is blocked in a healthy network: %s", name, status.Paths.Message)
+	}
+	written := status.Verdict != before.Verdict || !status.Paths.Equal(before.Paths)
+	isSmall := len(j.nodes) <= 5 // in a larger cluster, a round may take long to draw the one witness that fails
+	if written && isSmall && !j.lossy && j.stableFor() > steadyTime {
+		j.failf("the status of %s still changes: %+v %+v", name, status, status.Paths)
+	}
+	j.inspectLoss(i)
+}
+
+func (j *judge) updateTruth(i int) {
+	h := &j.histories[i]
+	now := j.now()
+	if j.hasWitnessesAgainst(i) {
+		if now-h.cutEnd > 2*step {
+			h.cutFor = 0
+		}
+		h.cutFor += step
+		h.cutEnd = now
+	}
+	reached, hasWitness := false, false
+	for w, n := range j.nodes {
+		reached = reached || j.links[w][i] && j.remote[w]
+		h.everReached = h.everReached || j.links[w][i]
+		hasWitness = hasWitness || w != i && j.remote[w] && !n.old && j.states[w] == running
+	}
+	h.aloneFor += step
+	if reached || !hasWitness || j.states[i] != running {
+		h.aloneFor = 0
+	}
+	if j.states[i] == off {
+		h.offAt = now
+	}
+}
+
+// inspectLoss checks that a dead machine is Lost, and that failover does not freeze. At most one machine is off at a time.
+func (j *judge) inspectLoss(i int) {
+	if j.states[i] != off || len(j.nodes) < 4 || j.lossy {
+		return
+	}
+	limit := 25 * time.Second
+	if !j.filtered && j.histories[i].status.Paths.Cause() == "" {
+		limit = 5 * time.Second
+	}
+	if j.stableFor() <= limit {
+		return
+	}
+	j.seen["Lost"]++
+	if verdict := j.histories[i].status.Verdict; verdict != spec.VerdictLost {
+		j.failf("%s is %s, %v after it lost power", j.nodes[i].name, verdict, j.stableFor())
+	}
+	if why := j.currentTerm().leader.Frozen(); why != "" {
+		j.failf("failover is frozen: %s", why)
+	}
+}
+
+// closure returns the nodes that the seed reaches, directly or through other remote nodes.
+func (j *judge) closure(seed int) []int {
+	group := []int{seed}
+	for next := 0; next < len(group); next++ {
+		for to := range j.nodes {
+			if from := group[next]; j.remote[from] && j.links[from][to] && !slices.Contains(group, to) {
+				group = append(group, to)
+			}
+		}
+	}
+	return group
+}
+
+// largestGroup returns the largest set of remote nodes that all reach each other, directly or not. tie is true if there are several.
+func (j *judge) largestGroup() (largest []int, tie bool) {
+	closures := make([][]int, len(j.nodes))
+	for i := range j.nodes {
+		closures[i] = j.closure(i)
+	}
+	for i := range j.nodes {
+		group := slices.DeleteFunc(slices.Clone(closures[i]), func(k int) bool { return !j.remote[k] || !slices.Contains(closures[k], i) })
+		switch {
+		case j.states[i] == off, slices.Contains(largest, i):
+		case len(group) > len(largest):
+			largest, tie = group, false
+		case len(group) == len(largest):
+			tie = true
+		}
+	}
+	return largest, tie
+}
+
+// inspectGroups checks the rules about groups, once the leader has had time to see the last change.
+func (j *judge) inspectGroups() {
+	var partitioned []int
+	for i := range j.nodes {
+		if j.histories[i].status.Verdict == spec.VerdictPartitioned {
+			partitioned = append(partitioned, i)
+		}
+	}
+	if 3*len(partitioned) > len(j.nodes) {
+		j.failf("%d of %d nodes are Partitioned", len(partitioned), len(j.nodes))
+	}
+	allRun := !slices.ContainsFunc(j.states, func(s machineState) bool { return s != running })
+	remoteNodes := len(slices.DeleteFunc(slices.Clone(j.remote), func(remote bool) bool { return !remote }))
+	neverFiltered := j.changed == 0 && j.now() > 10*time.Second
+	wasTested := neverFiltered || j.stableFor() > 45*time.Second
+	if allRun && !j.filtered && remoteNodes >= 2 && wasTested {
+		j.meshed = true
+	}
+	// With packet loss, a survey can miss the only witness that reaches a node. Older agents are no witnesses in surveys.
+	onlyEveryFewSeconds := j.now()%(4*time.Second) < step
+	if !onlyEveryFewSeconds || j.stableFor() < reactionTime || j.lossy || !allRun || j.old > 0 || !j.meshed || remoteNodes < 2 {
+		return
+	}
+	largest, tie := j.largestGroup()
+	isOneWay := false
+	for a := range j.nodes {
+		for b := range a {
+			isOneWay = isOneWay || j.links[a][b] != j.links[b][a]
+		}
+	}
+	reached := j.closure(largest[0])
+	var outsiders []int
+	for i := range j.nodes {
+		if !slices.Contains(reached, i) {
+			outsiders = append(outsiders, i)
+		}
+	}
+	remoteOutsiders := len(slices.DeleteFunc(slices.Clone(outsiders), func(i int) bool { return !j.remote[i] }))
+	hasMajority := !tie && len(largest) >= 2 && len(largest) > remoteOutsiders && 3*len(outsiders) <= len(j.nodes)
+	// A group that reaches the others, although they can't reach it, is not clearly apart from them.
+	if isOneWay && !hasMajority {
+		return
+	}
+	for _, i := range partitioned {
+		if !hasMajority || !slices.Contains(outsiders, i) {
+			j.failf("%s is Partitioned; the largest group is %v (tie: %v), and it does not reach %v", j.nodes[i].name, largest, tie, outsiders)
+		}
+	}
+	if j.stableFor() > verdictTime && len(outsiders) > 0 {
+		j.inspectProgress(outsiders, hasMajority && !j.hasOlderCoordinator())
+	}
+}
+
+// inspectProgress checks that a lasting cut has had its effects.
+func (j *judge) inspectProgress(outsiders []int, hasMajority bool) {
+	groups, _ := j.currentTerm().leader.Split()
+	if !hasMajority {
+		j.seen["split"]++
+		if groups == "" {
+			j.failf("the leader names no groups, although %v are cut off", outsiders)
+		}
+		return
+	}
+	for _, i := range outsiders {
+		if verdict := j.histories[i].status.Verdict; verdict != spec.VerdictPartitioned {
+			j.failf("%s is %s, %v after the cut", j.nodes[i].name, verdict, j.stableFor())
+		}
+	}
+	if groups != "" {
+		j.failf("the leader reports a split, although there is a majority: %s", groups)
+	}
+}
+
+func (j *judge) inspectPods(view *store.View) {
+	all := fleet.Pods(view)
+	room := 0
+	for i := range j.nodes {
+		if j.histories[i].status.Verdict == spec.VerdictReady {
+			room += int(j.maxPods)
+		}
+	}
+	for _, p := range all {
+		if p.Binding == nil || p.Stop != nil || j.historyOf(p.Node()).status.Verdict == spec.VerdictReady {
+			room--
+		}
+	}
+	for _, p := range all {
+		before, known := j.pods[p.Name]
+		j.pods[p.Name] = p
+		wasAtHome := known && before.Binding != nil && before.Stop == nil
+		if wasAtHome && (p.Stop != nil || p.Epoch != before.Epoch) {
+			j.inspectDeparture(&before, p.Stop != nil, room)
+		}
+		if p.Binding == nil {
+			continue
+		}
+		h := j.historyOf(p.Node())
+		partitionedFor := time.Duration(0)
+		if h.status.Verdict == spec.VerdictPartitioned {
+			partitionedFor = j.now() - h.partitionedAt
+		}
+		if known && p.Epoch != before.Epoch && partitionedFor > step {
+			j.failf("pod %s was placed on the Partitioned node %s", p.Name, p.Node())
+		}
+		overdue := partitionedFor > 40*time.Second && j.stableFor() > verdictTime && !j.lossy && j.old == 0
+		if overdue && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && !slices.Contains(j.states, off) {
+			j.failf("pod %s is still on %s, %v after the verdict", p.Name, p.Node(), partitionedFor)
+		}
+	}
+}
+
+func (j *judge) historyOf(node string) *history { return &j.histories[j.byName[node].machine] }
+
+// inspectDeparture checks that a pod has a reason to leave its node. Unless it is stopped first, the leader has judged that node Lost.
+// room is the number of free places that remain.
+func (j *judge) inspectDeparture(p *fleet.Pod, stopped bool, room int) {
+	h := j.historyOf(p.Node())
+	now := j.now()
+	switch {
+	case p.FailoverClass() == spec.Stay:
+		j.failf("pod %s has the class stay, and leaves %s", p.Name, p.Node())
+	case h.offAt > 0 && now-h.offAt < reactionTime:
+	case !stopped && now-h.cutEnd < reactionTime && j.lossy: // it is cut off, has missed a renewal, and has answered no poll
+	case !stopped && now < j.refusalsKnown: // a firewall's refusal looks like that of a machine without muster
+	case h.partitionedAt == 0 || now-h.partitionedAt < 30*time.Second-step || now-h.cutEnd > reactionTime:
+		j.failf("pod %s leaves %s, which is %s: %s", p.Name, p.Node(), h.status.Verdict, h.status.Cause)
+	case room < 0 && j.stableFor() > reactionTime && !j.lossy:
+		j.failf("pod %s was stopped, but no Ready node has room", p.Name)
+	default:
+		j.seen["move"]++
+	}
+}
+
+// inspectServices checks that pods on Partitioned nodes get traffic exactly if their Service has no other ready pod.
+func (j *judge) inspectServices(view *store.View) {
+	all, revision := j.endpoints.List(func(*spec.Meta) bool { return true })
+	if revision != view.Revision() {
+		return
+	}
+	for _, service := range all {
+		isolated := func(e spec.Endpoint) bool { return j.historyOf(e.Node).status.Verdict == spec.VerdictPartitioned }
+		hasOthers := slices.ContainsFunc(service.Endpoints, func(e spec.Endpoint) bool {
+			return e.Ready && j.historyOf(e.Node).partitionedAt == 0
+		})
+		for _, e := range service.Endpoints {
+			pod := j.pods[e.Pod]
+			if isolated(e) && pod.Stop == nil && e.Ready == hasOthers {
+				j.failf("endpoint %s of Service %s: ready is %v, and other ready ones exist: %v", e.Pod, service.Name, e.Ready, hasOthers)
+			}
+		}
+	}
+}
