@@ -82,6 +82,21 @@ func (g *gossip) TakeSuspect() string {
 	return ""
 }
 
+// runToConfirm returns the run that the leader should have as alive, or "".
+func (g *gossip) runToConfirm() string {
+	if member := g.current(); member != nil {
+		return member.RunToConfirm()
+	}
+	return ""
+}
+
+// invited passes the leader's invitation to the running member.
+func (g *gossip) invited(address string) {
+	if member := g.current(); member != nil {
+		member.AcceptInvitation(address)
+	}
+}
+
 // rebindInterval is the pause between attempts to bind the gossip port again.
 const rebindInterval = 10 * time.Second
 

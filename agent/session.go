@@ -30,6 +30,7 @@ func (a *Agent) buildSession(context.Context) error {
 		NodeInfo: a.nodeInfoFunc(), NodeInfoChanged: a.infoChanged,
 		Locator: a.cert.locator, Connected: a.followAddress,
 		AddressLost: a.address.lost, Dial: a.dialSession, Welcomed: a.welcomed, Services: a.services.update,
+		GossipRun: a.gossip.runToConfirm, GossipInvited: a.gossip.invited,
 		RevokedUsers: func(r identity.Revocations) { a.cert.revokedUsers.Store(&r) },
 	}
 	if !a.cfg.NoChecks {

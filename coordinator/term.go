@@ -290,7 +290,7 @@ func (t *term) buildSessions() {
 		Owner: t.elected.ID, ClusterID: t.authority.ClusterID(), Generation: t.generation, Version: version.Version,
 		PodCIDR: t.settings.PodCIDR, ServiceCIDR: t.settings.ServiceCIDR, AllowProbeHosts: t.settings.AllowProbeHosts,
 		GossipKey: t.authority.GossipKey(), NextGossipKey: t.authority.NextGossipKey(), GossipSeeds: t.coordinatorSeeds,
-		Coordinators: t.peers.Addresses, RevokedUsers: t.users.Revocations,
+		Coordinators: t.peers.Addresses, RevokedUsers: t.users.Revocations, InviteToGossip: t.gossip.Invite,
 	}, dispatch.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,

@@ -154,6 +154,10 @@ type Config struct {
 	Dial func(ctx context.Context, lastErr error) (locator.Conn, error)
 	// Welcomed is called at the start of each session. It must not block.
 	Welcomed func(Welcome)
+	// GossipRun and GossipInvited are documented on membership.Membership, as RunToConfirm and AcceptInvitation. They must not block,
+	// and may be nil.
+	GossipRun     func() string
+	GossipInvited func(address string)
 	// RevokedUsers receives the revoked certificates of users, if there are any. It must not block, and may be nil.
 	RevokedUsers func(identity.Revocations)
 	// Services receives all Services at the start of each session, then each change. Calls are sequential and must not block.
@@ -557,6 +561,9 @@ func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, we
 			if o.cfg.RevokedUsers != nil && len(m.GetRevokedUsers()) > 0 {
 				o.cfg.RevokedUsers(m.GetRevokedUsers())
 			}
+			if o.cfg.GossipInvited != nil && m.GetGossipInvitation() != "" {
+				o.cfg.GossipInvited(m.GetGossipInvitation())
+			}
 			if o.cfg.Locator != nil && len(m.GetCoordinators()) > 0 {
 				o.cfg.Locator.Learn(&musterv1.GetLeaderResponse{Leads: true, Coordinators: m.GetCoordinators()})
 			}
@@ -569,6 +576,9 @@ func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, we
 			m := &agentv1.RenewRequest{
 				Session: o.number, Number: n, Synced: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
 				Suspect: o.deps.Witness.TakeSuspect(),
+			}
+			if o.cfg.GossipRun != nil {
+				m.GossipRun = o.cfg.GossipRun()
 			}
 			// A lease renewal also carries the queued probe results, but it must stay small. If there are too many results, the
 			// session's main stream sends them instead.

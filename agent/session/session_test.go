@@ -81,24 +81,25 @@ type world struct {
 	// suspect is the next result of TakeSuspect.
 	suspect string
 
-	holds     []spec.LocalPod
-	numbers   int64
-	sent      []string
-	acked     []string
-	assigned  []runner.Assignments
-	committed []container.PodRef
-	notYours  []container.PodRef
-	welcomes  []Welcome
-	network   func(Network)
-	statuses  chan []spec.ReportedStatus
-	events    chan []spec.Event
-	reopen    chan struct{}
-	moved     chan struct{}
-	changed   chan struct{}
-	states    []spec.ProbeState
-	logs      func(ctx context.Context, o container.LogOptions, w io.Writer) error
-	command   func(ctx context.Context, cmd container.Interaction) (int32, error)
-	dial      func(ctx context.Context, port int) (container.Conn, error)
+	holds      []spec.LocalPod
+	numbers    int64
+	sent       []string
+	acked      []string
+	assigned   []runner.Assignments
+	committed  []container.PodRef
+	notYours   []container.PodRef
+	welcomes   []Welcome
+	invitation atomic.Pointer[string]
+	network    func(Network)
+	statuses   chan []spec.ReportedStatus
+	events     chan []spec.Event
+	reopen     chan struct{}
+	moved      chan struct{}
+	changed    chan struct{}
+	states     []spec.ProbeState
+	logs       func(ctx context.Context, o container.LogOptions, w io.Writer) error
+	command    func(ctx context.Context, cmd container.Interaction) (int32, error)
+	dial       func(ctx context.Context, port int) (container.Conn, error)
 	// commands records the messages of each Interact stream, by request ID.
 	commands map[uint64][]*agentv1.InteractRequest
 	// input is sent at the start of each Interact stream.
@@ -299,7 +300,8 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 			},
 			Locator: coordinators,
 			Network: w.network, AddressLost: w.moved, NodeInfoChanged: w.changed,
-			Welcomed: func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
+			Welcomed:  func(welcome Welcome) { w.welcomes = append(w.welcomes, welcome) },
+			GossipRun: func() string { return "run-1" }, GossipInvited: func(address string) { w.invitation.Store(&address) },
 		}, Deps{
 			Results: NewResults(), Lease: lease{w}, Pods: w, Access: w, Probes: w, Events: eventQueue(w.events),
 			Usage: w.usage, Witness: w, Log: slog.New(slog.DiscardHandler),
@@ -401,10 +403,19 @@ func (w *world) Renew(stream agentv1.AgentService_RenewServer) error {
 			continue
 		}
 		ack := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(5 * time.Second), Coordinators: []string{"bufconn", "other"}}
+		ack.GossipInvitation = "invites " + r.GetGossipRun()
 		if err := stream.Send(ack); err != nil {
 			return err
 		}
 	}
+}
+
+func TestRenewalCarriesTheGossipRunAndReturnsTheInvitation(t *testing.T) {
+	withSession(t, nil, func(w *world) {
+		if got := *cmp.Or(w.invitation.Load(), new("")); got != "invites run-1" {
+			w.t.Errorf("got the invitation %q, want the one for run-1", got)
+		}
+	})
 }
 
 func (w *world) GetLeader(ctx context.Context, _ *musterv1.GetLeaderRequest) (*musterv1.GetLeaderResponse, error) {

@@ -61,6 +61,8 @@ type Config struct {
 	GossipKey, NextGossipKey []byte
 	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
+	// InviteToGossip is called for each renewal. It is documented on membership.Membership.Invite, and may be nil.
+	InviteToGossip func(node, run string) (address string)
 	// Coordinators returns the API addresses of all coordinators. It may be nil.
 	Coordinators func() []string
 	// RevokedUsers returns the revoked certificates of users, and the revision of that list. It may be nil.

@@ -483,6 +483,22 @@ func TestRenewalsAreAcknowledgedInTheirSessionOnly(t *testing.T) {
 	}
 }
 
+func TestRenewalReturnsTheInvitationForItsNodeAndRun(t *testing.T) {
+	w := serve(t)
+	w.d.cfg.InviteToGossip = func(node, run string) string { return node + " " + run }
+	w.connect(1).open()
+	renew, err := w.client.Renew(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := renew.Send(&agentv1.RenewRequest{Session: 1, Number: 1, GossipRun: "run-1"}); err != nil {
+		t.Fatal(err)
+	}
+	if m, err := renew.Recv(); m.GetGossipInvitation() != "node-1 run-1" {
+		t.Errorf("answer %v, %v; want the invitation for run-1 of node-1", m, err)
+	}
+}
+
 // refusingLeases rejects every renewal.
 type refusingLeases struct{ Leases }
 

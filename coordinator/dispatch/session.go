@@ -567,6 +567,9 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 					toldUsers = revision
 				}
 			}
+			if d.cfg.InviteToGossip != nil {
+				resp.GossipInvitation = d.cfg.InviteToGossip(node, r.GetGossipRun())
+			}
 			if err := stream.Send(resp); err != nil {
 				return err
 			}

@@ -1,6 +1,6 @@
 // Package membership tracks which agents and coordinators are alive. It wraps the gossip protocol of hashicorp/memberlist.
 //
-// [Membership] joins the cluster (membership.go) and records each member's state (events.go). It can also check a node
+// [Membership] joins the cluster (join.go, rejoin.go) and records each member's state (events.go). It can also check a node
 // directly, or through another member that acts as a witness (witness.go, guard.go). The results are only hints:
 // coordinator/leader/failover decides what happens to pods.
 //
@@ -19,7 +19,6 @@ import (
 	"log"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
@@ -31,17 +30,12 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
-	// minRejoin and maxRejoin are the shortest and the longest delay between two attempts to join the cluster. memberlist stops
-	// contacting a member that it has declared dead, so that member has to join again by itself.
-	minRejoin, maxRejoin = time.Second, 30 * time.Second
-	// maxSeeds limits how many seed addresses a member contacts each time it tries to join. The seeds are chosen at random.
-	maxSeeds = 5
 	// leaveTimeout is the timeout of each of the two broadcasts that a member sends during a graceful shutdown.
 	leaveTimeout = time.Second
 	// departedRetention is how long a member stays in the member list after it has died or left.
@@ -132,6 +126,15 @@ type Membership struct {
 	// missed has capacity 1. It passes the name of a member that has missed a probe to confirmMisses.
 	missed  chan string
 	suspect atomic.Pointer[string]
+	// joined is true after the first join that this member has begun and completed.
+	joined atomic.Bool
+	// addressRejected is true if the list in the current join has this member's name at another live address.
+	addressRejected atomic.Bool
+
+	inviteLimit *rate.Limiter
+	// invitations is unbuffered. It has a receiver while invitable is true.
+	invitations chan string
+	invitable   atomic.Bool
 
 	mu sync.Mutex
 	// list is nil before Run starts and after the shutdown begins.
@@ -178,6 +181,8 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	}
 	m = &Membership{cfg: cfg, deps: deps, members: map[string]Member{}, rejoin: make(chan struct{}, 1)}
 	m.missed = make(chan string, 1)
+	m.inviteLimit = rate.NewLimiter(inviteRate, inviteBurst)
+	m.invitations = make(chan string)
 	m.exchange = newExchange(m)
 	m.conf = m.memberlistConfig()
 	if err := m.setUpTransport(); err != nil {
@@ -203,6 +208,7 @@ func (m *Membership) memberlistConfig() *memberlist.Config {
 	c.Delegate = (*delegate)(m)
 	c.Events = (*events)(m)
 	c.Conflict = (*events)(m)
+	c.Merge = (*events)(m)
 	return c
 }
 
@@ -288,6 +294,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	m.mu.Unlock()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.keepJoined(ctx, list) })
+	g.Go(func() error { return m.followInvitations(ctx, list) })
 	g.Go(func() error { return m.exchange.run(ctx, list) })
 	g.Go(func() error { return m.confirmMisses(ctx) })
 	err = g.Wait()
@@ -310,70 +317,6 @@ func (m *Membership) leave(list *memberlist.Memberlist) {
 	if err := list.Shutdown(); err != nil {
 		m.deps.Log.Warn("gossip: shutdown failed", "err", err)
 	}
-}
-
-// Rejoin contacts the addresses from Config.Seeds immediately and resets the retry backoff. Call it when the local network
-// recovers. After a long partition, both sides consider each other dead until one of them rejoins.
-func (m *Membership) Rejoin() {
-	wake.Notify(m.rejoin)
-}
-
-// keepJoined joins the cluster through the seed addresses at startup, and keeps trying each seed that is not a live member. One live
-// seed is not enough, because both sides of a partition may have one.
-//
-// This member may have restarted at a new address. Peers reject that address until they have declared the old one dead. So
-// keepJoined repeats even a successful join for about 30 s, with backoff.
-func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
-	pause, seedWasAlive := minRejoin, false
-	for {
-		seeds := m.seeds()
-		missing := m.missing(seeds)
-		seedAlive := len(seeds) == 0 || len(missing) < len(seeds)
-		if seedWasAlive && !seedAlive {
-			pause = minRejoin
-		}
-		seedWasAlive = seedAlive
-		if pause == maxRejoin {
-			seeds = missing
-		}
-		if len(seeds) > 0 {
-			rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
-			seeds = seeds[:min(len(seeds), maxSeeds)]
-			if _, err := list.Join(seeds); err != nil {
-				m.deps.Log.Debug("gossip: no seed answers", "seeds", seeds, "err", err)
-			}
-		}
-		m.prune(time.Now())
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-m.rejoin:
-			pause = minRejoin
-		case <-time.After(pause):
-			pause = min(2*pause, maxRejoin)
-		}
-	}
-}
-
-// seeds returns the addresses through which this member can join the cluster. It omits the member's own address.
-func (m *Membership) seeds() []string {
-	if m.cfg.Seeds == nil {
-		return nil
-	}
-	return slices.DeleteFunc(slices.Clone(m.cfg.Seeds()), func(s string) bool { return s == m.addr })
-}
-
-// missing returns the addresses at which there is no live member.
-func (m *Membership) missing(addresses []string) []string {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	addresses = slices.Clone(addresses)
-	for _, member := range m.members {
-		if i := slices.Index(addresses, member.Address); i >= 0 && member.State == Alive {
-			addresses = slices.Delete(addresses, i, i+1)
-		}
-	}
-	return addresses
 }
 
 // State returns the current state of the named member, or "" if it is unknown.

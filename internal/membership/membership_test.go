@@ -32,6 +32,8 @@ type cluster struct {
 	log  *slog.Logger
 	// asked counts guard queries.
 	asked atomic.Int32
+	// merges counts the lists that joins have delivered.
+	merges atomic.Int32
 	// guard maps an address to the result of querying its fake guard.
 	guard map[string]GuardResult
 }
@@ -98,6 +100,7 @@ func (c *cluster) start(name, address string, edit ...func(*Config)) *member {
 		c.t.Fatal(err)
 	}
 	m.conf.Events = departureRecorder{(*events)(m.Membership), m}
+	m.conf.Merge = mergeCounter{(*events)(m.Membership), &c.merges}
 	// memberlist sends each message four times to random members. Among five members, about one message in 200 misses a given one.
 	// Only the next full exchange of state repairs that, and for a departure it is too late. These tests need every message.
 	m.conf.RetransmitMult *= 3

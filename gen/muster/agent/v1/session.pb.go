@@ -5103,7 +5103,9 @@ type RenewRequest struct {
 	// Recent probe results, if they fit into the message.
 	Results *ResultBatch `protobuf:"bytes,5,opt,name=results,proto3" json:"results,omitempty"`
 	// A member that has missed a gossip probe of this agent since the previous renewal, and has not answered a second test either.
-	Suspect       string `protobuf:"bytes,6,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	Suspect string `protobuf:"bytes,6,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// The ID of the agent's current run in the gossip. It is empty while the agent would not follow RenewResponse.gossip_invitation.
+	GossipRun     string `protobuf:"bytes,60,opt,name=gossip_run,json=gossipRun,proto3" json:"gossip_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5180,6 +5182,13 @@ func (x *RenewRequest) GetSuspect() string {
 	return ""
 }
 
+func (x *RenewRequest) GetGossipRun() string {
+	if x != nil {
+		return x.GossipRun
+	}
+	return ""
+}
+
 // RenewResponse acknowledges one renewal.
 type RenewResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5192,9 +5201,12 @@ type RenewResponse struct {
 	// Replaces Welcome.max_reconnect_delay. It is sent at first, and after a change.
 	MaxReconnectDelay *durationpb.Duration `protobuf:"bytes,4,opt,name=max_reconnect_delay,json=maxReconnectDelay,proto3" json:"max_reconnect_delay,omitempty"`
 	// For each user with revoked certificates, the lowest series number that is valid. It is sent at first, and after a change.
-	RevokedUsers  map[string]int64 `protobuf:"bytes,10,rep,name=revoked_users,json=revokedUsers,proto3" json:"revoked_users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RevokedUsers map[string]int64 `protobuf:"bytes,10,rep,name=revoked_users,json=revokedUsers,proto3" json:"revoked_users,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// The leader's gossip address as HOST:PORT, through which the agent should join again. It is set only if the leader's gossip does not
+	// have RenewRequest.gossip_run as alive, and for a limited number of agents per second.
+	GossipInvitation string `protobuf:"bytes,60,opt,name=gossip_invitation,json=gossipInvitation,proto3" json:"gossip_invitation,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RenewResponse) Reset() {
@@ -5260,6 +5272,13 @@ func (x *RenewResponse) GetRevokedUsers() map[string]int64 {
 		return x.RevokedUsers
 	}
 	return nil
+}
+
+func (x *RenewResponse) GetGossipInvitation() string {
+	if x != nil {
+		return x.GossipInvitation
+	}
+	return ""
 }
 
 // ResumeLeaseRequest renews the lease of a session whose connection has ended.
@@ -5842,21 +5861,24 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\fstdin_closed\x18\x02 \x01(\bH\x00R\vstdinClosed\x12-\n" +
 	"\x04size\x18\x03 \x01(\v2\x17.muster.v1.TerminalSizeH\x00R\x04sizeB\a\n" +
 	"\x05input\"\x10\n" +
-	"\x0eAnswerResponse\"\xdf\x01\n" +
+	"\x0eAnswerResponse\"\xfe\x01\n" +
 	"\fRenewRequest\x12\x18\n" +
 	"\asession\x18\x01 \x01(\x03R\asession\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x16\n" +
 	"\x06synced\x18\x03 \x01(\bR\x06synced\x123\n" +
 	"\alongest\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\alongest\x126\n" +
 	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\x12\x18\n" +
-	"\asuspect\x18\x06 \x01(\tR\asuspect\"\xdb\x02\n" +
+	"\asuspect\x18\x06 \x01(\tR\asuspect\x12\x1d\n" +
+	"\n" +
+	"gossip_run\x18< \x01(\tR\tgossipRun\"\x88\x03\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\"\n" +
 	"\fcoordinators\x18\x03 \x03(\tR\fcoordinators\x12I\n" +
 	"\x13max_reconnect_delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12U\n" +
 	"\rrevoked_users\x18\n" +
-	" \x03(\v20.muster.agent.v1.RenewResponse.RevokedUsersEntryR\frevokedUsers\x1a?\n" +
+	" \x03(\v20.muster.agent.v1.RenewResponse.RevokedUsersEntryR\frevokedUsers\x12+\n" +
+	"\x11gossip_invitation\x18< \x01(\tR\x10gossipInvitation\x1a?\n" +
 	"\x11RevokedUsersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"Z\n" +

@@ -1,0 +1,135 @@
+package membership
+
+import (
+	"context"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/musterhq/muster/internal/wake"
+)
+
+const (
+	// minRejoin and maxRejoin are the shortest and the longest delay between two attempts to join the cluster. memberlist stops
+	// contacting a member that it has declared dead, so that member has to join again by itself.
+	minRejoin, maxRejoin = time.Second, 30 * time.Second
+	// maxSeeds limits how many seeds one attempt dials. A dead seed costs 2 s.
+	maxSeeds = 5
+)
+
+// NotifyMerge implements memberlist.MergeDelegate. During a join, it receives the other member's list from before that join.
+//
+// This member may have restarted at a new address. The other member rejects that address until it has declared the old one dead.
+func (e *events) NotifyMerge(list []*memberlist.Node) error {
+	for _, n := range list {
+		departed := n.State == memberlist.StateDead || n.State == memberlist.StateLeft
+		if n.Name == e.cfg.Name && n.Address() != e.addr && !departed {
+			e.addressRejected.Store(true)
+		}
+	}
+	return nil
+}
+
+// Rejoin contacts the addresses from Config.Seeds immediately, until one answers, and resets the retry backoff. Call it when the local
+// network recovers. After a long partition, both sides consider each other dead until one of them rejoins.
+func (m *Membership) Rejoin() {
+	wake.Notify(m.rejoin)
+}
+
+// keepJoined joins the cluster through one seed, at startup and after Rejoin. A join exchanges the full member lists, so keepJoined
+// repeats it only if the seed has rejected this member's address, and for about 30 s at most.
+//
+// It also keeps trying each seed that is not a live member. One live seed is not enough, because both sides of a partition may have one.
+func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
+	pause := minRejoin
+	accepted := false
+	for {
+		seeds := m.seeds()
+		missing := m.missing(seeds)
+		candidates := missing
+		if !accepted && pause < maxRejoin {
+			live := slices.DeleteFunc(seeds, func(seed string) bool { return slices.Contains(missing, seed) })
+			candidates = slices.Concat(missing, live)
+		}
+		for _, seed := range candidates[:min(len(candidates), maxSeeds)] {
+			if ctx.Err() != nil {
+				return nil
+			}
+			m.addressRejected.Store(false)
+			err := m.join(list, seed)
+			if err == nil {
+				accepted = !m.addressRejected.Load()
+				break
+			}
+			m.deps.Log.Debug("gossip: a seed does not answer", "seed", seed, "err", err)
+		}
+		m.prune(time.Now())
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-m.rejoin:
+			announce(list)
+			pause = minRejoin
+			accepted = false
+		case <-time.After(pause):
+			pause = min(2*pause, maxRejoin)
+		}
+	}
+}
+
+// join exchanges the member lists with the member at an address.
+func (m *Membership) join(list *memberlist.Memberlist, address string) error {
+	if _, err := list.Join([]string{address}); err != nil {
+		return err
+	}
+	if !m.joined.Swap(true) {
+		announceOnlySelf(list)
+	}
+	return nil
+}
+
+// announceOnlySelf replaces all queued broadcasts with one that announces this member. Call it only after the first join.
+//
+// memberlist queues a broadcast for each member that is new to it, although the cluster knows them all. With 5,000 members, that queue
+// lasts for 7 minutes. It also delays the refutation with which a restarted member replaces its earlier run.
+func announceOnlySelf(list *memberlist.Memberlist) {
+	// memberlist 0.7.0 exports the queue's type, which is safe for concurrent use, but not the field.
+	field := reflect.ValueOf(list).Elem().FieldByName("broadcasts")
+	if !field.IsValid() || field.Type() != reflect.TypeFor[*memberlist.TransmitLimitedQueue]() {
+		return
+	}
+	(*memberlist.TransmitLimitedQueue)(field.UnsafePointer()).Reset()
+	announce(list)
+}
+
+// announce raises this member's incarnation number, and queues a broadcast of it. Members that have declared this member dead accept
+// only a higher number. A join alone does not raise it if the seed has already forgotten that death.
+func announce(list *memberlist.Memberlist) {
+	_ = list.UpdateNode(time.Nanosecond) // the timeout ends only the wait for the broadcast
+}
+
+// seeds returns the addresses through which this member can join the cluster, in random order. It omits the member's own address.
+func (m *Membership) seeds() []string {
+	if m.cfg.Seeds == nil {
+		return nil
+	}
+	seeds := slices.DeleteFunc(slices.Clone(m.cfg.Seeds()), func(s string) bool { return s == m.addr })
+	rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
+	return seeds
+}
+
+// missing returns the addresses at which there is no live member.
+func (m *Membership) missing(addresses []string) []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	addresses = slices.Clone(addresses)
+	for _, member := range m.members {
+		if i := slices.Index(addresses, member.Address); i >= 0 && member.State == Alive {
+			addresses = slices.Delete(addresses, i, i+1)
+		}
+	}
+	return addresses
+}
