@@ -87,6 +87,7 @@ func (a *address) Run(ctx context.Context) error {
 // initialAddress resolves --advertise. Without that setting it returns the source address of the route to the first coordinator.
 func (a *Agent) initialAddress(ctx context.Context) (netip.Addr, error) {
 	if a.cfg.Advertise != "" {
+		a.names.Refresh(ctx, a.cfg.Advertise)
 		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", a.cfg.Advertise)
 		if err != nil || len(ips) == 0 {
 			return netip.Addr{}, fmt.Errorf("advertise %s: %w", a.cfg.Advertise, err)

@@ -41,6 +41,7 @@ import (
 	"github.com/musterhq/muster/agent/usage"
 	"github.com/musterhq/muster/agent/volume"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/membership"
@@ -65,6 +66,7 @@ type Agent struct {
 
 	uid, gid       int
 	dir            *datadir.Dir
+	names          *dnscache.Cache
 	cert           *certificate
 	firstStart     bool // this process has used the join token
 	voter          *checks.Voter
@@ -172,7 +174,9 @@ func (a *Agent) lockDataDir(context.Context) (err error) {
 }
 
 func (a *Agent) joinCluster(ctx context.Context) (err error) {
-	a.cert, err = openCertificate(ctx, &a.cfg, a.dir.Path())
+	a.names = dnscache.Open(a.path(dnscache.File), a.log)
+	a.onStop(a.names.Close)
+	a.cert, err = openCertificate(ctx, &a.cfg, a.dir.Path(), a.names)
 	a.firstStart = a.cert != nil && a.cert.requests > 0
 	return err
 }

@@ -19,6 +19,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
@@ -62,9 +63,9 @@ type certificate struct {
 // openCertificate loads the node's certificate. If the node has no certificate yet, it requests one with the join token. It
 // retries while no coordinator is reachable. It also retries while the node name is taken, because an administrator may free the
 // name. It returns nil, nil if ctx ends.
-func openCertificate(ctx context.Context, cfg *Config, dir string) (*certificate, error) {
+func openCertificate(ctx context.Context, cfg *Config, dir string, names *dnscache.Cache) (*certificate, error) {
 	c := &certificate{cfg: cfg, path: filepath.Join(dir, identityFile), otherCAs: make(chan struct{}, 1)}
-	c.locator = newLocator(cfg, dir, c.dial)
+	c.locator = newLocator(cfg, dir, names, c.dial)
 	creds, err := identity.Load(c.path)
 	switch {
 	case err == nil:

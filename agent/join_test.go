@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
@@ -170,7 +171,7 @@ func refusal(code codes.Code, why string) error {
 func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 	c := serveJoins(t)
 	c.refuse = []error{refusal(codes.FailedPrecondition, reason.NodeExists)}
-	cert, err := openCertificate(t.Context(), c.config(), t.TempDir())
+	cert, err := openCertificate(t.Context(), c.config(), t.TempDir(), openNames(t))
 	if err != nil || cert.creds.Load().Principal().Name != "n1" {
 		t.Fatalf("%v", err)
 	}
@@ -178,7 +179,7 @@ func TestJoinWaitsUntilNodeNameIsFree(t *testing.T) {
 		t.Errorf("%d requests, want two with the same key, since a new key would use the token again", len(c.requests))
 	}
 	c.refuse = []error{refusal(codes.Unauthenticated, "TOKEN_USED")}
-	if _, err := openCertificate(t.Context(), c.config(), t.TempDir()); err == nil {
+	if _, err := openCertificate(t.Context(), c.config(), t.TempDir(), openNames(t)); err == nil {
 		t.Error("the agent keeps retrying with an exhausted token")
 	}
 }
@@ -188,7 +189,7 @@ func TestJoinFailsWithoutRetryOnAnotherCluster(t *testing.T) {
 	defer cancel()
 	cfg := serveJoins(t).config()
 	cfg.Join = []string{serveJoins(t).address}
-	if _, err := openCertificate(ctx, cfg, t.TempDir()); !strings.Contains(fmt.Sprint(err), identity.ErrWrongCA.Error()) {
+	if _, err := openCertificate(ctx, cfg, t.TempDir(), openNames(t)); !strings.Contains(fmt.Sprint(err), identity.ErrWrongCA.Error()) {
 		t.Errorf("got %v, want %v", err, identity.ErrWrongCA)
 	}
 }
@@ -242,7 +243,7 @@ func TestExpiredOrRevokedCertificateIsReplaced(t *testing.T) {
 			if !row.token {
 				cfg.Token = ""
 			}
-			cert, err := openCertificate(t.Context(), cfg, dir)
+			cert, err := openCertificate(t.Context(), cfg, dir, openNames(t))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -299,4 +300,10 @@ func TestServerNameFollowsCurrentCertificate(t *testing.T) {
 		conn.Close()
 		server.Close()
 	}
+}
+
+func openNames(t *testing.T) *dnscache.Cache {
+	names := dnscache.Open("", slog.New(slog.DiscardHandler))
+	t.Cleanup(names.Close)
+	return names
 }

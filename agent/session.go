@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -15,6 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
@@ -92,12 +94,17 @@ func (a *Agent) checkSession(context.Context) error {
 const coordinatorsFile = "coordinators"
 
 // newLocator returns a locator that keeps its addresses on disk. The agent then finds the cluster even if those in --join are gone.
-func newLocator(cfg *Config, dir string, dial func(address string) (locator.Conn, error)) *locator.Locator {
+// The cache keeps the host names in all these addresses, and the one in --advertise.
+func newLocator(cfg *Config, dir string, names *dnscache.Cache, dial func(address string) (locator.Conn, error)) *locator.Locator {
 	path := filepath.Join(dir, coordinatorsFile)
 	saved, _ := os.ReadFile(path) // without it, --join is all that the agent knows
+	learned := strings.Fields(string(saved))
+	given := append([]string{cfg.Advertise}, cfg.Join...)
+	names.Set(slices.Concat(given, learned)...)
 	return locator.New(locator.Config{
-		Given: cfg.Join, Learned: strings.Fields(string(saved)), LeaderOnly: !cfg.Outpost, Dial: dial,
+		Given: cfg.Join, Learned: learned, LeaderOnly: !cfg.Outpost, Dial: dial,
 		Save: func(addresses []string) {
+			names.Set(slices.Concat(given, addresses)...)
 			if err := atomicfile.Write(path, []byte(strings.Join(addresses, "\n")+"\n"), 0o600); err != nil {
 				cfg.Log.Warn("cannot save the addresses of the coordinators", "err", err)
 			}

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
@@ -50,7 +51,7 @@ func (k *knownCluster) several() bool { return len(k.Coordinators) > 1 }
 
 func (r *run) path(name string) string { return filepath.Join(r.dir.Path(), name) }
 
-// loadCluster reads clusterFile. The other coordinators know this one's port, so it replaces port 0.
+// loadCluster reads clusterFile and opens the DNS cache. The other coordinators know this one's port, so it replaces port 0.
 func (r *run) loadCluster() error {
 	data, err := os.ReadFile(r.path(clusterFile))
 	if err == nil {
@@ -62,7 +63,15 @@ func (r *run) loadCluster() error {
 	if withPort(r.cfg.Listen, ":0") == r.cfg.Listen && r.known.several() {
 		r.cfg.Listen = withPort(r.cfg.Listen, r.known.Address)
 	}
+	r.names = dnscache.Open(r.path(dnscache.File), r.log)
+	r.onExit(r.names.Close)
+	r.names.Set(namesToKeep(r.cfg, r.known.Coordinators)...)
 	return nil
+}
+
+// namesToKeep returns the addresses whose host names must work without DNS: those of all coordinators, and those in the flags.
+func namesToKeep(cfg *Config, coordinators []string) []string {
+	return slices.Concat([]string{cfg.Advertise}, coordinators, cfg.Join)
 }
 
 // saveCluster records the addresses of all coordinators.
@@ -70,6 +79,7 @@ func (r *run) saveCluster(addresses []string) error {
 	if slices.Equal(addresses, r.known.Coordinators) || len(addresses) < 2 && len(r.known.Coordinators) == 0 {
 		return nil
 	}
+	r.names.Set(namesToKeep(r.cfg, addresses)...)
 	next := r.known
 	next.Coordinators, next.Address = addresses, r.addresses.Listen
 	data, _ := json.Marshal(next) // never fails

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/localaddr"
 	"github.com/musterhq/muster/internal/membership"
@@ -66,6 +67,8 @@ type run struct {
 	cleanups []func()
 
 	known knownCluster
+	// names keeps the host names of all coordinators usable without DNS.
+	names *dnscache.Cache
 	// hasOthers is true while known lists several coordinators.
 	hasOthers atomic.Bool
 	// directory is the ID of the data directory, and id that of the coordinator in the roster.
@@ -207,6 +210,7 @@ func (r *run) buildPeers() error {
 }
 
 func (r *run) buildGossip() error {
+	r.names.Refresh(r.starting, r.host) // gossip resolves it only once
 	sockets, err := membership.Bind(r.cfg.GossipListen)
 	if err != nil {
 		return fmt.Errorf("gossip: %w", err)

@@ -15,6 +15,7 @@ package main
 
 import (
 	"context"
+	"net"
 	"os"
 	"os/signal"
 	"syscall"
@@ -22,10 +23,12 @@ import (
 
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/dnscache"
 )
 
 func main() {
 	supervisor.CloseInheritedOnExec()
+	net.DefaultResolver = dnscache.Resolver()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	env := cli.ProcessEnv()
 	status := cli.Run(ctx, newRoot(env), os.Args[1:], env)

@@ -10,12 +10,15 @@ import (
 	"net"
 	"net/url"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/server/config"
+	"github.com/musterhq/muster/internal/clientconfig"
+	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -131,6 +134,8 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 		return err
 	}
 	defer listener.Close()
+	names := keepNames(&target, log)
+	defer names.Close()
 	server, err := New(s.Config, listener, target, log)
 	if err != nil {
 		return err
@@ -141,4 +146,19 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	fmt.Fprintln(env.Stdout, server.Link())
 	telemetry.NotifySystemdWaiting("for visitors", log)
 	return server.Run(ctx)
+}
+
+// keepNames returns a cache of the host names in target, so that the page follows a takeover without DNS. It wraps target.Learned.
+func keepNames(target *clientconfig.Context, log *slog.Logger) *dnscache.Cache {
+	names := dnscache.Open("", log)
+	server := []string{target.Server}
+	names.Set(slices.Concat(server, target.Coordinators)...)
+	save := target.Learned
+	target.Learned = func(coordinators []string) {
+		names.Set(slices.Concat(server, coordinators)...)
+		if save != nil {
+			save(coordinators)
+		}
+	}
+	return names
 }
