@@ -214,7 +214,10 @@ linters:
             - pkg: sigs.k8s.io/json
               desc: only manifests, kinds, printers and the package kube may import Kubernetes types
         gossip:
-          files: ["!${base-path}/internal/membership/*.go", "!${base-path}/internal/membership/simnet/*.go"]
+          files:
+            - "!${base-path}/internal/membership/*.go"
+            - "!${base-path}/internal/membership/simnet/*.go"
+            - "!${base-path}/internal/membership/simnode/*.go"
           deny:
             - pkg: github.com/hashicorp/memberlist
               desc: only internal/membership may import memberlist

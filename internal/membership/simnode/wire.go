@@ -1,0 +1,247 @@
+package simnode
+
+import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+
+	"github.com/hashicorp/go-msgpack/v2/codec"
+	"github.com/hashicorp/memberlist"
+)
+
+// This file has the part of memberlist's wire format that the nodes need. memberlist does not export it. The source is net.go and
+// security.go of version 0.7.0, and the tests check it against real members.
+
+// The first byte of a message is its type.
+const (
+	pingMsg         = 0
+	indirectPingMsg = 1
+	ackMsg          = 2
+	suspectMsg      = 3
+	aliveMsg        = 4
+	deadMsg         = 5
+	pushPullMsg     = 6
+	compoundMsg     = 7
+	userMsg         = 8
+	encryptedMsg    = 10
+	nackMsg         = 11
+	checksumMsg     = 12
+)
+
+const (
+	// encryptionVersion is the first byte of encrypted data. It stands for AES-GCM without padding.
+	encryptionVersion = 1
+	// headerSize is the size of a type and a 32-bit number. A checksum and an encrypted stream have such a header.
+	headerSize = 5
+	// maxStreamMessage is memberlist's limit for a message over TCP, in bytes.
+	maxStreamMessage = 20 << 20
+)
+
+var errMalformed = errors.New("malformed message")
+
+// ping is a direct or an indirect ping. Only the latter has Target, Port and Nack.
+type ping struct {
+	SeqNo      uint32
+	Node       string
+	SourceAddr []byte
+	SourcePort uint16
+	Target     []byte `codec:",omitempty"`
+	Port       uint16 `codec:",omitempty"`
+	Nack       bool   `codec:",omitempty"`
+}
+
+// ack is the positive or negative response to a ping.
+type ack struct {
+	SeqNo uint32
+}
+
+// accusation says that a member is suspect or dead.
+type accusation struct {
+	Incarnation uint32
+	Node, From  string
+}
+
+// alive announces a member, or refutes an accusation that has a lower incarnation.
+type alive struct {
+	Incarnation uint32
+	Node        string
+	Addr        []byte
+	Port        uint16
+	Meta        []byte
+	Vsn         []uint8
+}
+
+// listHeader precedes the entries of a member list.
+type listHeader struct {
+	Nodes int
+}
+
+// memberState is an entry of a member list.
+type memberState struct {
+	Name        string
+	Addr        []byte
+	Port        uint16
+	Meta        []byte
+	Incarnation uint32
+	State       memberlist.NodeStateType
+	Vsn         []uint8
+}
+
+// addrPort returns an invalid address if ip has neither 4 nor 16 bytes.
+func addrPort(ip []byte, port uint16) netip.AddrPort {
+	addr, _ := netip.AddrFromSlice(ip)
+	return netip.AddrPortFrom(addr.Unmap(), port)
+}
+
+var msgpack = &codec.MsgpackHandle{}
+
+// encode returns a message of the given type.
+func encode(kind byte, values ...any) []byte {
+	message := bytes.NewBuffer([]byte{kind})
+	encoder := codec.NewEncoder(message, msgpack)
+	for _, v := range values {
+		encoder.MustEncode(v)
+	}
+	return message.Bytes()
+}
+
+// decode decodes a message without its type. It ignores unknown fields and trailing bytes, as memberlist does.
+func decode(body []byte, v any) error { return codec.NewDecoderBytes(body, msgpack).Decode(v) }
+
+func encodeList(members []memberState) []byte {
+	values := []any{listHeader{Nodes: len(members)}}
+	for i := range members {
+		values = append(values, &members[i])
+	}
+	return encode(pushPullMsg, values...)
+}
+
+func decodeList(body []byte) ([]memberState, error) {
+	decoder := codec.NewDecoderBytes(body, msgpack)
+	var header listHeader
+	if err := decoder.Decode(&header); err != nil {
+		return nil, err
+	}
+	var members []memberState
+	for range header.Nodes {
+		var m memberState
+		if err := decoder.Decode(&m); err != nil {
+			return nil, err
+		}
+		members = append(members, m)
+	}
+	return members, nil
+}
+
+// unpack returns the messages in a decrypted packet. None of them is empty. It drops a truncated message, and does not verify checksums.
+func unpack(packet []byte) [][]byte {
+	switch {
+	case len(packet) < 2:
+		return nil
+	case packet[0] == checksumMsg:
+		return unpack(packet[min(headerSize, len(packet)):])
+	case packet[0] != compoundMsg:
+		return [][]byte{packet}
+	}
+	// A compound message has the number of its parts, then their 16-bit lengths, and then the parts.
+	count := int(packet[1])
+	start := 2 + 2*count
+	if start > len(packet) {
+		return nil
+	}
+	var messages [][]byte
+	for i := range count {
+		end := start + int(binary.BigEndian.Uint16(packet[2+2*i:]))
+		if end > len(packet) {
+			break
+		}
+		messages = append(messages, unpack(packet[start:end])...)
+		start = end
+	}
+	return messages
+}
+
+// wire encrypts and labels the messages of one cluster.
+type wire struct {
+	label string
+	aead  cipher.AEAD
+}
+
+func newWire(c Cluster) (*wire, error) {
+	block, err := aes.NewCipher(c.Key)
+	if err != nil {
+		return nil, err
+	}
+	aead, err := cipher.NewGCMWithRandomNonce(block)
+	if err != nil {
+		return nil, err
+	}
+	return &wire{label: "muster/" + c.ID, aead: aead}, nil
+}
+
+// encrypt also authenticates the header and the label.
+func (w *wire) encrypt(header, message []byte) []byte {
+	return w.aead.Seal([]byte{encryptionVersion}, nil, message, slices.Concat(header, []byte(w.label)))
+}
+
+func (w *wire) decrypt(header, data []byte) ([]byte, error) {
+	if len(data) == 0 || data[0] != encryptionVersion {
+		return nil, errMalformed
+	}
+	return w.aead.Open(nil, nil, data[1:], slices.Concat(header, []byte(w.label)))
+}
+
+func (w *wire) encodePacket(message []byte) ([]byte, error) {
+	return memberlist.AddLabelHeaderToPacket(w.encrypt(nil, message), w.label)
+}
+
+// decodePacket returns the messages in a datagram. It returns none if the datagram is malformed or belongs to another cluster.
+func (w *wire) decodePacket(datagram []byte) [][]byte {
+	data, _, err := memberlist.RemoveLabelHeaderFromPacket(datagram)
+	if err != nil {
+		return nil
+	}
+	packet, err := w.decrypt(nil, data)
+	if err != nil {
+		return nil
+	}
+	return unpack(packet)
+}
+
+// writeStream writes one message to a TCP connection. The side that has dialed must write the label first.
+func (w *wire) writeStream(to io.Writer, message []byte) error {
+	size := 1 + len(message) + w.aead.Overhead()
+	header := binary.BigEndian.AppendUint32([]byte{encryptedMsg}, uint32(size)) //nolint:gosec // MaxNodes limits the size
+	_, err := to.Write(slices.Concat(header, w.encrypt(header, message)))
+	return err
+}
+
+// readStream reads one message from a TCP connection.
+func (w *wire) readStream(from io.Reader) (kind byte, body []byte, err error) {
+	header := make([]byte, headerSize)
+	if _, err := io.ReadFull(from, header); err != nil {
+		return 0, nil, err
+	}
+	size := binary.BigEndian.Uint32(header[1:])
+	if header[0] != encryptedMsg || size > maxStreamMessage {
+		return 0, nil, errMalformed
+	}
+	data := make([]byte, size)
+	if _, err := io.ReadFull(from, data); err != nil {
+		return 0, nil, err
+	}
+	message, err := w.decrypt(header, data)
+	if err != nil {
+		return 0, nil, fmt.Errorf("decrypt: %w", err)
+	}
+	if len(message) == 0 {
+		return 0, nil, errMalformed
+	}
+	return message[0], message[1:], nil
+}
