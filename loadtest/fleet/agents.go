@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os/signal"
 	"runtime/debug"
 	"slices"
@@ -23,10 +22,12 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/agent/session"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/membership/simnode"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
@@ -40,8 +41,9 @@ type job struct {
 	ClientConfig string
 	// PIDs has the process of each running coordinator, by its name.
 	PIDs map[string]int
-	// Guard is the address of the fake guard that the simulated nodes share. The guard runs in the parent process, so that busy
-	// agents cannot delay its answers.
+	// Ports are the ports at which the parent process answers for the nodes' guards and gossip. If it is nil, the nodes do not gossip.
+	Ports *simnode.Ports
+	// Guard is HOST:PORT of a guard that all nodes share if Ports is nil. The cluster tests set it.
 	Guard string
 }
 
@@ -64,6 +66,10 @@ type agentsMessage struct {
 	Phase  *Phase       `json:",omitempty"`
 	Sample *Sample      `json:",omitempty"`
 	Run    *measurement `json:",omitempty"`
+	// JoinGossip asks the main process to make all nodes members of this cluster.
+	JoinGossip *simnode.Cluster `json:",omitempty"`
+	// Lost asks the main process to silence the guards and the gossip of these nodes.
+	Lost []string `json:",omitempty"`
 	// AddFollowers asks the load test's main process to start the other coordinators.
 	AddFollowers bool `json:",omitempty"`
 	// Throttle asks the main process to throttle the coordinators for Config.Throttle.
@@ -178,9 +184,10 @@ type fleet struct {
 	conn     *grpc.ClientConn
 	target   clientconfig.Context
 	agents   []*simulatedAgent
-	// guardToLose is the guard of the agents that loseNodes disconnects. It answers until their loss, or else one late renewal would
-	// make them Lost.
-	guardToLose net.Listener
+	// rack has the nodes that loseNodes kills.
+	rack rack
+	// welcome is the latest that an agent has received.
+	welcome atomic.Pointer[session.Welcome]
 	// label is the value of simulatedLabel on this test's nodes and pods. It is random.
 	label string
 	// tokens are the IDs of the join tokens that the test created.
@@ -211,11 +218,12 @@ type fleet struct {
 }
 
 // run adds the agents to the cluster, creates their pods, and runs all phases of the test.
-func (f *fleet) run(ctx context.Context) (err error) {
-	if f.guardToLose, err = serveFakeGuard(); err != nil {
-		return err
+func (f *fleet) run(ctx context.Context) error {
+	f.rack.nodes = map[string]bool{}
+	for _, name := range nodeNames(f.job.Agents-f.nodesToLose(), f.job.Agents) {
+		f.rack.nodes[name] = true
 	}
-	defer f.guardToLose.Close()
+	defer f.rack.closeSockets()
 	if err := f.dial(); err != nil {
 		return err
 	}
@@ -302,7 +310,16 @@ func (f *fleet) progress(format string, args ...any) {
 // testNamespace is the namespace of the test's pods.
 const testNamespace = "loadtest"
 
-func (f *fleet) nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
+func nodeName(i int) string { return fmt.Sprintf("loadtest-%d", i) }
+
+// nodeNames returns the names of the nodes from the index first up to, but not including, end.
+func nodeNames(first, end int) []string {
+	var names []string
+	for i := first; i < end; i++ {
+		names = append(names, nodeName(i))
+	}
+	return names
+}
 
 // join uses join tokens to obtain a certificate for each agent, as real agents do. It then connects the agents.
 func (f *fleet) join(ctx context.Context) error {
@@ -317,10 +334,30 @@ func (f *fleet) join(ctx context.Context) error {
 		return err
 	}
 	f.progress("connecting %d agents", len(f.agents))
-	if err := harness.Parallel(ctx, maxConnecting, len(f.agents), f.connect); err != nil || f.job.External == nil {
+	if err := f.agents[0].connect(ctx); err != nil {
+		return err
+	}
+	if err := f.joinGossip(ctx); err != nil {
+		return err
+	}
+	others := f.agents[1:]
+	err = harness.Parallel(ctx, maxConnecting, len(others), func(ctx context.Context, i int) error { return others[i].connect(ctx) })
+	if err != nil || f.job.External == nil {
 		return err
 	}
 	return f.taintNodes(ctx)
+}
+
+// joinGossip makes all nodes members of the gossip, if the parent process answers for them. It needs the key from an agent's session.
+func (f *fleet) joinGossip(ctx context.Context) error {
+	if f.job.Ports == nil {
+		return nil
+	}
+	w := f.welcome.Load()
+	if len(w.GossipSeeds) == 0 {
+		return errors.New("join the gossip: the coordinator has sent no address")
+	}
+	return f.ask(ctx, agentsMessage{JoinGossip: &simnode.Cluster{ID: w.ClusterID, Key: w.GossipKey, Seed: w.GossipSeeds[0]}})
 }
 
 // tokenUses is the number of agents that share a token, and so join one after another. maxConnecting agents connect at a time.
@@ -350,7 +387,7 @@ func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from in
 	}
 	defer conn.Close()
 	for i := from; i < to; i++ {
-		node := f.nodeName(i)
+		node := nodeName(i)
 		key, err := identity.NewKey()
 		if err != nil {
 			return err
@@ -372,20 +409,6 @@ func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from in
 		agents[i] = f.newAgent(i, creds)
 	}
 	return nil
-}
-
-// connect starts the i-th agent, and waits for its session. Real machines don't all join at the same moment either.
-func (f *fleet) connect(ctx context.Context, i int) error {
-	f.agents[i].start(ctx)
-	for {
-		up, err := f.agents[i].session.Up()
-		if up {
-			return nil
-		}
-		if !wake.Sleep(ctx, 10*time.Millisecond) {
-			return errors.Join(ctx.Err(), err)
-		}
-	}
 }
 
 // pod returns the i-th test pod. Its probes are simulated and never run.

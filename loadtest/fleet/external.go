@@ -74,7 +74,7 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 	}
 	nodes := map[string]bool{}
 	for i := range f.job.Agents {
-		nodes[f.nodeName(i)] = true
+		nodes[nodeName(i)] = true
 	}
 	for n, err := range client.List[*musterv1.Node](ctx, f.conn, &musterv1.ListNodesRequest{}) {
 		if err != nil {
@@ -101,7 +101,7 @@ func (f *fleet) checkExternal(ctx context.Context) error {
 func (f *fleet) taintNodes(ctx context.Context) error {
 	return harness.Parallel(ctx, maxConcurrentCalls, len(f.agents), func(ctx context.Context, i int) error {
 		for {
-			r, err := f.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: f.nodeName(i)})
+			r, err := f.nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: nodeName(i)})
 			if err == nil {
 				n := r.GetNode()
 				n.Taints = wire.TaintsToProto([]spec.Taint{{Key: simulatedLabel, Effect: spec.NoSchedule}})
@@ -115,7 +115,7 @@ func (f *fleet) taintNodes(ctx context.Context) error {
 				f.agents[i].admit(ctx)
 				return nil
 			case code != codes.NotFound && code != codes.Aborted:
-				return fmt.Errorf("taint node %s: %w", f.nodeName(i), err)
+				return fmt.Errorf("taint node %s: %w", nodeName(i), err)
 			case !wake.Sleep(ctx, 50*time.Millisecond):
 				return ctx.Err()
 			}

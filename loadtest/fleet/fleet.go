@@ -2,7 +2,7 @@
 // how the coordinator handles churn and a restart.
 //
 // The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
-// phases and takes the measurements.
+// phases and takes the measurements. The main process answers for the nodes' guards and gossip, so busy agents cannot delay that.
 package fleet
 
 import (
@@ -15,11 +15,13 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/membership/simnode"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -189,6 +191,7 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 	}
 	defer func() { o.machine.LoadAfter, o.interrupted = harness.LoadAverage(), !done() }()
 	c := &coordinators{test: t, children: map[string]*harness.Child{}, pids: map[string]int{}}
+	var nodes *simnode.Nodes // nil for an external coordinator
 	if cfg.External == nil {
 		if c.dir, err = os.MkdirTemp(cfg.TempDir, "muster-loadtest-"); err != nil {
 			return o, err
@@ -198,12 +201,16 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 		if err := c.start(ctx, coordinatorJob{Name: firstCoordinator, Listen: anyPort}); err != nil {
 			return o, err
 		}
-		guards, err := serveFakeGuard()
+		nodes, err = simnode.Listen(ctx, nodeNames(0, cfg.Agents))
 		if err != nil {
 			return o, err
 		}
-		defer guards.Close()
-		j.Guard = guards.Addr().String()
+		var answering sync.WaitGroup
+		defer answering.Wait()
+		nodesCtx, stopNodes := context.WithCancel(ctx)
+		defer stopNodes()
+		answering.Go(func() { nodes.Run(nodesCtx) })
+		j.Ports = new(nodes.Ports())
 		j.ClientConfig = c.clientConfig()
 		j.PIDs = c.pids
 	}
@@ -242,6 +249,14 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 			o.churned = s.Churned
 		case s.Restarted != nil:
 			o.restarted = seen.finish(s.Restarted)
+		case s.JoinGossip != nil:
+			if err := nodes.Join(ctx, *s.JoinGossip); err != nil {
+				return o, err
+			}
+			err = respond()
+		case len(s.Lost) > 0:
+			nodes.Kill(s.Lost)
+			err = respond()
 		case s.AddFollowers:
 			err = errors.Join(c.addFollowers(ctx), respond())
 		case s.Phase != nil:

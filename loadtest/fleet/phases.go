@@ -134,7 +134,7 @@ func (f *fleet) count(match func(*simulatedAgent) bool) (n int) {
 }
 
 // pickChanging selects the probes whose verdicts the test will toggle, at most one per agent. It skips agents with only one
-// probe, and agents that loseNodes will disconnect.
+// probe, and agents that loseNodes will kill.
 func (f *fleet) pickChanging() {
 	f.changing = map[*simulatedAgent]spec.ProbeID{}
 	for _, a := range f.agents[:len(f.agents)-f.nodesToLose()] {
@@ -301,7 +301,7 @@ func (f *fleet) churn(ctx context.Context) error {
 		err = f.awaitRecovery(ctx)
 	}
 	for i := range out.Cuts {
-		f.monitor.excused.Delete(f.nodeName(i))
+		f.monitor.excused.Delete(nodeName(i))
 	}
 	return err
 }
@@ -345,7 +345,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			f.monitor.excused.Store(f.nodeName(out.Cuts%len(f.agents)), true)
+			f.monitor.excused.Store(nodeName(out.Cuts%len(f.agents)), true)
 			f.agents[out.Cuts%len(f.agents)].cut()
 			out.Cuts++
 		}

@@ -3,6 +3,7 @@ package fleet
 import (
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -148,6 +149,9 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	}
 	if c.RolloutPods != 6 || *c.RolloutTime <= 0 || c.Lost != 1 || c.MovedPods < 1 || *c.MoveTime <= 0 {
 		t.Errorf("rollout and losses: %+v", c)
+	}
+	if !r.Gossip || !strings.Contains(tableText(r.Table()), "gossip between agents") {
+		t.Error("the report does not describe the simulated gossip")
 	}
 	if s.Flips != 0 || s.Missing != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 || (s.LateAcks > 0) != (s.LastAck > msOf(fence.DefaultTTL)) {
 		t.Errorf("restart: %+v", s)

@@ -69,6 +69,7 @@ func (r *Result) Table() [][]string {
 	if r.Resilience != nil {
 		rows = append(rows, r.resilienceRows()...)
 	}
+	rows = append(rows, r.simulationRows()...)
 	return append(rows, r.Machine.Rows(r.Version)...)
 }
 
@@ -124,8 +125,22 @@ func (r *Result) resilienceRows() [][]string {
 	if len(r.Failures) == 0 && !r.Interrupted {
 		add("passed", "all phases")
 	}
-	add("note", "simulated agents don't gossip, vote on checks, report usage or run containers")
 	return extra
+}
+
+// simulationRows returns the rows that say which parts of an agent are real.
+func (r *Result) simulationRows() [][]string {
+	simulated := "pods, probe results, guards, witnesses, and gossip with the coordinators"
+	missing := "gossip between agents, votes on checks, usage reports and the pod network"
+	if r.External != nil {
+		simulated = "pods and probe results"
+		missing = "guards, gossip, votes on checks, usage reports and the pod network"
+	}
+	return [][]string{
+		{"agents", "real: certificates, sessions, leases and the search for a leader", ""},
+		{"  simulated", simulated, ""},
+		{"  left out", missing, ""},
+	}
 }
 
 func correctText(after *float64) string {

@@ -104,7 +104,7 @@ type Resilience struct {
 	RenewalGap float64 `json:"longest_renewal_gap_ms"`
 	// CPUCores is the average number of CPUs that the coordinator used. It equals Result.Busy.
 	CPUCores *float64 `json:"cpu_cores"`
-	// Gossip is always false, because simulated agents don't gossip.
+	// Gossip is true if the nodes were members of the coordinators' gossip. They are not with an external coordinator.
 	Gossip bool `json:"gossip"`
 	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
@@ -305,6 +305,7 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 		fail(r.NodeFlips, "node verdicts were not Ready") // an external cluster can't reach the simulated guards
 		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
 		r.Coordinators = t.cfg.Coordinators
+		r.Gossip = true
 		for i := range o.runs {
 			fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))
 		}

@@ -2,15 +2,11 @@ package fleet
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"net"
 	"time"
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/wire"
@@ -33,29 +29,6 @@ const (
 	deployment = "rolled"
 )
 
-// serveFakeGuard starts a server that imitates a guard and always reports that the agent is running. The nodes that loseNodes
-// disconnects share one server, and all other nodes share another.
-func serveFakeGuard() (net.Listener, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, err
-	}
-	answer := fence.GuardStatus{BootID: "simulated", Agent: fence.AgentRunning, Supervisors: 1}.String() + "\n"
-	go func() { // exits when l is closed
-		for {
-			conn, err := l.Accept()
-			if errors.Is(err, net.ErrClosed) {
-				return
-			}
-			if err == nil {
-				_, _ = io.WriteString(conn, answer) // the client may have disconnected
-				conn.Close()
-			}
-		}
-	}()
-	return l, nil
-}
-
 // rolloutPods returns the number of replicas of the Deployment that the test rolls out, or 0 if there is no rollout.
 func (f *fleet) rolloutPods() int {
 	if f.job.IngestOnly || f.job.External != nil {
@@ -64,7 +37,7 @@ func (f *fleet) rolloutPods() int {
 	return min(maxDeployed, max(1, f.job.Agents*f.job.Pods/deployedDivisor))
 }
 
-// nodesToLose returns the number of agents that loseNodes disconnects. They are at the end of f.agents.
+// nodesToLose returns the number of agents that loseNodes kills. They are at the end of f.agents.
 func (f *fleet) nodesToLose() int {
 	if f.job.IngestOnly || f.job.External != nil || f.job.Agents < 2 {
 		return 0
@@ -133,25 +106,30 @@ func (f *fleet) rollOut(ctx context.Context) error {
 	return err
 }
 
-// loseNodes abruptly disconnects the last f.nodesToLose() agents. It waits until their pods are reassigned, and then deletes
-// their nodes.
+// loseNodes makes the rack fall silent, as in a power cut. It waits until the rack's pods are reassigned, and then deletes its nodes.
 func (f *fleet) loseNodes(ctx context.Context) error {
 	first := len(f.agents) - f.nodesToLose()
 	gone := f.agents[first:]
 	f.agents = f.agents[:first]
-	f.guardToLose.Close()
-	began := time.Now()
-	for i, a := range gone {
-		f.monitor.excused.Store(f.nodeName(first+i), true)
+	for _, a := range gone {
+		f.monitor.excused.Store(a.node, true)
 		f.churned.MovedPods += a.pods.count()
-		a.lose()
+	}
+	began := time.Now()
+	f.rack.dead.Store(true)
+	for _, a := range gone {
+		a.stop()
+	}
+	if err := f.ask(ctx, agentsMessage{Lost: nodeNames(first, f.job.Agents)}); err != nil {
+		return err
 	}
 	err := f.waitAssigned(ctx)
 	f.churned.Lost = len(gone)
 	f.churned.MoveTime = new(msOf(time.Since(began)))
-	for i := range gone {
+	f.rack.closeSockets() // a node with a session can't be deleted
+	for _, a := range gone {
 		if err == nil {
-			err = f.deleteNode(ctx, f.nodeName(first+i))
+			err = f.deleteNode(ctx, a.node)
 		}
 	}
 	return err

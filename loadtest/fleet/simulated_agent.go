@@ -23,6 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/membership/simnode"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -50,8 +51,6 @@ type simulatedAgent struct {
 	conn locator.Conn
 	// capacity is the pod limit that the node reports. It is 0 while the node must not accept pods; see the admit method.
 	capacity int32
-	// lost means that the test has simulated the loss of this node. The agent then does not reconnect.
-	lost bool
 	// changed contains the probe states that were passed to setState. All other probes have the verdict "success".
 	changed map[spec.ProbeID]spec.ProbeState
 }
@@ -64,6 +63,20 @@ func (a *simulatedAgent) start(ctx context.Context) {
 		defer close(a.ended)
 		_ = a.session.Run(ctx) // reconnects until it is canceled
 	}()
+}
+
+// connect starts the agent, and waits for its session. Real machines don't all join at the same moment either.
+func (a *simulatedAgent) connect(ctx context.Context) error {
+	a.start(ctx)
+	for {
+		up, err := a.session.Up()
+		if up {
+			return nil
+		}
+		if !wake.Sleep(ctx, 10*time.Millisecond) {
+			return errors.Join(ctx.Err(), err)
+		}
+	}
 }
 
 // close shuts the session down gracefully and waits for it.
@@ -146,7 +159,10 @@ func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator
 		}
 		var dialer net.Dialer
 		if strings.HasPrefix(to, "127.") { // with one source address, the kernel's search for a free port is slow
-			dialer.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 1, byte(i>>8), byte(i))} //nolint:gosec // the two bytes of i
+			dialer.LocalAddr = &net.TCPAddr{IP: simnode.Address(i).AsSlice()}
+		}
+		if node := nodeName(i); f.rack.nodes[node] {
+			return leanrpc.Dial(rackDialer{dialer: &dialer, rack: &f.rack, node: node}, to, conf), nil
 		}
 		return leanrpc.Dial(&dialer, to, conf), nil
 	}
@@ -154,11 +170,8 @@ func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator
 
 // newAgent returns the i-th agent, whose node has joined the cluster. In an external cluster, it accepts no pods until admit is called.
 func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
-	node := f.nodeName(i)
-	guard := f.job.Guard
-	if i >= f.job.Agents-f.nodesToLose() {
-		guard = f.guardToLose.Addr().String()
-	}
+	node := nodeName(i)
+	boot := simnode.BootID(i)
 	a := &simulatedAgent{
 		maxPods: int32(f.podCapacity()), changed: map[spec.ProbeID]spec.ProbeState{}, results: session.NewResults(), lease: newSimulatedLease(),
 		node: node, locator: locator.New(locator.Config{Given: []string{f.target.Server}, LeaderOnly: true, Dial: f.dialer(i, creds)}),
@@ -168,15 +181,19 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 		lease: a.lease, setState: a.results.SetState, left: f.monitor.podLeft,
 	}
 	info := spec.NodeInfo{
-		Address: "127.0.0.1", GuardAddress: guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
-		Isolation: "full", Images: "ignore", BootID: node, DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
+		Address: "127.0.0.1", GuardAddress: f.job.Guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
+		Isolation: "full", Images: "ignore", BootID: boot, DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: f.label},
+	}
+	if ports := f.job.Ports; ports != nil {
+		info.GuardAddress = ports.GuardAddress(i)
+		info.GossipAddress = ports.GossipAddress(i)
 	}
 	if f.job.External == nil {
 		a.capacity = a.maxPods
 	}
 	a.session = session.New(session.Config{
-		Node: node, Incarnation: fence.Incarnation{DataDirID: node, Boot: node}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
+		Node: node, Incarnation: fence.Incarnation{DataDirID: node, Boot: boot}, Version: version.Version, NodeInfo: func() spec.NodeInfo {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			info.MaxPods = a.capacity
@@ -188,9 +205,12 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 			if err != nil {
 				return nil, err
 			}
-			return a.setConn(conn)
+			a.mu.Lock()
+			defer a.mu.Unlock()
+			a.conn = conn
+			return conn, nil
 		},
-		Welcomed: func(session.Welcome) {},
+		Welcomed: func(w session.Welcome) { f.welcome.Store(&w) },
 	}, session.Deps{
 		Lease: a.lease, Pods: a.pods, Access: a.pods, Probes: a, Results: a.results,
 		Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
@@ -393,28 +413,4 @@ type simulatedEvents struct{}
 func (simulatedEvents) Next(ctx context.Context, _ int) ([]spec.Event, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
-}
-
-// errLost is returned when an agent tries to reconnect after the test has simulated the loss of its node.
-var errLost = errors.New("the node is lost")
-
-// lose closes the agent's connection and prevents it from reconnecting.
-func (a *simulatedAgent) lose() {
-	a.mu.Lock()
-	a.lost = true
-	a.mu.Unlock()
-	a.cut()
-	a.stop()
-}
-
-// setConn records the agent's new connection. If the test has simulated the loss of the node, setConn closes conn and returns errLost.
-func (a *simulatedAgent) setConn(conn locator.Conn) (locator.Conn, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.lost {
-		conn.Close()
-		return nil, errLost
-	}
-	a.conn = conn
-	return conn, nil
 }

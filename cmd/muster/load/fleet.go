@@ -15,11 +15,12 @@ import (
 )
 
 const fleetHelp = `Measure a coordinator with a large fleet. The test starts a coordinator in a temporary directory, and simulated
-agents in another process. They have real certificates, sessions and leases, but fake pods and results. The phases are:
+agents in another process. They have real certificates, sessions and leases. Their pods, results, guards and gossip
+are simulated. The phases are:
 
   1. Verdicts change for up to 10s. Then comes a steady state of --duration, which must not write to the store.
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
-  3. A Deployment rolls out. Then 1% of the nodes are lost, and their pods are rescheduled after the leases expire.
+  3. A Deployment rolls out. Then 1% of the nodes fall silent at once, and their pods are rescheduled.
   4. With --throttle, the coordinators are starved. Leases may expire, but all agents must be back within 60s after it.
   5. The leader is killed, and restarted if it is the only coordinator. The API must show all correct probe verdicts
      within one period, and no verdict may flip.
@@ -41,8 +42,8 @@ namespace loadtest; these names must be unused. It deletes them at the end, even
 and the records of used tokens and deleted nodes remain.
 A running coordinator is not killed, no connections are cut, and store writes do not count as violations.
 
-Do not use a production cluster. The simulated nodes do not gossip, so they count as lost when one second late.
-Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
+Do not use a production cluster. The nodes have no guards and no gossip there, so they count as lost when one second
+late. Killing the test can therefore freeze failover. The next run then explains how to remove the leftovers.`
 
 func fleetCommand(o *Options) *cobra.Command {
 	cfg := fleet.Config{Agents: 300, Pods: 30, Probes: 3, Period: 10 * time.Second, Duration: 20 * time.Second,
