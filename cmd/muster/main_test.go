@@ -100,6 +100,8 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"loadtest fleet --agents 10001":              "agents 10001: must be 1 to 10000",
 		"loadtest fleet --agents 10000 --pods 100":   "must be at most 1000000 probes",
 		"loadtest fleet --duration 1ms":              "duration 1ms: must be 1s to 24h0m0s",
+		"loadtest fleet --lost-percent 51":           "lost-percent 51: must be 0 to 50",
+		"loadtest fleet --lost-percent -1":           "lost-percent -1: must be 0 to 50",
 		"loadtest checks --agents 101":               "agents 101: must be 1 to 100",
 		"loadtest checks --per-check 0":              "per-check 0: must be 1 to 1000",
 		"loadtest checks --period 0":                 "period 0s: must be 1s to 1h",

@@ -31,6 +31,8 @@ const (
 	// MaxAgentPods limits the number of pods per agent.
 	MaxAgentPods    = 1000
 	maxProbesPerPod = 3
+	// MaxLostPercent limits the share of nodes that die at once. With more, the leader freezes failover, and no pod moves.
+	MaxLostPercent = 50
 	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
 	// and sends them with the next lease renewal, and the buffer's size is limited.
 	maxAgentResults = 15_000
@@ -70,6 +72,9 @@ type Config struct {
 	Coordinators int
 	// Throttle is how long all coordinators together get a tenth of a core, before the leader is killed. It may be 0.
 	Throttle time.Duration
+	// LostPercent is the share of nodes that die at once, from 0 to MaxLostPercent. The number of nodes is rounded down, but is at least 1.
+	// No node dies if LostPercent is 0, with a single agent, with IngestOnly, or with an external coordinator.
+	LostPercent int
 	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
 	CoordinatorArgv []string
 	// AgentsArgv is the command line of a program that calls RunAgents.
@@ -112,6 +117,7 @@ func New(cfg Config) (*Test, error) {
 		harness.CheckRange("period", cfg.Period, harness.MinPeriod, harness.MaxPeriod),
 		harness.CheckRange("duration", cfg.Duration, time.Second, harness.MaxDuration),
 		harness.CheckRange("warm-up", cfg.Warmup, 0, harness.MaxDuration),
+		harness.CheckRange("lost-percent", cfg.LostPercent, 0, MaxLostPercent),
 		harness.CheckRange("lease-ttl", cfg.LeaseTTL, fence.MinTTL, fence.MaxTTL))
 	switch {
 	case err != nil:

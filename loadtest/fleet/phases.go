@@ -56,7 +56,7 @@ func (f *fleet) runPhases(ctx context.Context) (err error) {
 	}
 	phase("churn", !j.IngestOnly, j.Duration, f.churn)
 	phase("rollout", j.restarts(), time.Duration(f.rolloutPods())*timePerObject, f.rollOut)
-	phase("node loss", f.nodesToLose() > 0, j.LeaseTTL, f.loseNodes)
+	phase("node loss", f.nodesToLose() > 0, j.LeaseTTL+time.Duration(f.nodesToLose()*j.Pods)*timePerObject, f.loseNodes)
 	if err == nil && !j.IngestOnly {
 		err = f.send(agentsMessage{Churned: &f.churned})
 	}

@@ -49,13 +49,16 @@ func TestChurnSizes(t *testing.T) {
 		cfg                   Config
 		rolling, losing, room int
 	}{
-		"the largest":   {Config{Agents: 10_000, Pods: 30}, maxDeployed, 100, 33},
-		"the smallest":  {Config{Agents: 1, Pods: 1}, 1, 0, 1},
-		"a few":         {Config{Agents: 20, Pods: 3}, 6, 1, 4},
-		"two":           {Config{Agents: 2, Pods: 30}, 6, 1, 60},
-		"ten":           {Config{Agents: 10, Pods: 30}, 30, 1, 34},
-		"without churn": {Config{Agents: 20, Pods: 3, IngestOnly: true}, 0, 0, 3},
-		"external":      {Config{Agents: 20, Pods: 3, External: given}, 0, 0, 3},
+		"the largest":   {Config{Agents: 10_000, Pods: 30, LostPercent: 1}, maxDeployed, 100, 33},
+		"the smallest":  {Config{Agents: 1, Pods: 1, LostPercent: 1}, 1, 0, 1},
+		"a few":         {Config{Agents: 20, Pods: 3, LostPercent: 1}, 6, 1, 4},
+		"two":           {Config{Agents: 2, Pods: 30, LostPercent: 1}, 6, 1, 60},
+		"ten":           {Config{Agents: 10, Pods: 30, LostPercent: 1}, 30, 1, 34},
+		"a rack":        {Config{Agents: 3000, Pods: 30, LostPercent: 10}, maxDeployed, 300, 34},
+		"half":          {Config{Agents: 21, Pods: 3, LostPercent: 50}, 6, 10, 6},
+		"no loss":       {Config{Agents: 20, Pods: 3}, 6, 0, 3},
+		"without churn": {Config{Agents: 20, Pods: 3, LostPercent: 1, IngestOnly: true}, 0, 0, 3},
+		"external":      {Config{Agents: 20, Pods: 3, LostPercent: 1, External: given}, 0, 0, 3},
 	} {
 		f := &fleet{job: &job{Config: c.cfg}}
 		if f.rolloutPods() != c.rolling || f.nodesToLose() != c.losing || f.podCapacity() != c.room {
@@ -138,6 +141,7 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	cfg.Period = 2 * time.Second
 	cfg.TempDir = t.TempDir()
 	cfg.Pods = 3
+	cfg.LostPercent = 10
 	r := measureFleet(t, cfg)
 	t.Log(tableText(r.Table()))
 	c, s := r.Churn, r.Restart
@@ -147,7 +151,7 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	if c.Replaced < 1 || c.Replaced > c.Offered || c.Cuts < 1 {
 		t.Errorf("churn: %+v", c)
 	}
-	if c.RolloutPods != 6 || *c.RolloutTime <= 0 || c.Lost != 1 || c.MovedPods < 1 || *c.MoveTime <= 0 {
+	if c.RolloutPods != 6 || *c.RolloutTime <= 0 || c.Lost != 2 || c.MovedPods < 1 || *c.MoveTime <= 0 {
 		t.Errorf("rollout and losses: %+v", c)
 	}
 	if !r.Gossip || !strings.Contains(tableText(r.Table()), "gossip between agents") {

@@ -21,8 +21,6 @@ const (
 	deployedDivisor = 10
 	// maxDeployed limits the replicas of the test's Deployment.
 	maxDeployed = 5000
-	// lostDivisor makes the test simulate the loss of 1% of the nodes.
-	lostDivisor = 100
 	// spareDivisor gives each agent 10% spare capacity, so that it can take over pods from lost nodes.
 	spareDivisor = 10
 	// deployment is the name of the test's Deployment. It is also the label key in the Deployment's selector.
@@ -39,10 +37,10 @@ func (f *fleet) rolloutPods() int {
 
 // nodesToLose returns the number of agents that loseNodes kills. They are at the end of f.agents.
 func (f *fleet) nodesToLose() int {
-	if f.job.IngestOnly || f.job.External != nil || f.job.Agents < 2 {
+	if f.job.IngestOnly || f.job.External != nil || f.job.Agents < 2 || f.job.LostPercent == 0 {
 		return 0
 	}
-	return max(1, f.job.Agents/lostDivisor)
+	return max(1, f.job.Agents*f.job.LostPercent/100)
 }
 
 // podCapacity returns the maximum number of pods per agent.

@@ -20,7 +20,7 @@ are simulated. The phases are:
 
   1. Verdicts change for up to 10s. Then comes a steady state of --duration, which must not write to the store.
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
-  3. A Deployment rolls out. Then 1% of the nodes fall silent at once, and their pods are rescheduled.
+  3. A Deployment rolls out. Then --lost-percent of the nodes fall silent at once, and their pods are rescheduled.
   4. With --throttle, the coordinators are starved. Leases may expire, but all agents must be back within 60s after it.
   5. The leader is killed, and restarted if it is the only coordinator. The API must show all correct probe verdicts
      within one period, and no verdict may flip.
@@ -71,6 +71,8 @@ func fleetCommand(o *Options) *cobra.Command {
 	f.DurationVar(&cfg.LeaseTTL, "lease-ttl", fence.DefaultTTL, "the coordinator's --lease-ttl, 3s to 10m")
 	f.IntVar(&cfg.Coordinators, "coordinators", 1, "number of coordinators: 1, 3 or 5")
 	f.DurationVar(&cfg.Throttle, "throttle", 0, "give all coordinators together a tenth of a core for this time, 0 to 24h")
+	f.IntVar(&cfg.LostPercent, "lost-percent", 1,
+		fmt.Sprintf("share of the nodes that die at once, 0 to %d; above 0, at least one of several nodes dies", fleet.MaxLostPercent))
 	f.BoolVar(&cfg.IngestOnly, "ingest-only", false, "measure only the cost of probe results, without churn, rollout, node loss and restart")
 	o.ReportFlag(cmd)
 	o.clusterFlags(cmd)
@@ -82,10 +84,13 @@ func runFleet(cmd *cobra.Command, o *Options, cfg fleet.Config) error {
 	if err := o.selectCoordinator(&cfg); err != nil {
 		return err
 	}
-	for _, flag := range []string{"lease-ttl", "coordinators"} {
+	for _, flag := range []string{"lease-ttl", "coordinators", "lost-percent"} {
 		if cfg.External != nil && cmd.Flags().Changed(flag) {
 			return cli.Usagef("--%s: cannot be set for a running coordinator", flag)
 		}
+	}
+	if cfg.IngestOnly && cmd.Flags().Changed("lost-percent") {
+		return cli.Usagef("--lost-percent: cannot be used with --ingest-only")
 	}
 	test, err := fleet.New(cfg)
 	if err != nil {
