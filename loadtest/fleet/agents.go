@@ -74,7 +74,7 @@ type agentsMessage struct {
 	AddFollowers bool `json:",omitempty"`
 	// Throttle asks the main process to throttle the coordinators for Config.Throttle.
 	Throttle bool `json:",omitempty"`
-	// Killed names the leader that was just killed. The main process observes the recovery, and restarts a lone coordinator.
+	// Killed names the leader that was just killed or suspended. The main process observes the recovery, and restarts a lone coordinator.
 	Killed string `json:",omitempty"`
 	// Churned has the results of churn, rollout and node loss.
 	Churned *ChurnResult `json:",omitempty"`

@@ -75,6 +75,9 @@ type Config struct {
 	// LostPercent is the share of nodes that die at once, from 0 to MaxLostPercent. The number of nodes is rounded down, but is at least 1.
 	// No node dies if LostPercent is 0, with a single agent, with IngestOnly, or with an external coordinator.
 	LostPercent int
+	// SilentLeader suspends the leader instead of killing it, so its connections stay open. It needs 3 or 5 coordinators, and can't be used
+	// with IngestOnly or External.
+	SilentLeader bool
 	// CoordinatorArgv is the command line of a program that calls RunCoordinator.
 	CoordinatorArgv []string
 	// AgentsArgv is the command line of a program that calls RunAgents.
@@ -133,6 +136,10 @@ func New(cfg Config) (*Test, error) {
 		return nil, fmt.Errorf("%d agents need %d open files, and the limit is %d: raise it with \"ulimit -n\"", cfg.Agents, needFiles, files.Cur)
 	case cfg.Throttle > 0 && !cfg.restarts():
 		return nil, errors.New("throttle: can't be used with --ingest-only or a running coordinator")
+	case cfg.SilentLeader && !cfg.restarts():
+		return nil, errors.New("silent-leader: can't be used with --ingest-only or a running coordinator")
+	case cfg.SilentLeader && cfg.Coordinators == 1:
+		return nil, errors.New("silent-leader: another coordinator must take over, so pass --coordinators 3 or 5")
 	case cfg.Cores > 0 && cfg.External != nil:
 		return nil, errors.New("cores: can't pin a coordinator that is already running")
 	case cfg.External != nil:
@@ -323,7 +330,9 @@ func (t *Test) restart(ctx context.Context, c *coordinators, leader string) (*ob
 	if err != nil {
 		return nil, err
 	}
-	_ = c.children[leader].Stop() // ignore the error, which only says that the process was killed
+	if !t.cfg.SilentLeader { // a silent leader stays suspended until the test ends
+		_ = c.children[leader].Stop() // ignore the error, which only says that the process was killed
+	}
 	delete(c.pids, leader)
 	seen := startObservers(target, t.cfg.Period, t.cfg.Agents*t.cfg.Pods*t.cfg.Probes, killed)
 	if len(c.pids) > 0 {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/agent/session"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/harness/harnesstest"
@@ -210,7 +211,17 @@ func TestRejectsInvalidConfig(t *testing.T) {
 		"warm-up -1s":   func(c *Config) { c.Warmup = -time.Second },
 		"cores 4096":    func(c *Config) { c.Cores = 4096 },
 		"--ingest-only": func(c *Config) { c.Throttle = time.Second },
-		"runs 101":      func(c *Config) { c.Runs = 101 },
+		"silent-leader: can't be used with --ingest-only": func(c *Config) { c.SilentLeader = true },
+		"silent-leader: can't be used with --ingest-only or a running coordinator": func(c *Config) {
+			c.SilentLeader = true
+			c.IngestOnly = false
+			c.External = &clientconfig.Context{}
+		},
+		"silent-leader: another coordinator must take over": func(c *Config) {
+			c.SilentLeader = true
+			c.IngestOnly = false
+		},
+		"runs 101": func(c *Config) { c.Runs = 101 },
 	} {
 		cfg := ingestConfig()
 		change(&cfg)

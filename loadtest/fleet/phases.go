@@ -401,7 +401,7 @@ func (f *fleet) prepareKill(ctx context.Context) error {
 	return f.awaitStandby(ctx)
 }
 
-// killLeader kills the leader, and waits until each agent has a full sync and a renewal from the next one.
+// killLeader kills or suspends the leader, and waits until each agent has a full sync and a renewal from the next one.
 func (f *fleet) killLeader(ctx context.Context) error {
 	f.monitor.mu.Lock()
 	f.monitor.killed = f.monitor.term
@@ -411,8 +411,12 @@ func (f *fleet) killLeader(ctx context.Context) error {
 	if pid == 0 {
 		return fmt.Errorf("unknown leader %q", leader)
 	}
+	signal := syscall.SIGKILL
+	if f.job.SilentLeader {
+		signal = syscall.SIGSTOP
+	}
 	f.killed = time.Now()
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(pid, signal); err != nil {
 		return fmt.Errorf("kill the leader: %w", err)
 	}
 	f.markOutage()

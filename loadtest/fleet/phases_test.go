@@ -2,8 +2,10 @@ package fleet
 
 import (
 	"errors"
+	"os/exec"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -170,6 +172,29 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	}
 	if s.NodeFlips != 0 && s.RenewalGap < msOf(failover.MaxRenewalAge) && s.LastAck < msOf(reconnectWait) {
 		t.Errorf("nodes were not Ready after the restart, although no agent was late: %+v", s)
+	}
+}
+
+func TestSilentLeaderIsSuspendedAndNotKilled(t *testing.T) {
+	leader := exec.Command("sleep", "1000")
+	if err := leader.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer leader.Wait()
+	defer leader.Process.Kill()
+	updates := make(chan []byte, 1)
+	updates <- []byte("{}")
+	f := fakeFleet(nil)
+	f.updates = updates
+	f.job.SilentLeader = true
+	f.job.PIDs = map[string]int{"leader": leader.Process.Pid}
+	f.monitor.term = "leader/1"
+	if err := f.killLeader(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	var status syscall.WaitStatus
+	if _, err := syscall.Wait4(leader.Process.Pid, &status, syscall.WUNTRACED, nil); err != nil || !status.Stopped() {
+		t.Errorf("the leader has the status %#x (%v), want it suspended", status, err)
 	}
 }
 

@@ -106,7 +106,11 @@ func (r *Result) resilienceRows() [][]string {
 		}
 	}
 	if s := r.Restart; s != nil {
-		add("takeover", "1 of %d coordinators killed, lease TTL %gs", r.Coordinators, r.LeaseTTL)
+		fault := "killed"
+		if r.SilentLeader {
+			fault = "silent, with open connections"
+		}
+		add("takeover", "1 of %d coordinators %s, lease TTL %gs", r.Coordinators, fault, r.LeaseTTL)
 		add("  agents", "leases renewed after %.0fms (%d late), new sessions after %.0fms", s.LastAck, s.LateAcks, s.LastSync)
 		add("  API", "serving after %.0fms, verdicts %s", s.ServingAfter, correctText(s.CorrectAfter))
 		add("  watcher", "up to date after %.0fms; %d flipped, %d late and %d missing verdicts",

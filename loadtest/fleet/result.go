@@ -110,6 +110,8 @@ type Resilience struct {
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
 	// Coordinators is the number of coordinators that the test has started, or 0.
 	Coordinators int `json:"coordinators"`
+	// SilentLeader is true if the test suspends the leader instead of killing it. The times in Restart then count from that moment.
+	SilentLeader bool `json:"silent_leader"`
 	// LastAck is the time from killing the coordinator until all agents had renewed their leases. It is nil if Restart is nil.
 	LastAck *float64     `json:"last_ack_after_restart_ms"`
 	Churn   *ChurnResult `json:"churn"`
@@ -305,6 +307,7 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 		fail(r.NodeFlips, "node verdicts were not Ready") // an external cluster can't reach the simulated guards
 		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
 		r.Coordinators = t.cfg.Coordinators
+		r.SilentLeader = t.cfg.SilentLeader
 		r.Gossip = true
 		for i := range o.runs {
 			fail(int(o.runs[i].Writes), fmt.Sprintf("store writes in the steady state of run %d", i+1))

@@ -144,12 +144,14 @@ func killedLeavesNothing(t *testing.T, kind string) {
 
 func TestNoLeaseOfASimulatedFleetExpiresInATakeover(t *testing.T) {
 	if os.Getenv("MUSTER_ROUNDS") == "" {
-		t.Skip(`takes 2 minutes: run "make soak"`)
+		t.Skip(`takes 4 minutes: run "make soak"`)
 	}
-	flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s --throttle 10s"
-	out, err := exec.Command(Binary(t), strings.Fields(flags)...).CombinedOutput()
-	t.Logf("%s", out)
-	if err != nil || !strings.Contains(string(out), "takeover") {
-		t.Errorf("want a takeover without a violation: %v", err)
+	for _, faults := range []string{"--throttle 10s", "--silent-leader --lost-percent 10"} {
+		flags := "loadtest fleet --coordinators 3 --agents 500 --pods 5 --duration 3s " + faults
+		out, err := exec.Command(Binary(t), strings.Fields(flags)...).CombinedOutput()
+		t.Logf("%s", out)
+		if err != nil || !strings.Contains(string(out), "takeover") {
+			t.Errorf("%s: want a takeover without a violation: %v", faults, err)
+		}
 	}
 }

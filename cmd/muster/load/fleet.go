@@ -22,8 +22,8 @@ are simulated. The phases are:
   2. Churn for --duration: each second, 0.1% of the pods are replaced and 0.1% of the agents lose their connection.
   3. A Deployment rolls out. Then --lost-percent of the nodes fall silent at once, and their pods are rescheduled.
   4. With --throttle, the coordinators are starved. Leases may expire, but all agents must be back within 60s after it.
-  5. The leader is killed, and restarted if it is the only coordinator. The API must show all correct probe verdicts
-     within one period, and no verdict may flip.
+  5. The leader is killed, and restarted if it is the only coordinator. With --silent-leader, it is suspended instead.
+     The API must show all correct probe verdicts within one period, and no verdict may flip.
 
 Healthy nodes must keep their leases, their pods and the verdict Ready. Each phase has a time limit. A run is invalid
 if the simulator waits more than 600ms for a CPU. A failed or invalid run exits with status 1, and keeps the logs of
@@ -53,6 +53,7 @@ func fleetCommand(o *Options) *cobra.Command {
 		Long: fleetHelp,
 		Example: `  muster loadtest fleet --agents 1000 --coordinators 3 --report fleet.html
   muster loadtest fleet --agents 2000 --pods 2 --coordinators 3 --throttle 30s
+  muster loadtest fleet --agents 3000 --pods 2 --coordinators 3 --silent-leader --lost-percent 10
   muster loadtest fleet --ingest-only --agents 50 --pods 100 --period 100ms --cores 1
   muster loadtest fleet --agents 100 --context staging`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runFleet(cmd, o, cfg) },
@@ -73,6 +74,8 @@ func fleetCommand(o *Options) *cobra.Command {
 	f.DurationVar(&cfg.Throttle, "throttle", 0, "give all coordinators together a tenth of a core for this time, 0 to 24h")
 	f.IntVar(&cfg.LostPercent, "lost-percent", 1,
 		fmt.Sprintf("share of the nodes that die at once, 0 to %d; above 0, at least one of several nodes dies", fleet.MaxLostPercent))
+	f.BoolVar(&cfg.SilentLeader, "silent-leader", false,
+		"suspend the leader instead of killing it, so that its connections stay open; needs 3 or 5 coordinators")
 	f.BoolVar(&cfg.IngestOnly, "ingest-only", false, "measure only the cost of probe results, without churn, rollout, node loss and restart")
 	o.ReportFlag(cmd)
 	o.clusterFlags(cmd)
