@@ -219,8 +219,15 @@ func (s *Session) Up() (bool, error) {
 // nodes returns the size of the fleet, as s.spread implies it.
 func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
 
-// patience returns how long the leader may take for a response before the agent looks for another one.
+// patience returns how long the leader may take for a response before the agent looks for another one. It applies until a session is
+// open, because the whole fleet may be returning to that leader.
 func (s *Session) patience() time.Duration { return maxSilence + time.Duration(s.spread.Load()) }
+
+// renewalPatience is like patience, for a renewal in an open session. The successor of a silent leader waits half of the spread for that
+// leader, and then serves. A longer wait would use up the lease while the successor is idle.
+func (s *Session) renewalPatience() time.Duration {
+	return maxSilence + time.Duration(s.spread.Load())/2
+}
 
 func (s *Session) setUp(up bool, err error) {
 	s.mu.Lock()
@@ -592,7 +599,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, we
 				o.previous = previous{session: o.number, renewals: n, renewEvery: every}
 			}
 			o.deps.Lease.Sent(o.number, n)
-			o.lookout.expect(welcome.GetGrantor(), o.patience())
+			o.lookout.expect(welcome.GetGrantor(), o.renewalPatience())
 			if stream.Send(m) != nil {
 				<-ctx.Done() // wait for the receiving goroutine, which reports why the stream failed
 				return ctx.Err()

@@ -763,6 +763,31 @@ func TestSessionWithASilentLeaderEndsOnlyWhenAnotherLeads(t *testing.T) {
 	})
 }
 
+func TestAgentOfALargeFleetLeavesASilentLeaderAsSoonAsASuccessorCanServe(t *testing.T) {
+	// An election takes less than 750 ms. The successor then waits 0.25 ms per node for the old leader.
+	for nodes, want := range map[int]time.Duration{3000: 1500 * time.Millisecond, 5000: 2 * time.Second} {
+		withSession(t, func(w *world) {
+			w.opening = func(l *link) error {
+				spread := durationpb.New(time.Duration(nodes) * locator.SpreadPerNode)
+				welcome := &agentv1.Welcome{Grantor: "me", RenewEvery: durationpb.New(renewEvery), MaxReconnectDelay: spread}
+				l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_Welcome{Welcome: welcome}})
+				l.assign(&agentv1.Assignments{Full: true})
+				return nil
+			}
+		}, func(w *world) {
+			w.successor.Store(new("next"))
+			w.silent.Store(true)
+			unanswered := time.Now().Add(renewEvery)
+			time.Sleep(renewEvery + want - time.Millisecond)
+			w.link(1)
+			time.Sleep(2 * time.Millisecond)
+			if w.sessionCount() != 2 {
+				t.Errorf("%d nodes: the agent is still with the leader, %v after a renewal without a response", nodes, time.Since(unanswered))
+			}
+		})
+	}
+}
+
 func TestStableSessionReconnectsImmediately(t *testing.T) {
 	withSession(t, nil, func(w *world) {
 		for n := 1; n <= 5; n++ {
