@@ -60,6 +60,7 @@ linters:
             - "${base-path}/coordinator/checks/series/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
+            - "${base-path}/coordinator/leader/connectivity/*.go"
             - "${base-path}/coordinator/leader/failover/*.go"
             - "${base-path}/coordinator/leader/placement/*.go"
             - "${base-path}/coordinator/network/podnet/*.go"
@@ -216,6 +217,7 @@ linters:
         gossip:
           files:
             - "!${base-path}/internal/membership/*.go"
+            - "!${base-path}/internal/membership/envelope/*.go"
             - "!${base-path}/internal/membership/simnet/*.go"
             - "!${base-path}/internal/membership/simnode/*.go"
           deny:
@@ -228,7 +230,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -182,10 +182,12 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 	}
 	info := spec.NodeInfo{
 		Address: "127.0.0.1", GuardAddress: f.job.Guard, Allocatable: spec.ResourceList{MilliCPU: 1 << 20, MemoryBytes: 1 << 50},
-		Isolation: "full", Images: "ignore", BootID: boot, DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
+		Isolation: "full", Images: "ignore", DataDirID: node, Version: version.Version, OS: "linux", Network: spec.NetworkNone,
 		Labels: map[string]string{simulatedLabel: f.label},
 	}
 	if ports := f.job.Ports; ports != nil {
+		info.BootID = boot
+		info.TestsPaths = true
 		info.GuardAddress = ports.GuardAddress(i)
 		info.GossipAddress = ports.GossipAddress(i)
 	}
@@ -213,7 +215,7 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 		Welcomed: func(w session.Welcome) { f.welcome.Store(&w) },
 	}, session.Deps{
 		Lease: a.lease, Pods: a.pods, Access: a.pods, Probes: a, Results: a.results,
-		Events: simulatedEvents{}, Log: slog.New(slog.DiscardHandler),
+		Events: simulatedEvents{}, Witness: simulatedWitness{&f.rack}, Log: slog.New(slog.DiscardHandler),
 	})
 	return a
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/ipv4"
 
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/membership/envelope"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -24,8 +25,8 @@ const (
 	maxPacket = 1 << 16
 	// pingTimeout is how long a real member waits for the response to a ping.
 	pingTimeout = 250 * time.Millisecond
-	// A real witness needs livingCheckTime to check a living node, and deadCheckTime to check a dead one.
-	livingCheckTime, deadCheckTime = 300 * time.Millisecond, 550 * time.Millisecond
+	// deadCheckTime is how long a real witness tries to reach a dead node. A living one answers at once.
+	deadCheckTime = 550 * time.Millisecond
 	// suspicionDelay is how long real members need to suspect a dead one. The next probe comes after about 500 ms, and fails after 500 ms.
 	suspicionDelay = time.Second
 	// accusers is the number of members whose suspicion gives memberlist's shortest timeout.
@@ -46,7 +47,8 @@ type Cluster struct {
 // Join makes all nodes members of the cluster. The seed's member list has them a moment later. Join fails if the key is invalid or the
 // seed does not answer. Call it once.
 func (n *Nodes) Join(ctx context.Context, c Cluster) (err error) {
-	n.wire, err = newWire(c)
+	n.label = "muster/" + c.ID
+	n.wire, err = envelope.New(n.label, c.Key)
 	if err != nil {
 		return fmt.Errorf("use the gossip key: %w", err)
 	}
@@ -86,13 +88,13 @@ func (n *Nodes) exchangeLists(ctx context.Context, address string, members []mem
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(maxConnectionAge)) // it fails only for a closed connection
-	if err := memberlist.AddLabelHeaderToStream(conn, n.wire.label); err != nil {
+	if err := memberlist.AddLabelHeaderToStream(conn, n.label); err != nil {
 		return err
 	}
-	if err := n.wire.writeStream(conn, encodeList(members)); err != nil {
+	if err := n.wire.Write(conn, encodeList(members)); err != nil {
 		return err
 	}
-	kind, body, err := n.wire.readStream(conn)
+	kind, body, err := n.wire.Read(conn, maxStreamMessage)
 	if err != nil {
 		return err
 	}
@@ -108,7 +110,7 @@ func (n *Nodes) serveStream(to *node, conn net.Conn) {
 	if err != nil {
 		return
 	}
-	kind, body, err := n.wire.readStream(conn)
+	kind, body, err := n.wire.Read(conn, maxStreamMessage)
 	if err != nil {
 		return
 	}
@@ -116,11 +118,11 @@ func (n *Nodes) serveStream(to *node, conn net.Conn) {
 	case pingMsg:
 		var p ping
 		if decode(body, &p) == nil && p.isFor(to) {
-			_ = n.wire.writeStream(conn, encode(ackMsg, ack{SeqNo: p.SeqNo}))
+			_ = n.wire.Write(conn, encode(ackMsg, ack{SeqNo: p.SeqNo}))
 		}
 	case pushPullMsg:
 		if n.mergeList(body) == nil {
-			_ = n.wire.writeStream(conn, encodeList(n.memberList()))
+			_ = n.wire.Write(conn, encodeList(n.memberList()))
 		}
 	}
 }
@@ -141,7 +143,11 @@ func (n *Nodes) receivePackets(ctx context.Context) {
 		if !to.alive() {
 			continue
 		}
-		for _, message := range n.wire.decodePacket(buf[:size]) {
+		packet, err := n.wire.DecodeDatagram(buf[:size])
+		if err != nil {
+			continue
+		}
+		for _, message := range unpack(packet) {
 			n.handle(ctx, to, from.(*net.UDPAddr).AddrPort(), message)
 		}
 	}
@@ -193,7 +199,7 @@ func (n *Nodes) handle(ctx context.Context, to *node, from netip.AddrPort, messa
 
 // send sends one datagram, unless the node is dead. It ignores errors, because any datagram may be lost.
 func (n *Nodes) send(from *node, to netip.AddrPort, message []byte) {
-	packet, err := n.wire.encodePacket(message)
+	packet, err := n.wire.EncodeDatagram(message)
 	if err == nil && from.alive() {
 		_, _ = n.packets.WriteTo(packet, &ipv4.ControlMessage{Src: Address(from.index).AsSlice()}, net.UDPAddrFromAddrPort(to))
 	}
@@ -306,13 +312,23 @@ type witnessMessage struct {
 	ID       uint64                   `json:"id"`
 	From     string                   `json:"from"`
 	Request  *membership.Request      `json:"ask,omitempty"`
+	EchoTo   string                   `json:"echo,omitempty"`
 	Response *membership.Reachability `json:"see,omitempty"`
+	Padding  string                   `json:"pad,omitempty"`
 }
 
-// witness answers a request to check another node. It sends nothing to that node, but takes as long as a real check.
+// witness answers a request for an echo, or to check another node. It sends nothing to that node, but takes as long as a real check.
 func (n *Nodes) witness(ctx context.Context, to *node, from netip.AddrPort, body []byte) {
 	var m witnessMessage
-	if json.Unmarshal(body, &m) != nil || m.Request == nil {
+	if json.Unmarshal(body, &m) != nil {
+		return
+	}
+	if m.EchoTo != "" {
+		// The other fields of a response are longer than those of the request, and the whole must still fit into a datagram.
+		padding := m.Padding[:len(m.Padding)*9/10]
+		n.send(to, from, encodeWitnessMessage(&witnessMessage{ID: m.ID, Response: &membership.Reachability{}, Padding: padding}))
+	}
+	if m.Request == nil {
 		return
 	}
 	result := membership.Reachability{Guard: membership.GuardResult{State: membership.GuardSilent}}
@@ -320,8 +336,12 @@ func (n *Nodes) witness(ctx context.Context, to *node, from netip.AddrPort, body
 	if target := n.byName[m.Request.Node]; target.alive() {
 		result.Agent = true
 		result.Guard = membership.GuardResult{State: membership.GuardAnswered, Answer: target.guardStatus()}
-		delay = livingCheckTime
+		delay = 0
 	}
-	response, _ := json.Marshal(witnessMessage{ID: m.ID, From: to.name, Response: &result}) // it can't fail for these types
-	n.sendAfter(ctx, delay, to, from, append([]byte{userMsg}, response...))
+	n.sendAfter(ctx, delay, to, from, encodeWitnessMessage(&witnessMessage{ID: m.ID, From: to.name, Response: &result}))
+}
+
+func encodeWitnessMessage(m *witnessMessage) []byte {
+	body, _ := json.Marshal(m) // it can't fail for these types
+	return append([]byte{userMsg}, body...)
 }

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/membership/envelope"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -73,8 +74,9 @@ type Nodes struct {
 	guards, streams net.Listener
 	packets         *ipv4.PacketConn
 
-	// wire is nil until Join closes joined.
-	wire   *wire
+	// label and wire are unset until Join closes joined.
+	label  string
+	wire   *envelope.Codec
 	joined chan struct{}
 	// deaths passes killed nodes to reportDeaths. It has room for all nodes.
 	deaths chan death

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/spec"
 )
 
 const clusterID = "test"
@@ -127,6 +128,20 @@ func TestLivingNodeAnswersAndKilledNodeIsSilent(t *testing.T) {
 	}
 }
 
+func TestLivingNodePassesTheTestsOfItsPaths(t *testing.T) {
+	t.Parallel()
+	m := startCoordinator(t, "coordinator")
+	nodes := startNodes(t, 2, m.Address())
+	test := &spec.PathTest{
+		Mode: spec.TestEach, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP}, Target: name(1), BootID: BootID(1),
+		GuardAddress: nodes.Ports().GuardAddress(1), GossipAddress: nodes.Ports().GossipAddress(1), Echoes: true,
+	}
+	await(t, "all paths work with packets of full size", func() bool {
+		got := m.TestPaths(t.Context(), test)
+		return got.Guard == spec.PathAnswered && got.GossipUDP == spec.PathAnswered && got.GossipTCP == spec.PathAnswered
+	})
+}
+
 func TestKilledNodeLeavesConnectionsOpenAndSilent(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1, startCoordinator(t, "coordinator").Address())
@@ -137,8 +152,8 @@ func TestKilledNodeLeavesConnectionsOpenAndSilent(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		memberlist.AddLabelHeaderToStream(conn, nodes.wire.label)
-		nodes.wire.writeStream(conn, encode(pingMsg, ping{SeqNo: 1, Node: name(0)}))
+		memberlist.AddLabelHeaderToStream(conn, nodes.label)
+		nodes.wire.Write(conn, encode(pingMsg, ping{SeqNo: 1, Node: name(0)}))
 		conn.SetDeadline(time.Now().Add(200 * time.Millisecond))
 		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("read from %s: got %v, want a timeout", address, err)
@@ -255,14 +270,15 @@ func TestPaddedPingGetsAResponseFromTheNodesAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	packet, _ := nodes.wire.encodePacket(append(encode(pingMsg, ping{SeqNo: 7, Node: name(1)}), make([]byte, 1400)...))
+	packet, _ := nodes.wire.EncodeDatagram(append(encode(pingMsg, ping{SeqNo: 7, Node: name(1)}), make([]byte, 1400)...))
 	conn.Write(packet)
 	conn.SetDeadline(time.Now().Add(time.Minute))
 	size, err := conn.Read(packet)
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := nodes.wire.decodePacket(packet[:size])
+	plain, _ := nodes.wire.DecodeDatagram(packet[:size])
+	got := unpack(plain)
 	if want := encode(ackMsg, ack{SeqNo: 7}); len(got) != 1 || string(got[0]) != string(want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -2,21 +2,15 @@ package simnode
 
 import (
 	"bytes"
-	"crypto/aes"
-	"crypto/cipher"
 	"encoding/binary"
-	"errors"
-	"fmt"
-	"io"
 	"net/netip"
-	"slices"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 )
 
-// This file has the part of memberlist's wire format that the nodes need. memberlist does not export it. The source is net.go and
-// security.go of version 0.7.0, and the tests check it against real members.
+// This file has the part of memberlist's wire format that the nodes need. memberlist does not export it. The source is net.go of
+// version 0.7.0, and the tests check it against real members.
 
 // The first byte of a message is its type.
 const (
@@ -29,21 +23,16 @@ const (
 	pushPullMsg     = 6
 	compoundMsg     = 7
 	userMsg         = 8
-	encryptedMsg    = 10
 	nackMsg         = 11
 	checksumMsg     = 12
 )
 
 const (
-	// encryptionVersion is the first byte of encrypted data. It stands for AES-GCM without padding.
-	encryptionVersion = 1
-	// headerSize is the size of a type and a 32-bit number. A checksum and an encrypted stream have such a header.
-	headerSize = 5
+	// checksumHeader is the size of the type and the checksum.
+	checksumHeader = 5
 	// maxStreamMessage is memberlist's limit for a message over TCP, in bytes.
 	maxStreamMessage = 20 << 20
 )
-
-var errMalformed = errors.New("malformed message")
 
 // ping is a direct or an indirect ping. Only the latter has Target, Port and Nack.
 type ping struct {
@@ -145,7 +134,7 @@ func unpack(packet []byte) [][]byte {
 	case len(packet) < 2:
 		return nil
 	case packet[0] == checksumMsg:
-		return unpack(packet[min(headerSize, len(packet)):])
+		return unpack(packet[min(checksumHeader, len(packet)):])
 	case packet[0] != compoundMsg:
 		return [][]byte{packet}
 	}
@@ -165,83 +154,4 @@ func unpack(packet []byte) [][]byte {
 		start = end
 	}
 	return messages
-}
-
-// wire encrypts and labels the messages of one cluster.
-type wire struct {
-	label string
-	aead  cipher.AEAD
-}
-
-func newWire(c Cluster) (*wire, error) {
-	block, err := aes.NewCipher(c.Key)
-	if err != nil {
-		return nil, err
-	}
-	aead, err := cipher.NewGCMWithRandomNonce(block)
-	if err != nil {
-		return nil, err
-	}
-	return &wire{label: "muster/" + c.ID, aead: aead}, nil
-}
-
-// encrypt also authenticates the header and the label.
-func (w *wire) encrypt(header, message []byte) []byte {
-	return w.aead.Seal([]byte{encryptionVersion}, nil, message, slices.Concat(header, []byte(w.label)))
-}
-
-func (w *wire) decrypt(header, data []byte) ([]byte, error) {
-	if len(data) == 0 || data[0] != encryptionVersion {
-		return nil, errMalformed
-	}
-	return w.aead.Open(nil, nil, data[1:], slices.Concat(header, []byte(w.label)))
-}
-
-func (w *wire) encodePacket(message []byte) ([]byte, error) {
-	return memberlist.AddLabelHeaderToPacket(w.encrypt(nil, message), w.label)
-}
-
-// decodePacket returns the messages in a datagram. It returns none if the datagram is malformed or belongs to another cluster.
-func (w *wire) decodePacket(datagram []byte) [][]byte {
-	data, _, err := memberlist.RemoveLabelHeaderFromPacket(datagram)
-	if err != nil {
-		return nil
-	}
-	packet, err := w.decrypt(nil, data)
-	if err != nil {
-		return nil
-	}
-	return unpack(packet)
-}
-
-// writeStream writes one message to a TCP connection. The side that has dialed must write the label first.
-func (w *wire) writeStream(to io.Writer, message []byte) error {
-	size := 1 + len(message) + w.aead.Overhead()
-	header := binary.BigEndian.AppendUint32([]byte{encryptedMsg}, uint32(size)) //nolint:gosec // MaxNodes limits the size
-	_, err := to.Write(slices.Concat(header, w.encrypt(header, message)))
-	return err
-}
-
-// readStream reads one message from a TCP connection.
-func (w *wire) readStream(from io.Reader) (kind byte, body []byte, err error) {
-	header := make([]byte, headerSize)
-	if _, err := io.ReadFull(from, header); err != nil {
-		return 0, nil, err
-	}
-	size := binary.BigEndian.Uint32(header[1:])
-	if header[0] != encryptedMsg || size > maxStreamMessage {
-		return 0, nil, errMalformed
-	}
-	data := make([]byte, size)
-	if _, err := io.ReadFull(from, data); err != nil {
-		return 0, nil, err
-	}
-	message, err := w.decrypt(header, data)
-	if err != nil {
-		return 0, nil, fmt.Errorf("decrypt: %w", err)
-	}
-	if len(message) == 0 {
-		return 0, nil, errMalformed
-	}
-	return message[0], message[1:], nil
 }

@@ -1,0 +1,27 @@
+package fleet
+
+import (
+	"context"
+	"time"
+
+	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// silentPollTime is how long a real witness tries to reach a dead node.
+const silentPollTime = 550 * time.Millisecond
+
+// simulatedWitness implements session.Witness. It sends nothing, but gives the answer of a real witness, after the same time.
+type simulatedWitness struct{ rack *rack }
+
+func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport {
+	if w.rack.alive(test.Target) {
+		const answered = spec.PathAnswered
+		return spec.PathReport{Guard: answered, GossipUDP: answered, GossipTCP: answered, AgentRuns: true, PodsRun: true}
+	}
+	wake.Sleep(ctx, silentPollTime)
+	return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent, GossipTCP: spec.PathSilent}
+}
+
+// TakeSuspect names no suspect, because the simulated nodes do not probe each other.
+func (simulatedWitness) TakeSuspect() string { return "" }
