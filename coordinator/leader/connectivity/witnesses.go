@@ -33,6 +33,8 @@ func (w *witnessPools) poolOf(n *Node) *pool {
 	switch {
 	case n.CutOff():
 		return nil
+	case !f.servesTests() && f.Member == "": // the leader has no way to ask it
+		return nil
 	case f.Renewing && f.Local:
 		return &w.localRenewing
 	case f.Renewing:
