@@ -58,7 +58,7 @@ func spawn(period string) {
 }
 
 // cpuTime returns the total CPU time of the processes, excluding their children.
-func cpuTime(t *testing.T, pids []int) (sum time.Duration) {
+func cpuTime(t testing.TB, pids []int) (sum time.Duration) {
 	t.Helper()
 	for _, pid := range pids {
 		tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
