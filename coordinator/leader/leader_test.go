@@ -190,7 +190,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 			Store: w.store, Cache: w.cache, Fleet: fleet.NewSharedIndex(w.cache),
 			Leases: w, Events: w, Metrics: w, Traces: w, Log: log,
 			TestPaths: w.testPaths, AskByGossip: w.witness,
-			Member:  func(string) string { return "dead" },
+			Member:  func(string) string { return "left" },
 			IsLocal: func(string) bool { return false },
 			Rejoin:  func() {},
 			RestartsDeferred: func(string) (string, bool) {
@@ -346,7 +346,7 @@ func TestAFastPodLeavesALostNodeAtOnceWithItsPhasesRecorded(t *testing.T) {
 }
 
 func TestNodesThatRenewCanBeWitnessesWithoutGossip(t *testing.T) {
-	lead(t, 3, func(w *world) { // its gossip has all members as dead
+	lead(t, 3, func(w *world) { // its gossip has no member as alive
 		w.kill("n1")
 		time.Sleep(3500 * time.Millisecond)
 		w.mu.Lock()
