@@ -16,10 +16,10 @@ e2e  := -parallel 7 ./test/cluster/...
 # The packages with the longest tests come first, so that they start first.
 rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-serial := alert/rules|test/(mutants|promise|structure|workloads)|checks/verdict|leader/(failover|placement)|internal/(fence|manifest)
+serial := alert/rules|test/(mutants|promise|structure|workloads)|checks/verdict|leader/(connectivity|failover|placement)|internal/(fence|manifest)
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # The tests of these packages use fake time or none, so CI can run them with the lowest priority.
-untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$$|internal/(spec|wire)
+untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|test/partition|agent/pod$$|internal/(spec|wire)
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
 race_test = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short
@@ -128,9 +128,10 @@ test-race-untimed:
 	$(race_test) $$(echo "$(raced)" | grep -E '$(untimed)')
 
 .PHONY: model
-model: ## check the fence's model with 300,000 seeded histories, the verdicts of checks with 100, alerts with 200, and workloads with 20,000
+model: ## check the fence's model with 300,000 seeded histories, the verdicts of checks with 100, alerts and nodes with 200, and workloads with 20,000
 	MUSTER_MODEL_HISTORIES=$${MUSTER_MODEL_HISTORIES:-300000} go test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
 	MUSTER_ALERT_HISTORIES=$${MUSTER_ALERT_HISTORIES:-200} go test -timeout 2h -run Random ./test/promise
+	MUSTER_NODE_HISTORIES=$${MUSTER_NODE_HISTORIES:-200} go test -timeout 1h -run Random ./test/partition
 	MUSTER_WORKLOAD_HISTORIES=$${MUSTER_WORKLOAD_HISTORIES:-20000} go test -timeout 1h -run Random ./test/workloads
 
 .PHONY: soak
@@ -140,7 +141,7 @@ soak: build-bench ## run the long versions of the tests, with 20 rounds of each 
 	if [ "$$(id -u)" = 0 ]; then $(MAKE) test-user compare compare-checks soak-images soak-lockout test-package test-kubernetes test-guest; else echo 'not root: skipping the tests that need it'; fi
 	$(MAKE) test-flaky
 	$(MAKE) mutants
-	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000
+	$(MAKE) model MUSTER_MODEL_HISTORIES=3000000 MUSTER_ALERT_HISTORIES=5000 MUSTER_NODE_HISTORIES=2000
 	MUSTER_LOSSY_DAYS=30 go test -count=1 -timeout 1h -run SteadyShare ./agent/checks
 	$(MAKE) oracle MUSTER_ORACLE_PODS=100000 MUSTER_ORACLE_SEED=0
 	$(MAKE) fuzz MUSTER_FUZZ=120000

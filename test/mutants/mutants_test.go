@@ -29,6 +29,7 @@ var mutants = slices.Concat(
 	workloadMutants,
 	receiverMutants,
 	clusterAlertMutants,
+	partitionMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.
@@ -107,6 +108,9 @@ func TestEveryMutantIsDetected(t *testing.T) {
 func (m *mutant) testedBy() string {
 	if m.rule == "promise" {
 		return "test/promise"
+	}
+	if m.rule == "partition" {
+		return "test/partition"
 	}
 	if slices.Contains(workloadMutants, *m) {
 		return "test/workloads"

@@ -59,6 +59,8 @@ type term struct {
 // layout describes a cluster at its start.
 type layout struct {
 	nodes, zones int
+	// zoneOf, if set, replaces the even spread over the zones.
+	zoneOf func(machine int) string
 	// old is the number of agents of an older build.
 	old int
 	// maxPods is the capacity of each node. Each has two pods at first.
@@ -88,8 +90,10 @@ type cluster struct {
 	term   *term
 	// olderCoordinator is the result of leader.Deps.HasOlderCoordinator.
 	olderCoordinator bool
-	log              []string
-	failed           bool
+	// These turn sources of suspicion off.
+	agentsNameNoSuspects, noFalseDeaths bool
+	log                                 []string
+	failed                              bool
 }
 
 var discard = slog.New(slog.DiscardHandler)
@@ -112,6 +116,9 @@ func startCluster(t testing.TB, seed uint64, l layout) *cluster {
 		n := &node{name: fmt.Sprint("n", i), machine: i, old: i >= l.nodes-l.old, member: "alive"}
 		if l.zones > 0 {
 			n.zone = fmt.Sprint("zone", i%l.zones)
+		}
+		if l.zoneOf != nil {
+			n.zone = l.zoneOf(i)
 		}
 		c.nodes = append(c.nodes, n)
 		c.byName[n.name] = n

@@ -83,7 +83,6 @@ func drawRules(draw *rand.Rand, l layout) []rule {
 // fault makes one random change.
 func (g *generator) fault() {
 	n := pick(g.draw, g.nodes...)
-	anyOff := slices.Contains(g.states, off)
 	switch kind := g.draw.IntN(12); {
 	case kind < 5:
 		rules := drawRules(g.draw, g.layout)
@@ -106,7 +105,7 @@ func (g *generator) fault() {
 		g.restart(n, g.draw.IntN(2) == 0)
 	case kind < 11:
 		g.takeOver(pick(g.draw, slices.Index(g.states, running), len(g.nodes)))
-	case !anyOff && g.remote[n.machine]:
+	case g.machinesOff() == 0 && g.remote[n.machine]:
 		g.powerOff(n)
 	}
 }
@@ -155,6 +154,9 @@ func runHistory(t *testing.T, seed uint64) map[string]int {
 }
 
 func TestRandomHistoriesKeepTheRulesOfVerdicts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the scripted histories are enough for the race detector")
+	}
 	histories := 40
 	if text := os.Getenv("MUSTER_NODE_HISTORIES"); text != "" {
 		var err error

@@ -190,9 +190,13 @@ func (j *judge) updateTruth(i int) {
 	}
 }
 
-// inspectLoss checks that a dead machine is Lost, and that failover does not freeze. At most one machine is off at a time.
+func (j *judge) machinesOff() int {
+	return len(slices.DeleteFunc(slices.Clone(j.states), func(s machineState) bool { return s != off }))
+}
+
+// inspectLoss checks that a single dead machine is Lost, and that failover does not freeze.
 func (j *judge) inspectLoss(i int) {
-	if j.states[i] != off || len(j.nodes) < 4 || j.lossy {
+	if j.states[i] != off || len(j.nodes) < 4 || j.lossy || j.machinesOff() > 1 {
 		return
 	}
 	limit := 25 * time.Second
@@ -348,7 +352,7 @@ func (j *judge) inspectPods(view *store.View) {
 			j.failf("pod %s was placed on the Partitioned node %s", p.Name, p.Node())
 		}
 		overdue := partitionedFor > 40*time.Second && j.stableFor() > verdictTime && !j.lossy && j.old == 0
-		if overdue && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && !slices.Contains(j.states, off) {
+		if overdue && room > 0 && p.Stop == nil && p.FailoverClass() != spec.Stay && j.machinesOff() == 0 {
 			j.failf("pod %s is still on %s, %v after the verdict", p.Name, p.Node(), partitionedFor)
 		}
 	}

@@ -177,7 +177,7 @@ func (c *cluster) probe(from *node) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	to := c.nodes[c.random.IntN(len(c.nodes))]
-	if from.old || to.member == "dead" || c.gossipsLocked(from, to) {
+	if from.old || c.agentsNameNoSuspects || to.member == "dead" || c.gossipsLocked(from, to) {
 		return ""
 	}
 	return to.name
@@ -199,7 +199,7 @@ func (c *cluster) stepGossip() {
 		refutes := c.coordinatorBridges && n.state == running
 		seemsDead := 2*missed >= len(c.nodes) && !refutes
 		switch {
-		case troubled && c.random.IntN(60) == 0: // suspicions from the other side of a cut also kill healthy members
+		case troubled && !c.noFalseDeaths && c.random.IntN(60) == 0: // suspicions from the other side of a cut also kill healthy members
 			n.member = "dead"
 		case c.random.IntN(3) != 0: // each change takes some seconds
 		case seemsDead:

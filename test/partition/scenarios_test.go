@@ -1,0 +1,239 @@
+package partition
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/spec"
+)
+
+// scenario runs a scripted history under the judge. The leader has a machine of its own, and has tested all paths once.
+func scenario(t *testing.T, l layout, script func(j *judge)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l.leaderMachine = l.nodes
+		if l.maxPods == 0 {
+			l.maxPods = 10
+		}
+		j := newJudge(startCluster(t, 1, l))
+		j.run(11*time.Second + time.Duration(l.nodes)*50*time.Millisecond)
+		script(j)
+	})
+}
+
+// span returns the machines from first to last.
+func span(first, last int) (machines []int) {
+	for i := first; i <= last; i++ {
+		machines = append(machines, i)
+	}
+	return machines
+}
+
+func between(a, b []int) []rule {
+	return []rule{{a, b, spec.AllNodePaths, spec.PathSilent}, {b, a, spec.AllNodePaths, spec.PathSilent}}
+}
+
+func (j *judge) setRules(rules []rule) { j.change("new rules", func() { j.rules = rules }) }
+
+// with returns the machines whose nodes have a verdict.
+func (j *judge) with(verdict spec.Verdict) (machines []int) {
+	for i := range j.nodes {
+		if j.histories[i].status.Verdict == verdict {
+			machines = append(machines, i)
+		}
+	}
+	return machines
+}
+
+func (j *judge) blocked() (machines []int) {
+	for i := range j.nodes {
+		if j.histories[i].status.Paths.Cause() != "" {
+			machines = append(machines, i)
+		}
+	}
+	return machines
+}
+
+func (j *judge) want(what string, got, want []int) {
+	if !slices.Equal(got, want) {
+		j.failf("%s: %v, want %v", what, got, want)
+	}
+}
+
+func (j *judge) podsOn(node string) (names []string) {
+	for _, p := range fleet.Pods(j.cache.View()) {
+		if p.Node() == node {
+			names = append(names, p.Name)
+		}
+	}
+	return names
+}
+
+// The next test of the node's paths is 30 s away, so only gossip can raise the suspicion in time.
+func TestGossipGetsACutOffNodeItsVerdictWithin25Seconds(t *testing.T) {
+	for name, l := range map[string]layout{
+		"only the leader's list shows it": {nodes: 6},
+		"only the agents' probes show it": {nodes: 6, coordinatorBridges: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, l, func(j *judge) {
+				j.change("one source of suspicion", func() {
+					j.agentsNameNoSuspects = !l.coordinatorBridges
+					j.noFalseDeaths = true
+				})
+				j.setRules(between([]int{1}, []int{0, 2, 3, 4, 5}))
+				j.run(verdictTime)
+				j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{1})
+				if cause := j.histories[1].status.Cause; !strings.Contains(cause, "gossip") || !strings.Contains(cause, "n0, n2, n3, n4 and n5") {
+					j.failf("the cause %q lacks the evidence of gossip or the witnesses", cause)
+				}
+			})
+		})
+	}
+}
+
+func TestPodsLeaveAPartitionedNodeAlthoughTheLeaderKeepsChanging(t *testing.T) {
+	scenario(t, layout{nodes: 6}, func(j *judge) {
+		j.setRules(between([]int{0}, span(1, 5)))
+		j.run(verdictTime)
+		for range 4 {
+			j.takeOver(6)
+			j.run(10 * time.Second)
+			j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{0})
+		}
+		if left := j.podsOn("n0"); len(left) > 0 {
+			j.failf("%v are still on the node", left)
+		}
+		for move := range store.AllOf[*spec.Failover](j.cache.View(), store.Failovers) {
+			if move.Cause != string(spec.VerdictPartitioned) {
+				j.failf("the move of %s has the cause %s", move.Pod, move.Cause)
+			}
+		}
+	})
+}
+
+func TestPodsKeepRunningOnAPartitionedNodeIfNoOtherHasRoom(t *testing.T) {
+	scenario(t, layout{nodes: 4, maxPods: 2}, func(j *judge) {
+		j.setRules(between([]int{0}, span(1, 3)))
+		j.run(90 * time.Second)
+		j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{0})
+		if left := j.podsOn("n0"); len(left) != 2 {
+			j.failf("only %v are still on the node", left)
+		}
+	})
+}
+
+func TestOnePeerThatReachesANodeKeepsItReady(t *testing.T) {
+	scenario(t, layout{nodes: 12}, func(j *judge) {
+		j.setRules(between([]int{0}, span(2, 11)))
+		j.run(2 * time.Minute)
+		if j.seen["Partitioned"] > 0 || !slices.Contains(j.blocked(), 0) {
+			j.failf("the nodes had %d verdicts, and %v are blocked; want only conditions", j.seen["Partitioned"], j.blocked())
+		}
+	})
+}
+
+func TestAFirewallAroundOneNodeGivesOnlyThatNodeACondition(t *testing.T) {
+	scenario(t, layout{nodes: 6}, func(j *judge) {
+		ports := []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP}
+		j.setRules([]rule{{nil, []int{2}, ports, spec.PathSilent}, {[]int{2}, nil, ports, spec.PathSilent}})
+		j.run(2 * time.Minute)
+		j.want("Ready", j.with(spec.VerdictReady), span(0, 5))
+		j.want("blocked", j.blocked(), []int{2})
+		if n := j.seen["NetworkBlocked"]; n != 1 {
+			j.failf("the condition appeared %d times", n)
+		}
+		revision := j.cache.View().Lookup(store.Key{Family: store.NodeStatus, Name: "n2"}).Revision
+		j.takeOver(6)
+		j.run(time.Minute)
+		if j.cache.View().Lookup(store.Key{Family: store.NodeStatus, Name: "n2"}).Revision != revision {
+			j.failf("the next leader has written the same result again")
+		}
+	})
+}
+
+func TestSitesThatHaveNeverReachedEachOtherAreNotPartitioned(t *testing.T) {
+	scenario(t, layout{nodes: 9, rules: between(span(0, 1), span(2, 8))}, func(j *judge) {
+		j.run(2 * time.Minute)
+		j.takeOver(9)
+		j.run(time.Minute)
+		if groups, _ := j.currentTerm().leader.Split(); j.seen["Partitioned"] > 0 || groups != "" {
+			j.failf("%d verdicts, and the groups %q; want neither", j.seen["Partitioned"], groups)
+		}
+	})
+}
+
+func TestATieNamesTheGroupsAndMovesNothing(t *testing.T) {
+	scenario(t, layout{nodes: 6}, func(j *judge) {
+		j.setRules(between(span(0, 2), span(3, 5)))
+		j.run(time.Minute)
+		j.want("Ready", j.with(spec.VerdictReady), span(0, 5))
+		if groups, _ := j.currentTerm().leader.Split(); !strings.HasSuffix(groups, "(n0, n1 and n2), (n3, n4 and n5)") {
+			j.failf("the groups are %q", groups)
+		}
+	})
+}
+
+func TestAnOlderCoordinatorGetsNoVerdictThatItCannotRead(t *testing.T) {
+	scenario(t, layout{nodes: 6}, func(j *judge) {
+		j.change("an older coordinator", func() { j.olderCoordinator = true })
+		j.setRules(between([]int{0}, span(1, 5)))
+		j.run(time.Minute)
+		j.want("Ready", j.with(spec.VerdictReady), span(0, 5))
+	})
+}
+
+func TestPartitionedNodesDoNotFreezeTheFailoverOfAMassLoss(t *testing.T) {
+	// The Partitioned nodes are the only ones in another zone than the dead ones, so they would be the witnesses.
+	scenario(t, layout{nodes: 9, zoneOf: func(i int) string { return []string{"a", "b"}[min(1, i/2)] }}, func(j *judge) {
+		j.setRules(between(span(0, 1), span(2, 8)))
+		j.run(verdictTime)
+		j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{0, 1})
+		for _, i := range span(2, 5) {
+			j.powerOff(j.nodes[i])
+		}
+		j.run(6 * time.Second)
+		if left := j.podsOn("n3"); slices.Contains(left, "web-n3") {
+			j.failf("%v are still on a dead node; frozen: %q", left, j.currentTerm().leader.Frozen())
+		}
+	})
+}
+
+func TestMostMachinesDieAtOnceAndAllAreLostWithinSeconds(t *testing.T) {
+	for name, rules := range map[string][]rule{"open": nil, "without UDP": {{nil, nil, []spec.NodePath{spec.PathGossipUDP}, spec.PathSilent}}} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, layout{nodes: 30, rules: rules}, func(j *judge) {
+				for _, i := range span(0, 15) {
+					j.powerOff(j.nodes[i])
+				}
+				j.run(4 * time.Second)
+				j.want("Lost", j.with(spec.VerdictLost), span(0, 15))
+			})
+		})
+	}
+}
+
+func TestADeadMachineIsLostAtOnceAfterATakeoverWithOlderAgents(t *testing.T) {
+	scenario(t, layout{nodes: 5, old: 5}, func(j *judge) {
+		j.powerOff(j.nodes[0])
+		j.takeOver(5)
+		j.run(3 * time.Second)
+		j.want("Lost", j.with(spec.VerdictLost), []int{0})
+	})
+}
+
+func TestAHungAgentBehindABlockedGuardKeepsItsPodsUntilItsLeaseExpires(t *testing.T) {
+	scenario(t, layout{nodes: 4, rules: []rule{{nil, nil, []spec.NodePath{spec.PathGuard}, spec.PathSilent}}}, func(j *judge) {
+		j.run(10 * time.Second)
+		j.powerOff(j.nodes[0]) // from outside, that looks the same
+		j.run(leaseTTL)
+		j.want("Unreachable", j.with(spec.VerdictUnreachable), []int{0})
+		j.run(4 * time.Second)
+		j.want("Lost", j.with(spec.VerdictLost), []int{0})
+	})
+}
