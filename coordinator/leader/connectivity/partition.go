@@ -20,8 +20,8 @@ const (
 	// samplePerOutsider is how many random nodes a survey needs for each node outside the largest group. If a third of the mesh is
 	// outside, one sample in 400,000 has none of it. If it has some, the next sample is larger, up to the whole mesh.
 	samplePerOutsider = 32
-	// minSample is the number of random nodes in a survey that expects no outsider.
-	minSample = 6
+	// minSample is the number of random nodes in a survey that expects no outsider. Most of them must be on the larger side of a cut.
+	minSample = 16
 	// Unless a verdict is waiting, the pause after a survey is pausePerQuestion for each of its questions, within these bounds.
 	minSurveyPause, maxSurveyPause, pausePerQuestion = time.Second, 30 * time.Second, 5 * time.Millisecond
 )
