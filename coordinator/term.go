@@ -41,6 +41,7 @@ import (
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/wire"
 )
 
 // term contains the components that live for one term of leadership. Each term builds them from the store, so nothing from the time
@@ -270,18 +271,31 @@ func (t *term) buildLeader() {
 	if !t.lastLeader.IsZero() {
 		cfg.LastLeader = t.now() - time.Since(t.lastLeader)
 	}
-	askInSession := func(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
-		return t.dispatch.TestPaths(ctx, witness, test) // the dispatch is built after the leader
-	}
 	t.leader = leader.New(cfg, leader.Deps{
 		Store: t.store, Cache: t.cache, Fleet: t.fleet, Leases: t.leases, Restored: t.restore, Suffix: manifest.NameSuffix,
 		FenceStorage: storageFence(t.cfg.StorageFenceCommand),
-		TestPaths:    t.gossip.TestPaths, AskInSession: askInSession, AskByGossip: t.gossip.AskToPoll, Rejoin: t.gossip.Rejoin,
+		TestPaths:    t.gossip.TestPaths, AskInSession: t.askInSession, AskByGossip: t.gossip.AskToPoll, Rejoin: t.gossip.Rejoin,
 		GossipName: t.cfg.Name, GossipAddress: t.gossip.Address(), HasOlderCoordinator: t.followers.HasOlderBuild,
 		Member: func(node string) string { return string(t.gossip.State(node)) }, Certain: t.elected.Certain, QueueBehindAgents: t.gate.Wait,
 		IsLocal: isLocal, Wakeup: wakeup, RestartsDeferred: t.restarts.DeferralReason, StandbyChanged: t.sessions.Wake,
 		Coordinators: t.followers.Reachable, Events: t.recorder, Metrics: t.metrics, Traces: t.traces, Log: t.log,
 	})
+}
+
+// askInSession implements leader.WitnessFunc. If the witness cannot serve the request, the report is empty.
+func (t *term) askInSession(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
+	report := &spec.PathReport{}
+	ask := &agentv1.Ask{Question: &agentv1.Ask_PathTest{PathTest: wire.PathTestToProto(test)}}
+	err := t.dispatch.Ask(ctx, witness, ask, func(answer *agentv1.AnswerRequest) (err error) {
+		if answer.GetPathReport() != nil {
+			report, err = wire.PathReportFromProto(answer.GetPathReport())
+		}
+		return err
+	})
+	if err != nil {
+		return spec.PathReport{}, err
+	}
+	return *report, nil
 }
 
 // buildSessions builds the gRPC service that agents connect to.

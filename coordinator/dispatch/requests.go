@@ -13,9 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
 )
 
 const (
@@ -69,23 +67,6 @@ func newRequestTable() *requestTable { return &requestTable{open: map[uint64]*re
 // callback fails, or ctx is canceled. It returns ErrNoSession if the node has no session, or if the session ends.
 func (d *Dispatch) Ask(ctx context.Context, node string, ask *agentv1.Ask, take func(*agentv1.AnswerRequest) error) error {
 	return d.roundTrip(ctx, node, ask, nil, func(piece proto.Message) error { return take(piece.(*agentv1.AnswerRequest)) })
-}
-
-// TestPaths has a node test the paths to another machine. The node must have NodeInfo.TestsPaths. The errors are those of [Dispatch.Ask].
-// If the node cannot serve the request, the report is empty.
-func (d *Dispatch) TestPaths(ctx context.Context, node string, test *spec.PathTest) (spec.PathReport, error) {
-	report := &spec.PathReport{}
-	ask := &agentv1.Ask{Question: &agentv1.Ask_PathTest{PathTest: wire.PathTestToProto(test)}}
-	err := d.Ask(ctx, node, ask, func(answer *agentv1.AnswerRequest) (err error) {
-		if answer.GetPathReport() != nil {
-			report, err = wire.PathReportFromProto(answer.GetPathReport())
-		}
-		return err
-	})
-	if err != nil {
-		return spec.PathReport{}, err
-	}
-	return *report, nil
 }
 
 // Exec sends a request to a node like [Dispatch.Ask], and also streams input to the node. It is used for exec, port forwarding
