@@ -170,6 +170,9 @@ func (a *API) whyStaysPartitioned(p *fleet.Pod) string {
 	if why := p.PartitionStayReason(); why != "" {
 		return why
 	}
+	if why := a.deps.Leader.Frozen(); why != "" {
+		return "failover is frozen: " + why
+	}
 	if why := a.deps.Leader.ExplainMove(p); why != "" {
 		return "the pod fits on no other node: " + why
 	}
