@@ -309,6 +309,9 @@ func (n *Net) syncRules() error {
 			drop(to(h), random(h.drop))
 		}
 	}
+	for _, r := range n.firewall {
+		conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: n.compile(r)})
+	}
 	return conn.Flush()
 }
 

@@ -1,7 +1,7 @@
 // Package simhost simulates machines for tests and load tests. A host is a set of Linux namespaces, connected to the other hosts by
-// a bridge. Callers can run any program in a host (enter.go), power it off (simhost.go), and cut its link or drop its packets
-// (network.go). Hosts share the real machine's clock and file system, except for /run, /proc and parts of /sys. Go tests should
-// use package simhosttest.
+// a bridge. Callers can run any program in a host (enter.go), power it off (simhost.go), cut its link or drop its packets
+// (network.go), and block single ports (firewall.go). Hosts share the real machine's clock and file system, except for /run, /proc
+// and parts of /sys. Go tests should use package simhosttest.
 //
 // Hosts disappear even if the creating process is killed. Each host's init process then exits, and the kernel removes its
 // processes, mounts and links. Only cgroups remain, until the next call of Sweep.
@@ -49,9 +49,10 @@ type Net struct {
 	links    *netlink.Handle // a netlink connection in bridgeNS
 	bridge   int
 
-	mu     sync.Mutex
-	hosts  map[string]*host
-	oneWay map[[2]string]bool
+	mu       sync.Mutex
+	hosts    map[string]*host
+	oneWay   map[[2]string]bool
+	firewall []Rule
 }
 
 // host is one simulated machine. It may be powered off.

@@ -222,6 +222,49 @@ func TestCutOneWayBlocksOnlyOneDirection(t *testing.T) {
 	}
 }
 
+func TestFirewallDropsOnlyMatchingPackets(t *testing.T) {
+	short(t)
+	n := newNetwork(t, "a", "b", "c")
+	var in, out net.PacketConn
+	n.check(n.Do("b", func() (err error) {
+		in, err = net.ListenPacket("udp4", n.Address("b")+":2000")
+		return err
+	}), "listen on b")
+	defer in.Close()
+	n.check(n.Do("a", func() (err error) {
+		out, err = net.ListenPacket("udp4", n.Address("a")+":1000")
+		return err
+	}), "listen on a")
+	defer out.Close()
+	const size, headers = 500, 28
+	exact := simhost.Rule{From: "a", To: "b", Protocol: simhost.UDP, Port: 2000, SourcePort: 1000, LargerThan: size - 1}
+	for _, tc := range []struct {
+		rules   []simhost.Rule
+		arrives bool
+	}{
+		{[]simhost.Rule{{}}, false},
+		{[]simhost.Rule{exact}, false},
+		{[]simhost.Rule{{From: "b"}, {To: "c"}, {Protocol: simhost.TCP}, {LargerThan: size}}, true},
+		{[]simhost.Rule{{Protocol: simhost.UDP, Port: 1000}, {Protocol: simhost.UDP, SourcePort: 2000}}, true},
+		{[]simhost.Rule{{To: "b", Allow: true}, exact}, true},
+		{[]simhost.Rule{exact, {Allow: true}}, false},
+		{nil, true},
+	} {
+		n.SetFirewall(tc.rules...)
+		_, err := out.WriteTo(make([]byte, size-headers), in.LocalAddr())
+		n.check(err, "send from a")
+		timeout := 100 * time.Millisecond
+		if tc.arrives {
+			timeout = 10 * time.Second
+		}
+		_ = in.SetReadDeadline(time.Now().Add(timeout)) // cannot fail on an open socket
+		_, _, err = in.ReadFrom(make([]byte, size))
+		if arrived := err == nil; arrived != tc.arrives {
+			t.Errorf("with the rules %+v, the datagram arrives: %v, want %v", tc.rules, arrived, tc.arrives)
+		}
+	}
+}
+
 // datagrams sends the given number of UDP packets from one host to another and returns how many arrive.
 func (n *network) datagrams(from, to string, count int) int {
 	n.t.Helper()

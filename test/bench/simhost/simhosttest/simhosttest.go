@@ -94,6 +94,12 @@ func (n *Net) Drop(name string, share float64) {
 	n.check(n.Net.Drop(name, share))
 }
 
+// SetFirewall replaces the rules of the bridge's firewall.
+func (n *Net) SetFirewall(rules ...simhost.Rule) {
+	n.t.Helper()
+	n.check(n.Net.SetFirewall(rules...))
+}
+
 // Heal undoes Cut, CutOneWay and Drop.
 func (n *Net) Heal(name string) {
 	n.t.Helper()
