@@ -48,6 +48,7 @@ Ctrl-C prints the completed rounds and exits with status 1. The cluster is remov
 	f.IntVar(&cfg.Rounds, "rounds", cfg.Rounds, fmt.Sprintf("rounds per kind of loss, 1 to %d", failover.MaxRounds))
 	f.StringSliceVar(&cfg.Kinds, "kinds", cfg.Kinds,
 		"kinds of loss: "+strings.Join(failover.LossKinds, ", ")+" (default: all; cut only as root)")
+	f.BoolVar(&cfg.BlockUDP, "block-udp", false, "drop all UDP packets between the machines (needs the kind cut)")
 	f.Uint64Var(&cfg.Seed, "seed", cfg.Seed, "random seed for the choice of nodes and times")
 	f.StringVar(&cfg.Muster, "muster", "bin/muster", "path of the muster binary")
 	o.ReportFlag(cmd)

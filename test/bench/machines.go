@@ -160,6 +160,9 @@ func (m *machines) Cut(_ context.Context, node string, onFault func()) error {
 // Heal reconnects a node that Cut has disconnected.
 func (m *machines) Heal(node string) error { return m.hosts.Heal(node) }
 
+// BlockUDP drops all UDP packets between the simulated hosts.
+func (m *machines) BlockUDP() error { return m.hosts.SetFirewall(simhost.Rule{Protocol: simhost.UDP}) }
+
 // Boot starts the agent of a killed node again.
 func (m *machines) Boot(node string) error {
 	m.started[node] = time.Now()

@@ -56,6 +56,8 @@ type Machines interface {
 	Boot(node string) error
 	Wake(node string) error
 	Heal(node string) error
+	// BlockUDP drops all UDP packets between the machines. It requires a network namespace per node.
+	BlockUDP() error
 	// RestartExited restarts agents that exited unexpectedly.
 	RestartExited() error
 	// Stop shuts the cluster down. It may be called after Start has failed.
@@ -150,6 +152,8 @@ type failover struct {
 	lost string
 	// detectedAt is when the API first showed the lost node as not Ready, on the monotonic clock. It is 0 until then.
 	detectedAt time.Duration
+	// lostAt is like detectedAt, for the verdict Lost.
+	lostAt time.Duration
 	// doubled counts how often two instances of a fenced pod ran at the same time, in all completed rounds.
 	doubled int
 }
@@ -168,6 +172,11 @@ func (f *failover) run(ctx context.Context) error {
 	}
 	if err := f.send(message{Activity: fmt.Sprintf("starting %d agents", f.job.Agents)}); err != nil {
 		return err
+	}
+	if f.job.BlockUDP {
+		if err := f.machines.BlockUDP(); err != nil {
+			return err
+		}
 	}
 	var err error
 	if f.conn, err = f.machines.Start(ctx); err != nil {
@@ -278,6 +287,9 @@ func (f *failover) updateNode(n *musterv1.Node, at time.Duration) {
 	f.nodes[name] = n
 	if name == f.lost && f.detectedAt == 0 && n.GetStatus().GetVerdict() != musterv1.NodeVerdict_NODE_VERDICT_READY {
 		f.detectedAt = at
+	}
+	if name == f.lost && f.lostAt == 0 && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_LOST {
+		f.lostAt = at
 	}
 }
 
@@ -444,6 +456,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 		}
 		f.lost = node
 		f.detectedAt = 0
+		f.lostAt = 0
 		begun = monotonic()
 	}
 	inject, undo := f.machines.Kill, f.machines.Boot
@@ -481,8 +494,8 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 				pending = append(pending, m.name)
 			}
 		}
-		if f.detectedAt == 0 {
-			pending = append(pending, node+" is still Ready")
+		if f.lostAt == 0 {
+			pending = append(pending, node+" is not Lost")
 		}
 		return strings.Join(pending, ", "), nil
 	})
@@ -496,6 +509,7 @@ func (f *failover) round(ctx context.Context, r *rand.Rand, n int, kind string) 
 	}
 	f.mu.Lock()
 	loss.Detected = since(f.detectedAt)
+	loss.Lost = since(f.lostAt)
 	f.lost = ""
 	for _, m := range moves {
 		loss.Moves = append(loss.Moves, Move{

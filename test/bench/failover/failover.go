@@ -39,6 +39,8 @@ type Config struct {
 	Rounds int
 	// Kinds is a subset of LossKinds. It defaults to all faults that the current user can inject.
 	Kinds []string
+	// BlockUDP drops all UDP packets between the machines. It requires LossCut among the Kinds.
+	BlockUDP bool
 	// Seed determines which nodes fail, and when.
 	Seed uint64
 	// Muster is the path of the binary that the servers run.
@@ -67,6 +69,9 @@ func (c *Config) check() error {
 		c.Kinds = []string{LossKill, LossHang}
 	case len(c.Kinds) == 0:
 		c.Kinds = LossKinds
+	}
+	if c.BlockUDP && !needsHosts(c.Kinds) {
+		return fmt.Errorf("block-udp: needs a network namespace per node: run as root, with %s among the kinds", LossCut)
 	}
 	return errors.Join(harness.CheckRange("agents", c.Agents, MinAgents, MaxAgents), harness.CheckRange("pods", c.Pods, 1, MaxPods),
 		harness.CheckRange("rounds", c.Rounds, 1, MaxRounds))
@@ -108,7 +113,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (result *Result
 	result = &Result{
 		Test: "failover", Version: version.Version, Agents: cfg.Agents, Pods: cfg.Pods,
 		Rounds: cfg.Rounds, Lease: leaseTTL.Seconds(), Seed: cfg.Seed,
-		Hosts: needsHosts(cfg.Kinds),
+		Hosts: needsHosts(cfg.Kinds), BlockUDP: cfg.BlockUDP,
 	}
 	all := cfg.Rounds * len(cfg.Kinds)
 	failed := result.collect(p, all, progress)

@@ -40,7 +40,9 @@ type Result struct {
 	Lease  float64 `json:"lease_seconds"`
 	Seed   uint64  `json:"seed"`
 	// Hosts is true if the coordinator and each agent had their own network namespace, and false if they shared the loopback interface.
-	Hosts       bool `json:"hosts"`
+	Hosts bool `json:"hosts"`
+	// BlockUDP is true if all UDP packets between the machines were dropped.
+	BlockUDP    bool `json:"block_udp"`
 	Interrupted bool `json:"interrupted"`
 	// Doubled counts how often two instances of a fenced pod ran at the same time. It must be 0.
 	Doubled int `json:"doubled_writers"`
@@ -79,6 +81,8 @@ type Loss struct {
 	Node string `json:"node"`
 	// Detected is the time from the fault until the API showed the node as not Ready, in ms.
 	Detected float64 `json:"shown_ms"`
+	// Lost is the time from the fault until the API showed the node as Lost, in ms.
+	Lost float64 `json:"lost_ms"`
 	// Doubled counts how often two instances of a fenced pod ran at the same time. It includes pods that did not move.
 	Doubled int `json:"doubled_writers"`
 	// Busy is the machine's CPU utilization while the pods moved, from 0 to 1.
@@ -167,9 +171,17 @@ func (r *Result) Notes() string {
 	if r.Hosts {
 		where = "on separate hosts"
 	}
+	if r.BlockUDP {
+		where += " without UDP"
+	}
 	fmt.Fprintf(&b, "times are since the fault; %d agents %s, %d pods per class, %d rounds per fault, lease %gs, seed %d\n",
 		r.Agents, where, r.Pods, r.Rounds, r.Lease, r.Seed)
 	fmt.Fprintf(&b, "concurrent instances: %d of fenced pods (must be 0), %d of fast pods (allowed)\n", r.Doubled, r.Overlapped)
+	for _, kind := range LossKinds {
+		if lost := r.timesUntilLost(kind); len(lost) > 0 {
+			fmt.Fprintf(&b, "%s until Lost (P50 P95 MAX): %s\n", kind, nearestRanks(lost).text())
+		}
+	}
 	busy := 0
 	for _, l := range r.Losses {
 		if l.Busy > overloadThreshold {
@@ -187,6 +199,15 @@ func (r *Result) Notes() string {
 		fmt.Fprintf(&b, "%s: %s\n", row[0], row[1])
 	}
 	return b.String()
+}
+
+func (r *Result) timesUntilLost(kind string) (times []float64) {
+	for _, l := range r.Losses {
+		if l.Kind == kind {
+			times = append(times, l.Lost)
+		}
+	}
+	return times
 }
 
 //go:embed report.html
