@@ -136,12 +136,19 @@ spec:
 // requestsDuring starts a request every 10 ms while the callback runs. The hosts take turns sending the requests. It returns the
 // number of requests, and the errors keyed by the request's start time.
 func (c serviceCluster) requestsDuring(address string, hosts []string, do func()) (sent int, failed map[time.Time]error) {
+	return c.requestsEvery(10*time.Millisecond, address, hosts, do)
+}
+
+// requestsEvery is like requestsDuring, with another interval.
+func (c serviceCluster) requestsEvery(
+	interval time.Duration, address string, hosts []string, do func(),
+) (sent int, failed map[time.Time]error) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	failed = map[time.Time]error{}
 	ctx, stop := context.WithCancel(c.t.Context())
 	wg.Go(func() {
-		for tick := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-tick {
+		for tick := time.Tick(interval); ctx.Err() == nil; <-tick {
 			host, start := hosts[sent%len(hosts)], time.Now()
 			sent++
 			wg.Go(func() {
