@@ -284,7 +284,7 @@ func TestABlockedPathIsNamedWithItsPortAndRemedy(t *testing.T) {
 		},
 		{
 			func(r *Round) { r.FromWitnesses[slices.Index(r.Witnesses, "2")].GossipUDP = spec.PathSmallOnly },
-			"UDP port 7702 (gossip) answers only small packets from 2: correct the MTU", Evidence{},
+			"UDP port 7702 (gossip) answers only small packets from some nodes, such as 2: correct the MTU", Evidence{},
 		},
 	} {
 		f := newFleet(4, 1, nil)

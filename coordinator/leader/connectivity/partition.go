@@ -282,7 +282,7 @@ func describeCut(n *Node, witnesses []*surveyed) string {
 	case gossip == "":
 		gossip = "a test of its paths has failed"
 	}
-	return fmt.Sprintf("it renews its lease, but %s, and the witnesses %s reach it on no path", gossip, listNames(namesOf(witnesses)))
+	return fmt.Sprintf("the witnesses %s get no answer from it, although it renews its lease; %s", listNames(namesOf(witnesses)), gossip)
 }
 
 func namesOf(nodes []*surveyed) []string {

@@ -90,7 +90,7 @@ func describeTesters(entries []spec.BlockedPath) string {
 		case spec.FromNodes:
 			testers = append(testers, "other nodes")
 		default:
-			testers = append(testers, blocked.Witnesses...)
+			testers = append(testers, "some nodes, such as "+listNames(blocked.Witnesses))
 		}
 	}
 	return english.WordSeries(testers, "and")
