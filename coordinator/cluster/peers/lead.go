@@ -339,11 +339,22 @@ func (f *Followers) Reachable() (addresses []string) {
 	return addresses
 }
 
-// HasOlderBuild reports whether a coordinator can't read the verdict Partitioned, according to its last response in this term. Such a
-// coordinator exits when it finds that verdict in the store.
+// HasOlderBuild reports whether a coordinator may be unable to read the verdict Partitioned. Such a coordinator exits when it finds that
+// verdict in the store. Its last response in this term decides. Without one, any other version than the leader's counts as older.
 func (f *Followers) HasOlderBuild() bool {
-	isOlder := func(s status) bool { return s.HeartbeatResponse != nil && !s.GetReadsPartitioned() }
-	return slices.ContainsFunc(f.statuses(), isOlder)
+	all := f.statuses()
+	ownVersion := ""
+	for _, s := range all {
+		if s.self {
+			ownVersion = s.Version
+		}
+	}
+	return slices.ContainsFunc(all, func(s status) bool {
+		if s.HeartbeatResponse != nil {
+			return !s.GetReadsPartitioned()
+		}
+		return s.Version != "" && s.Version != ownVersion
+	})
 }
 
 // supervise promotes learners and hands over, until ctx ends.

@@ -303,3 +303,14 @@ func TestFollowerIsAnOlderBuildUntilItAnswersAsANewOne(t *testing.T) {
 		}
 	})
 }
+
+func TestASilentFollowerOfAnotherVersionCountsAsAnOlderBuild(t *testing.T) {
+	inCluster(t, "dead ok", func(w *world) {
+		other := member(2)
+		other.Version = "0"
+		w.edit(func(r *Roster) { r.put(other) })
+		f := w.lead()
+		sleep(2 * maxSilence)
+		w.equal("before its first response", f.HasOlderBuild(), true)
+	})
+}
