@@ -135,7 +135,7 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 func factsOf(now time.Duration, n *fleet.Node, s *failover.Signals) connectivity.Facts {
 	facts := connectivity.Facts{
 		Zone: s.Domain, Local: s.Local, Renewing: s.OnTime(now), Member: s.Member,
-		TestsPaths: n.Info != nil && n.Info.TestsPaths, HasPodNetwork: hasPodNetwork(n),
+		TestsPaths: n.Info != nil && n.Info.TestsPaths, PodsReachable: !n.InNetwork() || hasPodNetwork(n),
 	}
 	facts.Lost = s.Stored == spec.VerdictLost && !facts.Renewing
 	if facts.Renewing && !s.Resumed && n.Lease != nil {
@@ -151,7 +151,6 @@ func addConnectivity(s *failover.Signals, state *connectivity.Node) {
 	s.CutOffFromNodes = state.CutOff()
 	evidence := state.Evidence()
 	s.SilenceIsVoid = evidence.SilenceIsVoid
-	s.NeverReached = evidence.NeverReached
 	if evidence.RefusalIsVoid && s.Guard == failover.GuardRefused {
 		s.Guard = failover.GuardSilent
 	}
@@ -187,6 +186,8 @@ func (t *loop) describe(now time.Duration, n *fleet.Node) failover.Signals {
 		s.StoredFrozen = st.Frozen
 		s.StoredSince = st.Since
 		s.StoredPaths = st.Paths
+		s.StoredPartition = st.Partition
+		s.StoredPartitionTime = st.PartitionTime
 	}
 	return s
 }

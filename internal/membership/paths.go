@@ -183,22 +183,20 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.
 	e := efforts[t.Mode]
 	pods, _ := netip.ParsePrefix(t.PodCIDR) // the zero value means no pod network
 	ping := func(fullSize bool) attempt {
-		return func(ctx context.Context) spec.PathOutcome {
-			if m.deps.PingPods == nil || !pods.IsValid() {
-				return spec.PathUntested
-			}
-			return m.deps.PingPods(ctx, pods, fullSize, e.timeout)
-		}
+		return func(ctx context.Context) spec.PathOutcome { return m.deps.PingPods(ctx, pods, fullSize, e.timeout) }
 	}
-	if t.Mode == spec.TestEach {
+	sharePodNetwork := m.deps.PingPods != nil && pods.IsValid()
+	switch {
+	case sharePodNetwork && t.Mode == spec.TestEach:
 		return repeatLargeFirst(ctx, e.datagrams, ping(true), ping(false))
+	case sharePodNetwork:
+		return repeat(ctx, e.connections, ping(false))
 	}
-	return repeat(ctx, e.connections, func(ctx context.Context) spec.PathOutcome {
-		if outcome := ping(false)(ctx); outcome != spec.PathUntested {
-			return outcome
-		}
-		return m.connectToNode(t.Address, e.timeout)
-	})
+	outcome := repeat(ctx, e.connections, func(context.Context) spec.PathOutcome { return m.connectToNode(t.Address, e.timeout) })
+	if outcome == spec.PathSilent && t.Mode == spec.TestEach {
+		return spec.PathUntested // muster does not need this port, so a firewall that drops it is no fault
+	}
+	return outcome
 }
 
 // connectToNode replaces the test over the pod network if one of the two nodes is not part of it. The target's pods then use the

@@ -169,6 +169,10 @@ type NodeStatus struct {
 	Frozen bool
 	// Paths is nil until the node's paths have been tested.
 	Paths *NodePaths `json:",omitempty"`
+	// Partition is the evidence for the verdict Partitioned, and PartitionTime is when the node got it. Both stay while the node has
+	// another verdict because its agent is away.
+	Partition     string    `json:",omitempty"`
+	PartitionTime time.Time `json:",omitzero"`
 }
 
 // Binding is the record that assigns a pod to a node. The epoch of a binding is the store revision at which the record was

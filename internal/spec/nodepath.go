@@ -13,7 +13,8 @@ const (
 	PathGuard     NodePath = "guard"
 	PathGossipUDP NodePath = "gossip-udp"
 	PathGossipTCP NodePath = "gossip-tcp"
-	// PathPodNetwork leads from a pod's address on one node to a pod's address on another.
+	// PathPodNetwork leads from a pod's address on one node to a pod's address on another. Without a pod network, it leads to the
+	// node's own address.
 	PathPodNetwork NodePath = "pod-network"
 )
 
@@ -124,6 +125,8 @@ type BlockedPath struct {
 type NodePaths struct {
 	// Mesh identifies the set of nodes between which paths have worked. It is empty if no other node has ever reached this one.
 	Mesh string
+	// PodsReached is true if PathPodNetwork has ever worked.
+	PodsReached bool
 	// Blocked has the paths that do not work. If there is one, the node has the condition NetworkBlocked.
 	Blocked []BlockedPath
 	// Message describes Blocked, with the ports and the remedy.
@@ -138,7 +141,8 @@ func (p *NodePaths) Equal(other *NodePaths) bool {
 	samePath := func(a, b BlockedPath) bool {
 		return a.Path == b.Path && a.Direction == b.Direction && a.Outcome == b.Outcome && slices.Equal(a.Witnesses, b.Witnesses)
 	}
-	return p.Mesh == other.Mesh && p.Message == other.Message && slices.EqualFunc(p.Blocked, other.Blocked, samePath)
+	sameHistory := p.Mesh == other.Mesh && p.PodsReached == other.PodsReached
+	return sameHistory && p.Message == other.Message && slices.EqualFunc(p.Blocked, other.Blocked, samePath)
 }
 
 // Cause returns a key that is the same for all nodes on which the same paths fail in the same way, such as "guard/silent". It returns

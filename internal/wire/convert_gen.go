@@ -647,6 +647,8 @@ func (c *decoding) nodeStatus(context *parser, source *v11.NodeStatus) *spec.Nod
 		specNodeStatus.Member = decodeMemberState(context, (*source).Member)
 		specNodeStatus.Frozen = (*source).Frozen
 		specNodeStatus.Paths = c.pMusterv1NodePathsToPSpecNodePaths((*source).Paths, context)
+		specNodeStatus.Partition = (*source).Partition
+		specNodeStatus.PartitionTime = decodeTime(context, (*source).PartitionTime)
 		pSpecNodeStatus = &specNodeStatus
 	}
 	return pSpecNodeStatus
@@ -1396,6 +1398,7 @@ func (c *decoding) pMusterv1NodePathsToPSpecNodePaths(source *v11.NodePaths, con
 	if source != nil {
 		var specNodePaths spec.NodePaths
 		specNodePaths.Mesh = (*source).Mesh
+		specNodePaths.PodsReached = (*source).PodsReached
 		if (*source).Blocked != nil {
 			specNodePaths.Blocked = make([]spec.BlockedPath, len((*source).Blocked))
 			for i := 0; i < len((*source).Blocked); i++ {
@@ -3099,6 +3102,8 @@ func (c *encoding) nodeStatus(source *spec.NodeStatus) *v11.NodeStatus {
 		musterv1NodeStatus.Member = encodeMemberState((*source).Member)
 		musterv1NodeStatus.Frozen = (*source).Frozen
 		musterv1NodeStatus.Paths = c.pSpecNodePathsToPMusterv1NodePaths((*source).Paths)
+		musterv1NodeStatus.Partition = (*source).Partition
+		musterv1NodeStatus.PartitionTime = encodeTime((*source).PartitionTime)
 		pMusterv1NodeStatus = &musterv1NodeStatus
 	}
 	return pMusterv1NodeStatus
@@ -3318,6 +3323,7 @@ func (c *encoding) pSpecNodePathsToPMusterv1NodePaths(source *spec.NodePaths) *v
 			}
 		}
 		musterv1NodePaths.Message = (*source).Message
+		musterv1NodePaths.PodsReached = (*source).PodsReached
 		pMusterv1NodePaths = &musterv1NodePaths
 	}
 	return pMusterv1NodePaths

@@ -21,7 +21,7 @@ var partitionMutants = []mutant{
 	// A pod of the class stay moves.
 	{"partition", "coordinator/leader/partition.go", `p.PartitionStayReason() != "", `, ``},
 	// Partitioned nodes count as witnesses of a mass loss, which they can't confirm.
-	{"partition", "coordinator/leader/failover/freeze.go", ` && !s.CutOffFromNodes`, ``},
+	{"partition", "coordinator/leader/failover/freeze.go", `return !s.CutOffFromNodes`, `return true`},
 	// The silence of a blocked guard counts.
 	{"partition", "coordinator/leader/failover/verdict.go", ` && !s.SilenceIsVoid`, ``},
 	// The firewall of a witness gives every other node a condition.

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -235,5 +236,75 @@ func TestAHungAgentBehindABlockedGuardKeepsItsPodsUntilItsLeaseExpires(t *testin
 		j.want("Unreachable", j.with(spec.VerdictUnreachable), []int{0})
 		j.run(4 * time.Second)
 		j.want("Lost", j.with(spec.VerdictLost), []int{0})
+	})
+}
+
+func TestFailoverDoesNotFreezeIfOnlyPartitionedNodesSurvive(t *testing.T) {
+	scenario(t, layout{nodes: 3}, func(j *judge) {
+		j.setRules(between([]int{0}, span(1, 2)))
+		j.run(verdictTime)
+		j.powerOff(j.nodes[1])
+		j.powerOff(j.nodes[2])
+		j.run(5 * time.Second)
+		j.want("Lost", j.with(spec.VerdictLost), []int{1, 2})
+		j.run(reactionTime)
+		j.want("Ready", j.with(spec.VerdictReady), []int{0})
+	})
+}
+
+func TestAMassLossInOneOfTwoSeparateSitesFailsOver(t *testing.T) {
+	for name, dead := range map[string][]int{"a part of it": span(3, 6), "all of it": span(0, 2)} {
+		t.Run(name, func(t *testing.T) {
+			zoneOf := func(i int) string { return []string{"a", "b"}[min(1, i/3)] }
+			scenario(t, layout{nodes: 8, zoneOf: zoneOf, rules: between(span(0, 2), span(3, 7))}, func(j *judge) {
+				j.run(time.Minute)
+				for _, i := range dead {
+					j.powerOff(j.nodes[i])
+				}
+				j.run(30 * time.Second)
+				if name := j.nodes[dead[0]].name; slices.Contains(j.podsOn(name), "web-"+name) {
+					j.failf("pods are still on a dead node; frozen: %q", j.currentTerm().leader.Frozen())
+				}
+			})
+		})
+	}
+}
+
+func TestANodeWhosePodsWereNeverReachedIsNotPartitioned(t *testing.T) {
+	noPings := rule{nil, nil, []spec.NodePath{spec.PathPodNetwork}, spec.PathSilent}
+	scenario(t, layout{nodes: 6, rules: []rule{noPings}}, func(j *judge) {
+		j.setRules(append(between([]int{0}, span(1, 5)), noPings))
+		j.run(time.Minute)
+		j.want("Ready", j.with(spec.VerdictReady), span(0, 5))
+	})
+}
+
+func TestASplitEndsWhenOnlyOneNodeIsLeft(t *testing.T) {
+	for survivor := range 2 {
+		t.Run(fmt.Sprint(survivor), func(t *testing.T) {
+			scenario(t, layout{nodes: 2}, func(j *judge) {
+				j.setRules(between([]int{0}, []int{1}))
+				j.run(verdictTime)
+				j.powerOff(j.nodes[1-survivor])
+				j.run(time.Minute)
+				if groups, _ := j.currentTerm().leader.Split(); groups != "" {
+					j.failf("the leader still reports: %s", groups)
+				}
+			})
+		})
+	}
+}
+
+func TestAVerdictOutlastsATakeoverDuringARestartOfTheAgent(t *testing.T) {
+	scenario(t, layout{nodes: 6}, func(j *judge) {
+		j.setRules(between([]int{0}, span(1, 5)))
+		j.run(verdictTime)
+		j.change("n0 restarts", func() {})
+		j.setState(j.nodes[0], restarting, true)
+		j.run(2 * time.Second)
+		j.takeOver(6)
+		j.setState(j.nodes[0], running, false)
+		j.run(3 * time.Second)
+		j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{0})
 	})
 }

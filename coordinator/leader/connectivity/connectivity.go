@@ -34,8 +34,8 @@ type Facts struct {
 	Member string
 	// TestsPaths is NodeInfo.TestsPaths.
 	TestsPaths bool
-	// HasPodNetwork is true if the node is part of the pod network, and passes its self-test.
-	HasPodNetwork bool
+	// PodsReachable is false while the node is part of the pod network, but has not passed its self-test.
+	PodsReachable bool
 }
 
 // servesTests reports whether the node can be asked over its session to test a path.
@@ -75,9 +75,10 @@ type Tracker struct {
 	dueRounds []*Node
 
 	// troubled has the meshes that need a survey.
-	troubled   set[*mesh]
-	surveying  bool
-	nextSurvey time.Duration
+	troubled  set[*mesh]
+	surveying bool
+	// The next survey begins at nextSurvey. hastenSurvey moves that forward to earliestSurvey.
+	nextSurvey, earliestSurvey time.Duration
 	// splits has the meshes that have fallen into groups.
 	splits set[*mesh]
 }
@@ -147,8 +148,11 @@ func (t *Tracker) changeFacts(n *Node, now time.Duration, facts Facts) {
 	if facts.Session != before.Session {
 		n.tests.restart(now)
 	}
+	if facts.Renewing && facts.Member != before.Member {
+		t.hastenSurvey()
+	}
 	diedInGossip := facts.Member == "dead" && before.Member == "alive"
-	if diedInGossip || facts.HasPodNetwork != before.HasPodNetwork {
+	if diedInGossip || facts.PodsReachable != before.PodsReachable {
 		n.tests.hasten(now)
 	}
 	t.list(n)
@@ -171,8 +175,6 @@ type Evidence struct {
 	RefusalIsVoid bool
 	// SilenceIsVoid is true if a running machine could be just as silent, to the leader's poll and to witnesses.
 	SilenceIsVoid bool
-	// NeverReached is true if other nodes have tried to reach the node, and none has ever succeeded.
-	NeverReached bool
 }
 
 // Evidence returns what the tests of the node's paths imply for a poll.
@@ -188,6 +190,5 @@ func (n *Node) Evidence() Evidence {
 	return Evidence{
 		RefusalIsVoid: n.tests.guardRefused || blocked(spec.PathGuard, spec.FromCoordinator),
 		SilenceIsVoid: !guardWorks || witnessesAreBlind,
-		NeverReached:  blockedForNodes && !n.wasReached,
 	}
 }

@@ -27,7 +27,7 @@ var healthy = Facts{Renewing: true, Session: 1, Member: "alive", TestsPaths: tru
 func newFleet(size int, seed uint64, edit func(i int, f *Facts)) *fleet {
 	f := &fleet{Tracker: NewTracker(rand.New(rand.NewPCG(seed, 0))), now: time.Second}
 	for i := range size {
-		n := f.Node(strconv.Itoa(i), &spec.NodeStatus{Paths: &spec.NodePaths{Mesh: "0"}}, f.now, time.Time{})
+		n := f.Node(strconv.Itoa(i), &spec.NodeStatus{Paths: &spec.NodePaths{Mesh: "0", PodsReached: true}}, f.now, time.Time{})
 		facts := healthy
 		if edit != nil {
 			edit(i, &facts)
@@ -328,5 +328,18 @@ func TestTheSilenceOfADyingNodeIsNoBlockedPath(t *testing.T) {
 	})
 	if got := f.all[0].Evidence(); got != (Evidence{}) {
 		t.Errorf("got %+v, want that all signs count", got)
+	}
+}
+
+func TestALargeStandingCutDoesNotDelayTheNextVerdict(t *testing.T) {
+	f := newFleet(5000, 1, nil)
+	for i := range 200 {
+		f.Suspect("4999", strconv.Itoa(i))
+	}
+	f.survey(15*time.Second, apart(200))
+	f.Suspect("4999", "200")
+	f.survey(18*time.Second, apart(201))
+	if got := len(f.partitioned()); got != 201 {
+		t.Errorf("%d nodes are Partitioned, want 201", got)
 	}
 }

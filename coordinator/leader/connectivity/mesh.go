@@ -15,8 +15,11 @@ type mesh struct {
 	split    split
 }
 
-// participates reports whether the node counts in the surveys of its mesh.
-func (n *Node) participates() bool { return n.wasReached && !n.facts.Lost }
+// participates reports whether the node counts in the surveys of its mesh. If the test of its pods' path has never passed, silence on
+// all paths does not show that its pods get no traffic.
+func (n *Node) participates() bool {
+	return n.tests.record != nil && n.tests.record.PodsReached && !n.facts.Lost
+}
 
 // loadMesh adds a new node to its stored mesh, or to a mesh of its own.
 func (t *Tracker) loadMesh(n *Node, stored *spec.NodePaths) {
@@ -31,18 +34,21 @@ func (t *Tracker) loadMesh(n *Node, stored *spec.NodePaths) {
 	n.mesh.members.add(n)
 }
 
-// link records that a witness has reached a node.
-func (t *Tracker) link(witness, n *Node) {
-	// All nodes reach the leader's machine, so a node on it must not join two sites into one mesh.
-	mayJoinSites := n.facts.Local && n.wasReached
-	if mayJoinSites || witness.removed {
+// link records that a witness has reached a node, and whether it has also reached the node's pods.
+func (t *Tracker) link(witness, n *Node, podsReached bool) {
+	if witness.removed {
 		return
 	}
+	// All nodes reach the leader's machine, so a node on it must not join two sites into one mesh.
+	mayJoinSites := n.facts.Local && n.wasReached
 	n.wasReached = true
-	if witness.mesh != n.mesh {
+	if witness.mesh != n.mesh && !mayJoinSites {
 		t.merge(witness.mesh, n.mesh)
 	}
-	n.tests.setMesh(n.mesh.id)
+	n.tests.update(func(record *spec.NodePaths) {
+		record.Mesh = n.mesh.id
+		record.PodsReached = record.PodsReached || podsReached
+	})
 	t.list(n)
 }
 
@@ -55,7 +61,7 @@ func (t *Tracker) merge(larger, smaller *mesh) {
 		n.mesh = larger
 		larger.members.add(n)
 		if n.wasReached {
-			n.tests.setMesh(larger.id)
+			n.tests.update(func(record *spec.NodePaths) { record.Mesh = larger.id })
 		}
 		t.list(n)
 	}

@@ -24,6 +24,8 @@ const (
 	minSample = 16
 	// Unless a verdict is waiting, the pause after a survey is pausePerQuestion for each of its questions, within these bounds.
 	minSurveyPause, maxSurveyPause, pausePerQuestion = time.Second, 30 * time.Second, 5 * time.Millisecond
+	// surveySpeedup is how much shorter that pause is if gossip has news.
+	surveySpeedup = 6
 )
 
 // partitionState is how far a node is on the way to the verdict Partitioned. A witness that reaches it makes it connected again.
@@ -57,11 +59,11 @@ type partition struct {
 
 // load continues a stored verdict, and its wait. The clock of the previous leader may be wrong, so pods move only after a new survey.
 func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.Time) {
-	if stored.Verdict != spec.VerdictPartitioned {
+	if stored.Partition == "" {
 		return
 	}
-	age := min(max(0, wall.Sub(stored.Since)), MoveAfter)
-	*p = partition{state: partitioned, since: now - age, evidence: stored.Cause}
+	age := min(max(0, wall.Sub(stored.PartitionTime)), MoveAfter)
+	*p = partition{state: partitioned, since: now - age, evidence: stored.Partition}
 }
 
 // interrupt handles a node that does not renew. Its silence then says nothing about the network. A verdict stays.
@@ -73,7 +75,7 @@ func (p *partition) interrupt() {
 	}
 }
 
-// CutOff reports whether a majority of the nodes fails to reach this one. It is then no witness, even before it is Partitioned.
+// CutOff reports whether a majority of the nodes fails to reach this one. It is then the last choice as a witness.
 func (n *Node) CutOff() bool { return n.partition.state >= cutOff }
 
 // Partition returns the evidence for the verdict Partitioned, or "" if the node does not have it.
@@ -97,7 +99,11 @@ func (t *Tracker) Suspect(reporter, suspect string) {
 	}
 	t.suspect(from)
 	t.suspect(to)
+	t.hastenSurvey()
 }
+
+// hastenSurvey shortens the pause after the last survey, because there is news. A large cut that lasts has long pauses.
+func (t *Tracker) hastenSurvey() { t.nextSurvey = min(t.nextSurvey, t.earliestSurvey) }
 
 // suspect includes a node in the next survey of its mesh.
 func (t *Tracker) suspect(n *Node) {
@@ -197,6 +203,8 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 		result = noMajority
 	}
 	mayKeepVerdicts := result != noMajority && !s.hasTooManyVerdicts()
+	// Without a second node or a possible witness, no survey can ever reach a node, so a split would never end.
+	hasNoPeers := s.total < 2 || s.total == s.count(func(n *surveyed) bool { return n.local }).all
 	waiting := false
 	for _, one := range s.nodes {
 		n := one.node
@@ -206,6 +214,9 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 		}
 		if largest != nil {
 			judgeNode(one, largest, result, now)
+		}
+		if hasNoPeers {
+			n.partition = partition{}
 		}
 		if n.partition.state != before {
 			n.tests.hasten(now)
@@ -220,6 +231,7 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 		pause = 0
 	}
 	t.nextSurvey = now + pause
+	t.earliestSurvey = now + max(minSurveyPause, pause/surveySpeedup)
 }
 
 // hasTooManyVerdicts reports whether the Partitioned nodes are no longer a small minority, because other nodes were lost or deleted.

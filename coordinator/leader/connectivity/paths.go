@@ -165,25 +165,14 @@ func (p *pathTests) isBlocked(path spec.NodePath, direction spec.PathDirection) 
 	return blocked != nil && !blocked.Outcome.Reached()
 }
 
-func (p *pathTests) setMesh(id string) {
-	var next spec.NodePaths
+// update changes a copy of the record, and keeps that if it differs. A node about which there is nothing to say has no record, such as the
+// only node of a cluster.
+func (p *pathTests) update(change func(*spec.NodePaths)) {
+	next := &spec.NodePaths{}
 	if p.record != nil {
-		next = *p.record
+		*next = *p.record
 	}
-	next.Mesh = id
-	p.setRecord(&next)
-}
-
-func (p *pathTests) setBlocked(blocked []spec.BlockedPath, ports Ports) {
-	next := spec.NodePaths{Blocked: blocked, Message: describeBlocked(blocked, ports)}
-	if p.record != nil {
-		next.Mesh = p.record.Mesh
-	}
-	p.setRecord(&next)
-}
-
-// setRecord stores nothing for a node about which there is nothing to say, such as the only node of a cluster.
-func (p *pathTests) setRecord(next *spec.NodePaths) {
+	change(next)
 	if next.Mesh == "" && len(next.Blocked) == 0 {
 		next = nil
 	}
@@ -218,7 +207,7 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 		Node: n.Name, Paths: []spec.NodePath{spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP},
 		TestCoordinator: n.facts.TestsPaths && !n.facts.Local, node: n, session: n.facts.Session,
 	}
-	if n.facts.HasPodNetwork {
+	if n.facts.PodsReachable {
 		r.Paths = append(r.Paths, spec.PathPodNetwork)
 	}
 	add := func(s *series) {
@@ -261,7 +250,7 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	}
 	for i, s := range r.series {
 		if r.FromWitnesses[i].Reached() {
-			t.link(s.witness, n)
+			t.link(s.witness, n, r.FromWitnesses[i].PodNetwork.Reached())
 		}
 	}
 	// Failures count only while the node is healthy. Otherwise a dying machine would make its own silence void.
@@ -284,7 +273,10 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	j := judgeRound(r, now)
 	p.unreached = j.unreached
 	p.witnesses = j.witnessesToKeep()
-	p.setBlocked(j.blocked, r.Ports)
+	p.update(func(record *spec.NodePaths) {
+		record.Blocked = j.blocked
+		record.Message = describeBlocked(j.blocked, r.Ports)
+	})
 	switch {
 	case j.unconfirmed, j.untested && p.rounds < startupRounds:
 		p.due = min(p.due, now+retryInterval)

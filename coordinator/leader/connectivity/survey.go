@@ -31,13 +31,15 @@ const (
 	Missed
 )
 
-// AnswerOf converts a witness's report. It is Missed only if the witness could test the guard and both paths of gossip.
+// AnswerOf converts a witness's report. It is Missed only if the witness could test all paths.
 func AnswerOf(report *spec.PathReport) Answer {
-	switch {
-	case report.Reached():
+	if report.Reached() {
 		return Reached
-	case report.Guard == spec.PathUntested, report.GossipUDP == spec.PathUntested, report.GossipTCP == spec.PathUntested:
-		return NoAnswer
+	}
+	for _, path := range spec.AllNodePaths {
+		if report.Outcome(path) == spec.PathUntested {
+			return NoAnswer
+		}
 	}
 	return Missed
 }

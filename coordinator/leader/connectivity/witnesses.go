@@ -24,6 +24,8 @@ type witnessPools struct {
 	renewing, localRenewing pool
 	// These nodes do not renew, but are alive in the gossip. After a takeover, they may not have found the leader yet.
 	gossiping, localGossiping pool
+	// cutOff has the renewing nodes that a majority can't reach. Their silence says little, but without any witness failover would freeze.
+	cutOff pool
 }
 
 // poolOf returns the pool in which the node belongs, or nil.
@@ -31,9 +33,11 @@ func (w *witnessPools) poolOf(n *Node) *pool {
 	f := &n.facts
 	gossips := f.Member == "alive" && !f.Lost
 	switch {
-	case n.CutOff():
-		return nil
 	case !f.servesTests() && f.Member == "": // the leader has no way to ask it
+		return nil
+	case n.CutOff() && f.Renewing:
+		return &w.cutOff
+	case n.CutOff():
 		return nil
 	case f.Renewing && f.Local:
 		return &w.localRenewing
@@ -94,20 +98,17 @@ type Witness struct {
 // A node on the leader's machine shares the leader's network faults, so it is a witness only for that machine.
 func (t *Tracker) Witnesses(target *Node, want int, keep []string) []Witness {
 	c := choice{tracker: t, target: target, want: want}
+	w := &t.witnesses
 	for _, name := range keep {
-		if n := t.nodes[name]; n != nil && c.suits(n) && !c.complete() {
+		if n := t.nodes[name]; n != nil && n.pool != &w.cutOff && c.suits(n) && !c.complete() {
 			c.chosen = append(c.chosen, n)
 		}
 	}
-	w := &t.witnesses
-	for _, pools := range [][]*pool{{&w.renewing, &w.localRenewing}, {&w.gossiping, &w.localGossiping}} {
-		for _, p := range pools {
-			c.drawFromOtherZones(p)
-		}
-		for _, p := range pools {
-			c.drawFrom(p.byZone[target.facts.Zone], want)
-		}
+	c.drawFromPools(&w.renewing, &w.localRenewing)
+	if len(c.chosen) == 0 {
+		c.drawFromPools(&w.cutOff)
 	}
+	c.drawFromPools(&w.gossiping, &w.localGossiping)
 	witnesses := make([]Witness, len(c.chosen))
 	for i, n := range c.chosen {
 		witnesses[i] = Witness{Name: n.Name, Zone: n.facts.Zone, InSession: n.facts.servesTests()}
@@ -127,8 +128,19 @@ func (c *choice) complete() bool { return len(c.chosen) >= c.want }
 
 func (c *choice) suits(n *Node) bool {
 	sharesLeadersFaults := n.facts.Local && !c.target.facts.Local
-	neverConnected := n.wasReached && c.target.wasReached && n.mesh != c.target.mesh && !c.target.facts.Local
+	// Once the target is Lost, its witnesses only confirm a mass loss. If a whole site has died, only other sites can do that.
+	otherMesh := n.wasReached && c.target.wasReached && n.mesh != c.target.mesh
+	neverConnected := otherMesh && !c.target.facts.Local && !c.target.facts.Lost
 	return n != c.target && n.pool != nil && !sharesLeadersFaults && !neverConnected && !slices.Contains(c.chosen, n)
+}
+
+func (c *choice) drawFromPools(pools ...*pool) {
+	for _, p := range pools {
+		c.drawFromOtherZones(p)
+	}
+	for _, p := range pools {
+		c.drawFrom(p.byZone[c.target.facts.Zone], c.want)
+	}
 }
 
 // drawFromOtherZones first takes one witness from each zone, because silence in two zones ends a poll early.

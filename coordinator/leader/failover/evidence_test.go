@@ -82,21 +82,3 @@ func TestAPartitionedNodeKeepsItsPodsOutOfServicesWhileItsAgentRestarts(t *testi
 	f.tick(100 * ms)
 	f.wantState(t, "after the restart", spec.VerdictPartitioned, true)
 }
-
-func TestANodeThatNoWitnessHasEverReachedNeitherConfirmsNorBlocksAMassLoss(t *testing.T) {
-	for neverReached, wantFrozen := range map[int]bool{0: false, 1: false, 3: true} {
-		f := newFleet(6, 1)
-		f.runFor(time.Minute)
-		for i, name := range []string{"n1", "n2", "n3"} {
-			f.cut(name, GuardSilent, "", "", "")
-			s := f.node(name)
-			s.NeverReached = i < neverReached
-			s.SilenceIsVoid = s.NeverReached
-			s.LeaseExpired = true
-		}
-		f.runFor(sec)
-		if frozen := f.plan.Frozen != ""; frozen != wantFrozen {
-			t.Errorf("with %d such nodes: frozen is %v, want %v", neverReached, frozen, wantFrozen)
-		}
-	}
-}

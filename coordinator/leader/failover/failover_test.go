@@ -76,6 +76,7 @@ func (f *fleet) tick(d time.Duration) Plan {
 		s := f.node(name)
 		s.Stored, s.StoredNotReady, s.StoredFrozen = st.Verdict, st.PodsNotReady, st.Frozen
 		s.StoredCause, s.StoredReason = st.Cause, st.UnreachableReason
+		s.StoredPartition = st.Partition
 		f.writes++
 	}
 	return f.plan

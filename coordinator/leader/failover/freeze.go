@@ -94,26 +94,14 @@ func (c *nodeCounts) massLoss() bool {
 
 // confirmLosses reports whether all recent losses are confirmed. It makes the plan ask more witnesses about the unconfirmed ones.
 func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
-	// Nodes on the coordinator's machine share its network faults, so they cannot confirm the loss of another machine.
-	ready, remote := map[string]int{}, map[string]int{}
-	someHaveWitnesses := false
-	for i := range in.Nodes {
-		s := &in.Nodes[i]
-		if s.state.verdict == spec.VerdictReady && !s.CutOffFromNodes {
-			ready[s.Domain]++
-			if !s.Local {
-				remote[s.Domain]++
-			}
-		}
-		if c.recentlyLost[s.Node] && !s.NeverReached {
-			someHaveWitnesses = true
-		}
+	ready, remote := countWitnesses(in, func(s *Signals) bool { return !s.CutOffFromNodes })
+	if len(remote) == 0 {
+		ready, remote = countWitnesses(in, func(*Signals) bool { return true })
 	}
 	all := true
 	for i := range in.Nodes {
 		switch s := &in.Nodes[i]; {
 		case !c.recentlyLost[s.Node]:
-		case s.NeverReached && someHaveWitnesses: // no witness can confirm this loss, so the others decide
 		case s.Local && s.confirmed(ready), !s.Local && s.confirmed(remote):
 			p.Poll[s.Node] = min(p.Poll[s.Node], 1) // the node's loss is already confirmed, so ask at most one witness
 		default:
@@ -122,6 +110,23 @@ func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
 		}
 	}
 	return all
+}
+
+// countWitnesses counts the Ready nodes that may be witnesses, by zone. Nodes on the coordinator's machine share its network faults, so
+// they cannot confirm the loss of another machine. remote omits them.
+func countWitnesses(in *Input, mayWitness func(*Signals) bool) (ready, remote map[string]int) {
+	ready, remote = map[string]int{}, map[string]int{}
+	for i := range in.Nodes {
+		s := &in.Nodes[i]
+		if s.state.verdict != spec.VerdictReady || !mayWitness(s) {
+			continue
+		}
+		ready[s.Domain]++
+		if !s.Local {
+			remote[s.Domain]++
+		}
+	}
+	return ready, remote
 }
 
 // isMassLoss reports whether at least three nodes are lost, and more than a third of the total.
@@ -169,9 +174,6 @@ func (s *Signals) confirmed(readyByZone map[string]int) bool {
 func (s *Signals) confirmedNow(readyByZone map[string]int) bool {
 	if s.Guard == GuardRefused || s.Guard.answered() {
 		return true
-	}
-	if s.NeverReached {
-		return false
 	}
 	all := 0
 	for _, count := range readyByZone {

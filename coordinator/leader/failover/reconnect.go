@@ -74,13 +74,13 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 		n = &node{
 			verdict: s.Stored, cause: s.StoredCause, reason: s.StoredReason, notReady: s.StoredNotReady, since: in.Now, wall: in.Wall,
 			unreachableSince: in.Now, lastReady: -1, waitStart: in.Now, lastSeen: in.Now, staleVerdict: true,
+			partition: s.StoredPartition, partitionTime: s.StoredPartitionTime,
 		}
 		if !s.StoredSince.IsZero() {
 			n.wall = s.StoredSince
 		}
 		if s.Stored == spec.VerdictPartitioned {
 			n.verdict = spec.VerdictReady
-			n.partition = s.StoredCause
 			n.cause = ""
 			n.notReady = false
 		}
@@ -107,12 +107,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 	if in.starved && n.verdict != spec.VerdictAgentDown && !n.graceExpired {
 		n.lastSeenRunning = in.Now
 	}
-	partitionChanged := (n.partition == "") != (s.Partition == "")
-	if partitionChanged && n.verdict == spec.VerdictReady {
-		n.wall = in.Wall
-	}
 	n.member = s.Member
-	n.partition = s.Partition
+	n.setPartition(s.Partition, in.Wall)
 	n.paths = s.Paths
 	return n
 }

@@ -93,9 +93,7 @@ type Signals struct {
 	Responded int
 	// SilenceIsVoid is true if the paths of a poll are known not to work, so that a running machine could be just as silent.
 	SilenceIsVoid bool
-	// NeverReached is true if the paths from other nodes have never worked. No witness can then confirm the node's loss.
-	NeverReached bool
-	// CutOffFromNodes is true if most other nodes fail to reach the node. It is then no witness.
+	// CutOffFromNodes is true if most other nodes fail to reach the node. It is then a witness only if there is no other.
 	CutOffFromNodes bool
 	// Partition is the evidence for the verdict Partitioned, or "". Only a node that would be Ready gets that verdict.
 	Partition string
@@ -118,6 +116,9 @@ type Signals struct {
 	StoredFrozen bool
 	// StoredSince is NodeStatus.Since in the store.
 	StoredSince time.Time
+	// StoredPartition and StoredPartitionTime are NodeStatus.Partition and PartitionTime in the store.
+	StoredPartition     string
+	StoredPartitionTime time.Time
 	// StoredPaths is NodeStatus.Paths in the store.
 	StoredPaths *spec.NodePaths
 

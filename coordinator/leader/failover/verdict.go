@@ -31,6 +31,8 @@ type node struct {
 	// so it counts as Ready in each decision about other nodes.
 	partition string
 	paths     *spec.NodePaths
+	// partitionTime is the wall-clock time at which partition was set, or zero.
+	partitionTime time.Time
 	// staleVerdict is true if the verdict is from a previous leader, or from before the coordinator's network recovered. Pods are
 	// never moved because of such a verdict.
 	staleVerdict bool
@@ -170,8 +172,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 func needsWrite(status *spec.NodeStatus, s *Signals) bool {
 	newCause := status.Verdict.Renews() && s.StoredCause != status.Cause
 	newReason := (s.StoredReason == spec.CutOff) != (status.UnreachableReason == spec.CutOff)
-	return s.Stored != status.Verdict || s.StoredNotReady != status.PodsNotReady || newCause || newReason ||
-		!s.StoredPaths.Equal(status.Paths)
+	newConnectivity := s.StoredPartition != status.Partition || !s.StoredPaths.Equal(status.Paths)
+	return s.Stored != status.Verdict || s.StoredNotReady != status.PodsNotReady || newCause || newReason || newConnectivity
 }
 
 // setVerdict records a verdict and reports whether it has changed. It also counts how often the node was lost, to detect flapping.
@@ -213,6 +215,21 @@ func (n *node) setVerdict(v spec.Verdict, cause string, s *Signals, in *Input) b
 	return true
 }
 
+// setPartition records the evidence for the verdict Partitioned, or "".
+func (n *node) setPartition(evidence string, wall time.Time) {
+	if evidence == n.partition {
+		return
+	}
+	n.partition = evidence
+	n.partitionTime = time.Time{}
+	if evidence != "" {
+		n.partitionTime = wall
+	}
+	if n.verdict == spec.VerdictReady {
+		n.wall = wall
+	}
+}
+
 func (n *node) notReadyNow(now time.Duration) bool {
 	switch n.verdict {
 	case spec.VerdictLost:
@@ -226,7 +243,7 @@ func (n *node) notReadyNow(now time.Duration) bool {
 func (n *node) status() spec.NodeStatus {
 	status := spec.NodeStatus{
 		Verdict: n.verdict, Since: n.wall, Cause: n.cause, UnreachableReason: n.reason, Member: n.member, Paths: n.paths,
-		PodsNotReady: n.notReady || n.partition != "",
+		PodsNotReady: n.notReady || n.partition != "", Partition: n.partition, PartitionTime: n.partitionTime,
 	}
 	if n.verdict == spec.VerdictReady && n.partition != "" {
 		status.Verdict = spec.VerdictPartitioned

@@ -34,7 +34,7 @@ type member struct {
 	endpoint backend // the ports are unset, because they depend on the Service
 	node     string
 	revision int64
-	// partitioned is the result of isPartitioned for the pod's node.
+	// partitioned is true if the pod's node is Partitioned, or has briefly left that verdict because its agent is away.
 	partitioned bool
 }
 
@@ -171,8 +171,8 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 }
 
 // lookup reads a pod from v. It returns nil if the pod does not exist or is not bound. member.endpoint is empty if the pod has no
-// IP address or has finished. was is the previous result, or nil.
-func lookup(v *store.View, name spec.ObjectName, was *member) *member {
+// IP address or has finished.
+func lookup(v *store.View, name spec.ObjectName) *member {
 	p, ok := fleet.LookupPod(v, name)
 	if !ok || p.Binding == nil {
 		return nil
@@ -187,8 +187,7 @@ func lookup(v *store.View, name spec.ObjectName, was *member) *member {
 		IP: st.PodIP, Ready: st.Ready() && !p.Deleting() && p.Stop == nil, Pod: p.Name, PodUID: p.UID, Hostname: hostname, Node: p.Node(),
 	}
 	node, _, ok := store.Get[*spec.NodeStatus](v, store.Key{Family: store.NodeStatus, Name: m.node})
-	wasPartitioned := was != nil && was.node == m.node && was.partitioned
-	m.partitioned = ok && isPartitioned(node, wasPartitioned)
+	m.partitioned = ok && node.Partition != "" && node.Verdict != spec.VerdictLost
 	unreachable := ok && !m.partitioned && (node.PodsNotReady || failover.Silent(node))
 	if unreachable && st.Ready() {
 		m.endpoint.lastResort = m.endpoint.Ready && (node.Verdict == spec.VerdictUnreachable || node.Frozen)
@@ -199,27 +198,13 @@ func lookup(v *store.View, name spec.ObjectName, was *member) *member {
 	return m
 }
 
-// isPartitioned reports whether a node is Partitioned, or has briefly left that verdict because its agent is away. The status of an
-// Unreachable node does not show its earlier verdict, so the caller passes the previous result.
-func isPartitioned(node *spec.NodeStatus, wasPartitioned bool) bool {
-	switch node.Verdict {
-	case spec.VerdictPartitioned:
-		return true
-	case spec.VerdictAgentDown:
-		return node.PodsNotReady
-	case spec.VerdictUnreachable:
-		return node.PodsNotReady && wasPartitioned
-	}
-	return false
-}
-
 // syncPodLocked updates the table with a pod's state in v. It adds the Services whose endpoints have changed to the set dirty.
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spec.ObjectName]bool) {
 	if len(t.services[name.Namespace]) == 0 {
 		return
 	}
 	was := t.pods[name.Namespace][name.Name]
-	is := lookup(v, name, was)
+	is := lookup(v, name)
 	if was != nil {
 		t.forgetLocked(name, was)
 	}

@@ -22,8 +22,12 @@ func newPartitionWorld(t *testing.T, s spec.ServiceSpec) (*world, map[string]int
 	return w, epochs
 }
 
+// judge stores a verdict. Only node "1" is cut off from the others.
 func (w *world) judge(node string, verdict spec.Verdict) int64 {
 	status := &spec.NodeStatus{Verdict: verdict, PodsNotReady: verdict != spec.VerdictReady}
+	if node == "1" {
+		status.Partition = "no witness reaches it"
+	}
 	return w.put(store.Key{Family: store.NodeStatus, Name: node}, status)
 }
 

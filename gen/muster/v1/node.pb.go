@@ -1383,7 +1383,12 @@ type NodeStatus struct {
 	// Whether the node is one of the lost nodes that caused failover to be frozen.
 	Frozen bool `protobuf:"varint,6,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	// What the tests of the node's network paths have found. It is unset until the first test, and for an outpost.
-	Paths         *NodePaths `protobuf:"bytes,9,opt,name=paths,proto3" json:"paths,omitempty"`
+	Paths *NodePaths `protobuf:"bytes,9,opt,name=paths,proto3" json:"paths,omitempty"`
+	// The evidence for the verdict PARTITIONED. It stays while the node has another verdict because its agent is away, and is
+	// empty once another node has reached it.
+	Partition string `protobuf:"bytes,10,opt,name=partition,proto3" json:"partition,omitempty"`
+	// When the node got the verdict PARTITIONED. It is set together with "partition".
+	PartitionTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=partition_time,json=partitionTime,proto3" json:"partition_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1474,6 +1479,20 @@ func (x *NodeStatus) GetPaths() *NodePaths {
 	return nil
 }
 
+func (x *NodeStatus) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *NodeStatus) GetPartitionTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PartitionTime
+	}
+	return nil
+}
+
 // BlockedPath is a path that has failed three tests in a row, while its node renewed its lease.
 type BlockedPath struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1555,7 +1574,9 @@ type NodePaths struct {
 	// The paths that do not work. If there is one, the node has the condition NetworkBlocked.
 	Blocked []*BlockedPath `protobuf:"bytes,2,rep,name=blocked,proto3" json:"blocked,omitempty"`
 	// The condition's message, with the ports and the remedy. It is empty if no path is blocked. The wording may change.
-	Message       string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// Whether the path that the traffic of pods takes has ever worked. Without that, the node can't be PARTITIONED.
+	PodsReached   bool `protobuf:"varint,4,opt,name=pods_reached,json=podsReached,proto3" json:"pods_reached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1609,6 +1630,13 @@ func (x *NodePaths) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *NodePaths) GetPodsReached() bool {
+	if x != nil {
+		return x.PodsReached
+	}
+	return false
 }
 
 // GetNodeRequest is the request of GetNode.
@@ -2376,7 +2404,7 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\tNodeImage\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xed\x02\n" +
+	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\"\xce\x03\n" +
 	"\n" +
 	"NodeStatus\x120\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x16.muster.v1.NodeVerdictR\averdict\x120\n" +
@@ -2386,16 +2414,20 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x0epods_not_ready\x18\x04 \x01(\bR\fpodsNotReady\x12.\n" +
 	"\x06member\x18\a \x01(\x0e2\x16.muster.v1.MemberStateR\x06member\x12\x16\n" +
 	"\x06frozen\x18\x06 \x01(\bR\x06frozen\x12*\n" +
-	"\x05paths\x18\t \x01(\v2\x14.muster.v1.NodePathsR\x05paths\"\xbe\x01\n" +
+	"\x05paths\x18\t \x01(\v2\x14.muster.v1.NodePathsR\x05paths\x12\x1c\n" +
+	"\tpartition\x18\n" +
+	" \x01(\tR\tpartition\x12A\n" +
+	"\x0epartition_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\rpartitionTime\"\xbe\x01\n" +
 	"\vBlockedPath\x12'\n" +
 	"\x04path\x18\x01 \x01(\x0e2\x13.muster.v1.NodePathR\x04path\x126\n" +
 	"\tdirection\x18\x02 \x01(\x0e2\x18.muster.v1.PathDirectionR\tdirection\x120\n" +
 	"\aoutcome\x18\x03 \x01(\x0e2\x16.muster.v1.PathOutcomeR\aoutcome\x12\x1c\n" +
-	"\twitnesses\x18\x04 \x03(\tR\twitnesses\"k\n" +
+	"\twitnesses\x18\x04 \x03(\tR\twitnesses\"\x8e\x01\n" +
 	"\tNodePaths\x12\x12\n" +
 	"\x04mesh\x18\x01 \x01(\tR\x04mesh\x120\n" +
 	"\ablocked\x18\x02 \x03(\v2\x16.muster.v1.BlockedPathR\ablocked\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"$\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12!\n" +
+	"\fpods_reached\x18\x04 \x01(\bR\vpodsReached\"$\n" +
 	"\x0eGetNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"6\n" +
 	"\x0fGetNodeResponse\x12#\n" +
@@ -2589,36 +2621,37 @@ var file_muster_v1_node_proto_depIdxs = []int32{
 	5,  // 19: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
 	4,  // 20: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
 	18, // 21: muster.v1.NodeStatus.paths:type_name -> muster.v1.NodePaths
-	6,  // 22: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
-	8,  // 23: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
-	7,  // 24: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
-	17, // 25: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
-	10, // 26: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	10, // 27: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	37, // 28: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	10, // 29: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	10, // 30: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	10, // 31: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	38, // 32: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	9,  // 33: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	39, // 34: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	39, // 35: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	39, // 36: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	19, // 37: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	21, // 38: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	23, // 39: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	25, // 40: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	27, // 41: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	20, // 42: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	22, // 43: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	24, // 44: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	26, // 45: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	28, // 46: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	42, // [42:47] is the sub-list for method output_type
-	37, // [37:42] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	36, // 22: muster.v1.NodeStatus.partition_time:type_name -> google.protobuf.Timestamp
+	6,  // 23: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
+	8,  // 24: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
+	7,  // 25: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
+	17, // 26: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
+	10, // 27: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	10, // 28: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	37, // 29: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	10, // 30: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	10, // 31: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	10, // 32: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	38, // 33: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	9,  // 34: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	39, // 35: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	39, // 36: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	39, // 37: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	19, // 38: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	21, // 39: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	23, // 40: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	25, // 41: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	27, // 42: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	20, // 43: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	22, // 44: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	24, // 45: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	26, // 46: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	28, // 47: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	43, // [43:48] is the sub-list for method output_type
+	38, // [38:43] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
