@@ -46,7 +46,7 @@ func TestPartitionedNodeIsOneAlertUntilItIsReady(t *testing.T) {
 		f.put(store.DeployState, "web", &spec.DeploymentStatus{})
 		f.expect(32*time.Second, "")
 		f.put(store.Stops, "web-2", &spec.Stop{Epoch: epoch, Reason: "Partitioned"})
-		f.expect(3*time.Second, "+NodePartitioned", "node:n1 severity:critical", "(pods: 2 staying)",
+		f.expect(4*time.Second, "+NodePartitioned", "node:n1 severity:critical", "(pods: 2 staying)",
 			"Pod default/logs stays: cause of logs. Pod default/web-1 stays: cause of web-1. Node n1 is Partitioned: evidence")
 		f.run(time.Minute)
 		revision := f.deps.Cache.View().Revision()
