@@ -96,7 +96,9 @@ func partitionWarning(nodes []*fleet.Node) []string {
 	if len(affected) == 0 {
 		return nil
 	}
-	return []string{"the other nodes can't reach " + describeNodes(affected, affected[0].Status.Cause)}
+	first := affected[0]
+	remedy := fmt.Sprintf(`. Check the network and the firewalls between the nodes; "muster describe node %s" names the ports`, first.Name)
+	return []string{"the other nodes can't reach " + describeNodes(affected, first.Status.Cause) + remedy}
 }
 
 // blockedWarnings returns one warning for each cause of the condition NetworkBlocked. It omits nodes that are not Ready, because

@@ -28,7 +28,8 @@ func TestStatusWarnsOnceForEachCauseOfBlockedPathsAndForPartitionedNodes(t *test
 	status, err := w.cluster.GetStatus(t.Context(), &musterv1.GetStatusRequest{})
 	got := slices.DeleteFunc(status.GetWarnings(), func(warning string) bool { return !strings.Contains(warning, "node") })
 	want := []string{
-		"the other nodes can't reach node d: evidence",
+		"the other nodes can't reach node d: evidence. Check the network and the firewalls between the nodes; " +
+			`"muster describe node d" names the ports`,
 		"the network is blocked for node b: open gossip-udp",
 		"the network is blocked for the nodes a, c; on a: open guard",
 	}

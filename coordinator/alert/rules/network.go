@@ -46,7 +46,7 @@ func (c *Cluster) judgePartition(name string, node *Node) {
 	if len(node.Staying) > 0 {
 		summary += fmt.Sprintf(" (pods: %d staying)", len(node.Staying))
 	}
-	sentences = append(sentences, node.Cause)
+	sentences = append(sentences, node.Cause, "Check the network and the firewalls between the nodes")
 	alert := c.begin(key, Critical, "Node partitioned: "+name, summary, strings.Join(sentences, ". "))
 	alert.Page = "/node?name=" + name
 	alert.Labels["node"] = name

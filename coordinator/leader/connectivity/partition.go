@@ -90,12 +90,12 @@ func (t *Tracker) Suspect(reporter, suspect string) {
 	if from == nil || to == nil || from.CutOff() || !to.facts.Renewing {
 		return
 	}
-	to.partition.gossip = "it misses the gossip probes of " + reporter
+	to.partition.gossip = "gossip probes to it fail, for example from " + reporter
 	if to.CutOff() {
 		return
 	}
 	if from.partition.gossip == "" {
-		from.partition.gossip = "its gossip probes of " + suspect + " fail"
+		from.partition.gossip = "its own gossip probes fail, for example to " + suspect
 	}
 	t.suspect(from)
 	t.suspect(to)
@@ -227,7 +227,10 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 	}
 	t.recordSplit(s, largest, result, now)
 	pause := min(max(minSurveyPause, time.Duration(s.questions)*pausePerQuestion), maxSurveyPause)
-	if waiting && largest != nil && result != noMajority {
+	switch {
+	case t.splits.has(s.mesh) && !s.mesh.split.confirmed():
+		pause = min(pause, PartitionAfter/2)
+	case waiting && largest != nil && result != noMajority:
 		pause = 0
 	}
 	t.nextSurvey = now + pause
@@ -313,6 +316,8 @@ type split struct {
 	nodes       []string
 }
 
+func (s *split) confirmed() bool { return s.last-s.since >= PartitionAfter }
+
 func (t *Tracker) recordSplit(s *Survey, largest *group, result conclusion, now time.Duration) {
 	m := s.mesh
 	hasOutsiders := slices.ContainsFunc(s.nodes, func(n *surveyed) bool { return n.node.partition.state != connected })
@@ -357,7 +362,7 @@ func describeGroups(s *Survey, largest *group) string {
 func (t *Tracker) Split() (groups string, nodes []string) {
 	var texts []string
 	for _, m := range t.splits.items {
-		if m.split.last-m.split.since >= PartitionAfter {
+		if m.split.confirmed() {
 			texts = append(texts, m.split.groups)
 			nodes = append(nodes, m.split.nodes...)
 		}

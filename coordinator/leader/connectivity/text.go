@@ -65,7 +65,10 @@ func describeBlocked(all []spec.BlockedPath, ports Ports) string {
 
 // describePath returns the name of a path to a node, and what a firewall must allow for it.
 func describePath(blocked *spec.BlockedPath, ports Ports) (subject, rule string) {
-	const fromAll = "this traffic from all machines"
+	fromAll := "this traffic from all machines"
+	if blocked.Direction == spec.FromSomeNodes { // the rule may be on the senders
+		fromAll = "this traffic, also in the firewall of " + listNames(blocked.Witnesses)
+	}
 	switch blocked.Path {
 	case spec.PathGuard:
 		return "TCP port " + ports.Guard + " (guard)", fromAll
