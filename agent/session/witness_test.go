@@ -31,7 +31,8 @@ func (w *world) TakeSuspect() string {
 
 func TestWitnessAnswersInItsSession(t *testing.T) {
 	withSession(t, nil, func(w *world) {
-		for id, test := range map[uint64]*agentv1.PathTest{1: wire.PathTestToProto(&spec.PathTest{Mode: spec.TestPoll, Target: "node-2"}), 2: {}} {
+		valid := wire.PathTestToProto(&spec.PathTest{Mode: spec.TestPoll, Target: "node-2"})
+		for id, test := range map[uint64]*agentv1.PathTest{1: valid, 2: {}} {
 			m := ask(id)
 			m.GetAsk().Question = &agentv1.Ask_PathTest{PathTest: test}
 			w.link(1).send(m)

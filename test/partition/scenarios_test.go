@@ -206,7 +206,8 @@ func TestPartitionedNodesDoNotFreezeTheFailoverOfAMassLoss(t *testing.T) {
 }
 
 func TestMostMachinesDieAtOnceAndAllAreLostWithinSeconds(t *testing.T) {
-	for name, rules := range map[string][]rule{"open": nil, "without UDP": {{nil, nil, []spec.NodePath{spec.PathGossipUDP}, spec.PathSilent}}} {
+	noUDP := rule{nil, nil, []spec.NodePath{spec.PathGossipUDP}, spec.PathSilent}
+	for name, rules := range map[string][]rule{"open": nil, "without UDP": {noUDP}} {
 		t.Run(name, func(t *testing.T) {
 			scenario(t, layout{nodes: 30, rules: rules}, func(j *judge) {
 				for _, i := range span(0, 15) {

@@ -44,7 +44,9 @@ func describeBlocked(all []spec.BlockedPath, ports Ports) string {
 		}
 	}
 	for _, path := range spec.AllNodePaths {
-		entries := slices.DeleteFunc(slices.Clone(all), func(b spec.BlockedPath) bool { return b.Path != path || b.Direction == spec.ToCoordinator })
+		entries := slices.DeleteFunc(slices.Clone(all), func(b spec.BlockedPath) bool {
+			return b.Path != path || b.Direction == spec.ToCoordinator
+		})
 		if len(entries) > 0 {
 			subject, rule := describePath(&entries[0], ports)
 			add(entries[0].Outcome, describeTesters(entries), subject, rule)
