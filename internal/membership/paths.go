@@ -17,8 +17,7 @@ import (
 )
 
 const (
-	// attemptInterval is the time between the starts of two attempts on one path. Attempts overlap, because a new connection is
-	// quicker than TCP's retransmission of a lost SYN.
+	// attemptInterval is the usual time between the starts of two attempts on one path.
 	attemptInterval = 150 * time.Millisecond
 	// pings is the number of UDP pings in a poll. memberlist gives each 250 ms.
 	pings = 3
@@ -26,9 +25,16 @@ const (
 	discardPort = "9"
 )
 
+// schedule says how many attempts a path gets, and the time between their starts. Attempts overlap, because a new connection is
+// quicker than TCP's retransmission of a lost SYN.
+type schedule struct {
+	attempts int
+	interval time.Duration
+}
+
 // effort says how hard a test tries on each path.
 type effort struct {
-	datagrams, connections int
+	datagrams, connections schedule
 	// timeout limits an attempt on TCP or on the pod network.
 	timeout time.Duration
 }
@@ -36,9 +42,10 @@ type effort struct {
 // efforts keeps each mode within the time that package spec promises for it. A path that passes TestEach has the timeout of a poll,
 // so it is also fast enough for polls.
 var efforts = map[spec.PathTestMode]effort{
-	spec.TestPoll: {datagrams: pings, connections: 2, timeout: guardTimeout},
-	spec.TestAny:  {datagrams: 4, connections: 3, timeout: 700 * time.Millisecond},
-	spec.TestEach: {datagrams: 5, connections: 5, timeout: guardTimeout},
+	// The guard may be the only open path to a node. With 20% packet loss, four connections to it all fail in one poll of 18.
+	spec.TestPoll: {datagrams: schedule{pings, attemptInterval}, connections: schedule{4, attemptInterval / 3}, timeout: guardTimeout},
+	spec.TestAny:  {datagrams: schedule{4, attemptInterval}, connections: schedule{3, attemptInterval}, timeout: 700 * time.Millisecond},
+	spec.TestEach: {datagrams: schedule{5, attemptInterval}, connections: schedule{5, attemptInterval}, timeout: guardTimeout},
 }
 
 // attempt tries a path once.
@@ -75,19 +82,19 @@ func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathR
 	return report
 }
 
-// repeat starts up to n attempts, and returns the first outcome that is not silence. The remaining attempts end by their own timeouts.
-func repeat(ctx context.Context, n int, try attempt) spec.PathOutcome {
+// repeat starts attempts until one has an outcome that is not silence, and returns it. The remaining ones end by their own timeouts.
+func repeat(ctx context.Context, s schedule, try attempt) spec.PathOutcome {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	outcomes := make(chan spec.PathOutcome, n)
-	for i := range n {
+	outcomes := make(chan spec.PathOutcome, s.attempts)
+	for i := range s.attempts {
 		go func() {
-			if wake.Sleep(ctx, time.Duration(i)*attemptInterval) {
+			if wake.Sleep(ctx, time.Duration(i)*s.interval) {
 				outcomes <- try(ctx)
 			}
 		}()
 	}
-	for range n {
+	for range s.attempts {
 		select {
 		case <-ctx.Done():
 		case outcome := <-outcomes:
@@ -103,12 +110,12 @@ func repeat(ctx context.Context, n int, try attempt) spec.PathOutcome {
 }
 
 // repeatLargeFirst is like repeat with packets of full size. If these get no answer, it repeats the test with small ones.
-func repeatLargeFirst(ctx context.Context, n int, large, small attempt) spec.PathOutcome {
-	outcome := repeat(ctx, n, large)
+func repeatLargeFirst(ctx context.Context, s schedule, large, small attempt) spec.PathOutcome {
+	outcome := repeat(ctx, s, large)
 	if outcome != spec.PathSilent {
 		return outcome
 	}
-	outcome = repeat(ctx, n, small)
+	outcome = repeat(ctx, s, small)
 	if outcome == spec.PathAnswered {
 		return spec.PathSmallOnly
 	}
@@ -119,9 +126,9 @@ func (m *Membership) testGuard(ctx context.Context, t *spec.PathTest) spec.PathR
 	if t.GuardAddress == "" {
 		return spec.PathReport{}
 	}
-	attempts := efforts[t.Mode].connections
-	answers := make(chan spec.PathReport, attempts)
-	outcome := repeat(ctx, attempts, func(ctx context.Context) spec.PathOutcome {
+	connections := efforts[t.Mode].connections
+	answers := make(chan spec.PathReport, connections.attempts)
+	outcome := repeat(ctx, connections, func(ctx context.Context) spec.PathOutcome {
 		report := m.deps.Guard(ctx, t.GuardAddress).report(t.BootID)
 		if report.Guard.Reached() {
 			answers <- report
@@ -155,12 +162,12 @@ func (m *Membership) testUDP(ctx context.Context, t *spec.PathTest) spec.PathOut
 		}
 		return outcomeOf(err)
 	}
-	attempts := efforts[t.Mode].datagrams
+	datagrams := efforts[t.Mode].datagrams
 	if t.Mode != spec.TestEach || !t.Echoes {
-		return repeat(ctx, attempts, small)
+		return repeat(ctx, datagrams, small)
 	}
 	large := func(ctx context.Context) spec.PathOutcome { return m.echo(ctx, t.Target, t.GossipAddress) }
-	return repeatLargeFirst(ctx, attempts, large, small)
+	return repeatLargeFirst(ctx, datagrams, large, small)
 }
 
 func (m *Membership) testTCP(ctx context.Context, t *spec.PathTest) spec.PathOutcome {

@@ -51,7 +51,7 @@ var attempts = map[spec.PathTestMode]struct {
 	datagrams, connections float64
 	timeout                time.Duration
 }{
-	spec.TestPoll: {3, 2, 550 * time.Millisecond},
+	spec.TestPoll: {3, 4, 550 * time.Millisecond},
 	spec.TestAny:  {4, 3, time.Second},
 	spec.TestEach: {5, 5, 2 * time.Second},
 }
