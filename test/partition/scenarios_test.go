@@ -129,6 +129,16 @@ func TestPodsKeepRunningOnAPartitionedNodeIfNoOtherHasRoom(t *testing.T) {
 	})
 }
 
+func TestAPodOfTheClassStayKeepsRunningOnAPartitionedNode(t *testing.T) {
+	scenario(t, layout{nodes: 4}, func(j *judge) {
+		j.setRules(between([]int{1}, []int{0, 2, 3}))
+		j.run(90 * time.Second)
+		if left := j.podsOn("n1"); !slices.Equal(left, []string{"single-n1"}) {
+			j.failf("%v are on the node, want only the pod of the class stay", left)
+		}
+	})
+}
+
 func TestOnePeerThatReachesANodeKeepsItReady(t *testing.T) {
 	scenario(t, layout{nodes: 12}, func(j *judge) {
 		j.setRules(between([]int{0}, span(2, 11)))
@@ -190,17 +200,18 @@ func TestAnOlderCoordinatorGetsNoVerdictThatItCannotRead(t *testing.T) {
 }
 
 func TestPartitionedNodesDoNotFreezeTheFailoverOfAMassLoss(t *testing.T) {
-	// The Partitioned nodes are the only ones in another zone than the dead ones, so they would be the witnesses.
-	scenario(t, layout{nodes: 9, zoneOf: func(i int) string { return []string{"a", "b"}[min(1, i/2)] }}, func(j *judge) {
-		j.setRules(between(span(0, 1), span(2, 8)))
+	// The Partitioned nodes are the only ones in another zone than the dead ones. Enough others survive, so they are never asked.
+	scenario(t, layout{nodes: 32, zoneOf: func(i int) string { return []string{"a", "b"}[min(1, i/2)] }}, func(j *judge) {
+		j.setRules(between(span(0, 1), span(2, 31)))
 		j.run(verdictTime)
 		j.want("Partitioned", j.with(spec.VerdictPartitioned), []int{0, 1})
-		for _, i := range span(2, 5) {
+		for _, i := range span(2, 13) {
 			j.powerOff(j.nodes[i])
 		}
 		j.run(6 * time.Second)
-		if left := j.podsOn("n3"); slices.Contains(left, "web-n3") {
-			j.failf("%v are still on a dead node; frozen: %q", left, j.currentTerm().leader.Frozen())
+		j.want("Lost", j.with(spec.VerdictLost), span(2, 13))
+		if frozen := j.currentTerm().leader.Frozen(); frozen != "" {
+			j.failf("failover is frozen: %s", frozen)
 		}
 	})
 }
