@@ -134,5 +134,7 @@ func (d *Dispatch) updateStaleLocked(node string) {
 	for name := range d.byNode[node] {
 		uids = append(uids, d.uids[name])
 	}
-	d.deps.Probes.SetStale(node, s == nil || !s.reported || known && !status.Verdict.Renews(), uids)
+	delivered := s != nil && s.reported
+	renews := !known || status.Verdict.Renews()
+	d.deps.Probes.SetStale(node, !delivered || !renews, uids)
 }

@@ -21,7 +21,7 @@ const (
 	largeStreamPadding = 9000
 )
 
-var errNoAck = errors.New("the answer is no acknowledgement")
+var errNoAck = errors.New("the response is not an acknowledgement")
 
 // pingOverTCP returns nil if the named member answers a ping at HOST:PORT. The ping has the given number of additional bytes.
 //

@@ -2,14 +2,11 @@ package fleet
 
 import (
 	"context"
-	"time"
 
+	"github.com/musterhq/muster/internal/membership/simnode"
 	"github.com/musterhq/muster/internal/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
-
-// silentPollTime is how long a real witness tries to reach a dead node.
-const silentPollTime = 550 * time.Millisecond
 
 // simulatedWitness implements session.Witness. It sends nothing, but gives the answer of a real witness, after the same time.
 type simulatedWitness struct{ rack *rack }
@@ -19,7 +16,7 @@ func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.PathTest) sp
 		const answered = spec.PathAnswered
 		return spec.PathReport{Guard: answered, GossipUDP: answered, GossipTCP: answered, AgentRuns: true, PodsRun: true}
 	}
-	wake.Sleep(ctx, silentPollTime)
+	wake.Sleep(ctx, simnode.DeadCheckTime)
 	return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent, GossipTCP: spec.PathSilent}
 }
 

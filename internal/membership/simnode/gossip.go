@@ -25,8 +25,8 @@ const (
 	maxPacket = 1 << 16
 	// pingTimeout is how long a real member waits for the response to a ping.
 	pingTimeout = 250 * time.Millisecond
-	// deadCheckTime is how long a real witness tries to reach a dead node. A living one answers at once.
-	deadCheckTime = 550 * time.Millisecond
+	// DeadCheckTime is how long a real witness tries to reach a dead node. A living one answers at once.
+	DeadCheckTime = 550 * time.Millisecond
 	// suspicionDelay is how long real members need to suspect a dead one. The next probe comes after about 500 ms, and fails after 500 ms.
 	suspicionDelay = time.Second
 	// accusers is the number of members whose suspicion gives memberlist's shortest timeout.
@@ -332,7 +332,7 @@ func (n *Nodes) witness(ctx context.Context, to *node, from netip.AddrPort, body
 		return
 	}
 	result := membership.Reachability{Guard: membership.GuardResult{State: membership.GuardSilent}}
-	delay := deadCheckTime
+	delay := DeadCheckTime
 	if target := n.byName[m.Request.Node]; target.alive() {
 		result.Agent = true
 		result.Guard = membership.GuardResult{State: membership.GuardAnswered, Answer: target.guardStatus()}
