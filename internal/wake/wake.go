@@ -34,8 +34,13 @@ func Wait(ctx context.Context, c <-chan struct{}) bool {
 	}
 }
 
-// WaitAtMost is like Wait, but also returns true after d has passed.
+// WaitAtMost is like Wait, but also returns true after d has passed. If d is not positive, it discards a pending notification and
+// returns at once, with false if ctx has ended.
 func WaitAtMost(ctx context.Context, c <-chan struct{}, d time.Duration) bool {
+	if d <= 0 {
+		Clear(c)
+		return ctx.Err() == nil
+	}
 	select {
 	case <-ctx.Done():
 		return false
