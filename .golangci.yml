@@ -67,7 +67,7 @@ linters:
             - "${base-path}/coordinator/api/disruption/*.go"
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
             - "${base-path}/coordinator/leader/workload/*.go"
-            - "${base-path}/internal/spec/*.go"
+            - "${base-path}/internal/model/spec/*.go"
             - "${base-path}/cmd/muster/client/probelint/*.go"
             - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/excerpt/*.go"
@@ -75,7 +75,7 @@ linters:
             - "!$test"
           allow:
             - $gostd
-            - github.com/musterhq/muster/internal/spec
+            - github.com/musterhq/muster/internal/model/spec
             - github.com/musterhq/muster/internal/excerpt
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
@@ -100,7 +100,7 @@ linters:
               desc: the fence is in the supervisor binary and imports the standard library only
         proc:
           list-mode: strict
-          files: ["${base-path}/internal/proc/*.go", "!$test"]
+          files: ["${base-path}/internal/sys/proc/*.go", "!$test"]
           allow:
             - $gostd
             - golang.org/x/sys
@@ -111,9 +111,9 @@ linters:
             - $gostd
             - golang.org/x/sys
             - github.com/musterhq/muster/internal/fence
-            - github.com/musterhq/muster/internal/atomicfile
-            - github.com/musterhq/muster/internal/dirtree
-            - github.com/musterhq/muster/internal/proc
+            - github.com/musterhq/muster/internal/sys/atomicfile
+            - github.com/musterhq/muster/internal/sys/dirtree
+            - github.com/musterhq/muster/internal/sys/proc
             - github.com/musterhq/muster/internal/wake
             - github.com/musterhq/muster/agent/supervisor
             - github.com/musterhq/muster/agent/guard
@@ -179,9 +179,9 @@ linters:
           files:
             - "!$test"
             - "!${base-path}/gen/**"
-            - "!${base-path}/internal/wire/*.go"
-            - "!${base-path}/internal/kind/*.go"
-            - "!${base-path}/internal/kind/display/*.go"
+            - "!${base-path}/internal/model/wire/*.go"
+            - "!${base-path}/internal/model/kind/*.go"
+            - "!${base-path}/internal/model/kind/display/*.go"
             - "!${base-path}/client/*.go"
             - "!${base-path}/cmd/muster/**"
             - "!${base-path}/loadtest/**"
@@ -194,17 +194,17 @@ linters:
             - "!${base-path}/coordinator/api/*.go"
             - "!${base-path}/coordinator/checks/*.go"
             - "!${base-path}/coordinator/dispatch/*.go"
-            - "!${base-path}/coordinator/ping/*.go"
+            - "!${base-path}/coordinator/checks/ping/*.go"
             - "!${base-path}/coordinator/cluster/peers/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
             - "!${base-path}/internal/locator/*.go"
           deny:
             - pkg: github.com/musterhq/muster/gen
-              desc: use the types of internal/spec; proto types are for the API and the store
+              desc: use the types of internal/model/spec; proto types are for the API and the store
         k8s:
           files:
-            - "!${base-path}/internal/manifest/*.go"
-            - "!${base-path}/internal/kind/*.go"
+            - "!${base-path}/internal/model/manifest/*.go"
+            - "!${base-path}/internal/model/kind/*.go"
             - "!${base-path}/internal/jsonassert/*.go"
             - "!${base-path}/cmd/muster/client/output/*.go"
             - "!${base-path}/cmd/muster/kube/*.go"
@@ -230,7 +230,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/spec|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -283,11 +283,11 @@ fmt: ## format the code
 	$(lint) fmt
 
 .PHONY: gen
-gen: ## generate gen/ and docs/api-reference.md from proto/, then the deep copies in internal/spec and the converters in internal/wire
-	go run ./internal/kind/protogen proto/muster/v1 internal/kind/*.proto
+gen: ## generate gen/ and docs/api-reference.md from proto/, then the deep copies in internal/model/spec and the converters in internal/model/wire
+	go run ./internal/model/kind/protogen proto/muster/v1 internal/model/kind/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
 	$(buf) generate --template internal/tools/apidoc/buf.gen.yaml
-	$(goverter) gen ./internal/spec ./internal/wire
+	$(goverter) gen ./internal/model/spec ./internal/model/wire
 	cp deploy/prometheus/muster-alerts.yml deploy/helm/muster/files/
 
 .PHONY: gen-check

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // checkAccess validates the settings that say what pods may use on the node.

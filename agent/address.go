@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
 )
 

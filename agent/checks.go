@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/agent/checks"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/probing/history"
 	"github.com/musterhq/muster/internal/event"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Config configures an agent. Addresses have the form HOST:PORT, and port 0 selects a free port.

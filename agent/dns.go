@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // buildServices builds the Service proxy and the client that runs the DNS server.

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/agent/network/hostgw"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestDNSDefaultUsesResolversReachableFromPod(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestImagesThatDoNotWorkAreRefusedUnlessRequired(t *testing.T) {

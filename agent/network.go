@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/agent/network/hostgw"
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // openNetwork opens the allocator of pod addresses. In host-gw mode, it also opens the pod network. In other modes, it removes

@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/podconfig"
-	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/version"
 )
 

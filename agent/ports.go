@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/dns"
-	"github.com/musterhq/muster/internal/localaddr"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

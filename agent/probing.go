@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 

@@ -7,7 +7,7 @@ import (
 	"runtime"
 
 	"github.com/musterhq/muster/agent/container/cgroup"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // resources is an amount of each resource that Config.SystemReserved divides between the system and the pods.

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/dirtree"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // findSupervisor determines the command line that starts a supervisor. It is in this file because a lint rule lets no other file

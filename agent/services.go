@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/localaddr"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

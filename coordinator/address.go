@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -24,7 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 func TestADiskThatFillsUpIsReportedInTime(t *testing.T) {

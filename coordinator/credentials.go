@@ -13,11 +13,11 @@ import (
 
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // These files in the data directory have the coordinator's key and certificate, and the CA. The embedded etcd reads them.

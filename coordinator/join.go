@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/monitor"
 	"github.com/musterhq/muster/coordinator/store/etcd"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 )

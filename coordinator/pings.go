@@ -9,11 +9,11 @@ import (
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/cluster/election"
-	"github.com/musterhq/muster/coordinator/ping"
+	"github.com/musterhq/muster/coordinator/checks/ping"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
 // listenForPings opens the port for the pings of push checks, if it is configured. Early pings wait in the kernel until servePings.

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/trust"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // listedOn returns the parts of a coordinator that read and store the settings, as on an external etcd. The roster gets the named others.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // docs/decisions/0069-flaky-targets.md has the simulation behind these numbers.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"    //nolint:depguard // the simulation needs the unexported tally
 	"github.com/musterhq/muster/coordinator/checks/verdict" //nolint:depguard // as above
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // lossyWorld has one target and three nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.

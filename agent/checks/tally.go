@@ -3,7 +3,7 @@ package checks
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // extraRetries limits the retries at a flaky target after its vote has begun to fail.

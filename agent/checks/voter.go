@@ -21,7 +21,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/probing/wheel"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // MaxInFlight is the usual limit of attempts at a time. It is enough for 4,096 silent targets without a pause between their attempts.

@@ -19,9 +19,9 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/handler"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // fixture is a Voter with a scripted coordinator and scripted targets. It needs a synctest bubble.

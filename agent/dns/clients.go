@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/time/rate"
 
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
 // These limits apply to each client address, so that one pod can't use up the server.

@@ -1,6 +1,6 @@
 package dns
 
-import "github.com/musterhq/muster/internal/spec"
+import "github.com/musterhq/muster/internal/model/spec"
 
 // Records carries the content of one Names to another. Processes of different versions exchange it as JSON, so a field of it or of
 // spec.ServiceRoute must keep its name and type.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxDomain limits the length of a search domain. Some versions of glibc abort at a longer one.

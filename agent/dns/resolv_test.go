@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // systemd-resolved 252 writes "search ." if the machine has no domain. With that entry after others, musl 1.2.3 finds no outside name.

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 

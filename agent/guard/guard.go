@@ -17,10 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/atomicfile"
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // The guard's files in the data directory.

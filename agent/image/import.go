@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/registry"
 	"github.com/musterhq/muster/agent/image/unpack"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxArchiveImages limits the number of image names in one archive.

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 const (

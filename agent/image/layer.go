@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/agent/image/unpack"
-	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 // layer is an unpacked image layer in the directory layers/. Its unpacked content depends on the layers below it. It is therefore

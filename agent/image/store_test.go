@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/image/imagetest"
-	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 type file = imagetest.File

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
 )

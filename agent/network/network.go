@@ -20,8 +20,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/atomicfile"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // costSample is one measurement of the probes' CPU cost. It has the time since the previous sample, and each probe's total CPU

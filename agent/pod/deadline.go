@@ -3,7 +3,7 @@ package pod
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // AssumeStartTime makes a new Machine count the active deadline from t, the pod's start time on an earlier node. A zero t has no effect.

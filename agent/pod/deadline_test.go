@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func withDeadline(p *spec.Pod, _ *spec.Container) { p.Spec.ActiveDeadline = time.Minute }

@@ -1,6 +1,6 @@
 package pod
 
-import "github.com/musterhq/muster/internal/spec"
+import "github.com/musterhq/muster/internal/model/spec"
 
 // waitsForHook reports whether the container is running but its postStart hook has not finished. During this time, the container
 // does not count as started, and later containers wait. Its probes do not run (rule 5.3.4 of docs/probes.md).

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func withPostStart(_ *spec.Pod, c *spec.Container) {

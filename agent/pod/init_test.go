@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // withInit adds init containers; a name that ends in + is a sidecar.

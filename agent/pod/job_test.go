@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func inJob(p *spec.Pod, _ *spec.Container) { p.Owner = &spec.OwnerRef{Kind: spec.KindJob} }

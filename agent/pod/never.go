@@ -1,6 +1,6 @@
 package pod
 
-import "github.com/musterhq/muster/internal/spec"
+import "github.com/musterhq/muster/internal/model/spec"
 
 // AssumeStarted makes the Machine assume that the pod may already have run, even if no instance is recorded on this node.
 func (m *Machine) AssumeStarted() { m.mayHaveStarted = true }

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // interruptions maps a status reason to the external failure that causes it.

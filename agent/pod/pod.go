@@ -3,7 +3,7 @@ package pod
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Desired is the desired state of a pod.

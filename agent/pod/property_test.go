@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // The test applies random exits, verdicts, runtime failures, supervisor deaths, lease expiries, agent restarts and stops. The

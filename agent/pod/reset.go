@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // restartsAll reports whether the first restart rule that matches exitCode has the action RestartAllContainers.

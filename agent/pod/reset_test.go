@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // resetOn gives the container "web" a RestartAllContainers rule for the exit codes.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // The restart back-off (rule 8.5 of docs/probes.md) and the minimum grace period (rule 8.3).

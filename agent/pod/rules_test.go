@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Rules 5.1.4 and 5.2.2 of docs/probes.md: a container's probes are removed only if it will not restart.

@@ -12,7 +12,7 @@ import (
 	"sync"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ConfigUpdate is an update of the ConfigMaps and Secrets that the node's pods use.

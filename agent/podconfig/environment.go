@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // reserved lists the environment variables that pods may not set. The guard uses them to identify a pod's processes.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // mounting returns a pod with an image that mounts a hostPath.

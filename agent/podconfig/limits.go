@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // PodPIDLimit returns one pod's limit of processes and threads, or 0. A pod that reaches it leaves at least half for the other pods.

@@ -3,7 +3,7 @@ package podconfig
 import (
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestPodLimitSumsConcurrentContainers(t *testing.T) {

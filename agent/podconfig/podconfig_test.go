@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func pod(uid string) *spec.Pod {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/volume"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // volumes returns the volumes to create in the pod's sandbox. If the node has full isolation, Secrets are stored in memory.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Access serves users' requests for the pods of a Runner: logs, history, exec and port forwarding. It only reads the Runner's state, and

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/agent/podconfig"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/volume"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const claimUID = "0b0e7c5e-1111-4222-8333-444455556666"

@@ -25,7 +25,7 @@ import (
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

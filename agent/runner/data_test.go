@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // diary returns a pod with an emptyDir. Its init container appends an "x" to a file in the volume, and prints the file.

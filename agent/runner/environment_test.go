@@ -9,7 +9,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // configOf returns the runtime configuration of the pod's container, or the event that explains why it was refused.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/containertest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func execHook(argv ...string) *spec.Hook { return &spec.Hook{Exec: &spec.ExecAction{Command: argv}} }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // replica returns an assignment at epoch 1 for a pod of the Deployment "site" that has a liveness probe.

@@ -2,7 +2,7 @@ package runner
 
 import (
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // HostNetworkPorts returns the declared ports of the running pods that use the node's network.

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // disk simulates a file system of 1,000 units. A unit is 1 MiB, or 100 inodes.

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // probeSync passes the probes of pods to the prober, and watches their cost. Call its methods with Runner.mu held, because they read

@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/event"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestMain(m *testing.M) {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/podconfig"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // imageStore is a fake image store. The image names "slow", "down", "full" and "private" simulate different problems during a pull.

@@ -4,7 +4,7 @@ import (
 	"sync"
 
 	"github.com/musterhq/muster/agent/probing/prober"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

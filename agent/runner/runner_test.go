@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/probing/prober"
 	"github.com/musterhq/muster/agent/runner"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestPodStartsWhenAssignedAndStopsWhenUnassigned(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/atomicfile"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxStateBytes limits the size of a pod's state file.

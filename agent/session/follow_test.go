@@ -6,7 +6,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func askFollow(id uint64, q *agentv1.FollowAsk) *agentv1.ConnectResponse {

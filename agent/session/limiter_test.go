@@ -9,7 +9,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // restartReports returns the restart reports that the coordinator has received in session n, counted from 0.

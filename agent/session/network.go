@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // Network is the coordinator's view of the pod network.

@@ -12,9 +12,9 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // received is what the agent keeps from earlier sessions, so that the next one need not send it again.

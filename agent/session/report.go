@@ -10,9 +10,9 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // report sends the status of all local pods and probes. It then starts the goroutines in g that send every change.

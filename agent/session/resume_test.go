@@ -16,7 +16,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func (w *world) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {

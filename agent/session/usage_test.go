@@ -8,7 +8,7 @@ import (
 	"time"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // meter is a fake Usage whose measurements the test sets.

@@ -9,8 +9,8 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // TestPaths reaches only the guard of node-2.

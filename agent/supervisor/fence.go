@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // guardTimeout is how long to wait for the guard's response, which gives access to the lease deadlines in shared memory.

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // location describes where a file is. It has two paths: one as this process sees it, and one from the root of the file's own file system.

@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/dirtree"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // instance is one run of a container.

@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/dirtree"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 

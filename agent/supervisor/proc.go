@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // CloseInheritedOnExec marks all file descriptors above stderr close-on-exec, so that inherited descriptors do not leak to child

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // maxOpenFiles is a container's limit of open files, unless the agent's hard limit is lower. It is the usual limit under Docker.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 func TestMain(m *testing.M) {
@@ -46,9 +46,9 @@ func TestBinarySizeAndImportsAreLimited(t *testing.T) {
 	allowed := map[string]bool{
 		"github.com/musterhq/muster/cmd/muster-supervisor": true, "github.com/musterhq/muster/agent/supervisor": true,
 		"github.com/musterhq/muster/agent/guard": true, "github.com/musterhq/muster/internal/fence": true,
-		"github.com/musterhq/muster/internal/spec": true, "github.com/musterhq/muster/internal/atomicfile": true,
-		"github.com/musterhq/muster/internal/connlimit": true, "github.com/musterhq/muster/internal/dirtree": true,
-		"github.com/musterhq/muster/internal/wake": true, "github.com/musterhq/muster/internal/proc": true, "golang.org/x/sys/unix": true,
+		"github.com/musterhq/muster/internal/model/spec": true, "github.com/musterhq/muster/internal/sys/atomicfile": true,
+		"github.com/musterhq/muster/internal/sys/connlimit": true, "github.com/musterhq/muster/internal/sys/dirtree": true,
+		"github.com/musterhq/muster/internal/wake": true, "github.com/musterhq/muster/internal/sys/proc": true, "golang.org/x/sys/unix": true,
 	}
 	for line := range strings.Lines(string(out)) {
 		line = strings.TrimSpace(line)

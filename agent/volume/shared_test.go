@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const someClaim = "01234567-0123-0123-0123-0123456789ab"

@@ -16,9 +16,9 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/musterhq/muster/internal/atomicfile"
-	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/sys/dirtree"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Store has one directory per claim, named by the claim's UID. Its methods are safe for concurrent use.

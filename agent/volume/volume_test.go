@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const uid = "0b0e7c5e-1111-4222-8333-444455556666"

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // restoreDelay is the time in which the rules can end the stale alerts of a snapshot, before all others are sent again.

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -2,7 +2,7 @@
 // watches from the store's cache, and relays requests such as logs and exec to agents. It does not schedule pods: the leader
 // reacts to the stored objects.
 //
-// resource.go implements the standard methods for every kind in internal/kind, and watch.go implements watches. The files named
+// resource.go implements the standard methods for every kind in internal/model/kind, and watch.go implements watches. The files named
 // after kinds add their special behaviour. errors.go maps Go errors to gRPC statuses.
 package api
 
@@ -29,9 +29,9 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

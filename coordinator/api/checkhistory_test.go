@@ -13,7 +13,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // putOutages stores a check that is Up, with an outage of one minute that began each of these hours ago.

@@ -4,8 +4,8 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // claims returns the API implementation for PersistentVolumeClaims.

@@ -7,10 +7,10 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // endpointsService implements the API for Endpoints. Reads return the endpoints that the coordinator has computed. Writes go to

@@ -24,7 +24,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Errors of the API's handlers. errorTable maps them to gRPC statuses.

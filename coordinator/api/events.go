@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // eventService lists and watches events. Its filters apply to the event's involved object. Lists are sorted by time.

@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ErrDisruptionBudget means that an eviction would violate a disruption budget. The eviction may be allowed later.

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // outageWarning warns about a Job, or the Jobs of a CronJob, that the outage of one coordinator would fail.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestAJobThatACoordinatorsOutageWouldFailGetsAWarning(t *testing.T) {

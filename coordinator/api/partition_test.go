@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/diagnosis"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func (w *fixture) putBlockedNode(name string, verdict spec.Verdict, path spec.NodePath) {

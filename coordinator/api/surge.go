@@ -5,7 +5,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // surgeWarnings warns if a rolling update must start a new pod before it stops an old one, but the two pods exclude each other.

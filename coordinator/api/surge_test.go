@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestOnlyAnUpdateThatCanNeverFinishGetsAWarning(t *testing.T) {

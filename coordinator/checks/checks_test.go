@@ -29,9 +29,9 @@ import (
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest bubble.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func (f *fixture) points(url string) (points []spec.CheckPoint) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func inTeam(c *spec.Check) { c.Labels = map[string]string{"team": "shop"} }

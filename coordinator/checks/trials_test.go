@@ -11,7 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func nodesOf(results []spec.CheckResult) (nodes []string) {

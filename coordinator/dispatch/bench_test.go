@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // BenchmarkTakeUsage measures the handling of one usage report with 30 containers.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestAssignmentCarriesTheStartOfTheDeadlineToTheNextNode(t *testing.T) {

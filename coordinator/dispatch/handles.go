@@ -6,7 +6,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/results/probes"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // handles keeps track of the numbers by which an agent refers to probes and containers in its results and usage reports. Such a

@@ -13,7 +13,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/identity"
 )
 

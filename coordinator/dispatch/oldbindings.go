@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // bindingID identifies one binding of a pod.

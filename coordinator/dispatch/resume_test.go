@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // afterTakeover runs a test in fake time. An earlier leader has opened session 7 for each of the nodes.

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/network/endpoints"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // drainDelay is the maximum delay between removing a pod from its Services and stopping the pod. During the delay, all nodes

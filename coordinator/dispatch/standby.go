@@ -4,8 +4,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // sendStandbyImages sends the list of images that the node should pull in advance, if the list has changed. The message includes

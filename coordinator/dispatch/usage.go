@@ -8,8 +8,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/results/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // handleUsage records an agent's report of resource usage. It ignores the containers of pods that have been removed.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/results/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 func (a *agent) sendUsage(containers ...wire.HandleUsage) {

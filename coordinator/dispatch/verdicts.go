@@ -9,7 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/results/probes"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // A changed verdict usually changes the pod's status too, and writeBatch stores both in one transaction. writeVerdicts stores the

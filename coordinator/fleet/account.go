@@ -2,7 +2,7 @@ package fleet
 
 import (
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // InheritPullSecrets gives a pod that lists no image pull secrets those of its ServiceAccount. It replaces p.Pod with a copy, which

@@ -2,7 +2,7 @@ package fleet
 
 import (
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Claim combines a volume claim with the location of its data.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var infoOfN1 = store.Key{Family: store.NodeInfo, Name: "n1"}

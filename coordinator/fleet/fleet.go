@@ -13,7 +13,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // PodFamilies lists the types of store records that make up a Pod. To see every change to a pod, watch all of them. Bindings must

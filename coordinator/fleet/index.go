@@ -7,7 +7,7 @@ import (
 	"sort"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Index contains all pods and nodes, each combined from its records in the store. It is updated incrementally, and Update

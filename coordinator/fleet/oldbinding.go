@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Stuck explains why a pod can neither leave its node nor be removed without a user's command, and names that command. It returns ""

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // BoundToOther reports whether the pod was bound to an agent other than the one with the given data directory.

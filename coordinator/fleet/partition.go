@@ -3,7 +3,7 @@ package fleet
 import (
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // PartitionStayReason explains why a bound pod keeps running on a Partitioned node. It returns "" if the pod may move.

@@ -1,6 +1,6 @@
 package fleet
 
-import "github.com/musterhq/muster/internal/spec"
+import "github.com/musterhq/muster/internal/model/spec"
 
 // RunsOnce reports whether the pod has restartPolicy Never. Such a pod gets a new binding only if its agent reports that the pod
 // never started.

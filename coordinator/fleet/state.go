@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // PodState summarizes a pod's health for "muster status" and the metrics. Unlike the phase, it distinguishes working pods from broken ones.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // PodStatus returns the status that users see. It is like Pod.LastStatus, but shows the pod as not ready in two more cases:

@@ -2,7 +2,7 @@ package fleet
 
 import (
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // WorkloadKind names the families in which one kind of workload is stored.

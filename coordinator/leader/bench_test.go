@@ -13,7 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // BenchmarkPass measures one pass of the leader loop over 5,000 nodes, 150,000 pods and 500 Deployments. It has two cases:

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // bind chooses nodes for the given pods and writes their bindings. If many nodes were lost, it limits the rate of moves. It

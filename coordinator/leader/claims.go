@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/claims"
 	"github.com/musterhq/muster/coordinator/leader/placement"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // claimsOf looks up a pod's claims. fenced reports whether a bound pod can no longer write, although it still has its binding.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ErrNoOtherNode means that a pod without an owner was not evicted, because it fits on no other node.

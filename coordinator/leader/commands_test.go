@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestAnEvictedPodIsStoppedInOneTransactionWithItsBudgetAndStartsElsewhere(t *testing.T) {

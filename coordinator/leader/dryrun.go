@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/claims"
 	"github.com/musterhq/muster/coordinator/leader/placement"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // dryRunner predicts placements without writing anything. It is safe for concurrent use and does not need leadership.

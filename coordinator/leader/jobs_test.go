@@ -7,7 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestAJobCountsAPodThatSucceedsAfterItsDeletion(t *testing.T) {

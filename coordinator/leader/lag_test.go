@@ -10,7 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestOnlyLongGapsCountAsLagEvenBeforeTheyEnd(t *testing.T) {

@@ -30,7 +30,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/lease"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

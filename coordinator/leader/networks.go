@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // cidrAllocation is a pod CIDR that this leader has reserved for a node. The leader reserves a CIDR before storing it. So no

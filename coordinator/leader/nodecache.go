@@ -5,7 +5,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/placement"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // nodeCache caches the placement.Node of each node between passes of the leader loop. It rebuilds only the nodes that have

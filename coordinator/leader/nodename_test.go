@@ -7,7 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func (w *world) pinned(node string, class spec.FailoverClass) *fleet.Pod {

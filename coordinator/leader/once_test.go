@@ -8,7 +8,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // neverPod creates the pod "job" with restartPolicy Never, and waits until it is bound.

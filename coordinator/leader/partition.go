@@ -2,7 +2,7 @@ package leader
 
 import (
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // evictPartitioned moves the pods of nodes that have been Partitioned for long enough. Their agents still have a session, so the pods

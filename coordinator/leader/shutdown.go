@@ -2,7 +2,7 @@ package leader
 
 import (
 	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // evictShutDown moves the pods that a node has stopped for its shutdown. It asks the agent to make each stop final, so that even a fenced

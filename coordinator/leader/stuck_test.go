@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestUnstartedPodsLeaveNodeThatCannotStartPods(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/placement"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // evictTainted stops each pod that does not tolerate a NoExecute taint of its node, or whose toleration has expired. The stopped

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // taint replaces the taints of a node.

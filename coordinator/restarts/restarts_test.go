@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/restarts/restartlimit"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // world is a test fixture that runs a Table on an in-memory store. Its simulated agents restart a pod only if the Table allows it.

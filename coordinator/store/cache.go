@@ -16,7 +16,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // CheckTxns validates the keys and limits of one Commit or CommitEach. It checks the size of a value only if the value is a

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 

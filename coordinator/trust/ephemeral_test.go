@@ -9,7 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func (c *cluster) ephemeralToken(uses int, labels map[string]string) identity.Token {

@@ -13,7 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 // SecretKeyFile is the file in a coordinator's data directory that contains the encryption key for Secrets, as 64 hex digits.

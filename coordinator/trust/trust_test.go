@@ -25,7 +25,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // clock is a fake wall clock.
@@ -534,7 +534,7 @@ func TestAllowByRole(t *testing.T) {
 	}
 }
 
-// This test lists the required level of access for each API method explicitly. It therefore fails if a change in internal/kind
+// This test lists the required level of access for each API method explicitly. It therefore fails if a change in internal/model/kind
 // grants more access by accident.
 func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 	got := map[string]class{}

@@ -22,7 +22,7 @@ import (
 
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/smallfile"
+	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
 // maxSize limits the size of a client config, in bytes.

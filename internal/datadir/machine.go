@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // defaultRoot is the parent of the data directories in a standard installation. See docs/operations.md.

@@ -21,7 +21,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/wake"
 )
 

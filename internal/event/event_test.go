@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/event"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var web = spec.ObjectRef{Kind: "Pod", Namespace: "shop", Name: "web", UID: "u1"}

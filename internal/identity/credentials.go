@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/musterhq/muster/internal/smallfile"
+	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
 // maxFile limits the size of a credentials file, in bytes.

@@ -14,8 +14,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/internal/jsonassert"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // decode reads the fields of an assertion as "muster apply" does.

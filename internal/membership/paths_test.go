@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // firewall drops some of a member's outgoing traffic.

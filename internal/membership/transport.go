@@ -15,7 +15,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/wake"
 )
 

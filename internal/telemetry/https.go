@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/musterhq/muster/internal/connlimit"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/identity"
 )
 

@@ -28,9 +28,9 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership/simnode"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 

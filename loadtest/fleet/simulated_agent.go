@@ -24,7 +24,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/membership/simnode"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/fleet/leanrpc"

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/musterhq/muster/internal/membership/simnode"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

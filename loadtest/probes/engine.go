@@ -23,7 +23,7 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/prober"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // measure runs the prober with a fake clock. The callback returns the duration of the n-th probe attempt.

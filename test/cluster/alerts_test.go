@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // prometheusHost is the simulated host that runs Prometheus. It has no agent, so the failures that the test injects do not affect it.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 // The tests in this file are rebuilt from public reports about other monitors. In "make soak", their checks have the default settings

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // The tests in this file have their full sizes and tight bounds only in "make soak", which needs an idle machine.

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 

@@ -18,8 +18,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // growthSteps are the moments at which a test kills a coordinator, in their order. Each function waits for its moment. Coordinator 1

@@ -27,8 +27,8 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/test/bench/simhost/simhosttest"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 // The benchmarks in this file report the coordinator's anonymous resident memory in MiB. That excludes the mapped database file,

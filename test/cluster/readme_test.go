@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 // root returns the directory that contains the project's README and docs.

@@ -10,19 +10,19 @@ const (
 	probeGo   = "agent/probing/attempt/probe.go"
 	httpGo    = "agent/probing/attempt/http.go"
 	fastGo    = "agent/probing/attempt/fast.go"
-	checkGo   = "internal/spec/validate.go"
+	checkGo   = "internal/model/spec/validate.go"
 )
 
 var probeAndFenceMutants = []mutant{
 	// Validation and defaults of probe fields.
 	{"2.1", checkGo, `n := p.SuccessThreshold; kind != Readiness && n != 1 {`, `n := p.SuccessThreshold; kind == Liveness && n != 1 {`},
-	{"2.2", "internal/spec/default.go", `cmp.Or(p.FailureThreshold, DefaultFailureThreshold)`, `cmp.Or(p.FailureThreshold, 1)`},
+	{"2.2", "internal/model/spec/default.go", `cmp.Or(p.FailureThreshold, DefaultFailureThreshold)`, `cmp.Or(p.FailureThreshold, 1)`},
 	{"2.3", checkGo, `} else if *g <= 0 {`, `} else if *g < 0 {`},
 	{"2.4", checkGo, `if *n > 1 {`, `if *n > 2 {`},
 	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.add(p", "if false {\n\t\t\t\tc.add(p"},
 	// Probe handlers.
 	{"3.1.2", probeGo, `cmp.Or(host, q.Address)`, `cmp.Or(q.Address, host)`},
-	{"3.1.3", "internal/spec/probe.go", `if n < 1 || n > 65535 {`, `if n < 1 {`},
+	{"3.1.3", "internal/model/spec/probe.go", `if n < 1 || n > 65535 {`, `if n < 1 {`},
 	{"3.1.4", fastGo, `c.complete = n == h.size+h.contentLength`, `c.complete = true`},
 	{"3.2.2", probeGo, `if res.ExitCode != 0 {`, `if res.ExitCode == 1 {`},
 	{"3.2.3", probeGo, `string(res.Stdout) + string(res.Stderr)`, `string(res.Stderr) + string(res.Stdout)`},

@@ -73,7 +73,7 @@ func citedRules(t *testing.T, path string) (all []string) {
 
 func TestEveryRuleHasATestThatNamesIt(t *testing.T) {
 	testsByRule := map[string][]string{}
-	for _, dir := range []string{"agent", "internal/spec", "internal/event"} {
+	for _, dir := range []string{"agent", "internal/model/spec", "internal/event"} {
 		err := filepath.WalkDir(filepath.Join(root, dir), func(path string, d fs.DirEntry, err error) error {
 			if err != nil || d.IsDir() || !strings.HasSuffix(path, "_test.go") {
 				return err

@@ -15,12 +15,12 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// golden is the path of a file with sample pods and their validation errors. The tests of internal/manifest read this file,
+// golden is the path of a file with sample pods and their validation errors. The tests of internal/model/manifest read this file,
 // because they cannot import Kubernetes.
-const golden = "../../internal/manifest/testdata/oracle.jsonl"
+const golden = "../../internal/model/manifest/testdata/oracle.jsonl"
 
 var update = flag.Bool("update", false, "regenerate "+golden)
 

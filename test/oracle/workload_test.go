@@ -22,8 +22,8 @@ import (
 	"k8s.io/kubernetes/pkg/apis/core/validation"
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // choices describes a JSON object. Each field is either a nested object, or a list of values whose first is valid. nil omits the field.

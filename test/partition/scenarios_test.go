@@ -10,7 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // scenario runs a scripted history under the judge. The leader has a machine of its own, and has tested all paths once.

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // leader has the parts of a term, connected as in package coordinator.

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/leader/workload"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // lostAfter is how long a machine is off before its pods fail over.

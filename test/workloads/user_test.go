@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // user reads a message, and runs the command that it names. An unknown command, or one that muster would refuse, violates rule 4.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ownAddressesFor is how long the list of the node's addresses is cached.

@@ -15,7 +15,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ednsSize is the largest UDP response that a query allows. It avoids fragmentation on almost every path (DNS Flag Day 2020).

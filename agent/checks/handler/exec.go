@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

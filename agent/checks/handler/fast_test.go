@@ -17,7 +17,7 @@ import (
 	"time"
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // generalNode returns a node that uses only the sockets of package net.

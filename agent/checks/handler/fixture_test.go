@@ -30,7 +30,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

@@ -34,7 +34,7 @@ import (
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/version"
 )
 

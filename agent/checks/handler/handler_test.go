@@ -19,7 +19,7 @@ import (
 	"unicode/utf8"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const okHeader = "HTTP/1.1 200 OK\r\n"

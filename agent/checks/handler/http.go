@@ -17,7 +17,7 @@ import (
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/jsonassert"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxRedirects is the limit of browsers.

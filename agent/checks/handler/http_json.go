@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/internal/jsonassert"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func compileJSON(assertions []spec.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {

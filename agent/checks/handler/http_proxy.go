@@ -15,7 +15,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // dialHTTP connects to the host of a request, through the proxy unless it is nil. It returns the function that sends the request.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // serveProxy returns the address of a proxy that passes all requests to one server. It sends each request's line and credentials to seen.

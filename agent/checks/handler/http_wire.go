@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // This file reads responses. http.ReadResponse refuses many that curl accepts, removes headers, and quotes cookies in its errors.

@@ -9,7 +9,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxDialogue limits the bytes that a dialogue reads, in total.

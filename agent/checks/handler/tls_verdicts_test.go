@@ -18,7 +18,7 @@ import (
 	"github.com/coder/websocket"
 	"golang.org/x/crypto/ocsp"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const clientHint = "; the target asks for a client certificate: give tlsConfig a Secret with tls.crt, or set certificateOnly"

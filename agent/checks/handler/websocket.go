@@ -16,7 +16,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // webSocketProbe upgrades a connection to WebSocket (RFC 6455), and runs a dialogue on it.

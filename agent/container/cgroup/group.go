@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // Group is one cgroup across all hierarchies. It contains only paths, so the cgroup need not exist.

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have exited.

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/seccomp"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/proc"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const idScheme = "process://"

@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 const killLead = fence.KillLead

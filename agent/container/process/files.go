@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 func validVolume(name string) bool { return len(name) <= 63 && supervisor.ValidName(name) }

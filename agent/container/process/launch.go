@@ -24,8 +24,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
 	"github.com/musterhq/muster/agent/supervisor/embedded"
-	"github.com/musterhq/muster/internal/atomicfile"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // launch starts the pod's supervisor as a detached process (setsid). It waits until the supervisor is ready. For a fenced pod,

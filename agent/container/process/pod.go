@@ -14,7 +14,7 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 	"github.com/musterhq/muster/internal/wake"
 )
 

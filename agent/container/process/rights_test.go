@@ -72,7 +72,7 @@ func TestEscalationInAUserNamespaceNeverGivesTheNodesRoot(t *testing.T) {
 	}
 }
 
-// Placement relies on these results: see namespacedCapabilities in internal/spec.
+// Placement relies on these results: see namespacedCapabilities in internal/model/spec.
 func TestAddedCapabilitiesInAUserNamespaceActOnlyOnTheContainer(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)

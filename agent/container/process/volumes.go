@@ -12,8 +12,8 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/dirtree"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/dirtree"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // mountsInMemory reports whether the supervisor has mounted a tmpfs on the volume, in the pod's mount namespace.

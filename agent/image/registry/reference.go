@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Reference is a parsed image name. Either Tag or Digest is set.

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network"
-	"github.com/musterhq/muster/internal/netdump"
+	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
 // podLink is the name of the interface inside a pod.

@@ -8,7 +8,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/netdump"
+	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
 // staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only to the

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network"
-	"github.com/musterhq/muster/internal/netdump"
+	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
 const forwardingFile = "/proc/sys/net/ipv4/ip_forward"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/network/nft"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

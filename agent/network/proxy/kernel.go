@@ -21,7 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/network/nft"
-	"github.com/musterhq/muster/internal/netdump"
+	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
 const (

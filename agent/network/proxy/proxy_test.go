@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const nodePort1, nodePort2 = "192.0.2.1:30080", "192.0.2.2:30080"

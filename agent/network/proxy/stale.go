@@ -9,7 +9,7 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/netdump"
+	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
 // staleFilter finds the UDP flows, unanswered TCP handshakes and session affinity records that lead to a removed endpoint.

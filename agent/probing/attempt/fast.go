@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // This file is the fast path for TCP probes and plain HTTP probes of an IP address. An attempt uses a non-blocking socket and has

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // MaxOutput limits the output of an attempt, in bytes (rules 3.2.3 and 3.3.9).

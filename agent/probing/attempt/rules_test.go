@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Rule 3.1.2 of docs/probes.md: the host defaults to the pod's address. A gRPC probe has no host field.

@@ -7,7 +7,7 @@ package health
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Container is the state of the probed container.

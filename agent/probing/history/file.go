@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // The history file has a 4 KiB header followed by a ring of blocks. When all blocks are full, the oldest block is overwritten.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/feed"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

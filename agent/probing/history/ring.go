@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // entry is the compact form of an attempt. Durations are stored in microseconds, and strings are replaced with numbers. An entry

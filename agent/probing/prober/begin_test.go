@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // fakeAttempter fakes Config.Begin and Config.Attempt. The address in the request selects the behavior.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestStatesAreReportedOnlyForNewVerdictsAndCauses(t *testing.T) {

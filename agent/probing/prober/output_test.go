@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestRecordedAttemptHasTheHTTPStatus(t *testing.T) {

@@ -3,7 +3,7 @@ package prober
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // The prober is overloaded if attempts start long after they were due. It then still runs the attempts in order, but a probe that

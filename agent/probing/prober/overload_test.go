@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestOverloadStartAndEndAreReportedOnce(t *testing.T) {

@@ -26,7 +26,7 @@ import (
 	"github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/agent/probing/health"
 	"github.com/musterhq/muster/agent/probing/wheel"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Rule 3.2.6 of docs/probes.md.

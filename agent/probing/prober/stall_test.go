@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // runStalled runs a prober for the duration d in a synctest bubble, and returns the reports and their times. The last argument is

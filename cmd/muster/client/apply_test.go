@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
 )
 
 func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	voter "github.com/musterhq/muster/agent/checks"
 	"github.com/musterhq/muster/agent/checks/handler"
 	api "github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // checkShell returns a shell for a real API with three real outposts, and a web server whose status the test sets.

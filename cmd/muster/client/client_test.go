@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 // Main runs a client command and returns its exit status.

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
 )
 
 // envDiff names the environment variable with which users can replace the built-in diff by another command.

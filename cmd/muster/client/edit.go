@@ -16,9 +16,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 func editCommand(o *command.Options) *cobra.Command {

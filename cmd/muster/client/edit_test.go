@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
 )
 
 const editedPod = `{containers: [{name: c, command: [x]}]}`

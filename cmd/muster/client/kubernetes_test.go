@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 func TestGetWarnsOfEnumValuesFromANewerCoordinator(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // metaField describes the metadata map that a command edits: the labels or the annotations.

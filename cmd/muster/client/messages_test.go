@@ -38,7 +38,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var update = flag.Bool("update", false, "update the golden files in testdata")

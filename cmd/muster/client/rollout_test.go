@@ -14,7 +14,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/client/admin"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // site lets a test modify the Deployment named "site".

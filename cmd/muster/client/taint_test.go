@@ -8,10 +8,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 func TestTaintsAreAddedAndRemoved(t *testing.T) {

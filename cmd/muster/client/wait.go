@@ -18,9 +18,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // week is the time to wait if --timeout is negative, as in kubectl.

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 func watchObjects(ctx context.Context, o *command.Options, g getFlags, c *object.Client, p *output.Printer, objects []object.Name) error {

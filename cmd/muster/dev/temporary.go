@@ -13,7 +13,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/teardown"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/dirtree"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 // Temporary is the cluster of a load test. It has one coordinator and no page, and is not safe for concurrent use.

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 // result is a pointer to the result type R of a load test.

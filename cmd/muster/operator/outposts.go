@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/kube"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ImageFlags are the image settings that "muster agent" and "muster dev" share.

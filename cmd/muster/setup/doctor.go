@@ -31,7 +31,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/localaddr"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/membership"
 )

@@ -30,12 +30,12 @@ import (
 	"github.com/musterhq/muster/cmd/muster/teardown"
 	control "github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

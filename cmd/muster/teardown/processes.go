@@ -15,7 +15,7 @@ import (
 
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -15,7 +15,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 // cookieAge is how long a browser keeps the token after it has opened the link.

@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/dnscache"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 

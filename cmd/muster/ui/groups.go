@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // The overview shows at most maxGroups groups. They share pageRows rows, but each gets minGroupRows.

@@ -12,10 +12,10 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // A new pod is not a problem while it is unready for readyTime, or while its containers are being created for startTime.

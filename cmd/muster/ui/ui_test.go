@@ -39,7 +39,7 @@ import (
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 const token = "0123456789abcdef"

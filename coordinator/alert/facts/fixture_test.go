@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // fixture is a cluster on fake time. It begins with the Ready nodes n1 and n2, and a Deployment web with a ready pod on n1.

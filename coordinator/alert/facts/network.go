@@ -6,7 +6,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // nodesChanged reports whether two views differ in a record that collectBlocked reads.

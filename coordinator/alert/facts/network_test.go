@@ -8,7 +8,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var split = rules.Control{SplitGroups: "n1 | n2", SplitNodes: []string{"n1", "n2"}}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Limits in bytes. A name and a reason together fit into the 998 bytes of a line in a mail.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

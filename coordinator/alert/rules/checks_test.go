@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // checkFixture runs the rule for one check, which one node probes each second. test/promise has whole clusters.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // A target flaps if it has had flapIntervals without becoming steady, over flapTime or more.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

@@ -4,7 +4,7 @@
 // budget with a compare-and-swap.
 package disruption
 
-import "github.com/musterhq/muster/internal/spec"
+import "github.com/musterhq/muster/internal/model/spec"
 
 // NoReplicas is the Pod.Replicas of an owner without a desired size, such as a Job. Its pods count like pods without an owner.
 const NoReplicas = -1

@@ -23,9 +23,9 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 var quiet = slog.New(slog.DiscardHandler)

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/atomicfile"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 // Save creates a snapshot file at path, with mode 0600. The callback produces the content. The file appears atomically, after it

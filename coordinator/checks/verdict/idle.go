@@ -3,7 +3,7 @@ package verdict
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // updateActive follows each evaluation. A target is idle if it has been Up since a Tick and all its votes pass, and active otherwise.

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // outage fails all attempts for a time, and then lets them pass for a time.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // pathFixture has one check, whose targets are addresses. The nodes n1 to n3 report each of them every second, without thresholds.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // IDs returns the targets of the checks whose names match, sorted by namespace, check and URL.

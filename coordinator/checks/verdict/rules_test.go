@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // cast makes the nodes n1, n2 and so on vote on a target now. Each has one letter: Pass, Warn, Fail, Timeout (which fails too),

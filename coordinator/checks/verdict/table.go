@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Node is a node that may probe targets.

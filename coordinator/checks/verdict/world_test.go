@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // world runs a Table with simulated agents and targets, in steps of one second. The agents apply the thresholds, retry after 2 s

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/fence"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var (

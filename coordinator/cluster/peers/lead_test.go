@@ -13,7 +13,7 @@ import (
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestFollowerWhoseCopyStandsStillIsNotReady(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // hear sends c1 a heartbeat of the term with the given revision, and returns its leader. The leader's address is that revision.

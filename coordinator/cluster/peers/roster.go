@@ -12,7 +12,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxRemoved limits Roster.Removed. The oldest IDs are dropped.

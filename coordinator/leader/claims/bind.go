@@ -3,7 +3,7 @@ package claims
 import (
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Exclusive returns the UIDs of the claims that allow only one binding in a round of placement. A second pod must wait until the first

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Claim is a volume claim with the facts about its data.

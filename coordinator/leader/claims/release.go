@@ -4,7 +4,7 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Release returns the record that orders the deletion of a deleted claim's data, or nil if the claim has no data.

@@ -1,6 +1,6 @@
 package connectivity
 
-import "github.com/musterhq/muster/internal/spec"
+import "github.com/musterhq/muster/internal/model/spec"
 
 // mesh is a set of nodes between which paths have worked, directly or through other nodes. Most clusters have one. Two sites that have
 // never reached each other are two meshes, so neither is cut off from the other. Meshes only grow.

@@ -3,7 +3,7 @@ package failover
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // doubt tracks whether the silence of nodes may be the coordinator's own fault. Doubt begins with a term, when the coordinator is

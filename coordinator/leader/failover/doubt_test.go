@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // busyFleet simulates a coordinator that may lack the CPU time to serve its agents. Nothing gossips.

@@ -31,7 +31,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Timeouts and limits of the failover rules. See docs/failover.md.

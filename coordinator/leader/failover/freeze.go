@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // decideFreeze either freezes failover, or copies the lost nodes to p.Evacuate. Freezing protects against faults on the

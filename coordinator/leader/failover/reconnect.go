@@ -3,7 +3,7 @@ package failover
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // observeFleet records the latest observations of all nodes and updates t.isolated. It reports whether the coordinator was

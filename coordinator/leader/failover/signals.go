@@ -3,7 +3,7 @@ package failover
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // GuardResult is the result of contacting a node's guard process.

@@ -3,7 +3,7 @@ package placement
 import (
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // This file implements the inter-pod rules: pod affinity, pod anti-affinity and topology spread. They count pods per domain,

@@ -12,7 +12,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Need is a set of features that only some nodes provide.

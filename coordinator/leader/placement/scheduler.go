@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // none is an index that refers to nothing. It is used for pod owners, topology domains and nodes.

@@ -4,7 +4,7 @@ import (
 	"hash/crc32"
 	"iter"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Group is a set of running pods with the same images and placement rules, such as the replicas of one template.

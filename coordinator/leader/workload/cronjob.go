@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const cronJobSuspended = `it is suspended. To resume it, set spec.suspend to false and run "muster apply -f FILE". ` +

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // cronDay follows a CronJob that is created at midnight, and is due at each full hour. Its Jobs stay until the test removes them.

@@ -6,7 +6,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // decideDaemonSet keeps one pod on each node that the template selects. A node that is not ready counts against a rolling update only if

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // daemonWorld simulates a DaemonSet on the nodes a, b and c. A pod whose command is "broken" never becomes ready.

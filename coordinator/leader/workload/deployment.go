@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // decideDeployment keeps the number of replicas and rolls out a new template. There are no ReplicaSets: each pod has a label with the

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Condition types and reasons of a Deployment, as in Kubernetes.

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"strings"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // hostData lists the directories in which a pod keeps data on its node, or returns "". A user who chooses another class than Stay declares

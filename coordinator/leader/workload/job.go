@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // slowPod is how long a pod may take to become ready or to stop before its workload reports the wait. Most rollouts then report none.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // decideStatefulSet keeps one pod for each ordinal. It replaces a deleted pod only after that pod is gone.

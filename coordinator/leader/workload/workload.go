@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // minLife is how old a pod must be before it can be replaced for having succeeded or failed.

@@ -3,7 +3,7 @@ package endpoints
 import (
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestOnlyTheServiceOfItsSubdomainNamesAPodByItsHostname(t *testing.T) {

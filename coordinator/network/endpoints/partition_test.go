@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // newPartitionWorld returns the Service "web" with the ready pods "1" and "2", each on the node of its name. It also returns their epochs.

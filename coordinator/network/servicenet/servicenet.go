@@ -14,7 +14,7 @@ import (
 	"sync"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Default is the default network of cluster IPs.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // revokeTimeout is how long the Limiter waits for an agent to confirm that a restart permit is revoked. After that time, the Limiter

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxPodChanges limits the older changes in a pod's record. With each probe's latest change, the record of even the largest pod

@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // A write may fail, succeed, or succeed without an answer. Its changes are then written again, together with newer ones.

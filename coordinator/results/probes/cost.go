@@ -3,7 +3,7 @@ package probes
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // idleSlack is extra time to wait for a probe's results before assuming that the probe has stopped running. Results can arrive

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // MaxAge is the age at which a report expires. A healthy agent sends three reports in that time.

@@ -16,9 +16,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // fixture has a version of each key in memory, and in a fake store. It needs a synctest bubble.

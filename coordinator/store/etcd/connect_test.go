@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 	"github.com/musterhq/muster/coordinator/store/storetest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestMain(m *testing.M) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // populatedDir returns the data directory of a cleanly stopped etcd with some records.

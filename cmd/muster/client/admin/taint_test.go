@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestRemovingATaintUndoesAddingIt(t *testing.T) {

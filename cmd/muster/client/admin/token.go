@@ -15,9 +15,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 func tokenCommand(o *command.Options) *cobra.Command {

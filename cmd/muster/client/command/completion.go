@@ -8,7 +8,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 // CompleteObjects returns a shell completion function for the arguments "TYPE NAME...", as in "pods web".

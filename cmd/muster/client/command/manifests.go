@@ -13,8 +13,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
 )
 
 // source is the content of one manifest file.

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // Options are the environment and the flag values that most commands share.

@@ -23,9 +23,9 @@ import (
 	kyaml "sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Files translates the one file of the tool "gatus", or the modules and targets of "blackbox". It returns valid manifests in YAML, and

@@ -13,8 +13,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	kyaml "sigs.k8s.io/yaml"
 
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // result is a translation, decoded as "muster apply" would.

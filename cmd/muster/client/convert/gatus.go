@@ -16,7 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // unsetVariable matches the text that stands in for an environment variable without a value.

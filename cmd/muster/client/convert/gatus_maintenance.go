@@ -9,8 +9,8 @@ import (
 
 	kyaml "sigs.k8s.io/yaml"
 
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maintenance returns the destination of a maintenance window of Gatus, which prints a Notice. labels are those of the window's

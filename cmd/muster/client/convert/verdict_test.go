@@ -27,7 +27,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/musterhq/muster/agent/checks/handler"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {

@@ -21,8 +21,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/server/config"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )

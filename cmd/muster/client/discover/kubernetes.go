@@ -16,7 +16,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/kube"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const gatewayGroup = "gateway.networking.k8s.io"

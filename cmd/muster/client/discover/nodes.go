@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func nodesCommand(env cli.Env) *cobra.Command {

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 	"github.com/musterhq/muster/cmd/muster/kube"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 // story runs rounds against checks in memory.

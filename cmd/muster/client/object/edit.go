@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/wake"
 )

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/reason"
 )
 

@@ -8,12 +8,12 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/manifest"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// This file converts API messages to their Kubernetes form, through internal/wire and internal/manifest.
+// This file converts API messages to their Kubernetes form, through internal/model/wire and internal/model/manifest.
 
 // Unreadable replaces an API object that this client cannot convert exactly to its Kubernetes form. Its MarshalJSON method
 // encodes Approximation, and fails if that field is nil.

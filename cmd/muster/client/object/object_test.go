@@ -3,7 +3,7 @@ package object
 import (
 	"testing"
 
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 func TestTypesHaveKubectlsNames(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	api "github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 // Query selects objects of one kind.

@@ -14,7 +14,7 @@ import (
 
 	api "github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 // flakyServer serves a number of probe watches. Each has an empty list, and breaks after an hour. Later watches fail at once.

@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 // MaxColumns limits the number of columns in -L and custom-columns.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/object"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 func TestCustomColumnJoinsAllMatches(t *testing.T) {

@@ -1,4 +1,4 @@
-// Package output prints objects and other values as tables, or in the format that -o selects. Package internal/kind declares the
+// Package output prints objects and other values as tables, or in the format that -o selects. Package internal/model/kind declares the
 // columns of each kind.
 package output
 

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/spec"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Warning is one violation of a rule.

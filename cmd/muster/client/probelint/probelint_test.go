@@ -7,8 +7,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/spec"
-	"github.com/musterhq/muster/internal/spec/spectest"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/spec/spectest"
 )
 
 func get(path string) *spec.Probe {

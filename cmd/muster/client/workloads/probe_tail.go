@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 func probeTailCommand(o *command.Options) *cobra.Command {

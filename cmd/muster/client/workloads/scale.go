@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
-	"github.com/musterhq/muster/internal/kind"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 // ScaleCommand returns "muster scale".

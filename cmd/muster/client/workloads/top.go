@@ -14,9 +14,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/kind"
-	"github.com/musterhq/muster/internal/kind/display"
-	"github.com/musterhq/muster/internal/wire"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 func topCommand(o *command.Options) *cobra.Command {

@@ -24,7 +24,7 @@ import (
 	"github.com/spf13/pflag"
 	"sigs.k8s.io/yaml"
 
-	"github.com/musterhq/muster/internal/smallfile"
+	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
 // maxFileSize limits the size of a config file, in bytes.

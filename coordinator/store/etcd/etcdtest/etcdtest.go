@@ -26,7 +26,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // serverEnv is the environment variable that makes the test binary run as a server. Its value has the form "DIR LISTEN QUOTA CERT

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/container/cgroup"
-	"github.com/musterhq/muster/internal/proc"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 const (

@@ -1,0 +1,187 @@
+// Package ping receives the pings of push checks in the protocol of Healthchecks, and passes them on to the leader. Every coordinator
+// may run it. Most clients never repeat a ping, so one that can't be passed on is accepted, and waits in a queue in memory (queue.go).
+package ping
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	stdlog "log"
+	"log/slog"
+	"net"
+	"net/http"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/store"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+const (
+	requestTimeout = 10 * time.Second
+	// maxHeaderBytes gives a limit of 8 KiB, because net/http adds 4 KiB.
+	maxHeaderBytes = 4 << 10
+	maxBodyBytes   = 100_000
+	// MaxConnections is for the listener of a Server.
+	MaxConnections = 1000
+	// maxRate limits the pings a second for one check, and also the calls of the leader for all unknown tokens together.
+	maxRate = 10
+	// stopTimeout is how long the requests may take at a shutdown, and then the queue.
+	stopTimeout = 500 * time.Millisecond
+)
+
+// Deps are the components that a Server uses.
+type Deps struct {
+	// Cache has the tokens. It need not be ready.
+	Cache *store.Cache
+	// Send calls PingCheck on the leader. Its errors are those of gRPC.
+	Send func(context.Context, *musterv1.PingCheckRequest) error
+	// Stopped is when this coordinator's previous run ended. The leader is told that pings were lost since then, unless it is zero.
+	Stopped time.Time
+	Log     *slog.Logger
+}
+
+// Server is an http.Handler for the paths below /ping/. It is safe for concurrent use.
+type Server struct {
+	deps     Deps
+	queue    *queue
+	unknowns *rate.Limiter
+
+	mu sync.Mutex
+	// limits has an entry for the hash of each token in the views checks and secrets.
+	limits          map[string]*rate.Limiter
+	checks, secrets *store.View
+}
+
+// New returns a Server. Its queue is passed on only during Run.
+func New(deps Deps) *Server {
+	s := &Server{
+		deps: deps, queue: newQueue(deps.Send), unknowns: rate.NewLimiter(maxRate, maxRate), checks: &store.View{}, secrets: &store.View{},
+	}
+	if !deps.Stopped.IsZero() {
+		s.queue.add(&ping{signal: musterv1.PingSignal_PING_SIGNAL_GAP, arrived: deps.Stopped})
+	}
+	return s
+}
+
+// Run serves and passes on the queue until ctx ends. It then makes a last attempt.
+func (s *Server) Run(ctx context.Context, l net.Listener) error {
+	server := &http.Server{
+		Handler: s, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout, MaxHeaderBytes: maxHeaderBytes,
+		ErrorLog: stdlog.New(io.Discard, "", 0), // anyone can cause these errors
+	}
+	ctx, fail := context.WithCancel(ctx)
+	served := make(chan error, 1)
+	go func() {
+		defer fail()
+		served <- server.Serve(l)
+	}()
+	s.queue.run(ctx)
+	for _, stop := range []func(context.Context) error{server.Shutdown, s.queue.drain} {
+		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+		_ = stop(stopping) // the log below has the result
+		cancel()
+	}
+	server.Close()
+	if lost := s.queue.len(); lost > 0 {
+		s.deps.Log.Warn("pings are lost, because the coordinator stops without a leader", "pings", lost)
+	}
+	if err := <-served; !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
+
+// pingPath allows repeated slashes, because borgmatic appends to a URL as text. A redirect would lose the body.
+var pingPath = regexp.MustCompile(`^/+ping/+([^/]+)(?:/+(?:(start|fail|log)|(\d+)))?/*$`)
+
+var signals = map[string]musterv1.PingSignal{
+	"": musterv1.PingSignal_PING_SIGNAL_SUCCESS, "start": musterv1.PingSignal_PING_SIGNAL_START,
+	"fail": musterv1.PingSignal_PING_SIGNAL_FAIL, "log": musterv1.PingSignal_PING_SIGNAL_LOG,
+}
+
+// ServeHTTP accepts any method, as Healthchecks does. Success is always 200, because runitor takes 202 and 204 for errors.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	code := s.receive(r)
+	w.Header().Set("Ping-Body-Limit", strconv.Itoa(maxBodyBytes))
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(code)
+	_, _ = io.WriteString(w, http.StatusText(code))
+}
+
+// receive returns the status of the response.
+func (s *Server) receive(r *http.Request) int {
+	match := pingPath.FindStringSubmatch(r.URL.Path)
+	if match == nil || spec.HashToken(match[1]) == "" {
+		return http.StatusNotFound
+	}
+	p := &ping{token: strings.Clone(match[1]), signal: signals[match[2]], arrived: time.Now()} // the copy frees a long URL
+	exitCode, err := strconv.ParseUint("0"+match[3], 10, 8)
+	if err != nil {
+		return http.StatusBadRequest
+	}
+	p.exitCode = int32(exitCode)
+	limit, ready := s.limitOf(p.token)
+	// Only the leader knows a check that was just created. But an unknown token gets no place in the queue.
+	unknown := ready && limit == nil
+	switch {
+	case unknown && !s.unknowns.Allow():
+		return http.StatusNotFound
+	case limit != nil && !limit.Allow():
+		return http.StatusTooManyRequests
+	}
+	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // a ping counts even if its body breaks off
+	p.evidence = checks.Evidence(body, p.token)
+	sent := false
+	if !s.queue.has(p.token) {
+		err = s.queue.send(context.WithoutCancel(r.Context()), p)
+		sent = err == nil
+	}
+	switch {
+	case sent:
+	case unknown || status.Code(err) == codes.NotFound:
+		return http.StatusNotFound
+	case p.signal != musterv1.PingSignal_PING_SIGNAL_LOG && !s.queue.add(p):
+		return http.StatusServiceUnavailable
+	}
+	return http.StatusOK
+}
+
+// limitOf returns the limiter of a token, or nil if the token is unknown. ready is false until the cache has read the store.
+func (s *Server) limitOf(token string) (limit *rate.Limiter, ready bool) {
+	select {
+	case <-s.deps.Cache.Ready():
+	default:
+		return nil, false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	view := s.deps.Cache.View()
+	if changed(view, s.checks, store.Checks) || changed(view, s.secrets, store.Secrets) {
+		limits := map[string]*rate.Limiter{}
+		for check := range store.AllOf[*spec.Check](view, store.Checks) {
+			if hash := checks.TokenOf(view, check); hash != "" {
+				limits[hash] = cmp.Or(s.limits[hash], rate.NewLimiter(maxRate, maxRate))
+			}
+		}
+		s.limits, s.checks, s.secrets = limits, view.Only(store.Checks), view.Only(store.Secrets)
+	}
+	return s.limits[spec.HashToken(token)], true
+}
+
+func changed(view, earlier *store.View, family store.Family) bool {
+	for range view.Since(earlier, family) {
+		return true
+	}
+	return false
+}

@@ -1,0 +1,57 @@
+package kind
+
+import (
+	"fmt"
+	"strings"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/kind/display"
+)
+
+type (
+	alertProto    = musterv1.Alert
+	receiverProto = musterv1.Receiver
+)
+
+// Alert is a firing alert. It has no namespace, so a list never hides one.
+var Alert = declareReadOnly(readOnly[*alertProto]{
+	Info:    Info{Name: "Alert", PluralName: "Alerts", Unlabeled: true},
+	service: "AlertService",
+	id:      func(a *alertProto) ID { return ID{Name: a.GetName(), Part: fmt.Sprint(a.GetLabels())} },
+	encode:  func(a *alertProto) any { return ProtoJSON(a) },
+	columns: []column[*alertProto]{
+		{"NAME", always, (*alertProto).GetName},
+		{"SEVERITY", always, func(a *alertProto) string { return a.GetLabels()["severity"] }},
+		{"SINCE", always, func(a *alertProto) string { return display.Age(a.GetStartTime()) }},
+		{"ACCEPTED", always, func(a *alertProto) string {
+			return fmt.Sprintf("%d/%d", len(a.GetDelivered()), len(a.GetDelivered())+len(a.GetWaiting()))
+		}},
+		{"MESSAGE", always, func(a *alertProto) string {
+			texts := a.GetAnnotations()
+			lines := texts["summary"] + ": " + texts["description"] + "\n" + texts["targets"]
+			return strings.ReplaceAll(strings.TrimRight(lines, ": \n"), "\n", "; ")
+		}},
+	},
+})
+
+// Receiver is one destination of notifications.
+var Receiver = declareReadOnly(readOnly[*receiverProto]{
+	Info:    Info{Name: "Receiver", PluralName: "Receivers", Unlabeled: true},
+	service: "AlertService",
+	id:      func(r *receiverProto) ID { return ID{Name: r.GetName(), Part: r.GetDestination()} },
+	encode:  func(r *receiverProto) any { return ProtoJSON(r) },
+	columns: []column[*receiverProto]{
+		{"NAME", always, (*receiverProto).GetName},
+		{"SERVICE", always, (*receiverProto).GetService},
+		{"DESTINATION", always, (*receiverProto).GetDestination},
+		{"STATE", always, (*receiverProto).GetState},
+		{"PENDING", always, func(r *receiverProto) string { return fmt.Sprint(r.GetPending()) }},
+		{"LAST ACCEPTED", always, func(r *receiverProto) string {
+			if r.GetSuccessTime() == nil {
+				return "never"
+			}
+			return display.Age(r.GetSuccessTime())
+		}},
+		{"ERROR", always, (*receiverProto).GetError},
+	},
+})

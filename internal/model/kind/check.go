@@ -1,0 +1,145 @@
+package kind
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
+)
+
+type (
+	checkProto  = musterv1.Check
+	targetProto = musterv1.CheckTarget
+	outageProto = musterv1.Outage
+)
+
+// UptimeColumn is the header of the uptime in the tables of checks and targets.
+const UptimeColumn = "30 DAYS"
+
+// Check probes services that muster does not run.
+var Check = declare(declaration[*spec.Check, *checkProto]{
+	Info:      Info{Name: "Check", PluralName: "Checks", Namespaced: true, Family: "checks", Form: manifest.CheckForm, Roles: defaultRoles},
+	toProto:   func(c *spec.Check) *checkProto { return wire.CheckToProto(c, nil) },
+	fromProto: wire.CheckFromProto,
+	encode: func(pb *checkProto) (manifest.JSON, error) {
+		check, err := wire.CheckFromProto(pb)
+		status, statusErr := wire.CheckStatusFromProto(cmp.Or(pb.GetStatus(), &musterv1.CheckStatus{}))
+		if err := errors.Join(err, statusErr); err != nil {
+			return nil, err
+		}
+		return manifest.EncodeCheck(check, status), nil
+	},
+	columns: []column[*checkProto]{
+		nameColumn[*checkProto](),
+		{"STATUS", always, func(c *checkProto) string { return display.CheckVerdict(c.GetStatus().GetVerdict()) }},
+		{"TARGETS", always, func(c *checkProto) string {
+			return fmt.Sprintf("%d/%d", c.GetStatus().GetUp()+c.GetStatus().GetWarning(), len(c.GetSpec().GetTargets()))
+		}},
+		{"VOTES", always, func(c *checkProto) string {
+			return votesCell(c.GetStatus().GetTarget(), int(c.GetStatus().GetPassingVotes()), int(c.GetStatus().GetVotes()))
+		}},
+		{"SINCE", always, func(c *checkProto) string { return display.Age(c.GetStatus().GetSince()) }},
+		{"TIME", always, func(c *checkProto) string { return display.Latency(c.GetStatus().GetDuration()) }},
+		{UptimeColumn, always, func(c *checkProto) string {
+			s := cmp.Or(c.GetStatus(), &musterv1.CheckStatus{})
+			return uptimeCell(s.Uptime, s.GetDowntime(), s.GetFailureRatio())
+		}},
+		{"CERTIFICATE", wide, func(c *checkProto) string { return display.DaysLeft(c.GetStatus().GetCertificateExpiry()) }},
+		{"PERIOD", wide, func(c *checkProto) string {
+			probe := c.GetSpec().GetProbe()
+			return cmp.Or(excerpt.OneLine(probe.GetPush().GetSchedule()), display.Duration(probe.GetPeriod().AsDuration()))
+		}},
+		{"REASON", always, checkReason},
+	},
+})
+
+func checkReason(c *checkProto) string {
+	s := c.GetStatus()
+	text := display.CheckReason(s.GetReason(), s.GetMessage())
+	if text != "" && len(c.GetSpec().GetTargets()) > 1 {
+		text += " (" + s.GetTarget() + ")"
+	}
+	if left := time.Until(s.GetPausedUntil().AsTime()); left > 0 {
+		pause := "Paused for " + display.Duration(left)
+		if s.GetPausedBy() != "" {
+			pause += " (notice/" + s.GetPausedBy() + ")"
+		} else if reason := c.GetMeta().GetAnnotations()[spec.AnnotationPauseReason]; reason != "" {
+			pause += " (" + excerpt.Truncate(reason, spec.MaxCheckMessage) + ")"
+		}
+		return excerpt.OneLine(pause + ". " + text)
+	}
+	return text
+}
+
+// CheckTarget is the current state of one target. It has the name of its check.
+var CheckTarget = declareReadOnly(readOnly[*targetProto]{
+	Info:    Info{Name: "CheckTarget", PluralName: "CheckTargets", ShortNames: []string{"targets"}, Namespaced: true},
+	service: "CheckService",
+	id:      func(t *targetProto) ID { return ID{t.GetNamespace(), t.GetCheck(), t.GetTarget()} },
+	encode:  func(t *targetProto) any { return ProtoJSON(t) },
+	columns: []column[*targetProto]{
+		{"CHECK", always, (*targetProto).GetCheck},
+		{"STATUS", always, func(t *targetProto) string { return display.CheckVerdict(t.GetVerdict()) }},
+		{"TARGET", always, (*targetProto).GetTarget},
+		{"VOTES", always, func(t *targetProto) string {
+			return votesCell(t.GetTarget(), display.CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN), len(t.GetVotes()))
+		}},
+		{"SINCE", always, func(t *targetProto) string { return display.Age(t.GetSince()) }},
+		{"TIME", always, func(t *targetProto) string { return display.Latency(t.GetLast().GetDuration()) }},
+		{UptimeColumn, always, func(t *targetProto) string { return uptimeCell(t.Uptime, t.GetDowntime(), t.GetFailureRatio()) }},
+		{"CERTIFICATE", wide, func(t *targetProto) string { return display.DaysLeft(t.GetLast().GetCertificateExpiry()) }},
+		{"REASON", always, func(t *targetProto) string { return display.CheckReason(t.GetReason(), t.GetMessage()) }},
+	},
+})
+
+func votesCell(target string, passing, all int) string {
+	if spec.HandlerOf(target) == spec.HandlerPush {
+		return "-"
+	}
+	return fmt.Sprintf("%d/%d", passing, all)
+}
+
+func uptimeCell(uptime *float64, downtime *durationpb.Duration, failureRatio float64) string {
+	text := display.Uptime(uptime)
+	if downtime.AsDuration() > 0 {
+		text += " (down for " + display.Duration(downtime.AsDuration()) + ")"
+	}
+	return text + display.Failing(failureRatio)
+}
+
+// Outage is a time in which a target was Down. It has the name of its check.
+var Outage = declareReadOnly(readOnly[*outageProto]{
+	Info:    Info{Name: "Outage", PluralName: "Outages", Namespaced: true},
+	service: "CheckService",
+	id: func(o *outageProto) ID {
+		return ID{o.GetNamespace(), o.GetCheck(), o.GetTarget() + " " + o.GetStartTime().AsTime().String()}
+	},
+	encode: func(o *outageProto) any { return ProtoJSON(o) },
+	columns: []column[*outageProto]{
+		{"CHECK", always, (*outageProto).GetCheck},
+		{"START", always, func(o *outageProto) string { return display.LocalTime(o.GetStartTime()) }},
+		{"END", always, func(o *outageProto) string { return cmp.Or(display.LocalTime(o.GetEndTime()), "ongoing") }},
+		{"DURATION", always, func(o *outageProto) string { return display.Duration(o.GetDuration().AsDuration()) }},
+		{"TARGET", always, func(o *outageProto) string { return cmp.Or(o.GetPreviousTarget(), o.GetTarget()) }},
+		{"REASON", always, display.OutageReason},
+	},
+})
+
+// ProtoJSON returns a message as the API's JSON mapping has it, in the generic values of encoding/json.
+func ProtoJSON(m proto.Message) (value manifest.JSON) {
+	text, _ := protojson.Marshal(m) // fails only for values that the coordinator does not send
+	_ = json.Unmarshal(text, &value)
+	return value
+}

@@ -1,0 +1,212 @@
+package display
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
+)
+
+// CheckVerdict returns "Up", "Warning", "Down" or "Unknown".
+func CheckVerdict(v musterv1.CheckVerdict) string { return cmp.Or(wire.Text(v), "Unknown") }
+
+// CheckReason returns a text such as "Status: got 503, want 2xx". Without a reason, it returns only the message.
+func CheckReason(reason musterv1.CheckReason, message string) string {
+	if reason == musterv1.CheckReason_CHECK_REASON_UNSPECIFIED {
+		return excerpt.OneLine(message)
+	}
+	return strings.TrimSuffix(wire.Text(reason)+": "+excerpt.OneLine(message), ": ")
+}
+
+// CountVotes returns how many of a target's nodes have one of the votes.
+func CountVotes(t *musterv1.CheckTarget, votes ...musterv1.Vote) (n int) {
+	for _, v := range t.GetVotes() {
+		if slices.Contains(votes, v.GetVote()) {
+			n++
+		}
+	}
+	return n
+}
+
+// Latency formats d as "0.4ms", "41ms" or "1.25s". It returns "-" if d is unset or zero.
+func Latency(d *durationpb.Duration) string {
+	switch ms := d.AsDuration().Seconds() * 1000; {
+	case ms <= 0:
+		return "-"
+	case ms < 10:
+		return fmt.Sprintf("%.1fms", ms)
+	case ms < 1000:
+		return fmt.Sprintf("%.0fms", ms)
+	}
+	return ShortDuration(d.AsDuration()).String()
+}
+
+// Uptime formats a share as a percentage, or returns "-" for nil. It rounds down, so that 100% means no outage.
+func Uptime(share *float64) string {
+	if share == nil {
+		return "-"
+	}
+	return fmt.Sprint(math.Floor(*share*1e4)/100, "%")
+}
+
+// Failing formats the share of failures of a flaky target, to follow its uptime, as in " (20% fail now)". It returns "" for zero.
+func Failing(share float64) string {
+	if share == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" (%.0f%% fail now)", max(1, 100*share))
+}
+
+// DaysLeft returns the whole days until a certificate expires, such as "63d". It returns "-" for nil.
+func DaysLeft(expiry *timestamppb.Timestamp) string {
+	if expiry == nil {
+		return "-"
+	}
+	return fmt.Sprint(math.Floor(time.Until(expiry.AsTime()).Hours()/24), "d")
+}
+
+// TargetSummary returns the evidence for a verdict, such as "3 of 3 nodes fail: connection refused".
+func TargetSummary(t *musterv1.CheckTarget) string {
+	if spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
+		return cmp.Or(CheckReason(t.GetReason(), t.GetMessage()), "the last run has succeeded")
+	}
+	switch t.GetVerdict() {
+	case musterv1.CheckVerdict_CHECK_VERDICT_UP:
+		passing := CountVotes(t, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
+		return fmt.Sprintf("%d of %d nodes pass", passing, len(t.GetVotes()))
+	case musterv1.CheckVerdict_CHECK_VERDICT_DOWN:
+		return fmt.Sprintf("%d of %d nodes fail: %s", CountVotes(t, musterv1.Vote_VOTE_FAIL), len(t.GetVotes()),
+			excerpt.OneLine(t.GetMessage()))
+	}
+	return excerpt.OneLine(t.GetMessage())
+}
+
+// CheckAttempt returns what an attempt saw, such as "Status: got 503, want 2xx at 192.0.2.7".
+func CheckAttempt(a *musterv1.CheckAttempt) string {
+	text := CheckReason(a.GetReason(), a.GetMessage())
+	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
+		text += " at " + a.GetAddress()
+	}
+	return text
+}
+
+// TargetNotes returns sentences about what is unusual in a target's state.
+func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
+	failing, passing := map[string]bool{}, map[string]bool{} // sets of addresses
+	for _, vote := range t.GetVotes() {
+		switch address := vote.GetCause().GetAddress(); {
+		case address == "" || vote.GetVote() == musterv1.Vote_VOTE_MISSING:
+		case vote.GetVote() == musterv1.Vote_VOTE_FAIL:
+			failing[address] = true
+		default:
+			passing[address] = true
+		}
+	}
+	if len(failing) > 0 && len(passing) > 0 && !maps.Equal(failing, passing) {
+		list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), ", ") }
+		notes = append(notes, fmt.Sprintf("The failing nodes used %s. The passing nodes used %s.", list(failing), list(passing)))
+	}
+	notes = append(notes, LastHopNote(t.GetVotes())...)
+	if slices.ContainsFunc(t.GetVotes(), hasBorrowedPath) {
+		notes = append(notes, "A node traces each network once a minute. So a path may lead to another target, or be older than the failure.")
+	}
+	const withZone = time.DateTime + " MST" // the page's reader may be in another zone
+	if last := t.GetLast(); last != nil && spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
+		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
+		if took := Latency(last.GetDuration()); took != "-" {
+			note += ", after " + took
+		}
+		notes = append(notes, strings.TrimSpace(note+". "+excerpt.OneLine(last.GetMessage())))
+	}
+	if t.GetPingDeadline() != nil {
+		notes = append(notes, "The next ping must arrive by "+t.GetPingDeadline().AsTime().Local().Format(withZone)+".")
+	}
+	if t.GetPausedBy() != "" {
+		notes = append(notes, "The check is paused by notice/"+t.GetPausedBy()+", so it sends no alerts.")
+	} else if t.GetPaused() {
+		notes = append(notes, "The check is paused, so it sends no alerts.")
+	}
+	if t.GetFlapping() {
+		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
+	}
+	return notes
+}
+
+// LastHopNote returns a sentence about the router after which the paths of the failing nodes end, if there is one.
+func LastHopNote(votes []*musterv1.NodeVote) []string {
+	var paths []*spec.Path
+	for _, vote := range votes {
+		if vote.GetVote() != musterv1.Vote_VOTE_PASS && vote.GetVote() != musterv1.Vote_VOTE_WARN {
+			paths = append(paths, wire.PathFromProto(vote.GetPath()))
+		}
+	}
+	if router, count := spec.LastHop(paths); router != "" {
+		return []string{fmt.Sprintf("The paths of %d nodes end after %s.", count, router)}
+	}
+	return nil
+}
+
+// hasBorrowedPath reports whether a failing vote has the path of another target, or of an earlier outage.
+func hasBorrowedPath(vote *musterv1.NodeVote) bool {
+	path := vote.GetPath()
+	return vote.GetVote() == musterv1.Vote_VOTE_FAIL && path.GetHops() != nil &&
+		(path.GetAddress() != vote.GetCause().GetAddress() || path.GetTime().AsTime().Before(vote.GetSince().AsTime()))
+}
+
+// PathText returns a text such as "10.0.0.1 > 10.80.5.1 > * > * (10.80.6.2 not reached)", or why the trace could not run.
+func PathText(p *musterv1.Path) string {
+	if p.GetMessage() != "" {
+		return "no trace: " + excerpt.OneLine(p.GetMessage())
+	}
+	var hops []string
+	for _, hop := range p.GetHops() {
+		hops = append(hops, cmp.Or(hop.GetAddress(), "*"))
+	}
+	result := "not reached"
+	if p.GetReached() {
+		result = "reached"
+	}
+	return fmt.Sprintf("%s (%s %s)", strings.Join(hops, " > "), p.GetAddress(), result)
+}
+
+// Phase is a part of an attempt or of a failover. Took is nil if the phase was not reached.
+type Phase struct {
+	Name string
+	Took *durationpb.Duration
+}
+
+// CheckPhases returns the phases of an attempt in chronological order.
+func CheckPhases(a *musterv1.CheckAttempt) []Phase {
+	p := a.GetPhases()
+	return []Phase{
+		{"dns", p.GetResolve()}, {"connect", p.GetConnect()}, {"tls", p.GetTls()}, {"response", p.GetProcessing()}, {"body", p.GetTransfer()},
+	}
+}
+
+// OutageReason returns the reason and the message of an outage, and says if the target was flapping.
+func OutageReason(o *musterv1.Outage) string {
+	text := CheckReason(o.GetReason(), o.GetMessage())
+	if o.GetCount() > 1 {
+		text += fmt.Sprintf(" (flapping: Down %d times)", o.GetCount())
+	}
+	return text
+}
+
+// LocalTime returns a date and a time in the local zone, or "" for nil.
+func LocalTime(t *timestamppb.Timestamp) string {
+	if t == nil {
+		return ""
+	}
+	return t.AsTime().Local().Format(time.DateTime)
+}

@@ -1,0 +1,101 @@
+package display
+
+import (
+	"cmp"
+	"fmt"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/wire"
+)
+
+// ProbeKind returns "liveness", "readiness" or "startup".
+func ProbeKind(k musterv1.ProbeKind) string { return wire.Text(k) }
+
+// ProbeOutcome returns the outcome of an attempt, such as "success".
+func ProbeOutcome(o musterv1.ProbeOutcome) string { return wire.Text(o) }
+
+// ProbeResult returns "success", "failure" or "unknown".
+func ProbeResult(r musterv1.ProbeResult) string { return cmp.Or(wire.Text(r), "unknown") }
+
+// ProbeVerdict returns a probe's verdict, such as "failure" or "failure,stale".
+func ProbeVerdict(p *musterv1.ProbeState) string {
+	if p.GetStale() {
+		return ProbeResult(p.GetVerdict()) + ",stale"
+	}
+	return ProbeResult(p.GetVerdict())
+}
+
+// ProbeLast summarizes the last attempt of a probe. Most attempts arrive without output, so it adds that of the verdict's cause.
+func ProbeLast(p *musterv1.ProbeState) string {
+	if p.GetErroredReason() != "" {
+		return "errored: " + excerpt.OneLine(p.GetErroredReason())
+	}
+	text := AttemptSummary(p.GetLast())
+	last := p.GetLast()
+	cause := p.GetCause()
+	if last.GetOutput() == "" && cause.GetOutput() != "" && p.GetVerdict() == musterv1.ProbeResult_PROBE_RESULT_FAILURE {
+		text += "; cause: " + excerpt.OneLine(cause.GetOutput())
+	}
+	return text
+}
+
+// AttemptSummary returns an attempt's outcome and duration, and its output unless it succeeded. a may be nil.
+func AttemptSummary(a *musterv1.ProbeAttempt) string {
+	if a == nil {
+		return "<none>"
+	}
+	text := fmt.Sprintf("%s in %v", ProbeOutcome(a.GetOutcome()), ShortDuration(a.GetDuration().AsDuration()))
+	if a.GetOutput() != "" && a.GetOutcome() != musterv1.ProbeOutcome_PROBE_OUTCOME_SUCCESS {
+		text += ": " + excerpt.OneLine(a.GetOutput())
+	}
+	return text
+}
+
+// AttemptJSON is the JSON form of a probe attempt, and one line of "probe history -o json".
+type AttemptJSON struct {
+	Time       *string  `json:"time"`
+	Container  string   `json:"container"`
+	Kind       string   `json:"kind"`
+	Instance   string   `json:"instance"`
+	Outcome    string   `json:"outcome"`
+	Result     string   `json:"result"`
+	DurationUS *float64 `json:"duration_us"`
+	CPUUS      *float64 `json:"cpu_us"`
+	LagUS      *float64 `json:"lag_us"`
+	Output     string   `json:"output"`
+}
+
+// AttemptValue converts an attempt to its JSON form. It returns nil if a is nil.
+func AttemptValue(a *musterv1.ProbeAttempt) *AttemptJSON {
+	if a == nil {
+		return nil
+	}
+	return &AttemptJSON{
+		Time: Timestamp(a.GetTime()), Container: a.GetContainer(), Kind: ProbeKind(a.GetKind()), Instance: a.GetInstance(),
+		Outcome: ProbeOutcome(a.GetOutcome()), Result: ProbeResult(a.GetResult()),
+		DurationUS: Micros(a.GetDuration()), CPUUS: Micros(a.GetCpu()), LagUS: Micros(a.GetLag()), Output: a.GetOutput(),
+	}
+}
+
+// PodRefJSON identifies a pod in JSON output.
+type PodRefJSON struct {
+	Namespace string `json:"namespace"`
+	Name      string `json:"name"`
+	UID       string `json:"uid"`
+}
+
+// PodRefValue converts a reference to its JSON form.
+func PodRefValue(r *musterv1.ObjectReference) PodRefJSON {
+	return PodRefJSON{r.GetNamespace(), r.GetName(), r.GetUid()}
+}
+
+// CauseValue returns the attempt that caused a verdict, or nil.
+func CauseValue(a *musterv1.ProbeAttempt) map[string]any {
+	if a == nil {
+		return nil
+	}
+	return map[string]any{
+		"time": Timestamp(a.GetTime()), "outcome": ProbeOutcome(a.GetOutcome()), "duration_us": Micros(a.GetDuration()), "output": a.GetOutput(),
+	}
+}

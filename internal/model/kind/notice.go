@@ -1,0 +1,56 @@
+package kind
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
+)
+
+type noticeProto = musterv1.Notice
+
+// Notice announces a maintenance or an incident for a set of checks.
+var Notice = declare(declaration[*spec.Notice, *noticeProto]{
+	Info: Info{
+		Name: "Notice", PluralName: "Notices", Namespaced: true, Family: "notices", Form: manifest.NoticeForm, Roles: defaultRoles,
+	},
+	toProto:   wire.NoticeToProto,
+	fromProto: wire.NoticeFromProto,
+	encode: func(pb *noticeProto) (manifest.JSON, error) {
+		notice, err := wire.NoticeFromProto(pb)
+		status, statusErr := wire.NoticeStatusFromProto(cmp.Or(pb.GetStatus(), &musterv1.NoticeStatus{}))
+		if err := errors.Join(err, statusErr); err != nil {
+			return nil, err
+		}
+		return manifest.EncodeNotice(notice, status), nil
+	},
+	columns: []column[*noticeProto]{
+		nameColumn[*noticeProto](),
+		{"TYPE", always, func(n *noticeProto) string { return wire.Text(n.GetSpec().GetType()) }},
+		{"ACTIVE", always, func(n *noticeProto) string { return fmt.Sprint(n.GetStatus().GetActive()) }},
+		{"NEXT", always, noticeNext},
+		{"CHECKS", always, func(n *noticeProto) string { return fmt.Sprint(n.GetStatus().GetChecks()) }},
+		{"START", wide, func(n *noticeProto) string { return display.OrNone(display.LocalTime(n.GetStatus().GetStartTime())) }},
+		{"SELECTOR", wide, func(n *noticeProto) string { return display.Selector(n.GetSpec().GetSelector()) }},
+		{"MESSAGE", always, func(n *noticeProto) string { return excerpt.OneLine(excerpt.Truncate(n.GetSpec().GetMessage(), 200)) }},
+	},
+})
+
+// noticeNext returns the next change of a notice.
+func noticeNext(n *noticeProto) string {
+	change, at := "starts in ", n.GetStatus().GetStartTime()
+	if n.GetStatus().GetActive() {
+		change, at = "ends in ", n.GetStatus().GetEndTime()
+	}
+	if at == nil {
+		return "<none>"
+	}
+	return change + display.Duration(time.Until(at.AsTime()))
+}

@@ -1,0 +1,242 @@
+package manifest
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/musterhq/muster/internal/jsonassert"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// CheckForm converts checks. docs/checks.md describes the fields. Their names come from Kubernetes' probes, and otherwise from
+// blackbox_exporter.
+var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(spec.DefaultCheck, validateCheck))
+
+func mapCheck(m *Mapper, c *spec.Check) {
+	m.Ignore("status")
+	m = m.Object("spec")
+	s := &c.Spec
+	m.Field("targets", &s.Targets)
+	mapCheckProbe(m, &s.Probe)
+	from := m.Object("from")
+	from.Field("nodes", &s.From.Nodes)
+	from.Field("quorum", &s.From.Quorum)
+	from.Field("nodeSelector", &s.From.NodeSelector)
+	from.Field("secretsOnOutposts", &s.From.SecretsOnOutposts)
+	m.Field("dependsOn", &s.DependsOn)
+	m.negated("alert", &s.NoAlert)
+	m.optionalSeconds("alertAfterSeconds", &s.AlertAfter)
+	m.Field("receivers", &s.Receivers)
+}
+
+func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
+	m.seconds("periodSeconds", &p.Period)
+	m.seconds("timeoutSeconds", &p.Timeout)
+	m.Field("failureThreshold", &p.FailureThreshold)
+	m.Field("successThreshold", &p.SuccessThreshold)
+	m.duration("warnAfter", &p.WarnAfter)
+	m.Field("certificateWarningDays", &p.CertificateWarningDays)
+	m.Field("warnFailurePercent", &p.WarnFailurePercent)
+	m.Field("ipFamily", &p.IPFamily)
+	m.Field("ipFamilyFallback", &p.IPFamilyFallback)
+	m.Field("addresses", &p.Addresses)
+	m.Object("dnsConfig").Field("nameservers", &p.Nameservers)
+	Optional(m, "tlsConfig", &p.TLS, func(m *Mapper, t *spec.CheckTLS) {
+		m.Field("secretName", &t.SecretName)
+		m.Field("serverName", &t.ServerName)
+		m.Field("insecureSkipVerify", &t.InsecureSkipVerify)
+		m.Field("allowLegacy", &t.AllowLegacy)
+		m.Field("certificateOnly", &t.CertificateOnly)
+	})
+	Optional(m, "http", &p.HTTP, mapHTTPCheck)
+	Optional(m, "websocket", &p.WebSocket, func(m *Mapper, w *spec.WebSocketCheck) {
+		List(m, "httpHeaders", &w.Headers, mapCheckHeader)
+		List(m, "queryResponse", &w.QueryResponse, func(m *Mapper, step *spec.WebSocketStep) {
+			m.Field("expect", &step.Expect)
+			m.Field("send", &step.Send)
+		})
+	})
+	Optional(m, "tcp", &p.TCP, func(m *Mapper, t *spec.TCPCheck) {
+		List(m, "queryResponse", &t.QueryResponse, func(m *Mapper, step *spec.QueryResponse) {
+			m.Field("expect", &step.Expect)
+			m.Field("send", &step.Send)
+			m.Field("expectHex", &step.ExpectHex)
+			m.Field("sendHex", &step.SendHex)
+			m.Field("starttls", &step.StartTLS)
+			m.negated("newline", &step.NoNewline)
+		})
+	})
+	Optional(m, "dns", &p.DNS, func(m *Mapper, d *spec.DNSCheck) {
+		m.Field("queryName", &d.QueryName)
+		m.Field("queryType", &d.QueryType)
+		m.Field("validRcodes", &d.ValidRcodes)
+		m.Field("failIfNoneMatchesRegexp", &d.FailIfNoneMatchesRegexp)
+		m.Field("failIfMatchesRegexp", &d.FailIfMatchesRegexp)
+		m.Field("failIfNotMatchesRegexp", &d.FailIfNotMatchesRegexp)
+		m.Field("allowEmpty", &d.AllowEmpty)
+	})
+	Optional(m, "icmp", &p.ICMP, func(m *Mapper, i *spec.ICMPCheck) { m.Field("count", &i.Count) })
+	Optional(m, "grpc", &p.GRPC, func(m *Mapper, g *spec.GRPCCheck) { m.Field("service", &g.Service) })
+	Optional(m, "exec", &p.Exec, func(m *Mapper, e *spec.ExecAction) { m.Field("command", &e.Command) })
+	Optional(m, "push", &p.Push, func(m *Mapper, push *spec.PushCheck) {
+		m.Field("schedule", &push.Schedule)
+		m.Field("timeZone", &push.TimeZone)
+		m.optionalSeconds("graceSeconds", &push.Grace)
+		m.Field("secretName", &push.SecretName)
+	})
+}
+
+func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {
+	m.Field("method", &h.Method)
+	List(m, "httpHeaders", &h.Headers, mapCheckHeader)
+	m.Field("body", &h.Body)
+	m.negated("followRedirects", &h.NoRedirects)
+	m.Field("validStatusCodes", &h.ValidStatusCodes)
+	m.Field("failIfBodyMatchesRegexp", &h.FailIfBodyMatchesRegexp)
+	m.Field("failIfBodyNotMatchesRegexp", &h.FailIfBodyNotMatchesRegexp)
+	List(m, "json", &h.JSON, mapJSONAssertion)
+	List(m, "failIfHeaderMatches", &h.FailIfHeaderMatches, mapHeaderMatch)
+	List(m, "failIfHeaderNotMatches", &h.FailIfHeaderNotMatches, mapHeaderMatch)
+	m.Field("failIfNotSSL", &h.FailIfNotSSL)
+	m.Field("version", &h.Version)
+}
+
+func mapHeaderMatch(m *Mapper, match *spec.HeaderMatch) {
+	m.Field("header", &match.Header)
+	m.Field("regexp", &match.Regexp)
+	m.Field("allowMissing", &match.AllowMissing)
+}
+
+func mapCheckHeader(m *Mapper, header *spec.CheckHeader) {
+	m.Field("name", &header.Name)
+	m.Field("value", &header.Value)
+	Optional(m, "valueFrom", &header.Secret, func(m *Mapper, ref *spec.SecretKeyRef) {
+		m.Object("secretKeyRef").Field("name", &ref.Name)
+		m.Object("secretKeyRef").Field("key", &ref.Key)
+	})
+}
+
+func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {
+	m.Field("path", &a.Path)
+	m.Field("absent", &a.Absent)
+	m.Field("allowMissing", &a.AllowMissing)
+	length := m.objectIf("length", a.OfLength)
+	if length == nil {
+		mapComparisons(m, a)
+		return
+	}
+	mapComparisons(length, a)
+	if !m.encoding() {
+		a.OfLength = true
+		var ofValue spec.JSONAssertion
+		mapComparisons(m, &ofValue)
+		if ofValue.Compares() {
+			m.fail("", spec.Forbidden, nil, "write one assertion for the length, and another for the value")
+		}
+	}
+}
+
+func mapComparisons(m *Mapper, a *spec.JSONAssertion) {
+	m.operand("equals", &a.Equals)
+	m.operand("notEquals", &a.NotEquals)
+	m.operands("in", &a.In)
+	m.operands("notIn", &a.NotIn)
+	m.operand("matches", &a.Matches)
+	m.operand("notMatches", &a.NotMatches)
+	m.operand("lessThan", &a.LessThan)
+	m.operand("atMost", &a.AtMost)
+	m.operand("greaterThan", &a.GreaterThan)
+	m.operand("atLeast", &a.AtLeast)
+}
+
+// operand is the type of a field whose text needs no quotes. Unlike in other fields, null is a value.
+type operand any
+
+func (m *Mapper) operand(name string, text **string) {
+	m.Field(name, new(operand))
+	if *text != nil {
+		m.emit(JSON{name: **text})
+	} else if value, isSet := m.object[name]; isSet {
+		*text = new(m.operandText(name, value))
+	}
+}
+
+func (m *Mapper) operands(name string, texts *[]string) {
+	if m.encoding() {
+		m.Field(name, texts)
+	} else if m.Field(name, new([]operand)) {
+		for _, value := range m.object[name].([]any) {
+			*texts = append(*texts, m.operandText(name, value))
+		}
+		if len(*texts) == 0 {
+			m.fail(name, spec.Required, nil, "at least one value")
+		}
+	}
+}
+
+func (m *Mapper) operandText(name string, value any) string {
+	switch value := value.(type) {
+	case nil:
+		return "null"
+	case JSON, []any:
+		m.fail(name, spec.Invalid, nil, "must be a string, a number or a boolean; in and notIn take a list of those")
+	case float64:
+		if math.Abs(value) >= 1<<53 {
+			m.fail(name, spec.Invalid, nil, "put such a large number in quotes, or it is rounded")
+		}
+	}
+	return fmt.Sprint(value)
+}
+
+// negated maps a boolean that is true by default to its opposite.
+func (m *Mapper) negated(name string, off *bool) {
+	var on bool
+	if m.Field(name, &on) {
+		*off = !on
+	} else if *off {
+		m.emit(JSON{name: false})
+	}
+}
+
+// duration maps a text such as "800ms".
+func (m *Mapper) duration(name string, d *time.Duration) {
+	var text string
+	if *d != 0 {
+		text = d.String()
+	}
+	if m.Field(name, &text) {
+		var err error
+		if *d, err = time.ParseDuration(text); err != nil {
+			m.fail(name, spec.Invalid, text, "must be a duration such as 800ms")
+		}
+	}
+}
+
+func validateCheck(c *spec.Check) []spec.FieldError {
+	errs := spec.ValidateCheck(c)
+	if _, bad := spec.SplitWarnings(errs); len(bad) > 0 || c.Spec.Probe.HTTP == nil {
+		return errs
+	}
+	for i, a := range c.Spec.Probe.HTTP.JSON {
+		_, invalid := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), a)
+		errs = append(errs, invalid...)
+	}
+	return errs
+}
+
+// EncodeCheck returns the manifest of a check with its status.
+func EncodeCheck(c *spec.Check, s *spec.CheckStatus) JSON {
+	var downtime *float64
+	if s.Downtime != nil {
+		downtime = new(s.Downtime.Seconds())
+	}
+	return WithOptional(CheckForm.Encode(c), JSON{"status": WithOptional(JSON{
+		"verdict": s.Verdict, "up": s.Up, "warning": s.Warning, "down": s.Down, "unknown": s.Unknown,
+		"passingVotes": s.PassingVotes, "votes": s.Votes,
+	}, JSON{
+		"reason": s.Reason, "message": s.Message, "target": s.Target, "since": timestamp(s.Since), "uptime": s.Uptime,
+		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry), "failureRatio": s.FailureRatio,
+		"downtimeSeconds": downtime, "pausedUntil": timestamp(s.PausedUntil), "pausedBy": s.PausedBy,
+	})})
+}

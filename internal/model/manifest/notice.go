@@ -1,0 +1,44 @@
+package manifest
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// NoticeForm converts notices. docs/maintenance.md describes the fields.
+var NoticeForm = RegisterOwn("Notice", mapNotice, withDefaults(spec.DefaultNotice, spec.ValidateNotice))
+
+func mapNotice(m *Mapper, n *spec.Notice) {
+	m.Ignore("status")
+	m = m.Object("spec")
+	s := &n.Spec
+	m.Field("type", &s.Type)
+	mapSelector(m.Object("selector"), &s.Selector)
+	m.Field("message", &s.Message)
+	m.Field("public", &s.Public)
+	m.Field("schedule", &s.Schedule)
+	m.Field("timeZone", &s.TimeZone)
+	m.duration("duration", &s.Duration)
+	m.time("startTime", &s.StartTime)
+	m.time("endTime", &s.EndTime)
+}
+
+// time maps a text in RFC 3339 format.
+func (m *Mapper) time(name string, t *time.Time) {
+	text, _ := timestamp(*t).(string)
+	if m.Field(name, &text) {
+		parsed, err := time.Parse(time.RFC3339, text)
+		if err != nil {
+			m.fail(name, spec.Invalid, text, "must be a time such as 2030-01-31T22:00:00+01:00")
+		}
+		*t = parsed.UTC()
+	}
+}
+
+// EncodeNotice returns the manifest of a notice with its status.
+func EncodeNotice(n *spec.Notice, s *spec.NoticeStatus) JSON {
+	return WithOptional(NoticeForm.Encode(n), JSON{"status": WithOptional(
+		JSON{"active": s.Active, "checks": s.Checks}, JSON{"startTime": timestamp(s.StartTime), "endTime": timestamp(s.EndTime)},
+	)})
+}

@@ -1,0 +1,38 @@
+package wire
+
+import (
+	"encoding/binary"
+
+	"github.com/cespare/xxhash/v2"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// Digest returns a 64-bit hash of a text and some numbers. It is the same in every process, so an agent and a new coordinator can use it
+// to find out what they need not send again. If two versions compute different digests, they only send more.
+func Digest(text string, numbers ...int64) uint64 {
+	b := append(make([]byte, 0, 128), text...)
+	for _, n := range numbers {
+		b = binary.LittleEndian.AppendUint64(b, uint64(n)) //nolint:gosec // only the bits matter
+	}
+	return xxhash.Sum64(b)
+}
+
+// MessageDigest is like Digest, for all fields of a message.
+func MessageDigest(m proto.Message) uint64 {
+	b, _ := deterministic.Marshal(m) // a message that can't be encoded also fails when it is sent
+	return xxhash.Sum64(b)
+}
+
+// StatusDigest is like Digest, for a pod's status.
+func StatusDigest(s *spec.ReportedStatus) uint64 { return MessageDigest(ReportedStatusToProto(s)) }
+
+// VerdictDigest is like Digest, for the parts of a probe's state that do not change with each attempt.
+func VerdictDigest(s *spec.ProbeState) uint64 {
+	cause := int64(0)
+	if s.Cause != nil {
+		cause = s.Cause.Start.UnixNano()
+	}
+	return Digest(s.ErroredReason, int64(s.Verdict), s.Since.UnixNano(), cause)
+}
