@@ -67,7 +67,10 @@ linters:
             - "${base-path}/coordinator/api/disruption/*.go"
             - "${base-path}/coordinator/restarts/restartlimit/*.go"
             - "${base-path}/coordinator/leader/workload/*.go"
+            - "${base-path}/internal/model/check/*.go"
+            - "${base-path}/internal/model/schedule/*.go"
             - "${base-path}/internal/model/spec/*.go"
+            - "${base-path}/internal/model/validation/*.go"
             - "${base-path}/cmd/muster/client/probelint/*.go"
             - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/excerpt/*.go"
@@ -75,7 +78,10 @@ linters:
             - "!$test"
           allow:
             - $gostd
+            - github.com/musterhq/muster/internal/model/check
+            - github.com/musterhq/muster/internal/model/schedule
             - github.com/musterhq/muster/internal/model/spec
+            - github.com/musterhq/muster/internal/model/validation
             - github.com/musterhq/muster/internal/excerpt
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
@@ -230,7 +236,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/spec|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

@@ -16,10 +16,10 @@ e2e  := -parallel 7 ./test/cluster/...
 # The packages with the longest tests come first, so that they start first.
 rest  = $$(go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster)
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-serial := alert/rules|test/(mutants|promise|structure|workloads)|checks/verdict|leader/(connectivity|failover|placement)|internal/(fence|manifest)
+serial := alert/rules|test/(mutants|promise|structure|workloads)|checks/verdict|leader/(connectivity|failover|placement)|internal/(fence|model/manifest)
 raced = $$(echo $(rest) | tr ' ' '\n' | grep -vE '$(serial)')
 # The tests of these packages use fake time or none, so CI can run them with the lowest priority.
-untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|test/partition|agent/pod$$|internal/(spec|wire)
+untimed := coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|test/partition|agent/pod$$|internal/model/(check|spec|wire)
 # Package tests wait more than they compute, so more of them run at a time than there are cores. "make lint" includes go vet.
 unit  = -vet=off -p $$((2 * $$(nproc))) -parallel 6
 race_test = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(summary) go test $(unit) -race -short

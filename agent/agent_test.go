@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestGivenNodeLabelsOverrideDefaults(t *testing.T) {
@@ -27,7 +28,7 @@ func TestNodesWithLongNamesHaveValidAndDifferentHostnameLabels(t *testing.T) {
 	for racks := range 40 {
 		for _, host := range []string{"a", "b"} {
 			value := nodeLabels(strings.Repeat("rack.", racks)+host, nil)[spec.LabelHostname]
-			if why := spec.CheckLabelValue(value); why != "" || seen[value] {
+			if why := validation.CheckLabelValue(value); why != "" || seen[value] {
 				t.Errorf("%q is repeated or invalid: %s", value, why)
 			}
 			seen[value] = true

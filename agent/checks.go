@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/agent/checks"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
@@ -30,7 +31,7 @@ func (a *Agent) buildVoter(context.Context) error {
 	a.voter = checks.New(checks.Config{
 		// An attempt usually has up to two sockets open, and the pods need the other half of the descriptors.
 		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Trace: a.handlers.Trace, Log: a.log,
-		Compile: func(name spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) checks.AttemptFunc {
+		Compile: func(name spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
 				return a.cfg.SimulateAttempt
 			}
@@ -94,7 +95,7 @@ func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func())
 	defer conn.Close()
 	// Only a coordinator of an earlier build reads the labels. Without them, it would erase the stored ones.
 	info := &spec.NodeInfo{
-		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, CheckVersion: spec.CheckVersion,
+		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, CheckVersion: check.Version,
 		CheckTrace: a.cfg.Checks.Trace, Version: version.Version, OS: runtime.GOOS, Arch: arch,
 	}
 	var following sync.WaitGroup

@@ -10,8 +10,9 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/podconfig"
-	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/version"
 )
 
@@ -23,7 +24,7 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		Isolation: a.runtimeInfo.Isolation, Images: a.images.mode, NoImages: a.images.reason,
 		BootID: proc.BootID(), DataDirID: a.lease.Incarnation().DataDirID, Version: version.Version, OS: "linux", Arch: arch,
 		Network: a.networkMode, PrivilegedPods: a.cfg.AllowPrivilegedPods, HostPathAllow: podconfig.WithResolvedPaths(a.cfg.HostPathAllow),
-		HostPolicy: a.hostPolicy(), MissingCapabilities: missingCapabilities(), CheckHandlers: a.checkHandlers, CheckVersion: spec.CheckVersion,
+		HostPolicy: a.hostPolicy(), MissingCapabilities: missingCapabilities(), CheckHandlers: a.checkHandlers, CheckVersion: check.Version,
 		CheckTrace: a.cfg.Checks.Trace, TestsPaths: true,
 	}
 	if uts := new(unix.Utsname); unix.Uname(uts) == nil {

@@ -24,7 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/datadir"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 )
@@ -110,7 +110,7 @@ func New(cfg Config) (*Coordinator, error) {
 		}
 		cfg.Name = defaultName(host)
 	}
-	if why := spec.CheckNodeName(cfg.Name); why != "" {
+	if why := validation.CheckNodeName(cfg.Name); why != "" {
 		return nil, fmt.Errorf("--name %q: %s", cfg.Name, why)
 	}
 	if cfg.Etcd != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -54,7 +55,7 @@ type flakyRule struct {
 	outage int
 }
 
-func flakyRuleOf(probe *spec.CheckProbe, requests int) flakyRule {
+func flakyRuleOf(probe *check.Probe, requests int) flakyRule {
 	percent := int(*cmp.Or(probe.WarnFailurePercent, new(int32(defaultFailurePercent))))
 	window := usualWindow
 	if percent > 0 { // a lower threshold needs as many failures, and so more attempts
@@ -64,10 +65,10 @@ func flakyRuleOf(probe *spec.CheckProbe, requests int) flakyRule {
 }
 
 // judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning.
-func (f *flakiness) judge(attempt *spec.CheckAttempt, probe *spec.CheckProbe) {
-	rule := flakyRuleOf(probe, int(max(1, cmp.Or(probe.ICMP, &spec.ICMPCheck{}).Count)))
+func (f *flakiness) judge(attempt *check.Attempt, probe *check.Probe) {
+	rule := flakyRuleOf(probe, int(max(1, cmp.Or(probe.ICMP, &check.ICMP{}).Count)))
 	passed := attempt.Outcome == spec.OutcomeSuccess || attempt.Outcome == spec.OutcomeWarning
-	failed := !passed || attempt.Reason == spec.CheckAddress
+	failed := !passed || attempt.Reason == check.ReasonAddress
 	f.record(rule, failed, int(attempt.LostRequests))
 	lost := f.decide(rule)
 	sent := min(f.attempts, rule.window) * rule.requests
@@ -88,8 +89,8 @@ func (f *flakiness) judge(attempt *spec.CheckAttempt, probe *spec.CheckProbe) {
 	if attempt.Outcome == spec.OutcomeWarning {
 		message = attempt.Message + "; " + message
 	}
-	attempt.Outcome, attempt.Reason = spec.OutcomeWarning, spec.CheckFlaky
-	attempt.Message = excerpt.Head(message, spec.MaxCheckMessage)
+	attempt.Outcome, attempt.Reason = spec.OutcomeWarning, check.ReasonFlaky
+	attempt.Message = excerpt.Head(message, check.MaxMessage)
 }
 
 // record moves the window by one attempt. A failed attempt counts as one lost request, so that an outage has little weight.

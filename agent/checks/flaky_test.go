@@ -18,13 +18,14 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"    //nolint:depguard // the simulation needs the unexported tally
 	"github.com/musterhq/muster/coordinator/checks/verdict" //nolint:depguard // as above
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // lossyWorld has one target and three nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.
 type lossyWorld struct {
 	rules.Evaluation
-	check  spec.Check
+	check  check.Check
 	table  *verdict.Table
 	nodes  []*lossyNode
 	random *rand.Rand
@@ -39,20 +40,20 @@ type lossyNode struct {
 	slot, next time.Time
 }
 
-func newLossyWorld(seed uint64, probe spec.CheckProbe) *lossyWorld {
+func newLossyWorld(seed uint64, probe check.Probe) *lossyWorld {
 	w := &lossyWorld{table: verdict.New(nil), random: rand.New(rand.NewPCG(seed, 0))}
 	w.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	w.Firing, w.Changed = map[rules.Key]*rules.Alert{}, map[rules.Key]*rules.Alert{}
 	w.check.Name = "shop"
-	w.check.Spec = spec.CheckSpec{Targets: []string{"http://shop.test/"}, Probe: probe}
-	spec.DefaultCheck(&w.check)
-	w.table.SetCheck(&w.check, "", func(string) *spec.TargetRecord { return nil }, w.Now)
+	w.check.Spec = check.Spec{Targets: []string{"http://shop.test/"}, Probe: probe}
+	check.Default(&w.check)
+	w.table.SetCheck(&w.check, "", func(string) *check.TargetRecord { return nil }, w.Now)
 	for _, name := range []string{"n1", "n2", "n3"} {
-		w.table.SetNode(verdict.Node{Name: name, Handlers: spec.CheckHandlers(), Version: spec.CheckVersion, Ready: true}, w.Now)
+		w.table.SetNode(verdict.Node{Name: name, Handlers: check.Handlers(), Version: check.Version, Ready: true}, w.Now)
 		w.table.Reassign(w.Now)
 		_, targets := w.table.Assignment(name, w.check.Key())
 		slot := w.Now.Add(time.Duration(w.random.Int64N(int64(w.check.Spec.Probe.Period))))
-		w.nodes = append(w.nodes, &lossyNode{tally{vote: spec.VoteMissing}, name, targets[0].Handle, slot, w.Now})
+		w.nodes = append(w.nodes, &lossyNode{tally{vote: check.VoteMissing}, name, targets[0].Handle, slot, w.Now})
 	}
 	return w
 }
@@ -61,7 +62,7 @@ func newLossyWorld(seed uint64, probe spec.CheckProbe) *lossyWorld {
 func (w *lossyWorld) run(duration time.Duration, shares ...float64) {
 	for end := w.Now.Add(duration); w.Now.Before(end); {
 		node := slices.MinFunc(w.nodes, func(a, b *lossyNode) int { return a.next.Compare(b.next) })
-		isFailing := slices.ContainsFunc(w.nodes, func(n *lossyNode) bool { return n.vote == spec.VoteFail })
+		isFailing := slices.ContainsFunc(w.nodes, func(n *lossyNode) bool { return n.vote == check.VoteFail })
 		if isFailing && node.next.Sub(w.Now) > time.Second { // waits can end between two attempts
 			w.Now = w.Now.Add(time.Second)
 			w.table.Tick(w.Now)
@@ -82,7 +83,7 @@ func (w *lossyWorld) run(duration time.Duration, shares ...float64) {
 // probe makes an attempt, and schedules the next ones as a Voter does.
 func (w *lossyWorld) probe(node *lossyNode, share float64) {
 	probe := &w.check.Spec.Probe
-	attempt := &spec.CheckAttempt{Time: w.Now, Outcome: spec.OutcomeSuccess, Requests: 1}
+	attempt := &check.Attempt{Time: w.Now, Outcome: spec.OutcomeSuccess, Requests: 1}
 	if probe.ICMP != nil {
 		attempt.Requests = probe.ICMP.Count
 	}
@@ -92,7 +93,7 @@ func (w *lossyWorld) probe(node *lossyNode, share float64) {
 		}
 	}
 	if attempt.LostRequests == attempt.Requests {
-		attempt.Outcome, attempt.Reason, attempt.Message = spec.OutcomeFailure, spec.CheckStatusCode, "got 503"
+		attempt.Outcome, attempt.Reason, attempt.Message = spec.OutcomeFailure, check.ReasonStatus, "got 503"
 	}
 	for !node.slot.After(w.Now) {
 		node.slot = node.slot.Add(probe.Period)
@@ -101,7 +102,7 @@ func (w *lossyWorld) probe(node *lossyNode, share float64) {
 	if node.add(attempt, probe) {
 		node.next = w.Now.Add(min(retryAfter, probe.Period))
 	}
-	w.table.Observe(node.name, spec.VoteReport{Handle: node.handle, Vote: node.vote, Since: node.since, Attempt: attempt}, w.Now)
+	w.table.Observe(node.name, check.VoteReport{Handle: node.handle, Vote: node.vote, Since: node.since, Attempt: attempt}, w.Now)
 	triggers := w.table.Take().Triggers
 	for _, other := range w.nodes {
 		if soon := w.Now.Add(50 * time.Millisecond); triggers[other.name] != nil && soon.Before(other.next) {
@@ -110,7 +111,7 @@ func (w *lossyWorld) probe(node *lossyNode, share float64) {
 	}
 }
 
-func (w *lossyWorld) target() *spec.CheckTarget {
+func (w *lossyWorld) target() *check.TargetStatus {
 	return w.table.Target(verdict.TargetID{Check: w.check.Key(), URL: w.check.Spec.Targets[0]}, w.Now)
 }
 
@@ -121,7 +122,7 @@ func TestSteadyShareOfFailuresRaisesAtMostThreeAlerts(t *testing.T) {
 		for percent := 1; percent <= 20; percent++ {
 			t.Run(fmt.Sprintf("%v/%d%%", period, percent), func(t *testing.T) {
 				t.Parallel()
-				w := newLossyWorld(uint64(percent), spec.CheckProbe{Period: period})
+				w := newLossyWorld(uint64(percent), check.Probe{Period: period})
 				w.run(max(time.Duration(days)*24*time.Hour, 1000*period), float64(percent)/100)
 				t.Log(w.alerts)
 				if len(w.alerts) > 3 || percent == 1 && len(w.alerts) > 0 || percent >= 10 && len(w.Firing) != 1 {
@@ -145,7 +146,7 @@ func TestMajorityOfNodesRarelyBecomesFlakyAgainNearAnyThreshold(t *testing.T) {
 
 func majorityBegins(seed uint64, threshold int32, share float64) (begins int) {
 	random := rand.New(rand.NewPCG(seed, 0))
-	rule := flakyRuleOf(&spec.CheckProbe{WarnFailurePercent: &threshold}, 1)
+	rule := flakyRuleOf(&check.Probe{WarnFailurePercent: &threshold}, 1)
 	const attempts = 30 * 24 * 1800
 	var nodes [3]flakiness
 	before := 0
@@ -174,7 +175,7 @@ func TestSharesOfFailuresShowAsSoonAsTheDocsSay(t *testing.T) {
 	for _, percent := range []float64{10, 15, 20, 40, 60} {
 		var minutes []int
 		for seed := range uint64(100) {
-			w := newLossyWorld(seed, spec.CheckProbe{})
+			w := newLossyWorld(seed, check.Probe{})
 			w.run(time.Minute, 0)
 			start := w.Now
 			for len(w.alerts) == 0 && w.Now.Sub(start) < 48*time.Hour {
@@ -190,11 +191,11 @@ func TestSharesOfFailuresShowAsSoonAsTheDocsSay(t *testing.T) {
 }
 
 func TestFlakyTargetShowsItsShareAndRecovers(t *testing.T) {
-	for message, icmp := range map[string]*spec.ICMPCheck{
+	for message, icmp := range map[string]*check.ICMP{
 		"of the last 64 attempts failed: got 503": nil,
 		"of the last 160 echo requests were lost": {Count: 10},
 	} {
-		w := newLossyWorld(1, spec.CheckProbe{Period: time.Second, ICMP: icmp})
+		w := newLossyWorld(1, check.Probe{Period: time.Second, ICMP: icmp})
 		for range 2 {
 			w.run(2*time.Minute, 0.2)
 			got := w.target()
@@ -202,7 +203,7 @@ func TestFlakyTargetShowsItsShareAndRecovers(t *testing.T) {
 				t.Errorf("%v after 2 minutes of failures: %+v", w.alerts, got)
 			}
 			w.run(130*time.Second, 0)
-			if got := w.target(); got.Verdict != spec.CheckUp || got.FailureRatio != 0 {
+			if got := w.target(); got.Verdict != check.Up || got.FailureRatio != 0 {
 				t.Errorf("after 130 passes: %+v", got)
 			}
 			w.run(5*time.Minute, 0)
@@ -214,17 +215,17 @@ func TestWarningFollowsTheSettingAndTheMajority(t *testing.T) {
 	for _, tc := range []struct {
 		percent int32
 		shares  []float64
-		want    spec.CheckVerdict
+		want    check.Verdict
 	}{
-		{10, []float64{0.2, 0, 0}, spec.CheckUp},
-		{10, []float64{0.2, 0.2, 0}, spec.CheckWarning},
-		{0, []float64{0.12}, spec.CheckUp},
-		{40, []float64{0.15}, spec.CheckUp},
-		{1, []float64{0.02}, spec.CheckWarning},
+		{10, []float64{0.2, 0, 0}, check.Up},
+		{10, []float64{0.2, 0.2, 0}, check.Warning},
+		{0, []float64{0.12}, check.Up},
+		{40, []float64{0.15}, check.Up},
+		{1, []float64{0.02}, check.Warning},
 	} {
-		w := newLossyWorld(1, spec.CheckProbe{WarnFailurePercent: &tc.percent})
+		w := newLossyWorld(1, check.Probe{WarnFailurePercent: &tc.percent})
 		w.run(48*time.Hour, tc.shares...)
-		if got := w.target(); got.Verdict != tc.want || (len(w.alerts) == 0) != (tc.want == spec.CheckUp) {
+		if got := w.target(); got.Verdict != tc.want || (len(w.alerts) == 0) != (tc.want == check.Up) {
 			t.Errorf("%+v: %s, and the alerts %v", tc, got.Verdict, w.alerts)
 		}
 	}
@@ -232,13 +233,13 @@ func TestWarningFollowsTheSettingAndTheMajority(t *testing.T) {
 
 func TestOutagesLeaveNoWarningBehind(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		probe := spec.CheckProbe{Period: time.Second, FailureThreshold: rapid.Int32Range(1, 20).Draw(t, "threshold")}
-		probe.ICMP = &spec.ICMPCheck{Count: rapid.Int32Range(1, 10).Draw(t, "requests")}
+		probe := check.Probe{Period: time.Second, FailureThreshold: rapid.Int32Range(1, 20).Draw(t, "threshold")}
+		probe.ICMP = &check.ICMP{Count: rapid.Int32Range(1, 10).Draw(t, "requests")}
 		w := newLossyWorld(0, probe)
 		for _, seconds := range rapid.SliceOfN(rapid.IntRange(22, 100), 1, 6).Draw(t, "outages") {
 			w.run(time.Duration(seconds)*time.Second, 1)
 			w.run(3*time.Second, 0)
-			if got := w.target(); got.Verdict != spec.CheckUp {
+			if got := w.target(); got.Verdict != check.Up {
 				t.Fatalf("%s: %s", got.Verdict, got.Message)
 			}
 		}
@@ -246,7 +247,7 @@ func TestOutagesLeaveNoWarningBehind(t *testing.T) {
 }
 
 func TestOutageOfAFlakyTargetAlertsWithItsUsualWait(t *testing.T) {
-	w := newLossyWorld(1, spec.CheckProbe{})
+	w := newLossyWorld(1, check.Probe{})
 	w.run(time.Hour, 0.2)
 	w.run(95*time.Second, 1)
 	if !slices.Equal(w.alerts, []string{"CheckWarning Flaky", "CheckDown Status"}) {
@@ -261,7 +262,7 @@ func TestOutageOfAFlakyTargetAlertsWithItsUsualWait(t *testing.T) {
 func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
 	for _, period := range []time.Duration{2 * time.Second, 30 * time.Second} {
 		for _, share := range []float64{0.4, 0.5, 0.6, 0.8} {
-			w := newLossyWorld(1, spec.CheckProbe{Period: period})
+			w := newLossyWorld(1, check.Probe{Period: period})
 			w.run(1000*period, share)
 			lacksCritical := share > 0.7 && !slices.Contains(w.alerts, "CheckDown Status")
 			w.run(260*period+4*time.Minute, 0)
@@ -274,20 +275,20 @@ func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
 
 // Linux reports an error for an echo request that the node's own output chain drops, so such an attempt is errored.
 func TestScatteredLossesCountWithoutFailedAttempt(t *testing.T) {
-	probe := &spec.CheckProbe{FailureThreshold: 3, SuccessThreshold: 1}
+	probe := &check.Probe{FailureThreshold: 3, SuccessThreshold: 1}
 	for _, tc := range []struct {
-		bad    spec.CheckAttempt
+		bad    check.Attempt
 		counts bool
 	}{
-		{spec.CheckAttempt{Outcome: spec.OutcomeErrored, LostRequests: 1}, true},
-		{spec.CheckAttempt{Outcome: spec.OutcomeWarning, Reason: spec.CheckAddress}, true},
-		{spec.CheckAttempt{Outcome: spec.OutcomeErrored}, false},
-		{spec.CheckAttempt{Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow}, false},
+		{check.Attempt{Outcome: spec.OutcomeErrored, LostRequests: 1}, true},
+		{check.Attempt{Outcome: spec.OutcomeWarning, Reason: check.ReasonAddress}, true},
+		{check.Attempt{Outcome: spec.OutcomeErrored}, false},
+		{check.Attempt{Outcome: spec.OutcomeWarning, Reason: check.ReasonSlow}, false},
 	} {
 		for series, scattered := range map[string]bool{strings.Repeat("x....", 20): true, strings.Repeat("x", 50) + "..": false} {
-			counted := tally{vote: spec.VoteMissing}
+			counted := tally{vote: check.VoteMissing}
 			for _, mark := range series {
-				attempt := spec.CheckAttempt{Outcome: spec.OutcomeSuccess}
+				attempt := check.Attempt{Outcome: spec.OutcomeSuccess}
 				if mark == 'x' {
 					attempt = tc.bad
 				}
@@ -296,7 +297,7 @@ func TestScatteredLossesCountWithoutFailedAttempt(t *testing.T) {
 					t.Fatalf("%s has become %s", tc.bad.Outcome, attempt.Outcome)
 				}
 			}
-			if flaky := counted.cause.Reason == spec.CheckFlaky; flaky != (tc.counts && scattered) {
+			if flaky := counted.cause.Reason == check.ReasonFlaky; flaky != (tc.counts && scattered) {
 				t.Errorf("%s %s in %s: flaky is %t", tc.bad.Outcome, tc.bad.Reason, series, flaky)
 			}
 		}

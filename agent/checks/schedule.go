@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -28,7 +28,7 @@ const (
 // load estimates the share of a core that the target's attempts take.
 func (t *target) load() float64 {
 	cost := otherCost
-	if !t.parsed.TLS && (t.parsed.Handler == spec.HandlerHTTP || t.parsed.Handler == spec.HandlerTCP) {
+	if !t.parsed.TLS && (t.parsed.Handler == check.HandlerHTTP || t.parsed.Handler == check.HandlerTCP) {
 		cost = plainCost
 	}
 	return float64(cost) / float64(t.settings.probe.Period)

@@ -15,10 +15,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/model/wire"
 )
 
 const (
@@ -26,12 +27,12 @@ const (
 	sendEvery, sendPause = 500 * time.Millisecond, 10 * time.Millisecond
 	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend all targets of a cluster. At the limit, the
 	// stream ends, and the next one sends only the current votes.
-	maxUnsent = 3 * spec.MaxClusterTargets
+	maxUnsent = 3 * check.MaxClusterTargets
 )
 
 // outbox is what the open stream has yet to send. Voter.mu guards it.
 type outbox struct {
-	reports, trials []spec.VoteReport
+	reports, trials []check.VoteReport
 	// pending is notified for every report, and urgent for those that must not wait.
 	pending, urgent chan struct{}
 	abort           context.CancelCauseFunc
@@ -88,7 +89,7 @@ func (v *Voter) setOutbox(out *outbox) {
 }
 
 // reportLocked queues an attempt with the target's vote, if the open stream has assigned the target.
-func (v *Voter) reportLocked(target *target, attempt *spec.CheckAttempt, resent, urgent bool) {
+func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent, urgent bool) {
 	out := v.out
 	if out == nil || target.handle == 0 {
 		return
@@ -98,7 +99,7 @@ func (v *Voter) reportLocked(target *target, attempt *spec.CheckAttempt, resent,
 		return
 	}
 	out.reports = append(out.reports,
-		spec.VoteReport{Handle: target.handle, Vote: target.vote, Since: target.since, Attempt: attempt, Resent: resent})
+		check.VoteReport{Handle: target.handle, Vote: target.vote, Since: target.since, Attempt: attempt, Resent: resent})
 	wake.Notify(out.pending)
 	if urgent || len(out.reports) >= wire.MaxVoteReports {
 		wake.Notify(out.urgent)
@@ -216,20 +217,20 @@ func (v *Voter) setHandleLocked(target *target, handle uint64) {
 	}
 }
 
-func (v *Voter) newCheckLocked(key settingsKey, assignment *agentv1.CheckAssignment) *check {
+func (v *Voter) newCheckLocked(key settingsKey, assignment *agentv1.CheckAssignment) *assignedCheck {
 	shared := v.compiled[key]
 	if shared == nil {
 		shared = v.compile(key, assignment)
 		v.compiled[key] = shared
 	}
 	shared.users++
-	return &check{settings: shared}
+	return &assignedCheck{settings: shared}
 }
 
 func keyOf(assignment *agentv1.CheckAssignment) settingsKey {
 	relevant := &agentv1.CheckAssignment{Probe: assignment.GetProbe(), Secrets: assignment.GetSecrets()}
 	encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(relevant) // it has arrived in this encoding
-	return settingsKey{spec.HandlerOf(cmp.Or(assignment.GetTargets()...).GetUrl()), sha256.Sum256(encoded)}
+	return settingsKey{check.HandlerOf(cmp.Or(assignment.GetTargets()...).GetUrl()), sha256.Sum256(encoded)}
 }
 
 // compile prepares a check's settings. If the agent can't read them, all attempts are errored.
@@ -241,8 +242,8 @@ func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *s
 		return s
 	}
 	s.probe.Period = time.Minute
-	s.attempt = func(context.Context, *spec.Target) *spec.CheckAttempt {
-		return &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("upgrade the agent: %.400v", err)}
+	s.attempt = func(context.Context, *check.Target) *check.Attempt {
+		return &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("upgrade the agent: %.400v", err)}
 	}
 	return s
 }
@@ -258,15 +259,15 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 		settings = v.compile(keyOf(assignment), assignment)
 	}
 	for _, assigned := range assignment.GetTargets() {
-		respond := func(attempt *spec.CheckAttempt, path *spec.Path) {
+		respond := func(attempt *check.Attempt, path *check.Path) {
 			v.mu.Lock()
 			defer v.mu.Unlock()
-			out.trials = append(out.trials, spec.VoteReport{Handle: assigned.GetHandle(), Vote: spec.VoteMissing, Attempt: attempt, Path: path})
+			out.trials = append(out.trials, check.VoteReport{Handle: assigned.GetHandle(), Vote: check.VoteMissing, Attempt: attempt, Path: path})
 			wake.Notify(out.pending)
 			wake.Notify(out.urgent)
 		}
 		v.attempts.Go(func() {
-			parsed, _ := spec.ParseTarget(assigned.GetUrl())
+			parsed, _ := check.ParseTarget(assigned.GetUrl())
 			address := trial.GetTraceAddress()
 			if settings != nil {
 				if !v.acquire(settings) {

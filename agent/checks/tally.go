@@ -3,19 +3,20 @@ package checks
 import (
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // extraRetries limits the retries at a flaky target after its vote has begun to fail.
 const extraRetries = 5
 
-// tally turns a node's attempts at one target into its vote. The zero value is not valid: vote must begin as spec.VoteMissing.
+// tally turns a node's attempts at one target into its vote. The zero value is not valid: vote must begin as check.VoteMissing.
 type tally struct {
-	vote spec.Vote
+	vote check.Vote
 	// since is the time of the first attempt in the series that led to the vote.
 	since time.Time
 	// last is the latest attempt, and cause is the latest one that agrees with the vote.
-	last, cause *spec.CheckAttempt
+	last, cause *check.Attempt
 
 	run run
 	// passed counts the latest attempts in a row that passed, with or without a warning.
@@ -25,13 +26,13 @@ type tally struct {
 
 // run is the latest series of attempts that imply the same vote.
 type run struct {
-	vote   spec.Vote
+	vote   check.Vote
 	start  time.Time
 	length int32
 }
 
 // add counts an attempt, and reports whether the vote needs a quick retry. An errored attempt changes no vote.
-func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecided bool) {
+func (t *tally) add(attempt *check.Attempt, probe *check.Probe) (undecided bool) {
 	t.last = attempt
 	if !t.errored() || attempt.LostRequests > 0 { // an echo request that the node's own firewall drops is still a loss
 		t.flakiness.judge(attempt, probe)
@@ -40,12 +41,12 @@ func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecid
 		return false
 	}
 
-	implied := attempt.Outcome.Vote()
+	implied := check.VoteOf(attempt.Outcome)
 	if implied != t.run.vote {
 		t.run = run{vote: implied, start: attempt.Time}
 	}
 	t.run.length++
-	if implied == spec.VoteFail {
+	if implied == check.VoteFail {
 		t.passed = 0
 	} else {
 		t.passed++
@@ -63,22 +64,22 @@ func (t *tally) add(attempt *spec.CheckAttempt, probe *spec.CheckProbe) (undecid
 
 // mayFailByChance reports whether a failing vote is probably a series of the usual failures of a flaky target. Without a retry, such a
 // vote would count for a whole period.
-func (t *tally) mayFailByChance(probe *spec.CheckProbe) bool {
+func (t *tally) mayFailByChance(probe *check.Probe) bool {
 	mostlyPasses := t.flakiness.flaky && t.last.FailureRatio < 0.4
-	return mostlyPasses && t.vote == spec.VoteFail && t.run.length < probe.FailureThreshold+extraRetries
+	return mostlyPasses && t.vote == check.VoteFail && t.run.length < probe.FailureThreshold+extraRetries
 }
 
 // thresholdReached reports whether a run that differs from the vote replaces it.
-func (t *tally) thresholdReached(probe *spec.CheckProbe) bool {
+func (t *tally) thresholdReached(probe *check.Probe) bool {
 	recovered := t.passed >= probe.SuccessThreshold
 	switch {
-	case t.vote == spec.VoteFail && !recovered:
+	case t.vote == check.VoteFail && !recovered:
 		return false
-	case t.last.Reason == spec.CheckFlaky: // many attempts have confirmed it
+	case t.last.Reason == check.ReasonFlaky: // many attempts have confirmed it
 		return true
-	case t.run.vote != spec.VotePass: // failures and warnings share a threshold
+	case t.run.vote != check.VotePass: // failures and warnings share a threshold
 		return t.run.length >= probe.FailureThreshold
-	case t.vote == spec.VoteWarn: // only successes end a warning
+	case t.vote == check.VoteWarn: // only successes end a warning
 		return t.run.length >= probe.SuccessThreshold
 	}
 	return recovered

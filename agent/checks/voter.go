@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/handler"
 	"github.com/musterhq/muster/agent/probing/wheel"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -28,14 +29,14 @@ import (
 const MaxInFlight = 4096
 
 // AttemptFunc makes one attempt at a target. It is called concurrently, and must return soon after ctx ends.
-type AttemptFunc func(ctx context.Context, target *spec.Target) *spec.CheckAttempt
+type AttemptFunc func(ctx context.Context, target *check.Target) *check.Attempt
 
 // Config configures a Voter.
 type Config struct {
 	// Compile prepares the attempts of all checks with the same settings. secrets has the values of Secrets by "NAME/KEY".
-	Compile func(handler spec.CheckHandler, probe *spec.CheckProbe, secrets map[string][]byte) AttemptFunc
+	Compile func(handler spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) AttemptFunc
 	// Trace finds the path to an address of a target, with its own limits. It may be nil if the node does not report CheckTrace.
-	Trace func(ctx context.Context, target *spec.Target, address string) *spec.Path
+	Trace func(ctx context.Context, target *check.Target, address string) *check.Path
 	// MaxInFlight limits the attempts at a time. Further attempts start late.
 	MaxInFlight int
 	// Seed fixes the schedule of each target, for simulations. With 0, it is random.
@@ -60,7 +61,7 @@ type Voter struct {
 	idle atomic.Int32
 
 	mu      sync.Mutex
-	checks  map[string]*check // by UID
+	checks  map[string]*assignedCheck // by UID
 	handles map[uint64]*target
 	// out is the work for the open stream, or nil.
 	out *outbox
@@ -72,7 +73,7 @@ type Voter struct {
 	compiled map[settingsKey]*settings
 }
 
-type check struct {
+type assignedCheck struct {
 	*settings
 	targets []*target
 }
@@ -80,7 +81,7 @@ type check struct {
 // settings is the compiled form of a probe and its Secrets. Checks with the same key share it, because it is larger than a target.
 type settings struct {
 	key     settingsKey
-	probe   spec.CheckProbe
+	probe   check.Probe
 	attempt AttemptFunc
 	// users counts the checks. Voter.mu guards it.
 	users int
@@ -95,7 +96,7 @@ type target struct {
 	// settings is nil after the target's removal. The wheel keeps the target until it is due, and must not keep its Secrets.
 	settings *settings
 	url      string
-	parsed   spec.Target
+	parsed   check.Target
 	// handle is 0 until the open stream has assigned the target.
 	handle uint64
 	// phase spreads the targets over their period.
@@ -109,7 +110,7 @@ type target struct {
 
 // New returns a Voter without targets.
 func New(cfg Config) *Voter {
-	v := &Voter{cfg: cfg, slots: semaphore.NewWeighted(int64(cfg.MaxInFlight)), start: time.Now(), checks: map[string]*check{},
+	v := &Voter{cfg: cfg, slots: semaphore.NewWeighted(int64(cfg.MaxInFlight)), start: time.Now(), checks: map[string]*assignedCheck{},
 		handles: map[uint64]*target{}, compiled: map[settingsKey]*settings{}, wake: make(chan struct{}, 1), jobs: make(chan func())}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	return v
@@ -143,19 +144,19 @@ func (v *Voter) removeTargetLocked(target *target) {
 	delete(v.handles, target.handle)
 }
 
-func (v *Voter) newTargetLocked(check *check, url string) *target {
-	parsed, _ := spec.ParseTarget(url) // the coordinator has validated it
+func (v *Voter) newTargetLocked(c *assignedCheck, url string) *target {
+	parsed, _ := check.ParseTarget(url) // the coordinator has validated it
 	random := rand.NewPCG(cmp.Or(v.cfg.Seed, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(parsed.Host))))
-	phase := time.Duration(random.Uint64() % uint64(check.probe.Period))
-	target := &target{settings: check.settings, url: url, parsed: parsed, phase: phase, tally: tally{vote: spec.VoteMissing}}
-	check.targets = append(check.targets, target)
+	phase := time.Duration(random.Uint64() % uint64(c.probe.Period))
+	target := &target{settings: c.settings, url: url, parsed: parsed, phase: phase, tally: tally{vote: check.VoteMissing}}
+	c.targets = append(c.targets, target)
 	v.load += target.load()
 	v.scheduleLocked(target, time.Since(v.start))
 	return target
 }
 
 // record counts and reports a target's attempt, and schedules the next one.
-func (v *Voter) record(target *target, attempt *spec.CheckAttempt) {
+func (v *Voter) record(target *target, attempt *check.Attempt) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	target.running = false
@@ -178,7 +179,7 @@ func (v *Voter) record(target *target, attempt *spec.CheckAttempt) {
 // slotsOf returns the slots with which an attempt begins. Each address needs one. A wait for more during the attempt would use up its
 // timeout, so an attempt at all addresses begins with the maximum.
 func (v *Voter) slotsOf(settings *settings) int {
-	if settings.probe.Addresses == spec.AllAddresses {
+	if settings.probe.Addresses == check.AllAddresses {
 		return min(handler.MaxAddresses, v.cfg.MaxInFlight)
 	}
 	return 1
@@ -190,7 +191,7 @@ func (v *Voter) acquire(settings *settings) bool {
 }
 
 // attempt makes an attempt after acquire, and releases its slots. It returns nil if the Voter stops.
-func (v *Voter) attempt(settings *settings, target *spec.Target) *spec.CheckAttempt {
+func (v *Voter) attempt(settings *settings, target *check.Target) *check.Attempt {
 	ctx := v.ctx
 	slots := v.slotsOf(settings)
 	if slots > 1 {

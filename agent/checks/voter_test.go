@@ -19,9 +19,10 @@ import (
 
 	"github.com/musterhq/muster/agent/checks/handler"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // fixture is a Voter with a scripted coordinator and scripted targets. It needs a synctest bubble.
@@ -38,13 +39,13 @@ type fixture struct {
 	attempts        map[string][]time.Time // by host
 	running, most   int
 	tracing         int
-	reports, trials []spec.VoteReport
+	reports, trials []check.VoteReport
 }
 
 func start(t *testing.T, maxInFlight int) *fixture {
 	f := &fixture{t: t, out: make(chan *agentv1.VoteResponse), outcome: spec.OutcomeSuccess, attempts: map[string][]time.Time{}}
 	f.voter = New(Config{MaxInFlight: maxInFlight, Trace: f.trace, Log: slog.New(slog.DiscardHandler),
-		Compile: func(spec.CheckHandler, *spec.CheckProbe, map[string][]byte) AttemptFunc { return f.attempt }})
+		Compile: func(spec.CheckHandler, *check.Probe, map[string][]byte) AttemptFunc { return f.attempt }})
 	server, l := grpc.NewServer(), bufconn.Listen(1<<20)
 	agentv1.RegisterVoterServiceServer(server, f)
 	conn, err := grpc.NewClient("passthrough:///", grpc.WithTransportCredentials(insecure.NewCredentials()),
@@ -64,11 +65,11 @@ func start(t *testing.T, maxInFlight int) *fixture {
 	return f
 }
 
-func (f *fixture) attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
+func (f *fixture) attempt(ctx context.Context, target *check.Target) *check.Attempt {
 	f.mu.Lock()
-	a := &spec.CheckAttempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes, Message: "scripted", Address: "192.0.2.1"}
+	a := &check.Attempt{Time: time.Now(), Outcome: f.outcome, Duration: f.takes, Message: "scripted", Address: "192.0.2.1"}
 	if a.Outcome == spec.OutcomeFailure {
-		a.Reason = spec.CheckRefused
+		a.Reason = check.ReasonRefused
 	}
 	f.attempts[target.Host] = append(f.attempts[target.Host], a.Time)
 	f.running++
@@ -80,11 +81,11 @@ func (f *fixture) attempt(ctx context.Context, target *spec.Target) *spec.CheckA
 }
 
 // trace takes a minute.
-func (f *fixture) trace(ctx context.Context, _ *spec.Target, address string) *spec.Path {
+func (f *fixture) trace(ctx context.Context, _ *check.Target, address string) *check.Path {
 	f.locked(func() { f.tracing++ })
 	defer f.locked(func() { f.tracing-- })
 	wake.Sleep(ctx, time.Minute)
-	return &spec.Path{Time: time.Now(), Address: address, Hops: []spec.PathHop{{TTL: 1}}}
+	return &check.Path{Time: time.Now(), Address: address, Hops: []check.PathHop{{TTL: 1}}}
 }
 
 func (f *fixture) locked(do func()) {
@@ -117,8 +118,8 @@ func (f *fixture) Vote(call agentv1.VoterService_VoteServer) error {
 
 // assignment returns a check with default settings and the hosts t0, t1 and so on. Their handles count from firstHandle.
 func assignment(uid string, targets int, firstHandle uint64, urgent bool) *agentv1.CheckAssignment {
-	var c spec.Check
-	spec.DefaultCheck(&c)
+	var c check.Check
+	check.Default(&c)
 	pb := &agentv1.CheckAssignment{Uid: uid, Probe: wire.CheckProbeToProto(&c.Spec.Probe)}
 	for i := range targets {
 		pb.Targets = append(pb.Targets,
@@ -191,9 +192,9 @@ func TestVoteFollowsTheThresholds(t *testing.T) {
 		{"only successes end a warning", 2, "wwwswss", "MMWWWWP"},
 		{"a high success threshold delays the warning", 4, "fffwwww", "MMFFFFW"},
 	} {
-		state, got := tally{vote: spec.VoteMissing}, ""
+		state, got := tally{vote: check.VoteMissing}, ""
 		for _, letter := range tc.attempts {
-			state.add(&spec.CheckAttempt{Outcome: outcomes[letter]}, &spec.CheckProbe{FailureThreshold: 3, SuccessThreshold: tc.successThreshold})
+			state.add(&check.Attempt{Outcome: outcomes[letter]}, &check.Probe{FailureThreshold: 3, SuccessThreshold: tc.successThreshold})
 			got += string(state.vote[0])
 		}
 		if got != tc.votes {
@@ -328,7 +329,7 @@ func TestChangedSettingsDiscardTheVote(t *testing.T) {
 				change(changed)
 				f.assign(&agentv1.CheckAssignments{Checks: []*agentv1.CheckAssignment{changed}})
 				f.want(time.Second, "2:Missing:failure")
-				if f.voter.checks["t"].key.handler != spec.HandlerOf(changed.Targets[0].Url) {
+				if f.voter.checks["t"].key.handler != check.HandlerOf(changed.Targets[0].Url) {
 					t.Error("the check keeps its old handler")
 				}
 			})
@@ -378,9 +379,9 @@ func TestAttemptAtAllAddressesKeepsOneSlotForEach(t *testing.T) {
 			v.slots.Release(n)
 		}
 		node, _ := handler.New(handler.Config{})
-		target, _ := spec.ParseTarget("tcp://127.0.0.1:1") // it is denied
-		all := &settings{probe: spec.CheckProbe{Addresses: spec.AllAddresses, Timeout: time.Second}}
-		all.attempt = func(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
+		target, _ := check.ParseTarget("tcp://127.0.0.1:1") // it is denied
+		all := &settings{probe: check.Probe{Addresses: check.AllAddresses, Timeout: time.Second}}
+		all.attempt = func(ctx context.Context, target *check.Target) *check.Attempt {
 			wantFree(0)
 			defer wantFree(handler.MaxAddresses - 1)
 			return node.Compile(target.Handler, &all.probe, nil).Attempt(ctx, target)
@@ -401,7 +402,7 @@ func TestTrialMakesOneAttemptAndKeepsNothing(t *testing.T) {
 		}
 		f.want(2*time.Minute, "")
 		f.locked(func() {
-			slices.SortFunc(f.trials, func(a, b spec.VoteReport) int { return int(a.Handle) - int(b.Handle) })
+			slices.SortFunc(f.trials, func(a, b check.VoteReport) int { return int(a.Handle) - int(b.Handle) })
 			if len(f.trials) != 2 || f.trials[0].Attempt.Outcome != spec.OutcomeSuccess || len(f.attempts["t0"]) != 1 ||
 				!strings.Contains(f.trials[1].Attempt.Message, "upgrade the agent") {
 				t.Errorf("trials %+v, attempts %v", f.trials, f.attempts)
@@ -424,7 +425,7 @@ func TestTraceFollowsItsAttemptAndDelaysNoOther(t *testing.T) {
 			var words []string
 			f.locked(func() {
 				for _, r := range f.trials {
-					words = append(words, fmt.Sprint(r.Handle, ":", cmp.Or(r.Path, &spec.Path{Address: "attempt"}).Address))
+					words = append(words, fmt.Sprint(r.Handle, ":", cmp.Or(r.Path, &check.Path{Address: "attempt"}).Address))
 				}
 			})
 			if got := strings.Join(words, " "); got != want {
@@ -465,8 +466,8 @@ func TestStreamEndsWhenTooManyReportsWait(t *testing.T) {
 	ctx, abort := context.WithCancelCause(t.Context())
 	defer abort(nil)
 	v := New(Config{})
-	v.setOutbox(&outbox{abort: abort, reports: make([]spec.VoteReport, maxUnsent)})
-	v.reportLocked(&target{handle: 1}, &spec.CheckAttempt{}, false, false)
+	v.setOutbox(&outbox{abort: abort, reports: make([]check.VoteReport, maxUnsent)})
+	v.reportLocked(&target{handle: 1}, &check.Attempt{}, false, false)
 	if ctx.Err() == nil || len(v.out.reports) > maxUnsent {
 		t.Errorf("%d reports wait: %v", len(v.out.reports), ctx.Err())
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestEnvironmentHasOnlyManifestAndDefaultVariables(t *testing.T) {
@@ -60,7 +61,7 @@ func TestHostnameOverrideIsValidatedAndReplacesHostname(t *testing.T) {
 		p.Spec.HostnameOverride = c.name
 		p.Spec.HostNetwork = c.hostNetwork
 		errs := spec.ValidatePod(p, spec.Options{})
-		if slices.ContainsFunc(errs, func(e spec.FieldError) bool { return e.Path == "spec.hostnameOverride" }) == c.valid {
+		if slices.ContainsFunc(errs, func(e validation.FieldError) bool { return e.Path == "spec.hostnameOverride" }) == c.valid {
 			t.Errorf("%+v: got the errors %v", c, errs)
 		}
 		if !c.valid {

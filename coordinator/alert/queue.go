@@ -10,6 +10,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -40,7 +41,7 @@ const (
 	// An ended alert is dropped after it has waited for maxEndWait, which covers a weekend, or while there are more than maxRecords.
 	// So a dead receiver can't fill the store.
 	maxEndWait = 72 * time.Hour
-	maxRecords = 3 * spec.MaxClusterTargets
+	maxRecords = 3 * check.MaxClusterTargets
 )
 
 // queue is the state of one destination. Its notifications are the records that have a delivery with its id.

@@ -17,6 +17,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -92,12 +93,12 @@ func receiversToProto(receivers []alert.ReceiverStatus) (all []*musterv1.Receive
 
 func (a *API) receivers() []*musterv1.Receiver { return receiversToProto(a.deps.Alerter.Receivers()) }
 
-func sendsAlerts(c *spec.Check) bool {
+func sendsAlerts(c *check.Check) bool {
 	return !c.Spec.NoAlert && c.Annotations[spec.AnnotationAlert] != "false"
 }
 
 // receiverWarnings says why the alerts of a check may not reach its receivers.
-func (a *API) receiverWarnings(c *spec.Check) (warnings []string) {
+func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 	if !sendsAlerts(c) {
 		return nil
 	}
@@ -116,7 +117,7 @@ func (a *API) receiverWarnings(c *spec.Check) (warnings []string) {
 
 // lacksReceiver reports whether a check would send alerts, and the cluster has no receiver.
 func (a *API) lacksReceiver() bool {
-	for c := range store.AllOf[*spec.Check](a.deps.Cache.View(), store.Checks) {
+	for c := range store.AllOf[*check.Check](a.deps.Cache.View(), store.Checks) {
 		if sendsAlerts(c) {
 			return len(display.ReceiverNames(a.receivers())) == 0
 		}

@@ -14,13 +14,14 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // maxUptimeRange is the longest time for which uptime can be requested.
-const maxUptimeRange = spec.KeptDays * spec.Day
+const maxUptimeRange = check.KeptDays * spec.Day
 
 // parseDuration returns the value of an optional field, or 0.
 func parseDuration(field string, d *durationpb.Duration, limit time.Duration) (time.Duration, error) {
@@ -34,13 +35,13 @@ func parseDuration(field string, d *durationpb.Duration, limit time.Duration) (t
 }
 
 // history returns a target's history up to now, or nil if the target does not exist.
-func (a *API) history(id verdict.TargetID) (record *spec.TargetRecord, at time.Time) {
+func (a *API) history(id verdict.TargetID) (record *check.TargetRecord, at time.Time) {
 	a.deps.Checks.Do(func(t *verdict.Table, now time.Time) { record, at = t.History(id, now), now })
 	return record, at
 }
 
 // setUptime sets a target's uptime and downtime for the range that begins since ago. It does nothing if since is 0.
-func (a *API) setUptime(target *spec.CheckTarget, since time.Duration) {
+func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 	if since == 0 {
 		return
 	}
@@ -91,7 +92,7 @@ func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckS
 		return nil, err
 	}
 	since = cmp.Or(since, spec.Day)
-	var points []spec.CheckPoint
+	var points []check.Point
 	kept := false
 	s.deps.Checks.Do(func(t *verdict.Table, now time.Time) {
 		points, kept = t.Points(id, now.Add(-since), now, cmp.Or(step, t.Series.Step(since)))
@@ -105,7 +106,7 @@ func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckS
 
 // listedOutage is an outage with its target and its place in the list.
 type listedOutage struct {
-	spec.Outage
+	check.Outage
 	id  verdict.TargetID
 	key string
 }
@@ -142,7 +143,7 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	incomplete := map[string]bool{}
 	var completeSince time.Time
 	for _, id := range ids {
-		var all []spec.Outage
+		var all []check.Outage
 		var since time.Time
 		s.deps.Checks.Do(func(t *verdict.Table, now time.Time) { all, since = t.Outages(id, now) })
 		if byState && filter.lookup(id) == nil {

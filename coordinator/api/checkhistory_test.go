@@ -13,27 +13,28 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // putOutages stores a check that is Up, with an outage of one minute that began each of these hours ago.
 func (w *fixture) putOutages(name string, completeSince time.Time, hoursAgo ...time.Duration) {
-	check := &spec.Check{Meta: spec.Meta{Namespace: "default", Name: name, UID: name}}
-	check.Spec.Targets = []string{"http://" + name + ".test/"}
-	spec.DefaultCheck(check)
+	c := &check.Check{Meta: spec.Meta{Namespace: "default", Name: name, UID: name}}
+	c.Spec.Targets = []string{"http://" + name + ".test/"}
+	check.Default(c)
 	now := time.Now().Truncate(time.Hour)
-	record := &spec.TargetRecord{
-		CheckUID: name, Target: check.Spec.Targets[0], CreateTime: now.Add(-1000 * time.Hour), OutagesSince: completeSince,
-		Transitions: []spec.CheckTransition{{Time: now, Verdict: spec.CheckUp}}, TransitionsSince: now,
+	record := &check.TargetRecord{
+		CheckUID: name, Target: c.Spec.Targets[0], CreateTime: now.Add(-1000 * time.Hour), OutagesSince: completeSince,
+		Transitions: []check.Transition{{Time: now, Verdict: check.Up}}, TransitionsSince: now,
 	}
 	for _, hours := range hoursAgo {
 		start := now.Add(-hours * time.Hour)
-		record.Outages = append(record.Outages, spec.Outage{StartTime: start, EndTime: start.Add(time.Minute), Duration: time.Minute, Count: 1})
-		record.Days = append(record.Days, spec.CheckDay{Day: int32(start.Unix() / 86400), Down: time.Minute})
+		record.Outages = append(record.Outages, check.Outage{StartTime: start, EndTime: start.Add(time.Minute), Duration: time.Minute, Count: 1})
+		record.Days = append(record.Days, check.DaySummary{Day: int32(start.Unix() / 86400), Down: time.Minute})
 	}
 	sum := sha256.Sum256([]byte(record.Target))
 	w.put(store.Key{Family: store.CheckStates, Namespace: "default", Name: fmt.Sprintf("%s.%x", name, sum[:8])}, record)
-	w.put(store.Key{Family: store.Checks, Namespace: "default", Name: name}, check)
+	w.put(store.Key{Family: store.Checks, Namespace: "default", Name: name}, c)
 }
 
 func TestOutagesAreListedNewestFirstInPagesOfAnySize(t *testing.T) {

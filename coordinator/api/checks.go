@@ -17,8 +17,10 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -38,8 +40,8 @@ func (a *API) checks() *resource {
 // checkWithStatus returns the hook withStatus whose uptime goes back by since. 0 selects the usual 30 days.
 func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
 	return func(_ *store.View, object spec.Object) kind.Message {
-		c := object.(*spec.Check)
-		targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *spec.CheckTarget) bool { return g.CheckUID != c.UID })
+		c := object.(*check.Check)
+		targets := slices.DeleteFunc(a.deps.Checks.Targets(c.Key()), func(g *check.TargetStatus) bool { return g.CheckUID != c.UID })
 		for _, target := range targets {
 			a.setUptime(target, since)
 		}
@@ -49,14 +51,14 @@ func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object
 
 // keepsCheckSpec lets users pause and label a check that validation would now refuse.
 func (a *API) keepsCheckSpec(object spec.Object) bool {
-	c := object.(*spec.Check)
-	old, _, exists := store.Get[*spec.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
+	c := object.(*check.Check)
+	old, _, exists := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
 	return exists && reflect.DeepEqual(old.Spec, c.Spec)
 }
 
 // keepPause keeps a running pause when a manifest is applied. Only an update of a check that the client has read ends it.
 func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
-	if was, _ := old.(*spec.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
+	if was, _ := old.(*check.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
 		keepAnnotations(old, object, spec.AnnotationPauseUntil, spec.AnnotationPauseReason)
 	}
 }
@@ -78,7 +80,7 @@ func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Respo
 	if old == nil {
 		return
 	}
-	before, after := old.(*spec.Check).Spec.Targets, object.(*spec.Check).Spec.Targets
+	before, after := old.(*check.Check).Spec.Targets, object.(*check.Check).Spec.Targets
 	removed := slices.DeleteFunc(slices.Clone(before), func(url string) bool { return slices.Contains(after, url) })
 	replaced := len(removed) == 1 && len(before) == len(after)
 	if len(removed) == 0 || replaced {
@@ -93,10 +95,10 @@ func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Respo
 }
 
 // checkProblems returns the errors and warnings about a check that depend on other objects.
-func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
-	c := object.(*spec.Check)
+func (a *API) checkProblems(object spec.Object) (problems []validation.FieldError) {
+	c := object.(*check.Check)
 	warn := func(path, message string) {
-		problems = append(problems, spec.FieldError{Path: path, Warning: true, Message: message})
+		problems = append(problems, validation.FieldError{Path: path, Warning: true, Message: message})
 	}
 	push := c.Spec.Probe.Push
 	if push != nil && a.cfg.Addresses["ping"] == "" {
@@ -108,19 +110,19 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 		if old != nil {
 			total -= len(old.Spec.Targets)
 		}
-		if total > spec.MaxClusterTargets && total > t.Len() {
-			message := fmt.Sprintf("the cluster would have %d targets, at most %d", total, spec.MaxClusterTargets)
-			problems = append(problems, spec.FieldError{Path: "spec.targets", Kind: spec.Forbidden, Message: message})
+		if total > check.MaxClusterTargets && total > t.Len() {
+			message := fmt.Sprintf("the cluster would have %d targets, at most %d", total, check.MaxClusterTargets)
+			problems = append(problems, validation.FieldError{Path: "spec.targets", Kind: validation.Forbidden, Message: message})
 		}
-		if push != nil && t.Pushes.Len() >= spec.MaxPushChecks && (old == nil || old.Spec.Probe.Push == nil) {
-			message := fmt.Sprintf("a cluster has at most %d push checks", spec.MaxPushChecks)
-			problems = append(problems, spec.FieldError{Path: "spec.push", Kind: spec.Forbidden, Message: message})
+		if push != nil && t.Pushes.Len() >= check.MaxPushChecks && (old == nil || old.Spec.Probe.Push == nil) {
+			message := fmt.Sprintf("a cluster has at most %d push checks", check.MaxPushChecks)
+			problems = append(problems, validation.FieldError{Path: "spec.push", Kind: validation.Forbidden, Message: message})
 		}
 		for name, seen := c.Spec.DependsOn, map[string]bool{}; name != "" && !seen[name]; {
 			next := t.Check(spec.ObjectName{Namespace: c.Namespace, Name: name})
 			if name == c.Name {
 				message := "checks must not depend on each other in a cycle"
-				problems = append(problems, spec.FieldError{Path: "spec.dependsOn", Kind: spec.Invalid, Value: c.Spec.DependsOn, Message: message})
+				problems = append(problems, validation.FieldError{Path: "spec.dependsOn", Kind: validation.Invalid, Value: c.Spec.DependsOn, Message: message})
 			} else if next == nil && name == c.Spec.DependsOn {
 				warn("spec.dependsOn", fmt.Sprintf("the check %s does not exist, so the field has no effect yet", name))
 			}
@@ -144,26 +146,26 @@ func (a *API) checkProblems(object spec.Object) (problems []spec.FieldError) {
 }
 
 // checkWarning warns if the check that a Service names can't give it endpoints.
-func (a *API) checkWarning(service *spec.Service) []spec.FieldError {
+func (a *API) checkWarning(service *spec.Service) []validation.FieldError {
 	name := service.Annotations[spec.AnnotationCheck]
 	message := ""
-	check, _, ok := store.Get[*spec.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
+	c, _, ok := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
 	s := service.Spec
 	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String()) // its own address is allocated later
 	refused := func(url string) bool {
-		t, _ := spec.ParseTarget(url) // it is valid
+		t, _ := check.ParseTarget(url) // it is valid
 		ip, _ := netip.ParseAddr(t.Host)
 		return !s.Accepts(ip)
 	}
 	switch {
 	case name != "" && !ok:
 		message = "the check " + name + " does not exist, so the Service has no endpoints yet"
-	case ok && slices.ContainsFunc(check.Spec.Targets, refused):
+	case ok && slices.ContainsFunc(c.Spec.Targets, refused):
 		message = "only targets with an ordinary IPv4 address become endpoints, and the check " + name + " has others"
 	default:
 		return nil
 	}
-	return []spec.FieldError{{Path: "metadata.annotations[" + spec.AnnotationCheck + "]", Warning: true, Message: message}}
+	return []validation.FieldError{{Path: "metadata.annotations[" + spec.AnnotationCheck + "]", Warning: true, Message: message}}
 }
 
 type checkService struct {
@@ -174,7 +176,7 @@ type checkService struct {
 // targetFilter selects targets in two steps, because the name of a check is much cheaper to get than the state of a target.
 type targetFilter struct {
 	name   func(spec.ObjectName) bool
-	lookup func(verdict.TargetID) *spec.CheckTarget // returns nil unless the target exists and matches
+	lookup func(verdict.TargetID) *check.TargetStatus // returns nil unless the target exists and matches
 	since  time.Duration
 }
 
@@ -188,13 +190,13 @@ func (s *checkService) filter(f *musterv1.CheckTargetFilter, maxSince time.Durat
 	if err != nil {
 		return targetFilter{}, invalid("filter.verdict", err.Error())
 	}
-	onNode := func(v spec.NodeVote) bool { return v.Node == f.GetNode() }
+	onNode := func(v check.NodeVote) bool { return v.Node == f.GetNode() }
 	return targetFilter{
 		since: since,
 		name: func(n spec.ObjectName) bool {
 			return matchesName(kind.Request{Namespace: f.GetNamespace(), Name: f.GetName()}, n)
 		},
-		lookup: func(id verdict.TargetID) *spec.CheckTarget {
+		lookup: func(id verdict.TargetID) *check.TargetStatus {
 			g, c := s.deps.Checks.Target(id)
 			if g == nil || !sel.Matches(c.Labels) || want != "" && want != g.Verdict || f.GetNode() != "" && !slices.ContainsFunc(g.Votes, onNode) {
 				return nil
@@ -206,7 +208,7 @@ func (s *checkService) filter(f *musterv1.CheckTargetFilter, maxSince time.Durat
 
 func targetKey(id verdict.TargetID) string { return sortKey(id.Check.Namespace, id.Check.Name, id.URL) }
 
-func (s *checkService) encode(g *spec.CheckTarget, since time.Duration, includeDays bool) *musterv1.CheckTarget {
+func (s *checkService) encode(g *check.TargetStatus, since time.Duration, includeDays bool) *musterv1.CheckTarget {
 	s.setUptime(g, since)
 	pb := wire.CheckTargetToProto(g)
 	if !includeDays {
@@ -214,13 +216,13 @@ func (s *checkService) encode(g *spec.CheckTarget, since time.Duration, includeD
 	}
 	id := verdict.TargetID{Check: g.Check, URL: g.Target}
 	if r, now := s.history(id); r != nil {
-		brief := &spec.TargetRecord{CreateTime: r.CreateTime, Days: r.Days, TransitionsSince: r.TransitionsSince}
+		brief := &check.TargetRecord{CreateTime: r.CreateTime, Days: r.Days, TransitionsSince: r.TransitionsSince}
 		for _, state := range r.Transitions {
-			brief.Transitions = append(brief.Transitions, spec.CheckTransition{Time: state.Time, Verdict: state.Verdict, Paused: state.Paused})
+			brief.Transitions = append(brief.Transitions, check.Transition{Time: state.Time, Verdict: state.Verdict, Paused: state.Paused})
 		}
 		pb.History, pb.HistoryTime = wire.TargetRecordToProto(brief), timestamppb.New(now)
 	}
-	var results []spec.CheckResult
+	var results []check.Result
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { results = t.Results(id, verdict.RecentAttempts) })
 	for _, result := range results {
 		pb.RecentOutcomes = append(pb.RecentOutcomes, wire.OutcomeToProto(result.Attempt.Outcome))
@@ -241,13 +243,13 @@ func (s *checkService) ListCheckTargets(
 	}
 	var ids []verdict.TargetID
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { ids = t.IDs(filter.name) })
-	var targets []spec.CheckTarget
+	var targets []check.TargetStatus
 	for i := sort.Search(len(ids), func(i int) bool { return targetKey(ids[i]) > after }); i < len(ids) && len(targets) <= n; i++ {
 		if g := filter.lookup(ids[i]); g != nil {
 			targets = append(targets, *g)
 		}
 	}
-	key := func(g *spec.CheckTarget) string { return targetKey(verdict.TargetID{Check: g.Check, URL: g.Target}) }
+	key := func(g *check.TargetStatus) string { return targetKey(verdict.TargetID{Check: g.Check, URL: g.Target}) }
 	targets, next := truncatePage(targets, key, n)
 	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget {
 		return s.encode(&targets[i], filter.since, req.GetIncludeDays())
@@ -274,7 +276,7 @@ func (s *checkService) WatchCheckTargets(
 				continue
 			case g == nil:
 				change = musterv1.ChangeType_CHANGE_TYPE_DELETED
-				g = &spec.CheckTarget{Check: id.Check, Target: id.URL}
+				g = &check.TargetStatus{Check: id.Check, Target: id.URL}
 				delete(sent, id)
 			case !sent[id]:
 				change = musterv1.ChangeType_CHANGE_TYPE_ADDED
@@ -303,12 +305,12 @@ type targetRequest interface {
 }
 
 // lookupTarget checks that the check and the target of a request exist.
-func (s *checkService) lookupTarget(req targetRequest) (verdict.TargetID, *spec.Check, error) {
+func (s *checkService) lookupTarget(req targetRequest) (verdict.TargetID, *check.Check, error) {
 	name, err := objectName(req.GetNamespace(), req.GetName())
 	if err != nil {
 		return verdict.TargetID{}, nil, err
 	}
-	c, _, ok := store.Get[*spec.Check](s.deps.Cache.View(), s.checks().key(name))
+	c, _, ok := store.Get[*check.Check](s.deps.Cache.View(), s.checks().key(name))
 	switch id := (verdict.TargetID{Check: name, URL: req.GetTarget()}); {
 	case !ok:
 		return id, nil, notFound("check", name)
@@ -330,7 +332,7 @@ func (s *checkService) ListCheckResults(
 	if limit < 0 || limit > maxCheckResults {
 		return nil, invalid("limit", fmt.Sprintf("%d, must be 0 to %d", limit, maxCheckResults))
 	}
-	var results []spec.CheckResult
+	var results []check.Result
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { results = t.Results(id, limit) })
 	return &musterv1.ListCheckResultsResponse{Results: wire.CheckResultsToProto(results)}, nil
 }
@@ -342,23 +344,23 @@ func (s *checkService) WatchCheckResults(
 	if err != nil {
 		return err
 	}
-	return s.deps.Checks.Tail(stream.Context(), id, func(results []spec.CheckResult, dropped uint64) error {
+	return s.deps.Checks.Tail(stream.Context(), id, func(results []check.Result, dropped uint64) error {
 		return stream.Send(&musterv1.WatchCheckResultsResponse{Results: wire.CheckResultsToProto(results), Dropped: dropped})
 	})
 }
 
 // checkToRun returns the stored check that a request names, or the check that it contains.
-func (s *checkService) checkToRun(req *musterv1.RunCheckRequest) (*spec.Check, error) {
+func (s *checkService) checkToRun(req *musterv1.RunCheckRequest) (*check.Check, error) {
 	if (req.GetCheck() == nil) == (req.GetName() == "") {
 		return nil, invalid("check", "exactly one of check and name is required")
 	}
 	if req.GetCheck() == nil {
-		_, check, err := s.lookupTarget(&musterv1.ListCheckResultsRequest{Namespace: req.GetNamespace(), Name: req.GetName()})
-		return check, err
+		_, c, err := s.lookupTarget(&musterv1.ListCheckResultsRequest{Namespace: req.GetNamespace(), Name: req.GetName()})
+		return c, err
 	}
 	object, _, err := s.checks().admit(req.GetCheck())
-	check, _ := object.(*spec.Check)
-	return check, err
+	c, _ := object.(*check.Check)
+	return c, err
 }
 
 func (s *checkService) RunCheck(ctx context.Context, req *musterv1.RunCheckRequest) (*musterv1.RunCheckResponse, error) {

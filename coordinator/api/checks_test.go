@@ -8,15 +8,16 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestStoredCheckThatIsNoLongerValidCanBePaused(t *testing.T) {
 	w := serve(t)
-	stored := &spec.Check{Meta: spec.Meta{Namespace: "default", Name: "old", UID: "u1"}}
+	stored := &check.Check{Meta: spec.Meta{Namespace: "default", Name: "old", UID: "u1"}}
 	stored.Spec.Targets = []string{"http://a.test/"}
-	stored.Spec.Probe.HTTP = &spec.HTTPCheck{FailIfBodyMatchesRegexp: []string{"costs $0"}}
-	spec.DefaultCheck(stored)
+	stored.Spec.Probe.HTTP = &check.HTTP{FailIfBodyMatchesRegexp: []string{"costs $0"}}
+	check.Default(stored)
 	w.put(store.Key{Family: store.Checks, Namespace: "default", Name: "old"}, stored)
 	client := musterv1.NewCheckServiceClient(w.conn)
 	pause := func(until, target string) error {

@@ -9,8 +9,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // endpointsService implements the API for Endpoints. Reads return the endpoints that the coordinator has computed. Writes go to
@@ -23,11 +24,11 @@ func (a *API) computesEndpoints(namespace, service string) bool {
 	return ok && (s.Spec.SelectsPods() || s.Annotations[spec.AnnotationCheck] != "")
 }
 
-func (a *API) selectorWarning(object spec.Object) []spec.FieldError {
+func (a *API) selectorWarning(object spec.Object) []validation.FieldError {
 	if m := object.ObjectMeta(); !a.computesEndpoints(m.Namespace, m.Name) {
 		return nil
 	}
-	return []spec.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector or a check"}}
+	return []validation.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector or a check"}}
 }
 
 // explainMissing returns err, unless it only means that the endpoints are computed and not stored.

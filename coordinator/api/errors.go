@@ -23,8 +23,8 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Errors of the API's handlers. errorTable maps them to gRPC statuses.
@@ -136,7 +136,7 @@ var errorTable = []struct {
 type InvalidError struct {
 	// Object names the rejected object, such as "pod/web". It may be empty.
 	Object string
-	Fields []spec.FieldError
+	Fields []validation.FieldError
 }
 
 // Error joins all field errors into one line.
@@ -154,7 +154,7 @@ func (e *InvalidError) Error() string {
 
 // invalid returns an InvalidError for one field.
 func invalid(path, message string) error {
-	return &InvalidError{Fields: []spec.FieldError{{Path: path, Kind: spec.Invalid, Message: message}}}
+	return &InvalidError{Fields: []validation.FieldError{{Path: path, Kind: validation.Invalid, Message: message}}}
 }
 
 // Status converts err to a gRPC status. An unknown error becomes Internal with a generic message.

@@ -5,10 +5,11 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // outageWarning warns about a Job, or the Jobs of a CronJob, that the outage of one coordinator would fail.
-func (a *API) outageWarning(object spec.Object) []spec.FieldError {
+func (a *API) outageWarning(object spec.Object) []validation.FieldError {
 	at := "spec"
 	job, _ := object.(*spec.Job)
 	if cronJob, ok := object.(*spec.CronJob); ok {
@@ -23,7 +24,7 @@ func (a *API) outageWarning(object spec.Object) []spec.FieldError {
 	}
 	message := "the cluster has no spare coordinator. An outage of a few seconds kills the Job's pods, and the Job can't retry. " +
 		`To let them finish, create it with "muster.dev/failover: stay" in ` + at + ".template.metadata.annotations"
-	return []spec.FieldError{{Path: at + ".backoffLimit", Warning: true, Message: message}}
+	return []validation.FieldError{{Path: at + ".backoffLimit", Warning: true, Message: message}}
 }
 
 // survivesFence reports whether a Job has a retry for each pod that runs at the same time.

@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -160,7 +161,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 		Meta:          spec.Meta{Name: meta.Name, Labels: meta.Labels, Annotations: meta.Annotations},
 		Unschedulable: req.GetNode().GetUnschedulable(), Taints: taints,
 	}
-	if _, bad := spec.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
+	if _, bad := validation.SplitWarnings(kind.Node.Admit(node, s.cfg.Validation)); len(bad) > 0 {
 		return nil, &InvalidError{Object: "node/" + meta.Name, Fields: bad}
 	}
 	key := store.Key{Family: store.Nodes, Name: meta.Name}

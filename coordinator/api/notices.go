@@ -4,8 +4,10 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -19,7 +21,7 @@ func (a *API) notices() *resource {
 			}
 		},
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
-			n := object.(*spec.Notice)
+			n := object.(*check.Notice)
 			status := n.Status(a.deps.Now())
 			status.Checks = countSelected(v, n)
 			pb := wire.NoticeToProto(n)
@@ -29,9 +31,9 @@ func (a *API) notices() *resource {
 	}
 }
 
-func countSelected(v *store.View, n *spec.Notice) (count int32) {
-	for check := range store.AllOf[*spec.Check](v, store.Checks) {
-		if n.Selects(check) {
+func countSelected(v *store.View, n *check.Notice) (count int32) {
+	for c := range store.AllOf[*check.Check](v, store.Checks) {
+		if n.Selects(c) {
 			count++
 		}
 	}
@@ -39,22 +41,22 @@ func countSelected(v *store.View, n *spec.Notice) (count int32) {
 }
 
 // noticeProblems returns the errors and warnings about a notice that depend on other objects or on the time.
-func (a *API) noticeProblems(object spec.Object) (problems []spec.FieldError) {
-	n := object.(*spec.Notice)
+func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldError) {
+	n := object.(*check.Notice)
 	v := a.deps.Cache.View()
 	count := 0
 	for range v.ByNamespace(store.Notices, n.Namespace) {
 		count++
 	}
-	if count >= spec.MaxNotices && v.Lookup(a.notices().key(n.Key())) == nil {
-		message := fmt.Sprintf("a namespace has at most %d notices; delete those that have ended", spec.MaxNotices)
-		problems = append(problems, spec.FieldError{Path: "metadata.namespace", Kind: spec.Forbidden, Message: message})
+	if count >= check.MaxNotices && v.Lookup(a.notices().key(n.Key())) == nil {
+		message := fmt.Sprintf("a namespace has at most %d notices; delete those that have ended", check.MaxNotices)
+		problems = append(problems, validation.FieldError{Path: "metadata.namespace", Kind: validation.Forbidden, Message: message})
 	}
 	if countSelected(v, n) == 0 {
-		problems = append(problems, spec.FieldError{Path: "spec.selector", Warning: true, Message: "selects no check yet"})
+		problems = append(problems, validation.FieldError{Path: "spec.selector", Warning: true, Message: "selects no check yet"})
 	}
-	if end := n.Spec.EndTime; n.Spec.Type == spec.NoticeMaintenance && !end.IsZero() && end.Before(a.deps.Now()) {
-		problems = append(problems, spec.FieldError{Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change"})
+	if end := n.Spec.EndTime; n.Spec.Type == check.NoticeMaintenance && !end.IsZero() && end.Before(a.deps.Now()) {
+		problems = append(problems, validation.FieldError{Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change"})
 	}
 	return problems
 }

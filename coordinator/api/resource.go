@@ -17,6 +17,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // resource implements the standard API methods for one kind of object. The optional fields add behaviour that is specific to the kind.
@@ -25,7 +26,7 @@ type resource struct {
 	kind *kind.Kind
 
 	// warn returns warnings that depend on the state of the cluster.
-	warn func(spec.Object) []spec.FieldError
+	warn func(spec.Object) []validation.FieldError
 	// keepsSpec reports whether an object has the stored spec. Errors in that spec are then warnings, because an earlier build has
 	// accepted it.
 	keepsSpec func(spec.Object) bool
@@ -202,7 +203,7 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 	if r.warn != nil {
 		errs = append(errs, r.warn(object)...)
 	}
-	warnings, errs = spec.SplitWarnings(errs)
+	warnings, errs = validation.SplitWarnings(errs)
 	if len(errs) > 0 {
 		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: errs}
 	}
@@ -273,7 +274,7 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 	if r.beforeWrite != nil {
 		r.beforeWrite(req, old, object, &resp)
 	}
-	if _, errs := spec.SplitWarnings(r.kind.AdmitUpdate(old, object)); len(errs) > 0 {
+	if _, errs := validation.SplitWarnings(r.kind.AdmitUpdate(old, object)); len(errs) > 0 {
 		return resp, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: errs}
 	}
 	keepIdentity(m, old.ObjectMeta())

@@ -9,10 +9,11 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func (a *API) services() *resource {
-	return &resource{API: a, kind: kind.Service, reserve: a.reserveAddresses, warn: func(s spec.Object) []spec.FieldError {
+	return &resource{API: a, kind: kind.Service, reserve: a.reserveAddresses, warn: func(s spec.Object) []validation.FieldError {
 		return append(a.proxyWarning(s), a.checkWarning(s.(*spec.Service))...)
 	}}
 }
@@ -25,7 +26,7 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 	s := object.(*spec.Service)
 	release, refused := a.allocator.Reserve(s)
 	if refused != nil {
-		return nil, &InvalidError{Object: "service/" + s.Name, Fields: []spec.FieldError{*refused}}
+		return nil, &InvalidError{Object: "service/" + s.Name, Fields: []validation.FieldError{*refused}}
 	}
 	return func(err error) {
 		if err == nil || errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrFull) || errors.Is(err, store.ErrTooLarge) {
@@ -37,7 +38,7 @@ func (a *API) reserveAddresses(object spec.Object) (done func(error), err error)
 }
 
 // proxyWarning returns a warning if the Service needs a cluster IP and the Service proxy is not ready on some nodes.
-func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
+func (a *API) proxyWarning(s spec.Object) []validation.FieldError {
 	v := a.deps.Cache.View()
 	count := 0
 	example := ""
@@ -53,5 +54,5 @@ func (a *API) proxyWarning(s spec.Object) []spec.FieldError {
 	}
 	const format = "virtual addresses and node ports do not work on %d of %d nodes (%s); " +
 		"there the name resolves to the pods, and clients have to dial the targetPort"
-	return []spec.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeInfo), example)}}
+	return []validation.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeInfo), example)}}
 }

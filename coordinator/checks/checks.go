@@ -27,6 +27,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/feed"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -63,7 +64,7 @@ type Checks struct {
 	// scraping is a semaphore for ServeHTTP.
 	scraping chan struct{}
 	// live has the new attempts, for Tail.
-	live feed.Feed[verdict.TargetID, spec.CheckResult]
+	live feed.Feed[verdict.TargetID, check.Result]
 	// backlog stores the records of targets, and the gaps.
 	backlog *backlog.Writer[verdict.TargetID]
 	// frames stores the frames of latencies. skipping is true while the store has no room for them.
@@ -178,13 +179,13 @@ func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Tim
 }
 
 // Targets returns the current state of a check's targets, sorted by URL. It is empty if the check does not exist.
-func (c *Checks) Targets(name spec.ObjectName) (targets []*spec.CheckTarget) {
+func (c *Checks) Targets(name spec.ObjectName) (targets []*check.TargetStatus) {
 	c.Do(func(table *verdict.Table, now time.Time) { targets = table.Targets(name, now) })
 	return targets
 }
 
 // Target returns the current state of a target and its check, or nil if it does not exist.
-func (c *Checks) Target(id verdict.TargetID) (target *spec.CheckTarget, check *spec.Check) {
+func (c *Checks) Target(id verdict.TargetID) (target *check.TargetStatus, check *check.Check) {
 	c.Do(func(table *verdict.Table, now time.Time) {
 		target = table.Target(id, now)
 		check = table.Check(id.Check)
@@ -214,10 +215,10 @@ func (c *Checks) syncLocked(now time.Time) {
 	clear(c.staleNodes)
 	checks := c.takeChanged(view, store.Checks)
 	if secrets := c.takeChanged(view, store.Secrets); len(secrets) > 0 {
-		for check := range store.AllOf[*spec.Check](view, store.Checks) {
-			for _, name := range check.Spec.Probe.Secrets() {
-				if secrets[spec.ObjectName{Namespace: check.Namespace, Name: name}] {
-					checks[check.Key()] = true
+		for chk := range store.AllOf[*check.Check](view, store.Checks) {
+			for _, name := range chk.Spec.Probe.Secrets() {
+				if secrets[spec.ObjectName{Namespace: chk.Namespace, Name: name}] {
+					checks[chk.Key()] = true
 				}
 			}
 		}
@@ -227,10 +228,10 @@ func (c *Checks) syncLocked(now time.Time) {
 		for _, notice := range notices { // its status has changed
 			c.deps.Cache.Touch(store.Notices, slices.Values([]spec.ObjectName{notice.Key()}))
 		}
-		for check := range store.AllOf[*spec.Check](view, store.Checks) {
-			if slices.ContainsFunc(notices, func(n *spec.Notice) bool { return n.Selects(check) }) {
-				checks[check.Key()] = true
-				c.unreported[check.Key()] = true // its status may change without a transition
+		for chk := range store.AllOf[*check.Check](view, store.Checks) {
+			if slices.ContainsFunc(notices, func(n *check.Notice) bool { return n.Selects(chk) }) {
+				checks[chk.Key()] = true
+				c.unreported[chk.Key()] = true // its status may change without a transition
 				wake.Notify(c.transitioned)
 			}
 		}
@@ -294,37 +295,37 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 }
 
 func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time) {
-	check, _, ok := store.Get[*spec.Check](view, store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name})
+	chk, _, ok := store.Get[*check.Check](view, store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name})
 	if !ok {
 		c.table.RemoveCheck(name)
 		return
 	}
-	check = c.calendar.pause(check)
+	chk = c.calendar.pause(chk)
 	var secretRevisions []int64
-	for _, secret := range check.Spec.Probe.Secrets() {
+	for _, secret := range chk.Spec.Probe.Secrets() {
 		_, revision, _ := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: name.Namespace, Name: secret})
 		secretRevisions = append(secretRevisions, revision)
 	}
 	secrets := fmt.Sprint(secretRevisions)
-	if check.Spec.Probe.Push != nil {
-		secrets = TokenOf(view, check)
+	if chk.Spec.Probe.Push != nil {
+		secrets = TokenOf(view, chk)
 	}
 	known := c.table.Check(name) != nil
-	stored := func(url string) *spec.TargetRecord {
+	stored := func(url string) *check.TargetRecord {
 		if known { // a record of a new URL is from before its removal
 			return nil
 		}
-		record, _, _ := store.Get[*spec.TargetRecord](view, recordKey(verdict.TargetID{Check: name, URL: url}))
+		record, _, _ := store.Get[*check.TargetRecord](view, recordKey(verdict.TargetID{Check: name, URL: url}))
 		return record
 	}
 	// The previous leader may have stopped between an edit and the write of its records. Repeating the edit then keeps the history.
-	if urls := c.recordedURLs[check.UID]; urls != nil && !slices.Equal(slices.Sorted(slices.Values(check.Spec.Targets)), urls) {
-		before := *check
+	if urls := c.recordedURLs[chk.UID]; urls != nil && !slices.Equal(slices.Sorted(slices.Values(chk.Spec.Targets)), urls) {
+		before := *chk
 		before.Spec.Targets = urls
 		c.table.SetCheck(&before, "", stored, now)
 	}
-	delete(c.recordedURLs, check.UID)
-	c.table.SetCheck(check, secrets, stored, now)
+	delete(c.recordedURLs, chk.UID)
+	c.table.SetCheck(chk, secrets, stored, now)
 }
 
 // publishLocked passes the table's changes to the streams, the watches and the writer of records.

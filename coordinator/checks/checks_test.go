@@ -29,9 +29,10 @@ import (
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // fixture is a coordinator's Checks on a store in memory, with scripted agents. It needs a synctest bubble.
@@ -83,7 +84,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 	})
 	f.startCoordinator()
 	for _, name := range nodes {
-		f.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		f.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		f.connect(name, nil)
 	}
 	return f
@@ -145,15 +146,15 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 		stream.Send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(outpost)})
 	}
 	var trials []*agentv1.AssignedTarget
-	var traced []spec.VoteReport
+	var traced []check.VoteReport
 	go func() {
 		defer cancel()
 		for m, err := stream.Recv(); ; m, err = stream.Recv() {
 			f.locked(func() {
 				if address := m.GetTrial().GetTraceAddress(); address != "" {
-					path := &spec.Path{Time: time.Now(), Address: address, Hops: []spec.PathHop{{TTL: 1, Address: "10.80.5.1"}, {TTL: 2}}}
+					path := &check.Path{Time: time.Now(), Address: address, Hops: []check.PathHop{{TTL: 1, Address: "10.80.5.1"}, {TTL: 2}}}
 					handle := m.GetTrial().GetCheck().GetTargets()[0].GetHandle()
-					traced = append(traced, spec.VoteReport{Handle: handle, Vote: spec.VoteMissing, Path: path})
+					traced = append(traced, check.VoteReport{Handle: handle, Vote: check.VoteMissing, Path: path})
 					return
 				}
 				a.err, trials = err, append(trials, m.GetTrial().GetCheck().GetTargets()...)
@@ -172,7 +173,7 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 	}()
 	go func() {
 		for wake.Sleep(ctx, time.Second) {
-			var reports, tried []spec.VoteReport
+			var reports, tried []check.VoteReport
 			f.locked(func() {
 				for _, c := range a.checks {
 					reports = append(reports, f.reports(c.GetTargets())...)
@@ -186,19 +187,19 @@ func (f *fixture) connect(name string, outpost *spec.NodeInfo) *agent {
 	return a
 }
 
-func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []spec.VoteReport) {
+func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []check.VoteReport) {
 	for _, g := range targets {
-		a := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4,
+		a := &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Duration: time.Second / 4,
 			StatusCode: 200, HTTPVersion: 1.1, FailureRatio: 0.125}
 		if f.failing {
 			a.Outcome = spec.OutcomeFailure
-			a.Reason = spec.CheckRefused
-			a.Message = strings.Repeat("x", spec.MaxCheckMessage)
+			a.Reason = check.ReasonRefused
+			a.Message = strings.Repeat("x", check.MaxMessage)
 		}
 		if f.failing && f.silent {
-			a.Reason, a.Message, a.Address = spec.CheckTimeout, "connect: timed out after 5s", "10.0.0.1"
+			a.Reason, a.Message, a.Address = check.ReasonTimeout, "connect: timed out after 5s", "10.0.0.1"
 		}
-		all = append(all, spec.VoteReport{Handle: g.GetHandle(), Vote: a.Outcome.Vote(), Since: a.Time, Attempt: a})
+		all = append(all, check.VoteReport{Handle: g.GetHandle(), Vote: check.VoteOf(a.Outcome), Since: a.Time, Attempt: a})
 	}
 	return all
 }
@@ -210,18 +211,18 @@ func (f *fixture) put(key store.Key, value store.Value) {
 	}
 }
 
-func newCheck(change ...func(*spec.Check)) *spec.Check {
-	c := &spec.Check{Meta: spec.Meta{Name: shop.Name, UID: "uid"}, Spec: spec.CheckSpec{Targets: []string{shopURL}}}
+func newCheck(change ...func(*check.Check)) *check.Check {
+	c := &check.Check{Meta: spec.Meta{Name: shop.Name, UID: "uid"}, Spec: check.Spec{Targets: []string{shopURL}}}
 	for _, f := range change {
 		f(c)
 	}
-	spec.DefaultCheck(c)
+	check.Default(c)
 	return c
 }
 
 var shopKey = store.Key{Family: store.Checks, Namespace: shop.Namespace, Name: shop.Name}
 
-func (f *fixture) apply(change ...func(*spec.Check)) {
+func (f *fixture) apply(change ...func(*check.Check)) {
 	f.put(shopKey, newCheck(change...))
 	f.sleep(3 * time.Second)
 }
@@ -236,13 +237,13 @@ func (f *fixture) fail(failing bool) {
 	f.sleep(3 * time.Second)
 }
 
-func (f *fixture) stored() *spec.TargetRecord {
-	r, _, _ := store.Get[*spec.TargetRecord](f.cache.View(), recordKey(verdict.TargetID{Check: shop, URL: shopURL}))
+func (f *fixture) stored() *check.TargetRecord {
+	r, _, _ := store.Get[*check.TargetRecord](f.cache.View(), recordKey(verdict.TargetID{Check: shop, URL: shopURL}))
 	return r
 }
 
 // want fails unless the verdict in memory and the stored one are as given.
-func (f *fixture) want(want spec.CheckVerdict) *spec.CheckTarget {
+func (f *fixture) want(want check.Verdict) *check.TargetStatus {
 	f.t.Helper()
 	g, stored := f.Targets(shop)[0], f.stored()
 	if g.Verdict != want || stored == nil || stored.Transitions[len(stored.Transitions)-1].Verdict != want {
@@ -255,7 +256,7 @@ func TestOnlyChangesOfVerdictsAndFramesAreStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()
-		f.want(spec.CheckUp)
+		f.want(check.Up)
 		before := f.cache.View().Revision()
 		f.sleep(10 * time.Minute)
 		if writes := f.cache.View().Revision() - before; writes != 2 || f.cache.View().Len(store.CheckSeries) != 2 {
@@ -263,7 +264,7 @@ func TestOnlyChangesOfVerdictsAndFramesAreStored(t *testing.T) {
 		}
 		f.locked(func() { f.changed = nil })
 		f.fail(true)
-		f.want(spec.CheckDown)
+		f.want(check.Down)
 		if !f.changed[shop] || f.Serving(shop)[netip.MustParseAddr("10.0.0.1")] {
 			t.Errorf("changed %v, serving %v", f.changed, f.Serving(shop))
 		}
@@ -278,7 +279,7 @@ func TestOnlyChangesOfVerdictsAndFramesAreStored(t *testing.T) {
 func TestFlappingTargetIsWrittenOncePerMinuteAndStaysSmall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, strings.Fields("a b c d e f g h i")...)
-		f.apply(func(c *spec.Check) { c.Spec.From.Nodes = 9 })
+		f.apply(func(c *check.Check) { c.Spec.From.Nodes = 9 })
 		before := f.cache.View().Revision()
 		for i := range 60 { // three minutes
 			f.fail(i%2 == 0)
@@ -287,7 +288,7 @@ func TestFlappingTargetIsWrittenOncePerMinuteAndStaysSmall(t *testing.T) {
 			t.Errorf("%d writes for 60 transitions", writes)
 		}
 		f.sleep(flapPause)
-		f.want(spec.CheckUp)
+		f.want(check.Up)
 		if wire.TargetRecordSize(f.stored()) > maxRecordBytes {
 			t.Errorf("the record has %d bytes", wire.TargetRecordSize(f.stored()))
 		}
@@ -299,11 +300,11 @@ func TestRestartKeepsTheVerdictAndRecordsALongStop(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()
 		f.fail(true)
-		since := f.want(spec.CheckDown).Since
+		since := f.want(check.Down).Since
 		f.stop()
 		f.lastLeader = time.Now()
 		orphan := recordKey(verdict.TargetID{Check: shop, URL: "http://removed/"})
-		f.put(orphan, &spec.TargetRecord{Target: "http://removed/"})
+		f.put(orphan, &check.TargetRecord{Target: "http://removed/"})
 		f.sleep(5 * time.Minute)
 		f.startCoordinator()
 		f.sleep(2 * time.Second)
@@ -311,11 +312,11 @@ func TestRestartKeepsTheVerdictAndRecordsALongStop(t *testing.T) {
 			f.connect(name, nil)
 		}
 		f.sleep(2 * time.Minute)
-		var day spec.CheckDay
+		var day check.DaySummary
 		f.Do(func(t *verdict.Table, now time.Time) {
 			day = t.History(verdict.TargetID{Check: shop, URL: shopURL}, now).Days[0]
 		})
-		if g := f.want(spec.CheckDown); !g.Since.Equal(since) || day.NotMeasured < 5*time.Minute || day.Down > 3*time.Minute {
+		if g := f.want(check.Down); !g.Since.Equal(since) || day.NotMeasured < 5*time.Minute || day.Down > 3*time.Minute {
 			t.Errorf("Down since %v, want %v; day %+v", g.Since, since, day)
 		}
 		if v := f.cache.View(); v.Lookup(orphan) != nil || v.Lookup(gapsKey) == nil {
@@ -342,14 +343,14 @@ func TestFrozenCoordinatorRecordsAGap(t *testing.T) {
 func TestNodesGetOnlyTheSecretValuesThatTheirCheckNames(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
-		outpost := f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		outpost := f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		setSecret := func(namespace, token string) {
 			f.put(store.Key{Family: store.Secrets, Namespace: namespace, Name: "api"},
 				&spec.Secret{Data: map[string][]byte{"token": []byte(token), "other": []byte("unused")}})
 			f.sleep(time.Second)
 		}
-		header := func(c *spec.Check) {
-			c.Spec.Probe.HTTP = &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "A", Secret: &spec.SecretKeyRef{Name: "api", Key: "token"}}}}
+		header := func(c *check.Check) {
+			c.Spec.Probe.HTTP = &check.HTTP{Headers: []check.Header{{Name: "A", Secret: &check.SecretKeyRef{Name: "api", Key: "token"}}}}
 		}
 		setSecret("elsewhere", "foreign")
 		f.apply(header)
@@ -361,7 +362,7 @@ func TestNodesGetOnlyTheSecretValuesThatTheirCheckNames(t *testing.T) {
 				t.Errorf("the node got %s, want %s; the outpost got %v", got, step.want, outpost.checks)
 			}
 		}
-		f.apply(header, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true })
+		f.apply(header, func(c *check.Check) { c.Spec.From.SecretsOnOutposts = true })
 		if len(outpost.checks["uid"].GetSecrets()) != 1 {
 			t.Errorf("with secretsOnOutposts, the outpost got %v", outpost.checks)
 		}
@@ -434,8 +435,8 @@ func TestTryReportsEachNodeAndStoresNothing(t *testing.T) {
 func TestLargestTrialKeepsAllResultsDespiteASuspectNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, strings.Fields("n0 n1 n2 n3 n4 n5 n6 n7 n8 n9")...)
-		largest := func(c *spec.Check) {
-			c.Spec.From.Nodes, c.Spec.Targets = spec.MaxCheckNodes, nil
+		largest := func(c *check.Check) {
+			c.Spec.From.Nodes, c.Spec.Targets = check.MaxNodes, nil
 			for i := range MaxTrialTargets {
 				c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("http://10.0.1.", i))
 			}
@@ -443,14 +444,14 @@ func TestLargestTrialKeepsAllResultsDespiteASuspectNode(t *testing.T) {
 		f.apply(largest)
 		f.Do(func(table *verdict.Table, now time.Time) {
 			_, targets := table.Assignment("n0", shop)
-			failed := &spec.CheckAttempt{Time: now, Outcome: spec.OutcomeFailure}
+			failed := &check.Attempt{Time: now, Outcome: spec.OutcomeFailure}
 			for _, g := range targets {
-				table.Observe("n0", spec.VoteReport{Handle: g.Handle, Vote: spec.VoteFail, Since: now.Add(-time.Minute), Attempt: failed}, now)
+				table.Observe("n0", check.VoteReport{Handle: g.Handle, Vote: check.VoteFail, Since: now.Add(-time.Minute), Attempt: failed}, now)
 			}
 			table.Tick(now)
 		})
 		results, err := f.Try(t.Context(), newCheck(largest), TryOptions{})
-		if err != nil || len(results) <= MaxTrialTargets*spec.MaxCheckNodes {
+		if err != nil || len(results) <= MaxTrialTargets*check.MaxNodes {
 			t.Fatalf("got %d results and %v, want additional ones for the suspect node", len(results), err)
 		}
 		for _, r := range results {
@@ -465,7 +466,7 @@ func TestSlowTailDropsAttemptsAndCountsThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()
-		err := f.Tail(t.Context(), verdict.TargetID{Check: shop}, func(results []spec.CheckResult, dropped uint64) error {
+		err := f.Tail(t.Context(), verdict.TargetID{Check: shop}, func(results []check.Result, dropped uint64) error {
 			if dropped > 0 && len(results) == maxTail {
 				return io.EOF
 			}
@@ -511,11 +512,11 @@ func TestMetricsHaveBlackboxExportersNamesAndFollowTheVerdict(t *testing.T) {
 		})
 		f.fail(true)
 		want(map[string]string{"probe_success": "[0]", "muster_check_vote": "[0 0 0]"})
-		f.apply(func(c *spec.Check) {
+		f.apply(func(c *check.Check) {
 			c.Annotations = map[string]string{spec.AnnotationPauseUntil: "2100-01-01T00:00:00Z"}
 		})
 		want(map[string]string{"probe_success": "[]", "muster_check_paused": "[1]"})
-		f.apply(func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{"no": "node"} })
+		f.apply(func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{"no": "node"} })
 		f.sleep(2 * verdict.Grace)
 		want(map[string]string{"probe_success": "[]", "muster_check_paused": "[0]", "muster_check_verdict": "[1]", "muster_check_vote": "[]"})
 	})
@@ -534,7 +535,7 @@ func TestEverySeriesHasTheLabelsOfItsCheckUnderUniqueNames(t *testing.T) {
 		for i := range 10 { // four of them are within the limit
 			labels[fmt.Sprint("z", i)] = "v"
 		}
-		f.apply(func(c *spec.Check) { c.Labels = labels })
+		f.apply(func(c *check.Check) { c.Labels = labels })
 		w := httptest.NewRecorder()
 		f.ServeHTTP(w, httptest.NewRequest("GET", "/metrics/checks", nil))
 		parser := expfmt.NewTextParser(model.LegacyValidation) // it refuses duplicate names

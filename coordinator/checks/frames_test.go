@@ -9,10 +9,10 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
-func (f *fixture) points(url string) (points []spec.CheckPoint) {
+func (f *fixture) points(url string) (points []check.Point) {
 	f.Do(func(table *verdict.Table, now time.Time) {
 		points, _ = table.Points(verdict.TargetID{Check: shop, URL: url}, time.Time{}, now, 0)
 	})
@@ -28,7 +28,7 @@ func TestAnOrderlyStopAndAnEditWithoutALeaderLoseNoLatency(t *testing.T) {
 		want := f.points(shopURL)
 		f.Save(t.Context())
 		f.stop()
-		f.put(shopKey, newCheck(func(c *spec.Check) { c.Spec.Targets = []string{edited} }))
+		f.put(shopKey, newCheck(func(c *check.Check) { c.Spec.Targets = []string{edited} }))
 		f.startCoordinator()
 		if got := f.points(edited); len(got) != 2 || got[0] != want[0] || got[1].Attempts != want[1].Attempts {
 			t.Errorf("got %+v, want %+v", got, want)
@@ -46,8 +46,8 @@ func TestAURLThatIsAddedAgainStartsWithoutHistory(t *testing.T) {
 			f.fail(false)
 		}
 		before := f.points(shopURL)[0].Attempts
-		f.apply(func(c *spec.Check) { c.Spec.Targets = []string{edited} })
-		f.apply(func(c *spec.Check) { c.Spec.Targets = []string{edited, shopURL} })
+		f.apply(func(c *check.Check) { c.Spec.Targets = []string{edited} })
+		f.apply(func(c *check.Check) { c.Spec.Targets = []string{edited, shopURL} })
 		if again := f.Targets(shop)[0]; f.points(edited)[0].Attempts < before || f.points(shopURL)[0].FailedRatio > 0 || *again.Uptime < 1 {
 			t.Errorf("got %+v, and for the URL that is back %+v and %+v", f.points(edited), f.points(shopURL), again)
 		}
@@ -78,7 +78,7 @@ func TestAFullStoreSkipsFramesAndStillGetsVerdicts(t *testing.T) {
 		f.quota.full.Store(true)
 		f.sleep(5 * time.Minute)
 		f.fail(true)
-		f.want(spec.CheckDown)
+		f.want(check.Down)
 		if _, warnings := f.HistoryStatus(); len(warnings) != 1 || f.quota.refused.Load() != 1 {
 			t.Errorf("got the warnings %q after %d refused writes", warnings, f.quota.refused.Load())
 		}

@@ -37,6 +37,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -94,7 +95,7 @@ func (f *fixture) open(node string) *rawCall {
 func (f *fixture) openAndGreet(node string) *rawCall {
 	call := f.open(node)
 	if node == "outpost" {
-		info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}}
+		info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}}
 		if err := call.send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(info)}); err != nil {
 			f.t.Fatal(err)
 		}
@@ -127,12 +128,12 @@ func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(l
 func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
 	now := time.Now()
 	plausible := pick(random,
-		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeSuccess},
-		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow},
-		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeFailure, Reason: spec.CheckRefused},
-		&spec.CheckAttempt{Time: now, Outcome: spec.OutcomeErrored, Reason: pick(random, "", spec.CheckDenied)})
-	plausible.Message = pick(random, "", "text", bait, strings.Repeat("<", spec.MaxCheckMessage))
-	reports := []spec.VoteReport{{Handle: 1, Vote: plausible.Outcome.Vote(), Since: now, Attempt: plausible}}
+		&check.Attempt{Time: now, Outcome: spec.OutcomeSuccess},
+		&check.Attempt{Time: now, Outcome: spec.OutcomeWarning, Reason: check.ReasonSlow},
+		&check.Attempt{Time: now, Outcome: spec.OutcomeFailure, Reason: check.ReasonRefused},
+		&check.Attempt{Time: now, Outcome: spec.OutcomeErrored, Reason: pick(random, "", check.ReasonDenied)})
+	plausible.Message = pick(random, "", "text", bait, strings.Repeat("<", check.MaxMessage))
+	reports := []check.VoteReport{{Handle: 1, Vote: check.VoteOf(plausible.Outcome), Since: now, Attempt: plausible}}
 	request := wire.VoteRequestToProto(reports, nil, now)
 	report := request.Reports[0]
 	attempt := report.Attempt
@@ -172,7 +173,7 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			nodes := []string{"outpost", "n1", "n2", "n3"}[seed%2:][:1+seed%3]
 			f := start(t, nodes[1-seed%2:]...)
-			f.apply(func(c *spec.Check) { c.Spec.AlertAfter = new(time.Duration) })
+			f.apply(func(c *check.Check) { c.Spec.AlertAfter = new(time.Duration) })
 			transport := http.DefaultTransport
 			t.Cleanup(func() { http.DefaultTransport = transport })
 			http.DefaultTransport = strictReceiver{t}
@@ -212,8 +213,8 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 // readEverything reads the check as the API, its clients and Prometheus do.
 func (f *fixture) readEverything() {
 	targets := f.Targets(shop)
-	check := wire.CheckToProto(newCheck(), new(verdict.Summarize(targets)))
-	if _, err := wire.CheckStatusFromProto(check.GetStatus()); err != nil {
+	c := wire.CheckToProto(newCheck(), new(verdict.Summarize(targets)))
+	if _, err := wire.CheckStatusFromProto(c.GetStatus()); err != nil {
 		f.t.Fatalf("a client can't read the status: %v", err)
 	}
 	target := wire.CheckTargetToProto(targets[0])
@@ -229,7 +230,7 @@ func (f *fixture) readEverything() {
 		f.t.Fatalf("the target is shown as %q: %v", texts, err)
 	}
 	stored, _ := proto.Marshal(wire.TargetRecordToProto(f.stored()))
-	outages := wire.TargetRecordSize(&spec.TargetRecord{Outages: cmp.Or(f.stored(), &spec.TargetRecord{}).Outages})
+	outages := wire.TargetRecordSize(&check.TargetRecord{Outages: cmp.Or(f.stored(), &check.TargetRecord{}).Outages})
 	if _, err := (wire.Codec{}).Decode(string(store.CheckStates), stored); err != nil ||
 		len(stored)-outages > maxRecordBytes || outages > 20<<10 {
 		f.t.Fatalf("the next leader gets a record of %d bytes, with %d of outages: %v", len(stored), outages, err)
@@ -247,7 +248,7 @@ func TestReconnectsOfAnOutpostCauseFewSmallWrites(t *testing.T) {
 		f := start(t)
 		before := f.cache.View().Revision()
 		for i := range 200 {
-			handlers := slices.Repeat([]spec.CheckHandler{spec.HandlerHTTP, spec.HandlerTCP}, 100+i)
+			handlers := slices.Repeat([]spec.CheckHandler{check.HandlerHTTP, check.HandlerTCP}, 100+i)
 			f.connect("outpost", &spec.NodeInfo{Version: fmt.Sprint(i), CheckHandlers: handlers, Kernel: strings.Repeat("x", 1000)})
 			f.sleep(100 * time.Millisecond)
 		}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -25,13 +26,13 @@ type sample func(value float64, labels ...string)
 // family is a gauge. values is called for each target.
 type family struct {
 	name, help string
-	values     func(*spec.CheckTarget, sample)
+	values     func(*check.TargetStatus, sample)
 }
 
 // ofLast returns the values of a metric that describes the newest attempt that agrees with the verdict. An empty handler means all.
-func ofLast(handler spec.CheckHandler, values func(*spec.CheckAttempt, sample)) func(*spec.CheckTarget, sample) {
-	return func(target *spec.CheckTarget, report sample) {
-		applies := handler == "" || handler == spec.HandlerOf(target.Target)
+func ofLast(handler spec.CheckHandler, values func(*check.Attempt, sample)) func(*check.TargetStatus, sample) {
+	return func(target *check.TargetStatus, report sample) {
+		applies := handler == "" || handler == check.HandlerOf(target.Target)
 		if applies && target.Last != nil {
 			values(target.Last, report)
 		}
@@ -41,25 +42,25 @@ func ofLast(handler spec.CheckHandler, values func(*spec.CheckAttempt, sample)) 
 // families has the metrics of /metrics/checks. Those that begin with "probe_" are blackbox_exporter's.
 var families = []family{
 	{"probe_success", "1 if the target is Up or Warning, 0 if it is Down. Absent while it is Unknown or paused.",
-		func(target *spec.CheckTarget, report sample) {
-			if target.Verdict != spec.CheckUnknown && !target.Paused {
-				report(telemetry.Bool(target.Verdict != spec.CheckDown))
+		func(target *check.TargetStatus, report sample) {
+			if target.Verdict != check.Unknown && !target.Paused {
+				report(telemetry.Bool(target.Verdict != check.Down))
 			}
 		}},
 	{"probe_duration_seconds", "Duration of the attempt.",
-		ofLast("", func(attempt *spec.CheckAttempt, report sample) { report(attempt.Duration.Seconds()) })},
+		ofLast("", func(attempt *check.Attempt, report sample) { report(attempt.Duration.Seconds()) })},
 	{"probe_dns_lookup_time_seconds", "Time to resolve the host.",
-		ofLast("", func(attempt *spec.CheckAttempt, report sample) { report(attempt.Phases.Resolve.Seconds()) })},
+		ofLast("", func(attempt *check.Attempt, report sample) { report(attempt.Phases.Resolve.Seconds()) })},
 	{"probe_http_status_code", "Status of the last response, or 0.",
-		ofLast(spec.HandlerHTTP, func(attempt *spec.CheckAttempt, report sample) { report(float64(attempt.StatusCode)) })},
+		ofLast(check.HandlerHTTP, func(attempt *check.Attempt, report sample) { report(float64(attempt.StatusCode)) })},
 	{"probe_http_ssl", "1 if the last request used TLS.",
-		ofLast(spec.HandlerHTTP, func(attempt *spec.CheckAttempt, report sample) { report(telemetry.Bool(attempt.TLS)) })},
+		ofLast(check.HandlerHTTP, func(attempt *check.Attempt, report sample) { report(telemetry.Bool(attempt.TLS)) })},
 	{"probe_http_version", "HTTP version of the last response.",
-		ofLast(spec.HandlerHTTP, func(attempt *spec.CheckAttempt, report sample) {
+		ofLast(check.HandlerHTTP, func(attempt *check.Attempt, report sample) {
 			report(math.Round(float64(attempt.HTTPVersion)*10) / 10)
 		})},
 	{"probe_http_duration_seconds", "Duration of each phase, summed over redirects.",
-		ofLast(spec.HandlerHTTP, func(attempt *spec.CheckAttempt, report sample) {
+		ofLast(check.HandlerHTTP, func(attempt *check.Attempt, report sample) {
 			report(attempt.Phases.Resolve.Seconds(), "phase", "resolve")
 			report(attempt.Phases.Connect.Seconds(), "phase", "connect")
 			report(attempt.Phases.TLS.Seconds(), "phase", "tls")
@@ -67,37 +68,37 @@ var families = []family{
 			report(attempt.Phases.Transfer.Seconds(), "phase", "transfer")
 		})},
 	{"probe_icmp_duration_seconds", "Duration of each phase of a ping.",
-		ofLast(spec.HandlerICMP, func(attempt *spec.CheckAttempt, report sample) {
+		ofLast(check.HandlerICMP, func(attempt *check.Attempt, report sample) {
 			report(attempt.Phases.Resolve.Seconds(), "phase", "resolve")
 			report(attempt.Phases.Connect.Seconds(), "phase", "setup")
 			report(attempt.Phases.Processing.Seconds(), "phase", "rtt")
 		})},
 	{"probe_ssl_earliest_cert_expiry", "Unix time at which the first certificate of the verified chains expires.",
-		ofLast("", func(attempt *spec.CheckAttempt, report sample) {
+		ofLast("", func(attempt *check.Attempt, report sample) {
 			if !attempt.CertificateExpiry.IsZero() {
 				report(float64(attempt.CertificateExpiry.Unix()))
 			}
 		})},
 	{"muster_check_verdict", "Always 1. The labels have the target's verdict and its reason.",
-		func(target *spec.CheckTarget, report sample) {
+		func(target *check.TargetStatus, report sample) {
 			report(1, "verdict", string(target.Verdict), "reason", string(target.Reason))
 		}},
 	{"muster_check_paused", "1 while the check is paused.",
-		func(target *spec.CheckTarget, report sample) { report(telemetry.Bool(target.Paused)) }},
+		func(target *check.TargetStatus, report sample) { report(telemetry.Bool(target.Paused)) }},
 	{"muster_check_last_ping_timestamp_seconds", "Unix time of the last ping that ended a run of a push check's job.",
-		ofLast(spec.HandlerPush, func(attempt *spec.CheckAttempt, report sample) { report(float64(attempt.Time.Unix())) })},
+		ofLast(check.HandlerPush, func(attempt *check.Attempt, report sample) { report(float64(attempt.Time.Unix())) })},
 	{"muster_check_vote", "1 if the node's vote passes, 0 if it fails. Absent while it is missing.",
-		ofVotes(func(vote *spec.NodeVote) float64 { return telemetry.Bool(vote.Vote != spec.VoteFail) })},
+		ofVotes(func(vote *check.NodeVote) float64 { return telemetry.Bool(vote.Vote != check.VoteFail) })},
 	{"muster_check_duration_seconds", "Duration of the latest attempt that agrees with the node's vote.",
-		ofVotes(func(vote *spec.NodeVote) float64 { return vote.Cause.Duration.Seconds() })},
+		ofVotes(func(vote *check.NodeVote) float64 { return vote.Cause.Duration.Seconds() })},
 	{"muster_check_failure_ratio", "Share of the node's recent attempts that failed. For ICMP, the share of lost requests.",
-		ofVotes(func(vote *spec.NodeVote) float64 { return vote.Cause.FailureRatio })},
+		ofVotes(func(vote *check.NodeVote) float64 { return vote.Cause.FailureRatio })},
 }
 
-func ofVotes(value func(*spec.NodeVote) float64) func(*spec.CheckTarget, sample) {
-	return func(target *spec.CheckTarget, report sample) {
+func ofVotes(value func(*check.NodeVote) float64) func(*check.TargetStatus, sample) {
+	return func(target *check.TargetStatus, report sample) {
 		for i, vote := range target.Votes {
-			if vote.Vote != spec.VoteMissing {
+			if vote.Vote != check.VoteMissing {
 				report(value(&target.Votes[i]), "node", vote.Node)
 			}
 		}
@@ -110,7 +111,7 @@ var labelValue = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 var reservedLabel = regexp.MustCompile(`^(exported_)*(check|instance|namespace|node|phase|reason|verdict|job|le|quantile|__.*)$`)
 
 // formatLabels returns the labels of a check, each after a comma. As in Prometheus, a reserved name gets the prefix "exported_".
-func formatLabels(check *spec.Check) string {
+func formatLabels(check *check.Check) string {
 	var text strings.Builder
 	labels := check.RoutingLabels()
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
@@ -130,7 +131,7 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	var ids []verdict.TargetID
 	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })
-	var targets []*spec.CheckTarget
+	var targets []*check.TargetStatus
 	var labels []string
 	checkLabels := map[spec.ObjectName]string{} // the targets of a check share this text
 	for _, id := range ids {                    // one at a time, so that votes don't wait

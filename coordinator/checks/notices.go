@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // window is the open or the next window of a notice.
 type window struct {
-	notice *spec.Notice
-	spec.NoticeStatus
+	notice *check.Notice
+	check.NoticeStatus
 }
 
 // nextChange returns when the window opens or closes, or zero if it stays open.
@@ -36,13 +37,13 @@ type calendar struct {
 func (c *calendar) due(now time.Time) bool { return now.Before(c.updated) || !now.Before(c.expires) }
 
 // update reads the notices, and returns those whose window has changed.
-func (c *calendar) update(view *store.View, now time.Time) (changed []*spec.Notice) {
-	old := map[*spec.Notice]window{}
+func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Notice) {
+	old := map[*check.Notice]window{}
 	for _, w := range c.windows {
 		old[w.notice] = w
 	}
 	next := calendar{updated: now.Round(0), expires: now.AddDate(1, 0, 0)} // Notice.Window looks only five years ahead
-	for notice := range store.AllOf[*spec.Notice](view, store.Notices) {
+	for notice := range store.AllOf[*check.Notice](view, store.Notices) {
 		w := old[notice]
 		if now.Before(c.updated) || !now.Before(w.nextChange()) {
 			w = window{notice, notice.Status(now)}
@@ -66,10 +67,10 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*spec.Noti
 
 // pause returns the check with the pause that results from its own pause and from the windows. A window that follows without a gap
 // extends the pause.
-func (c *calendar) pause(check *spec.Check) *spec.Check {
-	until, by := check.PausedUntil(), ""
+func (c *calendar) pause(chk *check.Check) *check.Check {
+	until, by := chk.PausedUntil(), ""
 	for _, w := range c.windows {
-		if w.notice.Spec.Type != spec.NoticeMaintenance || !w.Active && w.StartTime.After(until) || !w.notice.Selects(check) {
+		if w.notice.Spec.Type != check.NoticeMaintenance || !w.Active && w.StartTime.After(until) || !w.notice.Selects(chk) {
 			continue
 		}
 		if w.Active {
@@ -78,7 +79,7 @@ func (c *calendar) pause(check *spec.Check) *spec.Check {
 		until = spec.Later(until, w.EndTime)
 	}
 	if until.IsZero() {
-		return check
+		return chk
 	}
-	return check.WithPause(until, by)
+	return chk.WithPause(until, by)
 }

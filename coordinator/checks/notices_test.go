@@ -10,20 +10,21 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-func inTeam(c *spec.Check) { c.Labels = map[string]string{"team": "shop"} }
+func inTeam(c *check.Check) { c.Labels = map[string]string{"team": "shop"} }
 
 func noticeKey(name string) store.Key {
 	return store.Key{Family: store.Notices, Namespace: "default", Name: name}
 }
 
 // announce stores a notice for the checks of inTeam.
-func (f *fixture) announce(name string, s spec.NoticeSpec) {
+func (f *fixture) announce(name string, s check.NoticeSpec) {
 	s.Selector.Labels = map[string]string{"team": "shop"}
-	notice := &spec.Notice{Meta: spec.Meta{Name: name, CreateTime: time.Now()}, Spec: s}
-	spec.DefaultNotice(notice)
+	notice := &check.Notice{Meta: spec.Meta{Name: name, CreateTime: time.Now()}, Spec: s}
+	check.DefaultNotice(notice)
 	f.put(noticeKey(name), notice)
 }
 
@@ -69,7 +70,7 @@ func TestWindowOpensOnceWhenTheClocksChange(t *testing.T) {
 					synctest.Test(t, func(t *testing.T) {
 						time.Sleep(time.Until(opens.Add(-time.Hour)))
 						f := start(t, "n1")
-						f.announce("night", spec.NoticeSpec{Schedule: "30 2 * * *", TimeZone: "Europe/Berlin", Duration: length})
+						f.announce("night", check.NoticeSpec{Schedule: "30 2 * * *", TimeZone: "Europe/Berlin", Duration: length})
 						f.apply(inTeam)
 						for range 13 {
 							f.sleep(13 * time.Minute)
@@ -90,10 +91,10 @@ func TestAdjacentWindowsAndAManualPauseAreOnePause(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		begin := time.Now()
 		minute := func(n int) time.Time { return begin.Add(time.Duration(n) * time.Minute) }
-		f.announce("a", spec.NoticeSpec{Schedule: "2,6 * * * *", Duration: 2 * time.Minute})
-		f.announce("b", spec.NoticeSpec{StartTime: minute(3), EndTime: minute(6)})
-		f.announce("c", spec.NoticeSpec{StartTime: minute(8), EndTime: minute(9)})
-		f.apply(inTeam, func(c *spec.Check) {
+		f.announce("a", check.NoticeSpec{Schedule: "2,6 * * * *", Duration: 2 * time.Minute})
+		f.announce("b", check.NoticeSpec{StartTime: minute(3), EndTime: minute(6)})
+		f.announce("c", check.NoticeSpec{StartTime: minute(8), EndTime: minute(9)})
+		f.apply(inTeam, func(c *check.Check) {
 			c.Annotations = map[string]string{spec.AnnotationPauseUntil: minute(2).Format(time.RFC3339)}
 		})
 		f.wantPausedBy("", minute(6))
@@ -113,24 +114,24 @@ func TestEditsOfNoticesAndChecksTakeEffectAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
 		end := time.Now().Add(time.Hour)
-		f.announce("work", spec.NoticeSpec{EndTime: end})
+		f.announce("work", check.NoticeSpec{EndTime: end})
 		f.put(shopKey, newCheck(inTeam))
 		f.wantPausedBy("work", end)
 		f.apply()
 		f.wantPausedBy("", time.Time{})
 		f.put(shopKey, newCheck(inTeam))
 		f.wantPausedBy("work", end)
-		f.announce("work", spec.NoticeSpec{EndTime: end.Add(-time.Minute)})
+		f.announce("work", check.NoticeSpec{EndTime: end.Add(-time.Minute)})
 		f.wantPausedBy("work", end.Add(-time.Minute))
-		f.announce("work", spec.NoticeSpec{Type: spec.NoticeIncident, EndTime: end})
+		f.announce("work", check.NoticeSpec{Type: check.NoticeIncident, EndTime: end})
 		f.wantPausedBy("", time.Time{})
-		f.announce("work", spec.NoticeSpec{EndTime: end})
+		f.announce("work", check.NoticeSpec{EndTime: end})
 		f.wantPausedBy("work", end)
 		f.put(noticeKey("work"), nil)
 		f.wantPausedBy("", time.Time{})
 
-		other := &spec.Notice{Meta: spec.Meta{Namespace: "other", Name: "work"}, Spec: spec.NoticeSpec{EndTime: end}}
-		spec.DefaultNotice(other)
+		other := &check.Notice{Meta: spec.Meta{Namespace: "other", Name: "work"}, Spec: check.NoticeSpec{EndTime: end}}
+		check.DefaultNotice(other)
 		f.put(store.Key{Family: store.Notices, Namespace: "other", Name: "work"}, other)
 		f.wantPausedBy("", time.Time{})
 	})
@@ -150,7 +151,7 @@ func TestWindowInThePastChangesNoUptime(t *testing.T) {
 			return d
 		}
 		before := down()
-		f.announce("late", spec.NoticeSpec{StartTime: begin, EndTime: begin.Add(time.Hour)})
+		f.announce("late", check.NoticeSpec{StartTime: begin, EndTime: begin.Add(time.Hour)})
 		down()
 		f.sleep(time.Minute)
 		if got := down(); got != before || before < time.Minute {
@@ -163,9 +164,9 @@ func TestCalendarIsDueOnlyWhenAWindowChangesOrTheClockIsSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
 		midnight := time.Now()
-		f.announce("a", spec.NoticeSpec{Schedule: "0 2 * * *", Duration: time.Hour})
-		f.announce("b", spec.NoticeSpec{Schedule: "0 5 * * *", Duration: time.Hour})
-		f.announce("never", spec.NoticeSpec{Schedule: "0 0 30 2 *", Duration: time.Hour})
+		f.announce("a", check.NoticeSpec{Schedule: "0 2 * * *", Duration: time.Hour})
+		f.announce("b", check.NoticeSpec{Schedule: "0 5 * * *", Duration: time.Hour})
+		f.announce("never", check.NoticeSpec{Schedule: "0 0 30 2 *", Duration: time.Hour})
 		var c calendar
 		c.update(f.cache.View(), midnight)
 		updates := ""
@@ -190,7 +191,7 @@ func TestVoteSeesAWindowThatOpensBetweenTwoTicks(t *testing.T) {
 		f := start(t, "n1")
 		f.apply(inTeam)
 		opens := time.Now().Add(time.Minute + time.Second/2)
-		f.announce("work", spec.NoticeSpec{StartTime: opens, EndTime: opens.Add(time.Hour)})
+		f.announce("work", check.NoticeSpec{StartTime: opens, EndTime: opens.Add(time.Hour)})
 		f.sleep(time.Until(opens))
 		f.doFor(&stream{node: "n1"}, func(table *verdict.Table, now time.Time) {
 			if !table.Targets(shop, now)[0].Paused {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -13,17 +14,17 @@ func TestPathsOfNodesAndOutpostsAreStoredForTheNextLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
 		for _, name := range []string{"outpost1", "outpost2", "outpost3"} {
-			f.connect(name, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}, CheckTrace: true})
+			f.connect(name, &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: true})
 		}
 		f.apply()
 		f.locked(func() { f.silent = true })
 		f.fail(true)
 		f.sleep(3 * time.Second)
-		before := f.want(spec.CheckDown)
+		before := f.want(check.Down)
 		f.stop()
 		f.startCoordinator()
-		after := f.want(spec.CheckDown)
-		same := func(a, b spec.NodeVote) bool {
+		after := f.want(check.Down)
+		same := func(a, b check.NodeVote) bool {
 			return a.Path.Time.Equal(b.Path.Time) && slices.Equal(a.Path.Hops, b.Path.Hops)
 		}
 		if before.LastHop != "10.80.5.1" || after.LastHop != before.LastHop || !slices.EqualFunc(before.Votes, after.Votes, same) {
@@ -33,10 +34,10 @@ func TestPathsOfNodesAndOutpostsAreStoredForTheNextLeader(t *testing.T) {
 }
 
 func TestLargeRecordLosesItsOldestPathsBeforeAnyVote(t *testing.T) {
-	path := &spec.Path{Hops: slices.Repeat([]spec.PathHop{{Address: "2001:db8:1111:2222:3333:4444:5555:6666"}}, spec.MaxPathHops)}
-	votes := slices.Repeat([]spec.NodeVote{{Node: "n", Path: path}}, 3)
-	shared := slices.Repeat([]spec.CheckTransition{{Verdict: spec.CheckDown, Votes: votes}}, 5)
-	got := fit(&spec.TargetRecord{Transitions: shared}).Transitions
+	path := &check.Path{Hops: slices.Repeat([]check.PathHop{{Address: "2001:db8:1111:2222:3333:4444:5555:6666"}}, check.MaxPathHops)}
+	votes := slices.Repeat([]check.NodeVote{{Node: "n", Path: path}}, 3)
+	shared := slices.Repeat([]check.Transition{{Verdict: check.Down, Votes: votes}}, 5)
+	got := fit(&check.TargetRecord{Transitions: shared}).Transitions
 	if len(got[0].Votes) != 3 || got[0].Votes[0].Path != nil || got[4].Votes[0].Path == nil {
 		t.Errorf("got %+v", got)
 	}

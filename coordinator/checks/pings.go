@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -26,12 +27,12 @@ func Evidence(body []byte, token string) string {
 	return strings.Clone(excerpt.OneLine(strings.ToValidUTF8(text, "")))
 }
 
-// TokenOf returns spec.HashToken of a check's token. It is empty if the check has no valid one.
-func TokenOf(view *store.View, check *spec.Check) string {
-	if push := check.Spec.Probe.Push; push != nil {
-		key := store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: push.SecretName}
+// TokenOf returns check.HashToken of a check's token. It is empty if the check has no valid one.
+func TokenOf(view *store.View, c *check.Check) string {
+	if push := c.Spec.Probe.Push; push != nil {
+		key := store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: push.SecretName}
 		if secret, _, ok := store.Get[*spec.Secret](view, key); ok {
-			return spec.HashToken(string(secret.Data[spec.SecretKeyToken]))
+			return check.HashToken(string(secret.Data[check.SecretKeyToken]))
 		}
 	}
 	return ""
@@ -50,14 +51,14 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	}
 	ping.Time = time.Now().Add(-req.GetAge().AsDuration())
 	c.Do(func(table *verdict.Table, now time.Time) {
-		switch id, found := table.Pushes.Target(spec.HashToken(req.GetToken())); {
+		switch id, found := table.Pushes.Target(check.HashToken(req.GetToken())); {
 		case req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_GAP:
 			table.Pushes.NoteGap(verdict.Gap{From: ping.Time, To: now.Round(0)})
 		case !found:
 			err = fmt.Errorf("the token of a push check: %w", store.ErrNotFound)
 		case req.GetSignal() != musterv1.PingSignal_PING_SIGNAL_LOG:
 			if attempt := table.Pushes.Observe(id, ping, now); attempt != nil {
-				c.live.Publish(id, spec.CheckResult{Target: id.URL, Attempt: attempt})
+				c.live.Publish(id, check.Result{Target: id.URL, Attempt: attempt})
 			}
 		}
 	})
@@ -65,7 +66,7 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 		return err
 	}
 	// Pings that arrive together share a commit.
-	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return spec.HandlerOf(id.URL) == spec.HandlerPush })
+	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return check.HandlerOf(id.URL) == check.HandlerPush })
 	if errors.Is(err, store.ErrFull) { // the ping counts from memory, as votes do
 		return nil
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -39,14 +40,14 @@ type jobFixture struct {
 	sent []string
 }
 
-func pushing(period, grace time.Duration, schedule string) func(*spec.Check) {
-	return func(c *spec.Check) {
+func pushing(period, grace time.Duration, schedule string) func(*check.Check) {
+	return func(c *check.Check) {
 		c.Spec.Targets = []string{jobID.URL}
-		c.Spec.Probe = spec.CheckProbe{Period: period, Push: &spec.PushCheck{Schedule: schedule, Grace: &grace, SecretName: "job"}}
+		c.Spec.Probe = check.Probe{Period: period, Push: &check.Push{Schedule: schedule, Grace: &grace, SecretName: "job"}}
 	}
 }
 
-func testJob(t *testing.T, settings func(*spec.Check), test func(*testing.T, *jobFixture)) {
+func testJob(t *testing.T, settings func(*check.Check), test func(*testing.T, *jobFixture)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f := &jobFixture{fixture: start(t)}
@@ -96,7 +97,7 @@ func (f *jobFixture) restart(downtime time.Duration) {
 }
 
 // expect compares the verdict with its reason, and the notifications since the last call.
-func (f *jobFixture) expect(state string, sent ...string) *spec.CheckTarget {
+func (f *jobFixture) expect(state string, sent ...string) *check.TargetStatus {
 	f.t.Helper()
 	target, _ := f.Target(jobID)
 	got := strings.TrimSpace(string(target.Verdict) + " " + string(target.Reason))
@@ -345,10 +346,10 @@ func TestQueuedPingsCountWithTheirTimeAndCauseNoMessage(t *testing.T) {
 func TestTokenFollowsItsSecretAndBelongsToTheOlderCheck(t *testing.T) {
 	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
 		copied := store.Key{Family: store.Checks, Namespace: "default", Name: "copy"}
-		f.put(copied, newCheck(pushing(time.Hour, time.Minute, ""), func(c *spec.Check) { c.Name, c.UID = "copy", "copy" }))
+		f.put(copied, newCheck(pushing(time.Hour, time.Minute, ""), func(c *check.Check) { c.Name, c.UID = "copy", "copy" }))
 		f.ping(succeeded)
 		f.expect("Up")
-		if target := f.Targets(copied.ObjectName())[0]; target.Reason != spec.CheckErrored || !strings.Contains(target.Message, "shop") {
+		if target := f.Targets(copied.ObjectName())[0]; target.Reason != check.ReasonErrored || !strings.Contains(target.Message, "shop") {
 			t.Errorf("the newer check: %+v", target)
 		}
 		f.put(copied, nil)
@@ -378,7 +379,7 @@ func TestEditKeepsThePingsAndANewScheduleAppliesOnlyToLaterTimes(t *testing.T) {
 		f.wait(10 * time.Minute)
 		f.apply(pushing(0, time.Minute, "5,12 * * * *"))
 		f.expect("Up")
-		f.apply(pushing(0, time.Minute, "5,12 * * * *"), func(c *spec.Check) {
+		f.apply(pushing(0, time.Minute, "5,12 * * * *"), func(c *check.Check) {
 			c.Annotations = map[string]string{spec.AnnotationPauseUntil: "2000-01-01T00:20:00Z"}
 		})
 		f.wait(9 * time.Minute)
@@ -396,7 +397,7 @@ func TestEditKeepsThePingsAndANewScheduleAppliesOnlyToLaterTimes(t *testing.T) {
 
 func TestAgentsGetNoPushTargetAndMetricsHaveItsLastPing(t *testing.T) {
 	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
-		f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{CheckHandlers: spec.CheckHandlers()})
+		f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, &spec.NodeInfo{CheckHandlers: check.Handlers()})
 		agent := f.connect("n1", nil)
 		f.ping(succeeded)
 		f.wait(5 * time.Second)
@@ -483,12 +484,12 @@ func TestHealthyJobIsNeverDownAndADeadOneIsInTheEnd(t *testing.T) {
 					case phase == 0:
 						f.ping(started)
 					}
-					if target, _ := f.Target(jobID); target.Verdict == spec.CheckDown {
+					if target, _ := f.Target(jobID); target.Verdict == check.Down {
 						t.Fatalf("every %d s with a grace of %d s, at %d s: %s", every, grace, clock(), target.Message)
 					}
 				}
 				f.wait(time.Duration(every+grace+150) * time.Second)
-				if target, _ := f.Target(jobID); target.Reason != spec.CheckLate || !slices.Contains(f.sent, "CheckDown") {
+				if target, _ := f.Target(jobID); target.Reason != check.ReasonLate || !slices.Contains(f.sent, "CheckDown") {
 					t.Errorf("the dead job is %s (%s), after %q", target.Verdict, target.Reason, f.sent)
 				}
 			})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -50,7 +51,7 @@ func CheckOf(key store.Key) spec.ObjectName {
 // recordedURLs returns the sorted URLs that have a stored record, by the UID of their check.
 func recordedURLs(view *store.View) map[string][]string {
 	urls := map[string][]string{}
-	for record := range store.AllOf[*spec.TargetRecord](view, store.CheckStates) {
+	for record := range store.AllOf[*check.TargetRecord](view, store.CheckStates) {
 		urls[record.CheckUID] = append(urls[record.CheckUID], record.Target)
 	}
 	for _, list := range urls {
@@ -63,7 +64,7 @@ func recordedURLs(view *store.View) map[string][]string {
 func (c *Checks) writeRecords(ctx context.Context) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
 		for stored := range c.deps.Cache.View().All(store.CheckStates) {
-			id := verdict.TargetID{Check: CheckOf(stored.Key), URL: stored.Value.(*spec.TargetRecord).Target}
+			id := verdict.TargetID{Check: CheckOf(stored.Key), URL: stored.Value.(*check.TargetRecord).Target}
 			if table.Record(id) == nil { // the last coordinator has stopped before it deleted this record
 				c.backlog.MarkLocked(id)
 			}
@@ -92,7 +93,7 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 }
 
 // fit drops the oldest paths of a record, and then the oldest votes and previous URLs, until it has at most maxRecordBytes.
-func fit(record *spec.TargetRecord) *spec.TargetRecord {
+func fit(record *check.TargetRecord) *check.TargetRecord {
 	fits := func() bool {
 		withoutOutages := *record
 		withoutOutages.Outages = nil
@@ -150,7 +151,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 		switch {
 		case old.To.After(gap.From): // they overlap, because the last term ended before its time was recorded
 			gap.From = slices.MinFunc([]time.Time{old.From, gap.From}, time.Time.Compare)
-		case now.Sub(old.To) <= spec.KeptDays*spec.Day:
+		case now.Sub(old.To) <= check.KeptDays*spec.Day:
 			kept = append(kept, old)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -30,8 +31,8 @@ func (f *fixture) restartAfter(downtime time.Duration) {
 	f.sleep(time.Second)
 }
 
-func manyTargets(n int) func(*spec.Check) {
-	return func(c *spec.Check) {
+func manyTargets(n int) func(*check.Check) {
+	return func(c *check.Check) {
 		for i := range n - 1 {
 			c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("http://10.0.0.1/", i))
 		}
@@ -53,7 +54,7 @@ func TestStoreCatchesUpAfterFailedAndSlowWrites(t *testing.T) {
 				f.apply()
 				f.fail(true)
 			})
-			f.want(spec.CheckDown)
+			f.want(check.Down)
 			during(func() { f.restartAfter(time.Hour) })
 			during(func() { f.put(shopKey, nil) })
 			if gaps := f.cache.View().Lookup(gapsKey); gaps == nil || f.stored() != nil {
@@ -67,10 +68,10 @@ func TestFlushAndStopStoreAllTargetsEvenIfTheyFlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
 		f.apply(manyTargets(store.MaxOps + 1))
-		wantAll := func(want spec.CheckVerdict) {
+		wantAll := func(want check.Verdict) {
 			t.Helper()
 			synctest.Wait()
-			for record := range store.AllOf[*spec.TargetRecord](f.cache.View(), store.CheckStates) {
+			for record := range store.AllOf[*check.TargetRecord](f.cache.View(), store.CheckStates) {
 				if last := record.Transitions[len(record.Transitions)-1]; last.Verdict != want || time.Since(last.Time) > 3*time.Second {
 					t.Fatalf("stored %+v, want %s", last, want)
 				}
@@ -81,10 +82,10 @@ func TestFlushAndStopStoreAllTargetsEvenIfTheyFlap(t *testing.T) {
 			f.fail(i%2 == 0)
 		}
 		f.Flush(t.Context())
-		wantAll(spec.CheckDown)
+		wantAll(check.Down)
 		f.fail(false)
 		f.stop()
-		wantAll(spec.CheckUp)
+		wantAll(check.Up)
 	})
 }
 
@@ -95,7 +96,7 @@ func TestAChangedURLKeepsItsHistoryEvenIfTheLeaderStopsBeforeItsWrite(t *testing
 			f.apply()
 			f.fail(true)
 			f.fail(false)
-			edited := newCheck(func(c *spec.Check) { c.Spec.Targets[0] += "health" })
+			edited := newCheck(func(c *check.Check) { c.Spec.Targets[0] += "health" })
 			if stops {
 				f.stop()
 			}
@@ -104,11 +105,11 @@ func TestAChangedURLKeepsItsHistoryEvenIfTheLeaderStopsBeforeItsWrite(t *testing
 				f.startCoordinator()
 			}
 			f.sleep(3 * time.Second)
-			records := slices.Collect(store.AllOf[*spec.TargetRecord](f.cache.View(), store.CheckStates))
+			records := slices.Collect(store.AllOf[*check.TargetRecord](f.cache.View(), store.CheckStates))
 			if len(records) != 1 || records[0].Target != edited.Spec.Targets[0] || len(records[0].Transitions) < 4 {
 				t.Fatalf("stops is %t: stored %+v", stops, records)
 			}
-			if got := records[0].Transitions; got[1].Verdict != spec.CheckDown || !got[3].URLChanged {
+			if got := records[0].Transitions; got[1].Verdict != check.Down || !got[3].URLChanged {
 				t.Errorf("stops is %t: stored %+v", stops, got)
 			}
 		})
@@ -120,9 +121,9 @@ func TestARecordKeepsTheLatestPreviousURLsThatFit(t *testing.T) {
 		f := start(t, "n1")
 		url := func(i int) string { return fmt.Sprintf("%s%0400d", shopURL, i) }
 		for i := range 40 {
-			f.apply(func(c *spec.Check) { c.Spec.Targets[0] = url(i) })
+			f.apply(func(c *check.Check) { c.Spec.Targets[0] = url(i) })
 		}
-		record := slices.Collect(store.AllOf[*spec.TargetRecord](f.cache.View(), store.CheckStates))[0]
+		record := slices.Collect(store.AllOf[*check.TargetRecord](f.cache.View(), store.CheckStates))[0]
 		if size := wire.TargetRecordSize(record); size > maxRecordBytes || !strings.Contains(fmt.Sprint(record), url(30)) {
 			t.Errorf("%d bytes: %+v", size, record)
 		}
@@ -178,7 +179,7 @@ func TestGapsAreLongDisjointRecentAndFew(t *testing.T) {
 		if merged := want(2)[1]; !merged.From.Equal(before.From) || !merged.To.After(before.To) {
 			t.Errorf("%v has become %v", before, merged)
 		}
-		for _, c := range []struct{ days, kept int }{{spec.KeptDays - 1, maxGaps}, {spec.KeptDays + 1, 1}} {
+		for _, c := range []struct{ days, kept int }{{check.KeptDays - 1, maxGaps}, {check.KeptDays + 1, 1}} {
 			end := time.Now().AddDate(0, 0, -c.days)
 			data, _ := json.Marshal(slices.Repeat([]verdict.Gap{{From: end, To: end}}, maxGaps))
 			f.put(gapsKey, &spec.Blob{Data: data})

@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -43,7 +44,7 @@ type TryOptions struct {
 
 // trial is one node's part of a call of Try, for one target. Checks.mu guards its result.
 type trial struct {
-	spec.CheckResult
+	check.Result
 	// handle is 0 if the node is not connected.
 	handle uint64
 	// traces means that the node was asked for a path.
@@ -53,7 +54,7 @@ type trial struct {
 }
 
 // accept takes the first attempt, and the first path if one was requested.
-func (t *trial) accept(report spec.VoteReport) {
+func (t *trial) accept(report check.VoteReport) {
 	t.Attempt = cmp.Or(t.Attempt, report.Attempt)
 	if t.traces {
 		t.Path = cmp.Or(t.Path, report.Path)
@@ -63,40 +64,40 @@ func (t *trial) accept(report spec.VoteReport) {
 
 // Try makes one attempt at each target of a valid check, from each node that would probe it. It changes no vote and stores nothing.
 // A node that does not respond in time gets an errored attempt, and a missing path gets a message.
-func (c *Checks) Try(ctx context.Context, check *spec.Check, options TryOptions) (results []spec.CheckResult, err error) {
+func (c *Checks) Try(ctx context.Context, chk *check.Check, options TryOptions) (results []check.Result, err error) {
 	start := time.Now()
 	var trials []*trial
-	c.Do(func(table *verdict.Table, _ time.Time) { trials, err = c.startTrials(table, check, options) })
-	c.awaitTrials(ctx, trials, check.Spec.Probe.Timeout+trialSlack, func(t *trial) bool { return t.handle != 0 && t.Attempt == nil })
-	traceWait := trialTraceWait + time.Duration(len(check.Spec.Targets))*time.Second
+	c.Do(func(table *verdict.Table, _ time.Time) { trials, err = c.startTrials(table, chk, options) })
+	c.awaitTrials(ctx, trials, chk.Spec.Probe.Timeout+trialSlack, func(t *trial) bool { return t.handle != 0 && t.Attempt == nil })
+	traceWait := trialTraceWait + time.Duration(len(chk.Spec.Targets))*time.Second
 	c.awaitTrials(ctx, trials, traceWait, func(t *trial) bool { return t.traces && t.Attempt != nil && t.Path == nil })
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, t := range trials {
 		delete(c.trials, t.handle)
 		if options.Trace && t.Path == nil {
-			t.Path = &spec.Path{Time: start, Message: "the node has sent no path in time"}
+			t.Path = &check.Path{Time: start, Message: "the node has sent no path in time"}
 			if t.handle != 0 && !t.traces {
-				t.Path.Message = spec.NoTrace
+				t.Path.Message = check.NoTrace
 			}
 		}
-		silence := &spec.CheckAttempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
+		silence := &check.Attempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
 		t.Attempt = cmp.Or(t.Attempt, silence)
-		results = append(results, t.CheckResult)
+		results = append(results, t.Result)
 	}
 	return results, err
 }
 
 // startTrials queues the requests for the nodes. It returns the trials in the order of the targets, and then of the nodes' names.
-func (c *Checks) startTrials(table *verdict.Table, check *spec.Check, options TryOptions) (trials []*trial, err error) {
-	nodes, whyNone := table.TrialNodes(check, options.AllNodes)
+func (c *Checks) startTrials(table *verdict.Table, chk *check.Check, options TryOptions) (trials []*trial, err error) {
+	nodes, whyNone := table.TrialNodes(chk, options.AllNodes)
 	attempts := 0
 	for _, names := range nodes {
 		attempts += len(names)
 	}
 	switch {
 	case attempts == 0:
-		return nil, fmt.Errorf("%w %s: %s", ErrCannotTry, check.Spec.Targets[0], whyNone)
+		return nil, fmt.Errorf("%w %s: %s", ErrCannotTry, chk.Spec.Targets[0], whyNone)
 	case attempts > maxTrialAttempts:
 		return nil, fmt.Errorf("%w all targets at once: %d attempts, at most %d", ErrCannotTry, attempts, maxTrialAttempts)
 	case attempts+len(c.trials) > maxTrialAttempts:
@@ -107,9 +108,9 @@ func (c *Checks) startTrials(table *verdict.Table, check *spec.Check, options Tr
 		return options.Trace && ok && info.CheckTrace
 	}
 	targets := map[*stream][]verdict.AssignedTarget{}
-	for _, url := range check.Spec.Targets {
+	for _, url := range chk.Spec.Targets {
 		for _, node := range slices.Sorted(slices.Values(nodes[url])) {
-			t := &trial{CheckResult: spec.CheckResult{Target: url, Node: node}, woken: make(chan struct{}, 1)}
+			t := &trial{Result: check.Result{Target: url, Node: node}, woken: make(chan struct{}, 1)}
 			trials = append(trials, t)
 			if stream := c.streams[node]; stream != nil {
 				c.lastTrial++
@@ -121,7 +122,7 @@ func (c *Checks) startTrials(table *verdict.Table, check *spec.Check, options Tr
 	}
 	for stream := range targets {
 		dropped := max(0, len(stream.trials)-maxTrialAttempts) // the agent may have stopped reading
-		stream.trials = append(stream.trials[dropped:], &agentv1.Trial{Check: c.assignment(check, targets[stream]), Trace: traces(stream.node)})
+		stream.trials = append(stream.trials[dropped:], &agentv1.Trial{Check: c.assignment(chk, targets[stream]), Trace: traces(stream.node)})
 		wake.Notify(stream.woken)
 	}
 	return trials, nil

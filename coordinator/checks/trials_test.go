@@ -11,17 +11,18 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-func nodesOf(results []spec.CheckResult) (nodes []string) {
+func nodesOf(results []check.Result) (nodes []string) {
 	for _, r := range results {
 		nodes = append(nodes, r.Node)
 	}
 	return nodes
 }
 
-func usesSecret(c *spec.Check) { c.Spec.Probe.TLS = &spec.CheckTLS{SecretName: "s"} }
+func usesSecret(c *check.Check) { c.Spec.Probe.TLS = &check.TLS{SecretName: "s"} }
 
 func TestTrialOfAStoredCheckUsesTheNodesOfItsTarget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -36,8 +37,8 @@ func TestTrialOfAStoredCheckUsesTheNodesOfItsTarget(t *testing.T) {
 			_, targets := table.Assignment(errored, shop)
 			handle = targets[0].Handle
 		})
-		attempt := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: "denied"}
-		call.report([]spec.VoteReport{{Handle: handle, Vote: spec.VoteMissing, Since: attempt.Time, Attempt: attempt}}, nil)
+		attempt := &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeErrored, Message: "denied"}
+		call.report([]check.VoteReport{{Handle: handle, Vote: check.VoteMissing, Since: attempt.Time, Attempt: attempt}}, nil)
 		f.sleep(2 * time.Second)
 		var want []string
 		for _, vote := range f.Targets(shop)[0].Votes {
@@ -54,14 +55,14 @@ func TestTrialOfAStoredCheckUsesTheNodesOfItsTarget(t *testing.T) {
 func TestTrialOnAllNodesObeysTheSelectorAndKeepsSecretsFromOutposts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3", "n4")
-		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		f.put(store.Key{Family: store.NodeInfo, Name: "n2"},
-			&spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}, Labels: map[string]string{"site": "office"}})
+			&spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, Labels: map[string]string{"site": "office"}})
 		f.sleep(time.Second)
-		for want, change := range map[string]func(*spec.Check){
-			"[n1 n2 n3 n4 outpost]": func(*spec.Check) {},
+		for want, change := range map[string]func(*check.Check){
+			"[n1 n2 n3 n4 outpost]": func(*check.Check) {},
 			"[n1 n2 n3 n4]":         usesSecret,
-			"[n2]":                  func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{"site": "office"} },
+			"[n2]":                  func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{"site": "office"} },
 		} {
 			if results, err := f.Try(t.Context(), newCheck(change), TryOptions{AllNodes: true}); err != nil || fmt.Sprint(nodesOf(results)) != want {
 				t.Errorf("got %v, %v, want %s", nodesOf(results), err, want)
@@ -73,7 +74,7 @@ func TestTrialOnAllNodesObeysTheSelectorAndKeepsSecretsFromOutposts(t *testing.T
 func TestTrialWithOnlyOutpostsBlamesTheSecret(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t)
-		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}})
+		f.connect("outpost", &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}})
 		f.sleep(time.Second)
 		_, err := f.Try(t.Context(), newCheck(usesSecret), TryOptions{})
 		if !errors.Is(err, ErrCannotTry) || !strings.Contains(err.Error(), "secretsOnOutposts") || strings.Contains(err.Error(), "handler") {
@@ -97,7 +98,7 @@ func TestTrialWithTooManyAttemptsStartsNone(t *testing.T) {
 }
 
 func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
-	const silent, off = "the node has sent no path in time", spec.NoTrace
+	const silent, off = "the node has sent no path in time", check.NoTrace
 	for name, c := range map[string]struct {
 		traces, asked, attempts bool
 		pathAfter, took         time.Duration
@@ -111,11 +112,11 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := start(t)
-			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}, CheckTrace: c.traces}
+			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: c.traces}
 			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, info)
 			call, began := f.open("n1"), time.Now()
-			path := &spec.Path{Time: began, Address: "10.0.0.1", Hops: []spec.PathHop{{TTL: 1, Address: "10.0.0.9"}}}
-			var results []spec.CheckResult
+			path := &check.Path{Time: began, Address: "10.0.0.1", Hops: []check.PathHop{{TTL: 1, Address: "10.0.0.9"}}}
+			var results []check.Result
 			var took time.Duration
 			go func() {
 				got, _ := f.Try(t.Context(), newCheck(), TryOptions{Trace: c.asked})
@@ -126,7 +127,7 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 				call.report(nil, failure(1))
 			}
 			time.Sleep(c.pathAfter)
-			call.report(nil, append([]spec.VoteReport{{Handle: 1, Vote: spec.VoteMissing, Path: path}}, failure(1)...))
+			call.report(nil, append([]check.VoteReport{{Handle: 1, Vote: check.VoteMissing, Path: path}}, failure(1)...))
 			synctest.Wait()
 			f.locked(func() {
 				got := results[0].Path

@@ -15,9 +15,10 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // maxSecretBytes limits the values of Secrets that a node gets with one check. Values beyond it count as missing.
@@ -164,7 +165,7 @@ func (s *stream) takeRequests() (requests []*agentv1.VoteResponse) {
 }
 
 // assignment converts a node's part of a check. It adds only those values of Secrets that the check names.
-func (c *Checks) assignment(check *spec.Check, targets []verdict.AssignedTarget) *agentv1.CheckAssignment {
+func (c *Checks) assignment(check *check.Check, targets []verdict.AssignedTarget) *agentv1.CheckAssignment {
 	assignment := &agentv1.CheckAssignment{Uid: check.UID, Probe: wire.CheckProbeToProto(&check.Spec.Probe), Secrets: map[string][]byte{}}
 	for _, target := range targets {
 		assignment.Targets = append(assignment.Targets, &agentv1.AssignedTarget{Handle: target.Handle, Url: target.URL, Urgent: target.Urgent})
@@ -211,7 +212,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 			for _, report := range reports {
 				id, assigned := table.Observe(stream.node, report, now)
 				if assigned && !report.Resent {
-					c.live.Publish(id, spec.CheckResult{Target: id.URL, Node: stream.node, Attempt: report.Attempt})
+					c.live.Publish(id, check.Result{Target: id.URL, Node: stream.node, Attempt: report.Attempt})
 				}
 			}
 			for _, report := range trials {

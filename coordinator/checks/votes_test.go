@@ -16,17 +16,18 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // failure returns a failing vote for a handle.
-func failure(handle uint64) []spec.VoteReport {
-	attempt := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeFailure, Reason: spec.CheckRefused}
-	return []spec.VoteReport{{Handle: handle, Vote: spec.VoteFail, Since: attempt.Time, Attempt: attempt}}
+func failure(handle uint64) []check.VoteReport {
+	attempt := &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeFailure, Reason: check.ReasonRefused}
+	return []check.VoteReport{{Handle: handle, Vote: check.VoteFail, Since: attempt.Time, Attempt: attempt}}
 }
 
-func (c *rawCall) report(reports, trials []spec.VoteReport) {
+func (c *rawCall) report(reports, trials []check.VoteReport) {
 	c.send(wire.VoteRequestToProto(reports, trials, time.Now()))
 }
 
@@ -35,7 +36,7 @@ func TestOnlyTheCurrentStreamOfItsNodeAnswersAnAssignmentOrATrial(t *testing.T) 
 		f := start(t, "n1")
 		f.apply()
 		replaced, current, stranger := f.open("n1"), f.open("n1"), f.open("n2")
-		tried := make(chan []spec.CheckResult, 1)
+		tried := make(chan []check.Result, 1)
 		go func() {
 			results, _ := f.Try(t.Context(), newCheck(), TryOptions{})
 			tried <- results
@@ -43,7 +44,7 @@ func TestOnlyTheCurrentStreamOfItsNodeAnswersAnAssignmentOrATrial(t *testing.T) 
 		synctest.Wait()
 		for _, call := range []*rawCall{replaced, stranger, current} {
 			call.report(failure(1), slices.Repeat(failure(1), wire.MaxVoteReports))
-			voted, answered := f.Targets(shop)[0].Verdict == spec.CheckDown, len(tried) > 0
+			voted, answered := f.Targets(shop)[0].Verdict == check.Down, len(tried) > 0
 			if want := call == current; voted != want || answered != want {
 				t.Errorf("voted %t, answered %t, want %t", voted, answered, want)
 			}
@@ -54,7 +55,7 @@ func TestOnlyTheCurrentStreamOfItsNodeAnswersAnAssignmentOrATrial(t *testing.T) 
 func TestVoteCountsOnlyWhileItsNodeIsConnectedAndReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3", "n4")
-		f.apply(func(c *spec.Check) { c.Spec.From.Nodes = 4 })
+		f.apply(func(c *check.Check) { c.Spec.From.Nodes = 4 })
 		f.agents["n1"].disconnect()
 		f.put(store.Key{Family: store.NodeStatus, Name: "n2"}, &spec.NodeStatus{Verdict: spec.VerdictUnreachable})
 		f.put(store.Key{Family: store.NodeInfo, Name: "n3"}, nil)
@@ -62,7 +63,7 @@ func TestVoteCountsOnlyWhileItsNodeIsConnectedAndReady(t *testing.T) {
 		f.sleep(time.Second)
 		f.open("n4").report(offline, nil)
 		votes := f.Targets(shop)[0].Votes
-		if len(votes) != 3 || slices.ContainsFunc(votes, func(v spec.NodeVote) bool { return v.Vote != spec.VoteMissing }) {
+		if len(votes) != 3 || slices.ContainsFunc(votes, func(v check.NodeVote) bool { return v.Vote != check.VoteMissing }) {
 			t.Errorf("got %+v", votes)
 		}
 	})
@@ -75,7 +76,7 @@ func TestVoteOfAPartitionedNodeCounts(t *testing.T) {
 		f.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{Verdict: spec.VerdictPartitioned})
 		f.sleep(time.Second)
 		f.open("n1").report(failure(1), nil)
-		if votes := f.Targets(shop)[0].Votes; len(votes) != 1 || votes[0].Vote != spec.VoteFail {
+		if votes := f.Targets(shop)[0].Votes; len(votes) != 1 || votes[0].Vote != check.VoteFail {
 			t.Errorf("got %+v", votes)
 		}
 	})
@@ -147,7 +148,7 @@ func TestNodeLosesARecreatedCheckAndGetsTheNewOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
 		f.apply()
-		f.apply(func(c *spec.Check) { c.UID = "second" })
+		f.apply(func(c *check.Check) { c.UID = "second" })
 		if got := f.agents["n1"].checks; len(got) != 1 || got["second"] == nil {
 			t.Errorf("got %v", got)
 		}
@@ -157,12 +158,12 @@ func TestNodeLosesARecreatedCheckAndGetsTheNewOne(t *testing.T) {
 func TestSecretValuesOfACheckAreLimitedTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1")
-		f.apply(func(c *spec.Check) {
-			c.Spec.Probe.HTTP = &spec.HTTPCheck{}
+		f.apply(func(c *check.Check) {
+			c.Spec.Probe.HTTP = &check.HTTP{}
 			for _, name := range []string{"a", "b", "c"} {
 				secret := &spec.Secret{Data: map[string][]byte{"key": make([]byte, maxSecretBytes/2)}}
 				f.put(store.Key{Family: store.Secrets, Namespace: shop.Namespace, Name: name}, secret)
-				header := spec.CheckHeader{Name: name, Secret: &spec.SecretKeyRef{Name: name, Key: "key"}}
+				header := check.Header{Name: name, Secret: &check.SecretKeyRef{Name: name, Key: "key"}}
 				c.Spec.Probe.HTTP.Headers = append(c.Spec.Probe.HTTP.Headers, header)
 			}
 		})
@@ -214,7 +215,7 @@ func TestTailGetsOnlyNewAttemptsAtItsTargets(t *testing.T) {
 		want := map[verdict.TargetID]int{{Check: shop}: 2, {Check: shop, URL: shopURL}: 1}
 		foreign := verdict.TargetID{Check: spec.ObjectName{Namespace: "other", Name: shop.Name}}
 		for _, id := range append(slices.Collect(maps.Keys(want)), foreign) {
-			go f.Tail(t.Context(), id, func(results []spec.CheckResult, _ uint64) error {
+			go f.Tail(t.Context(), id, func(results []check.Result, _ uint64) error {
 				f.locked(func() { got[id] += len(results) })
 				return nil
 			})
@@ -253,7 +254,7 @@ func TestWatchGetsTheChangesOfItsChecksUntilItClosesOrFallsBehind(t *testing.T) 
 		want(other, context.DeadlineExceeded)
 		want(closed, context.DeadlineExceeded)
 		f.Do(func(*verdict.Table, time.Time) {
-			for i := range 2*spec.MaxClusterTargets + 2 {
+			for i := range 2*check.MaxClusterTargets + 2 {
 				watch.add(verdict.TargetID{Check: shop, URL: fmt.Sprint(i)})
 			}
 		})

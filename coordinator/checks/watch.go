@@ -9,6 +9,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -44,7 +45,7 @@ func (w *Watch) add(id verdict.TargetID) {
 		return
 	}
 	w.changed[id] = true
-	if len(w.changed) > 2*spec.MaxClusterTargets {
+	if len(w.changed) > 2*check.MaxClusterTargets {
 		w.changed = nil
 	}
 	wake.Notify(w.woken)
@@ -86,9 +87,9 @@ func (c *Checks) reportChanges(ctx context.Context) {
 
 // Tail passes each new attempt at a target to send, until ctx ends or send fails. An empty URL selects all targets of the check. If
 // send is slow, attempts are dropped and counted.
-func (c *Checks) Tail(ctx context.Context, id verdict.TargetID, send func(results []spec.CheckResult, dropped uint64) error) error {
+func (c *Checks) Tail(ctx context.Context, id verdict.TargetID, send func(results []check.Result, dropped uint64) error) error {
 	match := func(target verdict.TargetID) bool { return id == target || id == verdict.TargetID{Check: target.Check} }
-	return c.live.Follow(ctx, maxTail, match, func(results []spec.CheckResult, dropped uint64) error {
+	return c.live.Follow(ctx, maxTail, match, func(results []check.Result, dropped uint64) error {
 		if len(results) == 0 {
 			return nil
 		}

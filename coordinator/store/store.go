@@ -89,10 +89,10 @@ const (
 	Budgets              Family = "budgets"              // *spec.PodDisruptionBudget, written by the user
 	ServiceAccounts      Family = "serviceaccounts"      // *spec.ServiceAccount, written by the user
 	BudgetStates         Family = "budgetstate"          // *spec.BudgetState, written when pods are evicted
-	Checks               Family = "checks"               // *spec.Check, written by the user
-	Notices              Family = "notices"              // *spec.Notice, written by the user
+	Checks               Family = "checks"               // *check.Check, written by the user
+	Notices              Family = "notices"              // *check.Notice, written by the user
 	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
-	CheckStates          Family = "checkstate"           // *spec.TargetRecord, written by package checks
+	CheckStates          Family = "checkstate"           // *check.TargetRecord, written by package checks
 	CheckSeries          Family = "checkseries"          // *spec.Blob, a frame of latencies, written by package checks
 	Events               Family = "events"               // *spec.Event, written by agents and the coordinator; kept for 1 h
 	Failovers            Family = "failovers"            // *spec.Failover, written by the leader; the last 1,000 are kept

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // The limits and defaults of tokens.
@@ -124,7 +125,7 @@ func (a *Authority) Create(
 		return "", fmt.Errorf("%w: labels: at most %d", ErrTokenBounds, maxLabels)
 	}
 	for key, value := range labels {
-		if why := cmp.Or(spec.CheckLabelKey(key), spec.CheckLabelValue(value)); why != "" {
+		if why := cmp.Or(validation.CheckLabelKey(key), validation.CheckLabelValue(value)); why != "" {
 			return "", fmt.Errorf("%w: labels: %.80q: %s", ErrTokenBounds, key+"="+value, why)
 		}
 	}

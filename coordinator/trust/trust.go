@@ -31,6 +31,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/version"
 )
 
@@ -342,7 +343,7 @@ func (a *Authority) sign(p identity.Principal, t *x509.Certificate, public any, 
 
 // checkNodeName checks that the name of a node or coordinator is a DNS-1123 subdomain.
 func checkNodeName(name string) error {
-	if why := spec.CheckNodeName(name); why != "" {
+	if why := validation.CheckNodeName(name); why != "" {
 		return fmt.Errorf("%w: the name %.80q: %s", ErrRequest, name, why)
 	}
 	return nil

@@ -11,7 +11,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Budget limits the CPU time of assertions.
@@ -25,9 +26,9 @@ type Budget struct {
 // unlimited is for the values of the assertion itself, which are short.
 var unlimited = Budget{func() bool { return true }, (*regexp.Regexp).MatchString}
 
-// Assertion is a compiled spec.JSONAssertion. It is safe for concurrent use.
+// Assertion is a compiled check.JSONAssertion. It is safe for concurrent use.
 type Assertion struct {
-	spec        spec.JSONAssertion
+	spec        check.JSONAssertion
 	path        path
 	comparisons []comparison
 }
@@ -43,12 +44,12 @@ type compiler struct {
 	Assertion
 	// at is the path of the comparisons in a manifest.
 	at   string
-	errs []spec.FieldError
+	errs []validation.FieldError
 }
 
 // Compile also refuses an assertion that always fails or always passes. at is its path in a manifest. The Assertion is usable only
-// without errors. spec.ValidateCheck must have limited the sizes.
-func Compile(at string, a spec.JSONAssertion) (*Assertion, []spec.FieldError) {
+// without errors. check.Validate must have limited the sizes.
+func Compile(at string, a check.JSONAssertion) (*Assertion, []validation.FieldError) {
 	c := &compiler{Assertion: Assertion{spec: a}, at: at}
 	var err error
 	c.path, err = parsePath(a.Path)
@@ -93,7 +94,7 @@ func listOf(text *string) []string {
 
 func (c *compiler) refuseIf(invalid bool, field, message string) {
 	if invalid {
-		c.errs = append(c.errs, spec.FieldError{Path: c.at + field, Kind: spec.Invalid, Message: message})
+		c.errs = append(c.errs, validation.FieldError{Path: c.at + field, Kind: validation.Invalid, Message: message})
 	}
 }
 

@@ -14,25 +14,25 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/internal/jsonassert"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // decode reads the fields of an assertion as "muster apply" does.
-func decode(fields string) (spec.JSONAssertion, error) {
+func decode(fields string) (check.JSONAssertion, error) {
 	text := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: c},
   spec: {targets: ["http://a.test"], http: {json: [{` + fields + `}]}}}`
 	objects, err := manifest.Decode([]byte(text), "test", manifest.Options{})
 	if err != nil {
-		return spec.JSONAssertion{}, err
+		return check.JSONAssertion{}, err
 	}
 	if errs := objects[0].Errors; len(errs) > 0 {
-		return spec.JSONAssertion{}, errors.New(errs[0].String())
+		return check.JSONAssertion{}, errors.New(errs[0].String())
 	}
-	return objects[0].Value.(*spec.Check).Spec.Probe.HTTP.JSON[0], nil
+	return objects[0].Value.(*check.Check).Spec.Probe.HTTP.JSON[0], nil
 }
 
-func judge(t rapid.TB, assertion spec.JSONAssertion, body string) string {
+func judge(t rapid.TB, assertion check.JSONAssertion, body string) string {
 	t.Helper()
 	compiled, errs := jsonassert.Compile("", assertion)
 	document, valid := jsonassert.Parse(body)
@@ -143,7 +143,7 @@ func TestBoundsAgreeWithExactArithmetic(t *testing.T) {
 		exactValue, _ := new(big.Rat).SetString(value)
 		exactBound, _ := new(big.Rat).SetString(bound)
 		order := exactValue.Cmp(exactBound)
-		for assertion, want := range map[*spec.JSONAssertion]bool{
+		for assertion, want := range map[*check.JSONAssertion]bool{
 			{LessThan: &bound}: order < 0, {AtMost: &bound}: order <= 0, {Equals: &bound}: order == 0,
 			{GreaterThan: &bound}: order > 0, {AtLeast: &bound}: order >= 0, {NotEquals: &bound}: order != 0,
 		} {
@@ -170,7 +170,7 @@ func TestPathsSelectTheValuesThatKubectlSelects(t *testing.T) {
 		}
 		_ = reference.Execute(&selected, document) // an index beyond the list selects nothing
 		for n := range strings.FieldsSeq("0 1 2 3") {
-			assertion := spec.JSONAssertion{Path: path, NotEquals: &n, AllowMissing: true}
+			assertion := check.JSONAssertion{Path: path, NotEquals: &n, AllowMissing: true}
 			_, errs := jsonassert.Compile("", assertion)
 			if got := errs == nil && judge(t, assertion, body) != ""; got != strings.Contains(selected.String(), n) {
 				t.Errorf("selects %s: %v, but kubectl selects %q", n, got, selected.String())
@@ -184,7 +184,7 @@ func TestFilterComparesManyValuesWithLargeOneQuickly(t *testing.T) {
 	list := "[" + strings.Repeat("1,", 20_000) + "1]"
 	for _, large := range []string{list, strings.Repeat("1", 500_000)} {
 		start := time.Now()
-		judge(t, spec.JSONAssertion{Path: "[?(@.used[*]>@.limit)]"}, `[{"used":`+list+`,"limit":`+large+`}]`)
+		judge(t, check.JSONAssertion{Path: "[?(@.used[*]>@.limit)]"}, `[{"used":`+list+`,"limit":`+large+`}]`)
 		if took := time.Since(start); took > 5*time.Second {
 			t.Fatalf("took %v", took)
 		}

@@ -33,6 +33,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 const (
@@ -155,7 +156,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 			cfg.Sockets.Close()
 		}
 	}()
-	if why := spec.CheckNodeName(cfg.Name); why != "" {
+	if why := validation.CheckNodeName(cfg.Name); why != "" {
 		return nil, fmt.Errorf("gossip: name %q: %s", cfg.Name, why)
 	}
 	if len(cfg.Cluster) == 0 || len(cfg.Cluster) > 200 {

@@ -32,10 +32,11 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -270,16 +271,16 @@ func (t *test) respond(path string) int {
 
 // simulateAgents runs real outposts in this process. Their attempts open no connection, but are as large as those of HTTPS.
 func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
-	attempt := func(_ context.Context, target *spec.Target) *spec.CheckAttempt {
+	attempt := func(_ context.Context, target *check.Target) *check.Attempt {
 		const d = 9 * time.Millisecond
-		a := &spec.CheckAttempt{
+		a := &check.Attempt{
 			Time: time.Now(), Duration: 4 * d, Outcome: spec.OutcomeSuccess, Message: "status 200", Address: target.Host, HTTPVersion: 1.1,
-			TLS: true, CertificateExpiry: t.start.AddDate(1, 0, 0), Phases: spec.CheckPhases{Resolve: d, Connect: d, TLS: d, Processing: d},
+			TLS: true, CertificateExpiry: t.start.AddDate(1, 0, 0), Phases: check.Phases{Resolve: d, Connect: d, TLS: d, Processing: d},
 		}
 		a.StatusCode = int32(t.respond(target.URL.Path))
 		if a.StatusCode != http.StatusOK {
 			a.Outcome = spec.OutcomeFailure
-			a.Reason = spec.CheckStatusCode
+			a.Reason = check.ReasonStatus
 			a.Message = "got 500, want 2xx"
 		}
 		return a
@@ -309,7 +310,7 @@ func (t *test) eachCheck(ctx context.Context, write func(ctx context.Context, na
 // createCheck creates a check. In a running cluster it must cause no alert: it is paused, so Prometheus gets no probe_success. All targets
 // have the same host, so a node that can't reach it does not become suspect.
 func (t *test) createCheck(ctx context.Context, name string, first int) error {
-	c := &spec.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
+	c := &check.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
 	c.Spec.Probe.Period = t.Period
 	if t.Dir == "" {
 		c.Spec.NoAlert, c.Annotations = true, map[string]string{spec.AnnotationPauseUntil: time.Now().AddDate(1, 0, 0).Format(time.RFC3339)}

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -27,7 +28,7 @@ import (
 func fullRings(slots int) (frames [series.Frames][]byte) {
 	var recorder *series.Recorder
 	recorder = series.New(series.Defaults, func(int) []byte { return nil }, func(i int) { frames[i] = recorder.Frame(i) })
-	targets := make([]spec.TargetRecord, slots)
+	targets := make([]check.TargetRecord, slots)
 	end := time.Now()
 	for now := end.Add(-30*day - time.Hour); now.Before(end); now = now.Add(series.Defaults.Step) {
 		if end.Sub(now) > day+time.Hour && now.Minute() >= 5 {
@@ -35,7 +36,7 @@ func fullRings(slots int) (frames [series.Frames][]byte) {
 		}
 		for i := range targets {
 			latency := time.Duration(20+(i*7+int(now.Unix()/300))%37) * time.Millisecond
-			recorder.Add(&targets[i], &spec.CheckAttempt{Outcome: spec.OutcomeSuccess, Duration: latency}, now)
+			recorder.Add(&targets[i], &check.Attempt{Outcome: spec.OutcomeSuccess, Duration: latency}, now)
 		}
 	}
 	return frames

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // The tests in this file have their full sizes and tight bounds only in "make soak", which needs an idle machine.
@@ -27,7 +27,7 @@ func applyManyTargets(w *world, n int, fields string) {
 
 // applyTargets creates as many checks as the targets need, and waits until all are Up.
 func applyTargets(w *world, fields string, urls []string) {
-	for i, part := range slices.Collect(slices.Chunk(urls, spec.MaxCheckTargets)) {
+	for i, part := range slices.Collect(slices.Chunk(urls, check.MaxTargets)) {
 		w.Apply(checkManifest(fmt.Sprint("many-", i), fields, part...))
 	}
 	w.await(w.patience(), "all targets have three passing votes", func() bool { return int(totals(w).GetPassingVotes()) == 3*len(urls) })

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // pageCost is what one view costs: its compressed size, and the median times of its response and of its load in a browser.
@@ -50,7 +50,7 @@ func measurePage(t *testing.T, nodes, podsPerNode, targets int) map[string]pageC
 	for i := range targets {
 		urls = append(urls, fmt.Sprint(site.URL, "/", i))
 	}
-	for i, part := range slices.Collect(slices.Chunk(urls, min(targets/10, spec.MaxCheckTargets))) {
+	for i, part := range slices.Collect(slices.Chunk(urls, min(targets/10, check.MaxTargets))) {
 		g.Apply(checkManifest(fmt.Sprint("many-", i), "periodSeconds: 60,", part...))
 	}
 	link := g.startPage("page")

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // difference is an intended difference in validation: an error that only muster or only Kubernetes reports.
@@ -14,27 +14,27 @@ type difference struct {
 	ours bool
 	// path is the field path of the error, without list indexes. A leading * matches any prefix.
 	path string
-	kind spec.ErrorKind
+	kind validation.ErrorKind
 	why  string
 }
 
 var differences = []difference{
-	{false, "*.image", spec.Required, "a container without an image runs a command of the node"},
-	{true, "*.command", spec.Required, "the same"},
-	{true, "spec.hostUsers", spec.Forbidden, "a container without an image needs the node's users"},
-	{true, "*.sysctls.name", spec.NotSupported, "Kubernetes stores a pod with an unsafe sysctl, and the kubelet rejects it"},
-	{true, "spec.terminationGracePeriodSeconds", spec.Invalid, "Kubernetes treats a negative value as 1 s, but it is always a mistake"},
-	{true, "*.volumeMounts.mountPath", spec.Invalid, "muster refuses /, and \"data\" together with \"/data\""},
-	{true, "*.fieldRef.apiVersion", spec.NotSupported, "Kubernetes reports the path instead of the version"},
-	{false, "*.fieldRef.fieldPath", spec.Invalid, "the same"},
-	{true, "*.downwardAPI", spec.Required, "follows from an error in its fieldRef"},
-	{true, "spec.dnsConfig.options", spec.Required, "Kubernetes stops at the first error in dnsConfig"},
-	{true, "spec.dnsConfig.searches", spec.Invalid, "the same"},
-	{true, "*.items.key", spec.Invalid, "no ConfigMap or Secret can have such a key"},
-	{true, "spec.volumes.configMap.name", spec.Invalid, "no object can have such a name"},
-	{true, "spec.volumes.secret.secretName", spec.Invalid, "no object can have such a name"},
-	{true, "spec.volumes.projected.sources.configMap.name", spec.Invalid, "no object can have such a name"},
-	{true, "spec.volumes.projected.sources.secret.name", spec.Invalid, "no object can have such a name"},
+	{false, "*.image", validation.Required, "a container without an image runs a command of the node"},
+	{true, "*.command", validation.Required, "the same"},
+	{true, "spec.hostUsers", validation.Forbidden, "a container without an image needs the node's users"},
+	{true, "*.sysctls.name", validation.NotSupported, "Kubernetes stores a pod with an unsafe sysctl, and the kubelet rejects it"},
+	{true, "spec.terminationGracePeriodSeconds", validation.Invalid, "Kubernetes treats a negative value as 1 s, but it is always a mistake"},
+	{true, "*.volumeMounts.mountPath", validation.Invalid, "muster refuses /, and \"data\" together with \"/data\""},
+	{true, "*.fieldRef.apiVersion", validation.NotSupported, "Kubernetes reports the path instead of the version"},
+	{false, "*.fieldRef.fieldPath", validation.Invalid, "the same"},
+	{true, "*.downwardAPI", validation.Required, "follows from an error in its fieldRef"},
+	{true, "spec.dnsConfig.options", validation.Required, "Kubernetes stops at the first error in dnsConfig"},
+	{true, "spec.dnsConfig.searches", validation.Invalid, "the same"},
+	{true, "*.items.key", validation.Invalid, "no ConfigMap or Secret can have such a key"},
+	{true, "spec.volumes.configMap.name", validation.Invalid, "no object can have such a name"},
+	{true, "spec.volumes.secret.secretName", validation.Invalid, "no object can have such a name"},
+	{true, "spec.volumes.projected.sources.configMap.name", validation.Invalid, "no object can have such a name"},
+	{true, "spec.volumes.projected.sources.secret.name", validation.Invalid, "no object can have such a name"},
 }
 
 // pathRewrites converts the field paths in muster's errors to the paths that Kubernetes uses. Kubernetes often reports the path
@@ -55,7 +55,7 @@ var pathRewrites = []struct {
 // withKubernetesPath returns muster's error with the path that Kubernetes uses for it.
 func withKubernetesPath(f FieldError) FieldError {
 	for _, e := range pathRewrites {
-		if e.as == "$1.downwarAPI" && f.Kind != spec.Forbidden || strings.HasSuffix(e.as, "[0]$2") && f.Kind != spec.Duplicate {
+		if e.as == "$1.downwarAPI" && f.Kind != validation.Forbidden || strings.HasSuffix(e.as, "[0]$2") && f.Kind != validation.Duplicate {
 			continue
 		}
 		f.Path = e.ours.ReplaceAllString(f.Path, e.as)
@@ -105,17 +105,17 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	}
 	skip := func(f FieldError) bool {
 		if at := owner.FindString(f.Path); at != "" && both(func(g FieldError) bool {
-			return g.Path == at && g.Kind == spec.Invalid ||
-				owner.FindString(g.Path) == at && g.Kind == spec.Forbidden && strings.Contains(g.text, "may not specify more")
+			return g.Path == at && g.Kind == validation.Invalid ||
+				owner.FindString(g.Path) == at && g.Kind == validation.Forbidden && strings.Contains(g.text, "may not specify more")
 		}) {
 			return true
 		}
 		switch {
-		case f.Path == "" && f.Kind == spec.TooLong, emptyEnum.MatchString(f.text):
+		case f.Path == "" && f.Kind == validation.TooLong, emptyEnum.MatchString(f.text):
 			// Unlike Kubernetes, muster ends a long error list with a TooLong error. It also treats an empty enum value as
 			// unset.
 			return true
-		case f.Kind == spec.NotFound, f.Kind == spec.Duplicate && volume.MatchString(f.Path):
+		case f.Kind == validation.NotFound, f.Kind == validation.Duplicate && volume.MatchString(f.Path):
 			// If a volume is invalid, Kubernetes also reports references to that volume as not found.
 			return both(func(g FieldError) bool { return volume.MatchString(g.Path) })
 		case strings.Contains(f.Path, ".resources.requests"):
@@ -131,7 +131,7 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 		}
 		return false
 	}
-	if slices.ContainsFunc(got, func(f FieldError) bool { return f.Path == "" && f.Kind == spec.TooLong }) {
+	if slices.ContainsFunc(got, func(f FieldError) bool { return f.Path == "" && f.Kind == validation.TooLong }) {
 		return nil, nil
 	}
 	missed = slices.DeleteFunc(slices.Clone(wanted), func(f FieldError) bool {

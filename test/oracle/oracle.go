@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func init() {
@@ -34,8 +35,8 @@ func init() {
 
 // FieldError is a validation error. Errors are compared by path and kind, not by message.
 type FieldError struct {
-	Path string         `json:"path"`
-	Kind spec.ErrorKind `json:"kind"`
+	Path string               `json:"path"`
+	Kind validation.ErrorKind `json:"kind"`
 	// text is the full message.
 	text string
 }
@@ -67,10 +68,10 @@ func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 	return p, sortedUnique(all), nil
 }
 
-var kinds = map[field.ErrorType]spec.ErrorKind{
-	field.ErrorTypeRequired: spec.Required, field.ErrorTypeInvalid: spec.Invalid, field.ErrorTypeNotSupported: spec.NotSupported,
-	field.ErrorTypeForbidden: spec.Forbidden, field.ErrorTypeDuplicate: spec.Duplicate, field.ErrorTypeTooLong: spec.TooLong,
-	field.ErrorTypeTooMany: spec.TooMany, field.ErrorTypeTypeInvalid: spec.Invalid, field.ErrorTypeNotFound: spec.NotFound,
+var kinds = map[field.ErrorType]validation.ErrorKind{
+	field.ErrorTypeRequired: validation.Required, field.ErrorTypeInvalid: validation.Invalid, field.ErrorTypeNotSupported: validation.NotSupported,
+	field.ErrorTypeForbidden: validation.Forbidden, field.ErrorTypeDuplicate: validation.Duplicate, field.ErrorTypeTooLong: validation.TooLong,
+	field.ErrorTypeTooMany: validation.TooMany, field.ErrorTypeTypeInvalid: validation.Invalid, field.ErrorTypeNotFound: validation.NotFound,
 }
 
 // Muster uses muster's code to decode a pod, apply its defaults and validate it.
@@ -89,7 +90,7 @@ func Muster(p *corev1.Pod) (*spec.Pod, []FieldError, error) {
 		return nil, nil, fmt.Errorf("decoded %d objects, want 1", len(objects))
 	}
 	var all []FieldError
-	_, errs := spec.SplitWarnings(objects[0].Errors)
+	_, errs := validation.SplitWarnings(objects[0].Errors)
 	for _, f := range errs {
 		all = append(all, FieldError{Path: f.Path, Kind: f.Kind, text: f.String()})
 	}

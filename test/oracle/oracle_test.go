@@ -15,7 +15,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // golden is the path of a file with sample pods and their validation errors. The tests of internal/model/manifest read this file,
@@ -129,7 +129,7 @@ func TestGoldenPodsMatchKubernetes(t *testing.T) {
 }
 
 func TestCompareReportsUnlistedDifferences(t *testing.T) {
-	found := FieldError{Path: "spec.containers[0].livenessProbe.periodSeconds", Kind: spec.Invalid}
+	found := FieldError{Path: "spec.containers[0].livenessProbe.periodSeconds", Kind: validation.Invalid}
 	if missed, extra := Compare([]FieldError{found}, nil); len(missed) != 1 || len(extra) != 0 {
 		t.Errorf("missed %v, extra %v", missed, extra)
 	}
@@ -137,7 +137,7 @@ func TestCompareReportsUnlistedDifferences(t *testing.T) {
 		t.Errorf("missed %v, extra %v", missed, extra)
 	}
 	other := found
-	other.Kind = spec.Required
+	other.Kind = validation.Required
 	if missed, extra := Compare([]FieldError{found}, []FieldError{other}); len(missed) != 1 || len(extra) != 1 {
 		t.Errorf("missed %v, extra %v", missed, extra)
 	}

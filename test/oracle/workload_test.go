@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // choices describes a JSON object. Each field is either a nested object, or a list of values whose first is valid. nil omits the field.

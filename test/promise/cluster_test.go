@@ -23,6 +23,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/memory"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -128,7 +129,7 @@ func run(t *testing.T, w *world) []message {
 
 func (n node) info() *spec.NodeInfo {
 	return &spec.NodeInfo{
-		Outpost: n.outpost, Labels: map[string]string{zoneLabel: n.zone}, CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP},
+		Outpost: n.outpost, Labels: map[string]string{zoneLabel: n.zone}, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
 	}
 }
 
@@ -225,23 +226,23 @@ func (c *cluster) setVerdict(n node, verdict spec.Verdict) {
 	}
 }
 
-func (c *cluster) compiler(n node) func(spec.CheckHandler, *spec.CheckProbe, map[string][]byte) agentchecks.AttemptFunc {
+func (c *cluster) compiler(n node) func(spec.CheckHandler, *check.Probe, map[string][]byte) agentchecks.AttemptFunc {
 	targets := map[string]target{}
 	for _, t := range c.targets {
 		targets[t.url] = t
 	}
-	return func(_ spec.CheckHandler, probe *spec.CheckProbe, _ map[string][]byte) agentchecks.AttemptFunc {
-		return func(ctx context.Context, parsed *spec.Target) *spec.CheckAttempt {
+	return func(_ spec.CheckHandler, probe *check.Probe, _ map[string][]byte) agentchecks.AttemptFunc {
+		return func(ctx context.Context, parsed *check.Target) *check.Attempt {
 			answer := c.answer(n, targets["http://"+parsed.Host+"/"], c.now())
-			attempt := &spec.CheckAttempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Message: string(answer)}
+			attempt := &check.Attempt{Time: time.Now(), Outcome: spec.OutcomeSuccess, Message: string(answer)}
 			switch answer {
 			case refuses:
-				attempt.Outcome, attempt.Reason = spec.OutcomeFailure, spec.CheckRefused
+				attempt.Outcome, attempt.Reason = spec.OutcomeFailure, check.ReasonRefused
 			case hangs:
-				attempt.Outcome, attempt.Reason = spec.OutcomeFailure, spec.CheckTimeout
+				attempt.Outcome, attempt.Reason = spec.OutcomeFailure, check.ReasonTimeout
 				wake.Sleep(ctx, probe.Timeout)
 			case slow:
-				attempt.Outcome, attempt.Reason = spec.OutcomeWarning, spec.CheckSlow
+				attempt.Outcome, attempt.Reason = spec.OutcomeWarning, check.ReasonSlow
 			case noSecret:
 				attempt.Outcome = spec.OutcomeErrored
 			}
@@ -258,30 +259,30 @@ func (c *cluster) put(key store.Key, value store.Value) {
 }
 
 // apply stores a check, with its edits and pauses up to a time.
-func (c *cluster) apply(from *check, at time.Duration) {
-	check := &spec.Check{Meta: spec.Meta{Name: from.name, UID: from.name}, Spec: spec.CheckSpec{
-		Probe: spec.CheckProbe{Period: from.period}, DependsOn: from.dependsOn, NoAlert: from.noAlert, AlertAfter: &from.alertAfter,
+func (c *cluster) apply(from *simulatedCheck, at time.Duration) {
+	chk := &check.Check{Meta: spec.Meta{Name: from.name, UID: from.name}, Spec: check.Spec{
+		Probe: check.Probe{Period: from.period}, DependsOn: from.dependsOn, NoAlert: from.noAlert, AlertAfter: &from.alertAfter,
 		Receivers: []string{from.receiver},
 	}}
 	if from.from != "" {
-		check.Spec.From.NodeSelector = map[string]string{zoneLabel: from.from}
+		chk.Spec.From.NodeSelector = map[string]string{zoneLabel: from.from}
 	}
 	for _, t := range c.targets {
-		if t.check == from {
-			check.Spec.Targets = append(check.Spec.Targets, t.url)
+		if t.simulatedCheck == from {
+			chk.Spec.Targets = append(chk.Spec.Targets, t.url)
 		}
 	}
-	spec.DefaultCheck(check)
+	check.Default(chk)
 	for _, f := range c.faults {
 		switch {
 		case f.subject != from.name || f.from > at:
 		case f.kind == edited:
-			*check.Spec.Probe.CertificateWarningDays++
+			*chk.Spec.Probe.CertificateWarningDays++
 		case f.kind == paused:
-			check.Annotations = map[string]string{spec.AnnotationPauseUntil: c.start.Add(f.to).Format(time.RFC3339)}
+			chk.Annotations = map[string]string{spec.AnnotationPauseUntil: c.start.Add(f.to).Format(time.RFC3339)}
 		}
 	}
-	c.put(store.Key{Family: store.Checks, Namespace: check.Namespace, Name: check.Name}, check)
+	c.put(store.Key{Family: store.Checks, Namespace: chk.Namespace, Name: chk.Name}, chk)
 }
 
 // state returns the records that muster has written. The user applies the current checks again after a restore.

@@ -20,7 +20,7 @@ const (
 )
 
 // limit returns "some minutes" for a check's targets.
-func (c *check) limit() time.Duration { return someMinutes + c.alertAfter + 2*c.period }
+func (c *simulatedCheck) limit() time.Duration { return someMinutes + c.alertAfter + 2*c.period }
 
 // span is the time in which a webhook has an open alert that names a subject.
 type span struct {
@@ -216,7 +216,7 @@ func (j *judge) need(t target, at time.Duration) string {
 
 // told reports whether a target is named at its receiver, or covered by an alert about one of its dependencies.
 func (j *judge) told(t target, severity string, at time.Duration) bool {
-	dependencies := j.dependencies(t.check)
+	dependencies := j.dependencies(t.simulatedCheck)
 	return j.isOpen(t.receiver, t.url, severity, at) || slices.ContainsFunc(j.targets, func(other target) bool {
 		return slices.Contains(dependencies, other.name) && j.isOpen(t.receiver, other.url, "critical", at)
 	})
@@ -380,7 +380,7 @@ func (j *judge) breaksDependency(f fault, url string) bool {
 			blinded := f.kind == noSecret && f.subject == dependency
 			return blinded || strings.HasPrefix(f.subject, "http://"+dependency)
 		}
-		return t.url == url && slices.ContainsFunc(j.dependencies(t.check), isSubject)
+		return t.url == url && slices.ContainsFunc(j.dependencies(t.simulatedCheck), isSubject)
 	})
 }
 

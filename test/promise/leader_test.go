@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -87,7 +88,7 @@ func (c *cluster) shiftStoredTimes(offset time.Duration) {
 			shifted := *value
 			shift(&shifted.Since)
 			c.put(record.Key, &shifted)
-		case *spec.TargetRecord:
+		case *check.TargetRecord:
 			shifted := *value
 			shift(&shifted.CreateTime, &shifted.UnsteadySince)
 			shifted.Transitions = slices.Clone(value.Transitions)

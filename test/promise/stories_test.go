@@ -134,8 +134,8 @@ func (j *judge) alerts() string {
 func TestManyTargetsThatFailTogetherGiveAtMostFiveChatMessages(t *testing.T) {
 	for _, kind := range []faultKind{hangs, noSecret} {
 		w := newWorld("aaa")
-		w.addCheck(check{name: "east"}, 1000)
-		w.addCheck(check{name: "west"}, 1000)
+		w.addCheck(simulatedCheck{name: "east"}, 1000)
+		w.addCheck(simulatedCheck{name: "west"}, 1000)
 		w.add(during(1, 5, "east", kind), during(1, 5, "west", kind))
 		w.length = 8 * minute
 		j := &judge{world: w, messages: run(t, w)}

@@ -27,7 +27,7 @@ type node struct {
 // layouts has the clusters that a history can have. A letter is a node's zone, and "o" is an outpost.
 var layouts = []string{"aaa", "aaao", "aab", "aaabbo", "abc", "ao"}
 
-type check struct {
+type simulatedCheck struct {
 	name               string
 	period, alertAfter time.Duration
 	dependsOn          string
@@ -39,7 +39,7 @@ type check struct {
 }
 
 type target struct {
-	*check
+	*simulatedCheck
 	url string
 }
 
@@ -113,7 +113,7 @@ type world struct {
 	seed    uint64
 	layout  string
 	nodes   []node
-	checks  []*check
+	checks  []*simulatedCheck
 	targets []target
 	faults  []fault
 	length  time.Duration
@@ -126,17 +126,17 @@ func newWorld(layout string) *world {
 		w.nodes = append(w.nodes, node{fmt.Sprint(zone, i+1), zone, zone == "o"})
 	}
 	remote := w.nodes[len(w.nodes)-1].zone
-	w.addCheck(check{name: "uplink"}, 2)
-	w.addCheck(check{name: "shop", dependsOn: "uplink"}, 2)
-	w.addCheck(check{name: "cart", dependsOn: "shop"}, 1)
-	w.addCheck(check{name: "web"}, 3)
-	w.addCheck(check{name: "local", site: home}, 2)
-	w.addCheck(check{name: "remote", site: remote}, 1)
-	w.addCheck(check{name: "pinned", from: remote}, 1)
+	w.addCheck(simulatedCheck{name: "uplink"}, 2)
+	w.addCheck(simulatedCheck{name: "shop", dependsOn: "uplink"}, 2)
+	w.addCheck(simulatedCheck{name: "cart", dependsOn: "shop"}, 1)
+	w.addCheck(simulatedCheck{name: "web"}, 3)
+	w.addCheck(simulatedCheck{name: "local", site: home}, 2)
+	w.addCheck(simulatedCheck{name: "remote", site: remote}, 1)
+	w.addCheck(simulatedCheck{name: "pinned", from: remote}, 1)
 	return w
 }
 
-func (w *world) addCheck(c check, targets int) {
+func (w *world) addCheck(c simulatedCheck, targets int) {
 	c.period, c.alertAfter = 30*second, minute
 	c.receiver = "default"
 	w.checks = append(w.checks, &c)
@@ -145,8 +145,8 @@ func (w *world) addCheck(c check, targets int) {
 	}
 }
 
-func (w *world) check(name string) *check {
-	return w.checks[slices.IndexFunc(w.checks, func(c *check) bool { return c.name == name })]
+func (w *world) check(name string) *simulatedCheck {
+	return w.checks[slices.IndexFunc(w.checks, func(c *simulatedCheck) bool { return c.name == name })]
 }
 
 func (w *world) add(faults ...fault) {
@@ -275,10 +275,10 @@ func (w *world) breaks(f fault, t target) bool {
 	if !slices.Contains(failures, f.kind) {
 		return false
 	}
-	return f.subject == t.url || f.subject == t.name || slices.Contains(w.dependencies(t.check), f.subject)
+	return f.subject == t.url || f.subject == t.name || slices.Contains(w.dependencies(t.simulatedCheck), f.subject)
 }
 
-func (w *world) dependencies(c *check) (names []string) {
+func (w *world) dependencies(c *simulatedCheck) (names []string) {
 	for ; c.dependsOn != ""; c = w.check(c.dependsOn) {
 		names = append(names, c.dependsOn)
 	}

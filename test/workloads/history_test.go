@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 const (
@@ -160,7 +161,7 @@ var disturbances = []func(*world){
 
 // apply stores a manifest unless it is invalid.
 func (w *world) apply(manifest spec.Workload) {
-	warnings, errs := spec.SplitWarnings(admit(manifest))
+	warnings, errs := validation.SplitWarnings(admit(manifest))
 	if len(errs) > 0 {
 		return
 	}

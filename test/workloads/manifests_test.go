@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 var kinds = []string{spec.KindDeployment, spec.KindStatefulSet, spec.KindDaemonSet, spec.KindJob, spec.KindCronJob}
@@ -163,7 +164,7 @@ func (w *world) drawTemplate() spec.PodTemplate {
 }
 
 // admit applies the defaults to a manifest, and validates it.
-func admit(manifest spec.Workload) []spec.FieldError {
+func admit(manifest spec.Workload) []validation.FieldError {
 	switch m := manifest.(type) {
 	case *spec.Deployment:
 		return append(spec.DefaultDeployment(m), spec.ValidateDeployment(m, spec.Options{})...)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -107,7 +108,7 @@ func (a *access) check(ip netip.Addr) *problem {
 	if best.why == deniedByFlag {
 		denial = errored("%s is denied: remove %s from the agent's --check-deny", ip, best.network)
 	}
-	denial.reason = spec.CheckDenied
+	denial.reason = check.ReasonDenied
 	return denial
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 func TestLongestPrefixDecidesAccess(t *testing.T) {
@@ -78,11 +78,11 @@ func TestDenialNamesSettingThatLiftsIt(t *testing.T) {
 }
 
 // networkChecks returns a check of each scheme that connects to a host.
-func networkChecks(address string) (checks []check) {
+func networkChecks(address string) (checks []testCheck) {
 	for scheme := range strings.FieldsSeq("http https ws wss tcp tls grpc grpcs dns") {
-		checks = append(checks, withQuery(scheme+"://"+address, spec.DNSCheck{}))
+		checks = append(checks, withQuery(scheme+"://"+address, check.DNS{}))
 	}
-	return append(checks, check{target: "icmp://" + address[:strings.LastIndex(address, ":")]})
+	return append(checks, testCheck{target: "icmp://" + address[:strings.LastIndex(address, ":")]})
 }
 
 func TestEveryHandlerChecksResolvedAddress(t *testing.T) {
@@ -101,10 +101,10 @@ func TestAccessIsCheckedForEachAttemptAndRedirect(t *testing.T) {
 	node := newNode(Config{Allow: []string{"127.0.0.1"}})
 	denied := serveOn(t, listen(t, "127.0.0.2"), func(net.Conn) { t.Error("a denied address got a connection") })
 	for _, to := range []string{denied, named("second.test", denied), named("[::ffff:127.0.0.2]", denied)} {
-		check{target: "http://" + serveHTTP(t, nil, redirectTo("http://"+to))}.from(node).
+		testCheck{target: "http://" + serveHTTP(t, nil, redirectTo("http://"+to))}.from(node).
 			want(t, "denied: 127.0.0.2 is denied…--check-allow 127.0.0.2 (after a redirect to http://"+to+")")
 	}
-	attempt := check{target: "tcp://" + named("moving.test", serve(t, drain))}.from(node).compile()
+	attempt := testCheck{target: "tcp://" + named("moving.test", serve(t, drain))}.from(node).compile()
 	for address, want := range map[string]string{
 		"127.0.0.1": "ok: connected", "127.0.0.2": "denied: 127.0.0.2 is denied…", "::1 127.0.0.2 127.0.0.1": "ok: connected",
 	} {
@@ -121,7 +121,7 @@ func TestNodesOwnAddressesAreDenied(t *testing.T) {
 	for ip, host := range map[string]string{"192.0.2.1": "192.0.2.1", "2001:db8::1": "[2001:db8::1]"} {
 		must(0, netlink.AddrAdd(must(netlink.LinkByName("lo")), &netlink.Addr{IPNet: netlink.NewIPNet(net.ParseIP(ip))}))
 		node.access.listed = node.access.listed.Add(-ownAddressesFor)
-		c := check{target: "tcp://" + host + ":1"}
+		c := testCheck{target: "tcp://" + host + ":1"}
 		c.from(node).want(t, "denied: "+ip+" is denied, because it is the node's own address: start the agent with --check-allow "+ip)
 		lifted := c.from(newNode(Config{Allow: []string{ip}}))
 		waitFor(t, "a refusal", func() bool { return fits(lifted.run(), "Refused: …") }) // a new IPv6 address takes a moment

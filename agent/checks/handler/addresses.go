@@ -13,6 +13,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -39,7 +40,7 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	if fault != nil || a.spec.IPFamily == "" {
 		return all, fault
 	}
-	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == spec.IPv4) })
+	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == check.IPv4) })
 	if a.spec.IPFamilyFallback { // many healthy nodes have no IPv6
 		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !sourceFor(ip).IsValid() })
 	}
@@ -140,7 +141,7 @@ func (a *attempt) merge(forks []attempt, total int) {
 	if n := len(failing); n > 0 {
 		verdict.message = fmt.Sprintf("%d of %d addresses %s: %v", n, len(forks), english.PluralWord(n, "fails", "fail"), verdict)
 		if n < len(forks) {
-			verdict = warning(spec.CheckAddress, "%v", verdict)
+			verdict = warning(check.ReasonAddress, "%v", verdict)
 		}
 	}
 	if len(forks) < total || r.Outcome == spec.OutcomeSuccess {

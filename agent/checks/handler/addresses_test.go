@@ -13,11 +13,12 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-func atAll(target string) check {
-	return check{target: target, CheckProbe: spec.CheckProbe{Addresses: spec.AllAddresses}}
+func atAll(target string) testCheck {
+	return testCheck{target: target, Probe: check.Probe{Addresses: check.AllAddresses}}
 }
 
 // firewall replaces the rules of the test's own network namespace. hook is "input" or "output".
@@ -33,8 +34,8 @@ func firewall(t *testing.T, hook, rules string) {
 }
 
 // everyHandler starts servers at 127.0.0.1, and returns their checks for the name site.test.
-func everyHandler(t *testing.T) []check {
-	checks := append(healthyChecks(t, "127.0.0.1"), check{target: "icmp://127.0.0.1"})
+func everyHandler(t *testing.T) []testCheck {
+	checks := append(healthyChecks(t, "127.0.0.1"), testCheck{target: "icmp://127.0.0.1"})
 	for i := range checks {
 		checks[i].target = strings.Replace(checks[i].target, "127.0.0.1", "site.test", 1)
 	}
@@ -61,7 +62,7 @@ func TestOneLiveAddressPassesAnyAndWarnsAll(t *testing.T) {
 	} {
 		names.Store("site.test", tc.addresses)
 		var attempts sync.WaitGroup
-		for mode, want := range map[spec.CheckAddresses]string{spec.AnyAddress: tc.wantAny, spec.AllAddresses: tc.wantAll} {
+		for mode, want := range map[check.Addresses]string{check.AnyAddress: tc.wantAny, check.AllAddresses: tc.wantAll} {
 			for _, c := range checks {
 				c.Addresses = mode
 				attempts.Go(func() {
@@ -90,7 +91,7 @@ func TestEachAddressIsJudgedUnderTheNameOfTarget(t *testing.T) {
 		serveHTTPOn(t, must(net.Listen("tcp", ip+":80")), nil, redirectTo("https://site.test/?127.0.0.2"))
 	}
 	names.Store("site.test", "127.0.0.1 127.0.0.2 127.0.0.3")
-	check{target: "http://site.test"}.want(t, "ok: status 200")
+	testCheck{target: "http://site.test"}.want(t, "ok: status 200")
 	atAll("https://site.test").want(t, "warning CertificateExpires: 127.0.0.3: the certificate expires in 5 days…")
 	r := atAll("http://SITE.test").want(t, "warning Address: 1 of 3 addresses fails: 127.0.0.2: got 503, want 2xx…")
 	if time.Until(r.CertificateExpiry) > 6*day {
@@ -102,12 +103,12 @@ func TestEachAddressIsJudgedUnderTheNameOfTarget(t *testing.T) {
 func TestProxyMakesChoiceOfAddressesErrored(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{Proxy: "http://" + closedPort(t), NoProxy: []string{"other.test"}})
-	for _, settings := range []spec.CheckProbe{{Addresses: spec.AllAddresses}, {Nameservers: []string{nameServer}}} {
+	for _, settings := range []check.Probe{{Addresses: check.AllAddresses}, {Nameservers: []string{nameServer}}} {
 		for _, scheme := range []string{"http", "https", "ws", "wss"} {
-			check{target: scheme + "://missing.test", CheckProbe: settings, node: node}.want(t, "errored: a proxy ignores addresses…")
+			testCheck{target: scheme + "://missing.test", Probe: settings, node: node}.want(t, "errored: a proxy ignores addresses…")
 		}
 		for _, direct := range []string{"http://other.test", "tcp://site.test"} {
-			check{target: named(direct, serveHTTP(t, nil, page(""))), CheckProbe: settings, node: node}.want(t, "ok: …")
+			testCheck{target: named(direct, serveHTTP(t, nil, page(""))), Probe: settings, node: node}.want(t, "ok: …")
 		}
 	}
 }
@@ -118,11 +119,11 @@ func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		host    string
-		family  spec.IPFamily
+		family  check.IPFamily
 		address string
 	}{
-		{"both.test", "", "::1"}, {"both.test", spec.IPv4, "127.0.0.1"}, {"both.test", spec.IPv6, "::1"},
-		{"six.test", spec.IPv4, "::1"}, {"site.test", spec.IPv6, "127.0.0.1"}, {"127.0.0.1", spec.IPv6, "127.0.0.1"},
+		{"both.test", "", "::1"}, {"both.test", check.IPv4, "127.0.0.1"}, {"both.test", check.IPv6, "::1"},
+		{"six.test", check.IPv4, "::1"}, {"site.test", check.IPv6, "127.0.0.1"}, {"127.0.0.1", check.IPv6, "127.0.0.1"},
 	} {
 		for _, c := range networkChecks(tc.host + ":1") {
 			c.IPFamily, c.IPFamilyFallback = tc.family, true
@@ -132,7 +133,7 @@ func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
 		}
 	}
 	onlySix := "tcp://" + named("both.test", serveOn(t, listen(t, "::1"), drain))
-	check{target: onlySix, CheckProbe: spec.CheckProbe{IPFamily: spec.IPv4, IPFamilyFallback: true}}.want(t, "Refused: …")
+	testCheck{target: onlySix, Probe: check.Probe{IPFamily: check.IPv4, IPFamilyFallback: true}}.want(t, "Refused: …")
 }
 
 // Linux also reports EACCES for the ICMPv6 error "administratively prohibited" of another machine (icmpv6_err_convert).
@@ -146,10 +147,10 @@ func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
 		c.want(t, forbidden)
 	}
 	firewall(t, "output", "ip daddr 127.0.0.2 drop")
-	check{target: "icmp://127.0.0.2"}.want(t, forbidden)
-	withQuery("dns://127.0.0.2", spec.DNSCheck{}).want(t, forbidden)
+	testCheck{target: "icmp://127.0.0.2"}.want(t, forbidden)
+	withQuery("dns://127.0.0.2", check.DNS{}).want(t, forbidden)
 	firewall(t, "input", "tcp dport 1 reject with icmpx admin-prohibited")
-	check{target: "tcp://[::1]:1"}.want(t, "Unreachable: connect: permission denied")
+	testCheck{target: "tcp://[::1]:1"}.want(t, "Unreachable: connect: permission denied")
 }
 
 func TestUnjudgedResponseOfOneAddressIsNoPass(t *testing.T) {
@@ -159,7 +160,7 @@ func TestUnjudgedResponseOfOneAddressIsNoPass(t *testing.T) {
 	serveHTTPOn(t, must(net.Listen("tcp", "127.0.0.1:80")), nil, page("well"))
 	serveHTTPOn(t, must(net.Listen("tcp", "127.0.0.2:80")), nil, page(strings.Repeat(" ", 2<<20)+"Fatal"))
 	c := atAll("http://site.test")
-	c.HTTP = &spec.HTTPCheck{FailIfBodyMatchesRegexp: []string{"Fatal"}}
+	c.HTTP = &check.HTTP{FailIfBodyMatchesRegexp: []string{"Fatal"}}
 	for addresses, want := range map[string]string{
 		"127.0.0.1 127.0.0.2":           "errored: 127.0.0.2: … is undecided…",
 		"127.0.0.2 127.0.0.3":           "warning Address: 1 of 2 addresses fails: 127.0.0.3: …",

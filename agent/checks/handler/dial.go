@@ -13,7 +13,7 @@ import (
 	"time"
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -76,7 +76,7 @@ func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 	switch {
 	case ip.Is4() && errors.Is(err, syscall.EACCES): // with IPv6, the target's firewall can cause it too
 		return a.explain("connect", syscall.EPERM)
-	case ip.Is6() && p.reason == spec.CheckUnreachable && !sourceFor(ip).IsValid(): // many healthy nodes have no IPv6
+	case ip.Is6() && p.reason == check.ReasonUnreachable && !sourceFor(ip).IsValid(): // many healthy nodes have no IPv6
 		return errored("connect: the node has no IPv6 route to %s", ip)
 	}
 	return p
@@ -138,23 +138,23 @@ func (a *attempt) explain(phase string, err error) *problem {
 	errno, _ := errors.AsType[syscall.Errno](err)
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errno == syscall.ETIMEDOUT:
-		return failure(spec.CheckTimeout, "%s: timed out after %v", phase, a.spec.Timeout)
+		return failure(check.ReasonTimeout, "%s: timed out after %v", phase, a.spec.Timeout)
 	case isAlert(err):
-		return failure(spec.CheckTLSFailed, "%s: the target sent the alert %q", phase, strings.TrimPrefix(err.Error(), "remote error: tls: "))
+		return failure(check.ReasonTLS, "%s: the target sent the alert %q", phase, strings.TrimPrefix(err.Error(), "remote error: tls: "))
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return failure(spec.CheckRefused, "%s: the connection was closed too early", phase)
+		return failure(check.ReasonRefused, "%s: the connection was closed too early", phase)
 	}
 	switch errno {
 	case 0:
-		return failure(spec.CheckContent, "%s: invalid data%s", phase, a.evidence(err.Error()))
+		return failure(check.ReasonContent, "%s: invalid data%s", phase, a.evidence(err.Error()))
 	case syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE:
-		return failure(spec.CheckRefused, "%s: %v", phase, errno)
+		return failure(check.ReasonRefused, "%s: %v", phase, errno)
 	case syscall.EPERM:
 		return errored("%s: the node's own firewall or security policy forbids it", phase)
 	case syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.EADDRNOTAVAIL, syscall.EAFNOSUPPORT, syscall.EAGAIN:
 		return errored("%s: %v", phase, errno)
 	}
-	return failure(spec.CheckUnreachable, "%s: %v", phase, errno)
+	return failure(check.ReasonUnreachable, "%s: %v", phase, errno)
 }
 
 // isAlert reports whether err is a TLS alert from the peer. crypto/tls has no exported type for that.

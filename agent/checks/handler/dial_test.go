@@ -15,7 +15,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // politeListener makes a server close its connections only after the client, so that the server causes no reset. The server sends last
@@ -46,9 +46,9 @@ func (c politeConn) Close() error {
 }
 
 // healthyChecks starts a server for each scheme that has ports, and returns their checks.
-func healthyChecks(t *testing.T, ip string) []check {
+func healthyChecks(t *testing.T, ip string) []testCheck {
 	large := page(strings.Repeat("x", 100<<10))
-	return []check{
+	return []testCheck{
 		{target: "http://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, nil, large)},
 		{target: "https://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, siteTLS, large)},
 		{target: "ws://" + serveHTTPOn(t, politeListener{listen(t, ip), ""}, nil, echoMessages)},
@@ -57,7 +57,7 @@ func healthyChecks(t *testing.T, ip string) []check {
 		{target: "tls://" + serveOn(t, listen(t, ip), overTLS(siteTLS, says("220 hello\r\n")))},
 		{target: "grpc://" + serveGRPC(t, politeListener{listen(t, ip), "late"}, nil)},
 		{target: "grpcs://" + serveGRPC(t, politeListener{listen(t, ip), ""}, siteTLS)},
-		withQuery("dns://"+serveUDP(t, ip, replies(withRecords("A 192.0.2.1"))), spec.DNSCheck{}),
+		withQuery("dns://"+serveUDP(t, ip, replies(withRecords("A 192.0.2.1"))), check.DNS{}),
 	}
 }
 
@@ -75,9 +75,9 @@ func TestBothFamiliesAreTriedUnlessOneIsForced(t *testing.T) {
 	if !inNamespace(t) { // on the machine's loopback, another process may have the port in the other family
 		return
 	}
-	for ip, family := range map[string]spec.IPFamily{"127.0.0.1": spec.IPv4, "::1": spec.IPv6} {
-		c := check{target: "tcp://" + named("both.test", serveOn(t, listen(t, ip), drain))}
-		for _, c.IPFamily = range []spec.IPFamily{"", spec.IPv4, spec.IPv6} {
+	for ip, family := range map[string]check.IPFamily{"127.0.0.1": check.IPv4, "::1": check.IPv6} {
+		c := testCheck{target: "tcp://" + named("both.test", serveOn(t, listen(t, ip), drain))}
+		for _, c.IPFamily = range []check.IPFamily{"", check.IPv4, check.IPv6} {
 			if c.IPFamily != "" && c.IPFamily != family {
 				c.want(t, "Refused: connect: connection refused")
 			} else if r := c.want(t, "ok: connected"); r.Address != ip {
@@ -97,15 +97,15 @@ func TestFaultsOfTargetAreFailuresInEveryHandler(t *testing.T) {
 		}
 	}
 	for _, host := range []string{"six.test", "[::1]"} {
-		check{target: "http://" + host, CheckProbe: spec.CheckProbe{IPFamily: spec.IPv4}}.want(t, "DNS: resolve: the host has no IPv4 address")
+		testCheck{target: "http://" + host, Probe: check.Probe{IPFamily: check.IPv4}}.want(t, "DNS: resolve: the host has no IPv4 address")
 	}
-	check{target: "http://silent.test"}.wantAtTimeout(t, "DNS: resolve: … not for this name: response: timed out after …")
+	testCheck{target: "http://silent.test"}.wantAtTimeout(t, "DNS: resolve: … not for this name: response: timed out after …")
 	for _, c := range networkChecks(closedPort(t))[:8] {
 		if r := c.want(t, "Refused: connect: connection refused"); r.Address != "127.0.0.1" {
 			t.Errorf("%s: got the address %q", c.target, r.Address)
 		}
 	}
-	check{target: "http://" + serve(t, func(c net.Conn) {
+	testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		c.Read(make([]byte, 1))
 		c.(*net.TCPConn).SetLinger(0)
 		c.Close()
@@ -126,24 +126,24 @@ func TestMissingRouteIsErroredOnlyForIPv6(t *testing.T) {
 			c.want(t, want)
 		}
 	}
-	check{target: "icmp://dual.test"}.want(t, "ok: echo reply")
-	check{target: "icmp://dual.test", CheckProbe: spec.CheckProbe{IPFamily: spec.IPv6, IPFamilyFallback: true}}.want(t, "ok: echo reply")
-	check{target: "icmp://dual.test", CheckProbe: spec.CheckProbe{IPFamily: spec.IPv6}}.want(t, "errored: connect: …")
-	check{target: "tcp://" + named("dual.test", serve(t, drain))}.want(t, "ok: connected")
-	check{target: "tcp://dual.test:1"}.want(t, "Refused: connect: connection refused")
+	testCheck{target: "icmp://dual.test"}.want(t, "ok: echo reply")
+	testCheck{target: "icmp://dual.test", Probe: check.Probe{IPFamily: check.IPv6, IPFamilyFallback: true}}.want(t, "ok: echo reply")
+	testCheck{target: "icmp://dual.test", Probe: check.Probe{IPFamily: check.IPv6}}.want(t, "errored: connect: …")
+	testCheck{target: "tcp://" + named("dual.test", serve(t, drain))}.want(t, "ok: connected")
+	testCheck{target: "tcp://dual.test:1"}.want(t, "Refused: connect: connection refused")
 
 	// With an address of its own, the node gets another error from the kernel.
 	must(0, netlink.AddrAdd(must(netlink.LinkByName("lo")), &netlink.Addr{
 		IPNet: netlink.NewIPNet(net.ParseIP("fd12::1")), Flags: syscall.IFA_F_NODAD,
 	}))
-	check{target: "tcp://[2001:db8::1]:1"}.want(t, "errored: connect: the node has no IPv6 route to 2001:db8::1")
+	testCheck{target: "tcp://[2001:db8::1]:1"}.want(t, "errored: connect: the node has no IPv6 route to 2001:db8::1")
 }
 
 func TestLackOfDescriptorsIsErrored(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	checks := slices.Concat(healthyChecks(t, "127.0.0.1"), networkChecks("site.test:1"), []check{withScript(t, "")})
+	checks := slices.Concat(healthyChecks(t, "127.0.0.1"), networkChecks("site.test:1"), []testCheck{withScript(t, "")})
 	var limit syscall.Rlimit
 	must(0, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	must(0, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: limit.Max}))
@@ -159,7 +159,7 @@ func TestStoppedNameServerOfNodeIsErrored(t *testing.T) {
 	}
 	node := newNode(Config{})
 	node.resolver.etc = os.DirFS(t.TempDir())
-	check{target: "http://site.test"}.from(node).want(t, "errored: resolve: no name server works (127.0.0.1): response: connection refused")
+	testCheck{target: "http://site.test"}.from(node).want(t, "errored: resolve: no name server works (127.0.0.1): response: connection refused")
 }
 
 // wantNoResets fails the test if a TCP reset was sent in its network namespace.
@@ -191,7 +191,7 @@ func TestAttemptsEndWithoutReset(t *testing.T) {
 	withDialogue("tcp://"+mail, startTLS...).want(t, "ok: …")
 	wantNoResets(t, "STARTTLS")
 	checks := healthyChecks(t, "127.0.0.1")
-	checks = append(checks, check{target: "tcp://" + late}, check{target: "http://" + serveHTTP(t, nil, redirectTo(checks[0].target))})
+	checks = append(checks, testCheck{target: "tcp://" + late}, testCheck{target: "http://" + serveHTTP(t, nil, redirectTo(checks[0].target))})
 	for _, c := range checks {
 		for range 5 {
 			c.want(t, "ok: …")
@@ -228,9 +228,9 @@ func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
 	}
 	text := strings.Repeat("filler ", 50) + "read-only mode"
 	target := "http://" + serveNginx(t, "", `gzip on; default_type text/html; return 200 "$http_accept_encoding `+text+`";`)
-	gzip := []spec.CheckHeader{{Name: "Accept-Encoding", Value: "gzip"}}
-	withHTTP(target, spec.HTTPCheck{Headers: gzip, FailIfBodyNotMatchesRegexp: []string{"^gzip.*mode$"}}).want(t, "ok: status 200")
-	withHTTP(target, spec.HTTPCheck{Headers: gzip, FailIfBodyMatchesRegexp: []string{"read-only mode"}}).want(t, "Content: the body matches…")
+	gzip := []check.Header{{Name: "Accept-Encoding", Value: "gzip"}}
+	withHTTP(target, check.HTTP{Headers: gzip, FailIfBodyNotMatchesRegexp: []string{"^gzip.*mode$"}}).want(t, "ok: status 200")
+	withHTTP(target, check.HTTP{Headers: gzip, FailIfBodyMatchesRegexp: []string{"read-only mode"}}).want(t, "Content: the body matches…")
 }
 
 // nginx 1.22 sends no alert for a missing client certificate. In our trial it completed the handshake and responded with status 400.
@@ -238,9 +238,9 @@ func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	c := check{target: "https://" + serveNginx(t, "ssl", "ssl_verify_client on; return 204;")}
+	c := testCheck{target: "https://" + serveNginx(t, "ssl", "ssl_verify_client on; return 204;")}
 	c.want(t, "Status: got 400, want 2xx…"+clientHint)
-	c.withTLS(spec.CheckTLS{}, "tls.crt", siteCert.certPEM(), "tls.key", siteCert.keyPEM()).want(t, "ok: status 204")
+	c.withTLS(check.TLS{}, "tls.crt", siteCert.certPEM(), "tls.key", siteCert.keyPEM()).want(t, "ok: status 204")
 }
 
 // nginx 1.22 sends tickets after a TLS 1.3 handshake. In our trial, a client that closed at once caused a reset in 10 of 10 attempts.
@@ -250,7 +250,7 @@ func TestNginxGetsNoResetAfterItsTickets(t *testing.T) {
 	}
 	address := serveNginx(t, "ssl", "return 200 fine;")
 	for range 5 {
-		check{target: "tls://" + address}.want(t, "ok: connected")
+		testCheck{target: "tls://" + address}.want(t, "ok: connected")
 	}
 	wantNoResets(t, "tls://")
 }

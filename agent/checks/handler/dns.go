@@ -15,7 +15,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // ednsSize is the largest UDP response that a query allows. It avoids fragmentation on almost every path (DNS Flag Day 2020).
@@ -25,7 +25,7 @@ const ednsSize = 1232
 var zoneEscape = regexp.MustCompile(`\\(\d{3}|.)`)
 
 type dnsProbe struct {
-	*spec.DNSCheck
+	*check.DNS
 	question dns.Question
 	// A pattern must match some record of the answer, every record, or none.
 	some, every, none []*regexp.Regexp
@@ -50,13 +50,13 @@ func (d *dnsProbe) run(a *attempt) error {
 	isOther := func(q dns.Question) bool { return !strings.EqualFold(q.String(), d.question.String()) }
 	switch {
 	case !response.Response:
-		return failure(spec.CheckContent, "response: the target sent a query, so it is not a name server")
+		return failure(check.ReasonContent, "response: the target sent a query, so it is not a name server")
 	case slices.ContainsFunc(response.Question, isOther):
-		return failure(spec.CheckContent, "response: the target answered another question")
+		return failure(check.ReasonContent, "response: the target answered another question")
 	case !slices.Contains(d.ValidRcodes, code):
-		return failure(spec.CheckStatusCode, "got %s, want %s", code, strings.Join(d.ValidRcodes, " or "))
+		return failure(check.ReasonStatus, "got %s, want %s", code, strings.Join(d.ValidRcodes, " or "))
 	case code == "NOERROR" && !slices.ContainsFunc(response.Answer, d.hasType) && !d.allowsEmpty():
-		return failure(spec.CheckContent, "the answer has no %s record, and dns.allowEmpty is not set%s",
+		return failure(check.ReasonContent, "the answer has no %s record, and dns.allowEmpty is not set%s",
 			d.QueryType, a.quoteRecords(append(response.Answer, response.Ns...)...))
 	}
 	a.passed = code + " with " + english.Plural(len(response.Answer), "record", "")
@@ -77,18 +77,18 @@ func (d *dnsProbe) allowsEmpty() bool {
 func (d *dnsProbe) judgeRecords(a *attempt, records []dns.RR) error {
 	for _, pattern := range slices.Concat(d.some, d.every) {
 		if !slices.ContainsFunc(records, func(record dns.RR) bool { return a.matchRecord(pattern, record) }) {
-			return failure(spec.CheckContent, "no record matches %#.100q%s", pattern, a.quoteRecords(records...))
+			return failure(check.ReasonContent, "no record matches %#.100q%s", pattern, a.quoteRecords(records...))
 		}
 	}
 	for _, record := range records {
 		for _, pattern := range d.every {
 			if !a.matchRecord(pattern, record) {
-				return failure(spec.CheckContent, "a record does not match %#.100q%s", pattern, a.quoteRecords(record))
+				return failure(check.ReasonContent, "a record does not match %#.100q%s", pattern, a.quoteRecords(record))
 			}
 		}
 		for _, pattern := range d.none {
 			if a.matchRecord(pattern, record) {
-				return failure(spec.CheckContent, "a record matches %#.100q%s", pattern, a.quoteRecords(record))
+				return failure(check.ReasonContent, "a record matches %#.100q%s", pattern, a.quoteRecords(record))
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // serveUDP returns the address of a server that responds to each packet with the packets of respond.
@@ -63,30 +63,30 @@ func withRecords(records ...string) func(*dns.Msg) {
 func TestDNSAnswerNeedsTheRecordsThatTheCheckExpects(t *testing.T) {
 	t.Parallel()
 	const ok, empty = "ok: …", "Content: the answer has no A record, and dns.allowEmpty is not set"
-	none := func(patterns ...string) spec.DNSCheck { return spec.DNSCheck{FailIfMatchesRegexp: patterns} }
-	every := func(patterns ...string) spec.DNSCheck {
-		return spec.DNSCheck{FailIfNotMatchesRegexp: patterns, AllowEmpty: true}
+	none := func(patterns ...string) check.DNS { return check.DNS{FailIfMatchesRegexp: patterns} }
+	every := func(patterns ...string) check.DNS {
+		return check.DNS{FailIfNotMatchesRegexp: patterns, AllowEmpty: true}
 	}
 	alias, two := []string{"CNAME cdn.test."}, []string{"A 192.0.2.1", "A 10.0.0.1"}
 	for _, tc := range []struct {
 		records []string
-		query   spec.DNSCheck
+		query   check.DNS
 		want    string
 	}{
-		{nil, spec.DNSCheck{}, empty},
-		{nil, spec.DNSCheck{QueryType: "ANY"}, "Content: the answer has no ANY record…"},
-		{nil, spec.DNSCheck{AllowEmpty: true}, ok},
-		{nil, spec.DNSCheck{ValidRcodes: []string{"NOERROR", "NXDOMAIN"}}, ok},
-		{nil, spec.DNSCheck{ValidRcodes: []string{"NOERROR", "REFUSED"}}, empty},
+		{nil, check.DNS{}, empty},
+		{nil, check.DNS{QueryType: "ANY"}, "Content: the answer has no ANY record…"},
+		{nil, check.DNS{AllowEmpty: true}, ok},
+		{nil, check.DNS{ValidRcodes: []string{"NOERROR", "NXDOMAIN"}}, ok},
+		{nil, check.DNS{ValidRcodes: []string{"NOERROR", "REFUSED"}}, empty},
 		{nil, none("."), ok},
 		{nil, none(`\tA\t`), ok},
 		{nil, none(`\t10\.`, `\tA\t[^1]`, "CNAME"), empty},
 		{nil, every("."), "Content: no record matches `.`"},
-		{alias, spec.DNSCheck{}, empty + ": www.example.test. 3600 IN CNAME cdn.test."},
-		{alias, spec.DNSCheck{QueryType: "CNAME"}, ok},
-		{alias, spec.DNSCheck{QueryType: "ANY"}, ok},
-		{alias, spec.DNSCheck{FailIfNoneMatchesRegexp: []string{"cdn"}}, ok},
-		{append(alias, two...), spec.DNSCheck{}, ok},
+		{alias, check.DNS{}, empty + ": www.example.test. 3600 IN CNAME cdn.test."},
+		{alias, check.DNS{QueryType: "CNAME"}, ok},
+		{alias, check.DNS{QueryType: "ANY"}, ok},
+		{alias, check.DNS{FailIfNoneMatchesRegexp: []string{"cdn"}}, ok},
+		{append(alias, two...), check.DNS{}, ok},
 		{append(alias, two...), every(`\tA\t`), "Content: a record does not match `\\tA\\t`: … CNAME cdn.test."},
 		{two, every(`\tA\t`, `1$`), ok},
 		{two, none(`\t172\.`), ok},
@@ -107,8 +107,8 @@ func TestPatternsSeeBothFormsOfTXTRecord(t *testing.T) {
 		`"\195" "\169\\" "065"`:                     {`^é\\065$`},
 	} {
 		target := "dns://" + serveUDP(t, "127.0.0.1", replies(withRecords("TXT "+record)))
-		withQuery(target, spec.DNSCheck{QueryType: "TXT", FailIfNoneMatchesRegexp: patterns, FailIfNotMatchesRegexp: patterns}).want(t, "ok: …")
-		withQuery(target, spec.DNSCheck{QueryType: "TXT", FailIfMatchesRegexp: patterns[:1]}).want(t, "Content: a record matches …")
+		withQuery(target, check.DNS{QueryType: "TXT", FailIfNoneMatchesRegexp: patterns, FailIfNotMatchesRegexp: patterns}).want(t, "ok: …")
+		withQuery(target, check.DNS{QueryType: "TXT", FailIfMatchesRegexp: patterns[:1]}).want(t, "Content: a record matches …")
 	}
 }
 
@@ -119,7 +119,7 @@ func TestDNSRepeatsQueryWithoutEDNS(t *testing.T) {
 			return replies(func(r *dns.Msg) { r.Rcode, r.Question = dns.RcodeFormatError, nil })(query)
 		}
 		return replies(withRecords("A 192.0.2.1"))(query)
-	}), spec.DNSCheck{}).want(t, "ok: NOERROR with 1 record")
+	}), check.DNS{}).want(t, "ok: NOERROR with 1 record")
 }
 
 // miekg/dns v1.1.74 reads only as many bytes of a packet as the query has allowed. dig 9.18 reads the whole packet.
@@ -133,7 +133,7 @@ func TestDNSRepeatsQueryOverTCPAfterOversizedPacket(t *testing.T) {
 		stream := &dns.Conn{Conn: c}
 		stream.Write(respond(must(stream.ReadMsgHeader(nil)))[0])
 	})
-	withQuery("dns://"+address, spec.DNSCheck{}).want(t, "ok: NOERROR with 100 records")
+	withQuery("dns://"+address, check.DNS{}).want(t, "ok: NOERROR with 100 records")
 }
 
 func TestDNSRepeatsLostQuery(t *testing.T) {
@@ -145,7 +145,7 @@ func TestDNSRepeatsLostQuery(t *testing.T) {
 			return nil
 		}
 		return replies(withRecords("A 192.0.2.1"))(query)
-	}), spec.DNSCheck{}).wantAtTimeout(t, "ok: NOERROR with 1 record")
+	}), check.DNS{}).wantAtTimeout(t, "ok: NOERROR with 1 record")
 }
 
 func TestDNSJudgesResponses(t *testing.T) {
@@ -163,9 +163,9 @@ func TestDNSJudgesResponses(t *testing.T) {
 		"Content: response: invalid data: …":                                     func([]byte) [][]byte { return [][]byte{[]byte("hello")} },
 		"Content: response: the target sent a query, so it is not a name server": func(query []byte) [][]byte { return [][]byte{query} },
 	} {
-		withQuery(server(respond), spec.DNSCheck{}).want(t, want)
+		withQuery(server(respond), check.DNS{}).want(t, want)
 	}
-	valid := spec.DNSCheck{ValidRcodes: []string{"NXDOMAIN", "REFUSED"}}
+	valid := check.DNS{ValidRcodes: []string{"NXDOMAIN", "REFUSED"}}
 	withQuery(server(replies(rcode(dns.RcodeRefused))), valid).want(t, "ok: REFUSED with 0 records")
 	withQuery(server(replies(rcode(dns.RcodeSuccess))), valid).want(t, "Status: got NOERROR, want NXDOMAIN or REFUSED")
 	withQuery(server(replies()), valid).wantAtTimeout(t, "Timeout: response: timed out after …")
@@ -186,7 +186,7 @@ func TestDNSRepeatsTruncatedQueryOverTCP(t *testing.T) {
 	start(t, exec.Command(program(t, "dnsmasq"), "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/test/",
 		"--addn-hosts="+writeFile(t.TempDir(), "hosts", hosts), "--mx-host=example.test,mail.example.test"))
 	waitFor(t, "dnsmasq", func() bool {
-		return fits(withQuery("dns://127.0.0.1", spec.DNSCheck{}).run(), "ok: NOERROR with 1 record")
+		return fits(withQuery("dns://127.0.0.1", check.DNS{}).run(), "ok: NOERROR with 1 record")
 	})
 	for _, target := range []string{"dns://site.test", "dns://[::1]"} {
 		for _, tc := range []struct {
@@ -201,12 +201,12 @@ func TestDNSRepeatsTruncatedQueryOverTCP(t *testing.T) {
 			{"none.example.test", "", nil, "Status: got NXDOMAIN, want NOERROR"},
 			{"www.example.test", "A", []string{"80$", "81$"}, "Content: no record matches `81$`: www.example.test. 0 IN A 192.0.2.80"},
 		} {
-			withQuery(target, spec.DNSCheck{QueryName: tc.name, QueryType: tc.kind, FailIfNoneMatchesRegexp: tc.patterns}).want(t, tc.want)
+			withQuery(target, check.DNS{QueryName: tc.name, QueryType: tc.kind, FailIfNoneMatchesRegexp: tc.patterns}).want(t, tc.want)
 		}
 	}
-	withQuery("dns://127.0.0.1:54", spec.DNSCheck{}).want(t, "Refused: response: connection refused")
+	withQuery("dns://127.0.0.1:54", check.DNS{}).want(t, "Refused: response: connection refused")
 	onlyUDP := serveUDP(t, "127.0.0.1", replies(func(r *dns.Msg) { r.Truncated = true }))
-	withQuery("dns://"+onlyUDP, spec.DNSCheck{}).want(t, "Refused: connect: connection refused")
+	withQuery("dns://"+onlyUDP, check.DNS{}).want(t, "Refused: connect: connection refused")
 }
 
 func TestDNSAsksOneServerAlthoughItsNameMoves(t *testing.T) {
@@ -218,7 +218,7 @@ func TestDNSAsksOneServerAlthoughItsNameMoves(t *testing.T) {
 		names.Store("moving.test", "127.0.0.2")
 	}))
 	go (&dns.Server{Listener: must(net.Listen("tcp", address)), Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
-	r := withQuery("dns://"+named("moving.test", address), spec.DNSCheck{}).want(t, "ok: NOERROR with 1 record")
+	r := withQuery("dns://"+named("moving.test", address), check.DNS{}).want(t, "ok: NOERROR with 1 record")
 	if r.Address != "127.0.0.1" {
 		t.Errorf("got the address %s, want that of the first query", r.Address)
 	}
@@ -226,12 +226,12 @@ func TestDNSAsksOneServerAlthoughItsNameMoves(t *testing.T) {
 
 func TestDNSKnowsAllValidTypesAndCodes(t *testing.T) {
 	t.Parallel()
-	for _, name := range spec.DNSQueryTypes {
+	for _, name := range check.DNSQueryTypes {
 		if dns.StringToType[name] == 0 {
 			t.Errorf("the type %s is unknown", name)
 		}
 	}
-	for _, name := range spec.DNSRcodes {
+	for _, name := range check.DNSRcodes {
 		if got := dns.RcodeToString[dns.StringToRcode[name]]; got != name {
 			t.Errorf("the code %s is spelled %s", name, got)
 		}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -81,9 +82,9 @@ func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error 
 	case code == 0:
 		return nil
 	case code == 1:
-		return warning(spec.CheckExit, "%s", a.passed)
+		return warning(check.ReasonExit, "%s", a.passed)
 	case code == 2:
-		return failure(spec.CheckExit, "%s", a.passed)
+		return failure(check.ReasonExit, "%s", a.passed)
 	case a.ctx.Err() != nil:
 		return a.explain("plugin", a.ctx.Err())
 	}

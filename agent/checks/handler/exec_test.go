@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -23,15 +24,15 @@ func publicDir(t *testing.T) string {
 }
 
 // withPlugin returns a check from a node whose only plugin is the program at path.
-func withPlugin(t *testing.T, path string, args ...string) check {
+func withPlugin(t *testing.T, path string, args ...string) testCheck {
 	dir, name := publicDir(t), filepath.Base(path)
 	must(0, os.Symlink(path, filepath.Join(dir, name)))
-	c := check{target: "exec://127.0.0.1", node: newNode(Config{PluginDir: dir, Allow: []string{}})} // the rules don't apply
+	c := testCheck{target: "exec://127.0.0.1", node: newNode(Config{PluginDir: dir, Allow: []string{}})} // the rules don't apply
 	c.Exec = &spec.ExecAction{Command: append([]string{name}, args...)}
 	return c
 }
 
-func withScript(t *testing.T, script string) check { return withPlugin(t, "/bin/sh", "-c", script) }
+func withScript(t *testing.T, script string) testCheck { return withPlugin(t, "/bin/sh", "-c", script) }
 
 func TestPluginsExitCodeDecides(t *testing.T) {
 	t.Parallel()
@@ -108,7 +109,7 @@ func TestPluginIsTheFirstChoiceOfTheOOMKiller(t *testing.T) {
 func TestPluginMustBeInPluginDirectory(t *testing.T) {
 	t.Parallel()
 	c := withScript(t, "")
-	if !slices.Contains(c.node.Supported(), spec.HandlerExec) || slices.Contains(newNode(Config{}).Supported(), spec.HandlerExec) {
+	if !slices.Contains(c.node.Supported(), check.HandlerExec) || slices.Contains(newNode(Config{}).Supported(), check.HandlerExec) {
 		t.Error("only a node with a plugin directory must support exec")
 	}
 	const refused = "errored: the command must be the name of a file in the agent's --check-plugins"
@@ -149,7 +150,7 @@ func TestPluginsWaitBeforeTheirClockStarts(t *testing.T) {
 	t.Parallel()
 	c := withScript(t, "")
 	c.node.plugins.TryAcquire(maxPlugins)
-	done := make(chan *spec.CheckAttempt)
+	done := make(chan *check.Attempt)
 	go func() { done <- c.run() }()
 	time.Sleep(50 * time.Millisecond) // the attempt must not start
 	freed := time.Now()

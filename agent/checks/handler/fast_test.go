@@ -17,7 +17,7 @@ import (
 	"time"
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // generalNode returns a node that uses only the sockets of package net.
@@ -67,7 +67,7 @@ func (s *script) serve(c net.Conn) {
 }
 
 // observe makes an attempt, and describes its result and its requests. Of the phases, it keeps only which ones took time.
-func (s *script) observe(c check) string {
+func (s *script) observe(c testCheck) string {
 	r := c.run()
 	r.Time, r.Duration = time.Time{}, 0
 	for _, phase := range []*time.Duration{&r.Phases.Resolve, &r.Phases.Connect, &r.Phases.Processing, &r.Phases.Transfer} {
@@ -80,11 +80,11 @@ func (s *script) observe(c check) string {
 }
 
 func FuzzBothPathsGiveTheSameResult(f *testing.F) {
-	checks := []check{
+	checks := []testCheck{
 		{target: "http://127.0.0.1"},
-		withHTTP("http://site.test", spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{`"up"`}}),
-		withHTTP("http://localhost", spec.HTTPCheck{Method: "POST", Body: "ping", JSON: []spec.JSONAssertion{{Path: ".a", Equals: new("up")}}}),
-		withHTTP("http://127.0.0.1", spec.HTTPCheck{Method: "HEAD", FailIfHeaderNotMatches: []spec.HeaderMatch{{Header: "A", Regexp: "b"}}}),
+		withHTTP("http://site.test", check.HTTP{FailIfBodyNotMatchesRegexp: []string{`"up"`}}),
+		withHTTP("http://localhost", check.HTTP{Method: "POST", Body: "ping", JSON: []check.JSONAssertion{{Path: ".a", Equals: new("up")}}}),
+		withHTTP("http://127.0.0.1", check.HTTP{Method: "HEAD", FailIfHeaderNotMatches: []check.HeaderMatch{{Header: "A", Regexp: "b"}}}),
 		withDialogue("tcp://127.0.0.1", step{Send: "GET / HTTP/1.0\n"}, step{Expect: "up"}),
 		{target: "tcp://site.test"},
 	}
@@ -125,24 +125,24 @@ func TestFastPathServesHTTP1AndTCPUnlessTheServerSpeaksFirst(t *testing.T) {
 	t.Parallel()
 	address := serve(t, drain)
 	for _, tc := range []struct {
-		check
+		testCheck
 		want bool
 	}{
-		{check{target: "http://"}, true},
-		{check{target: "https://"}, true},
-		{check{target: "tcp://"}, true},
+		{testCheck{target: "http://"}, true},
+		{testCheck{target: "https://"}, true},
+		{testCheck{target: "tcp://"}, true},
 		{withDialogue("tcp://", step{Send: "a"}, step{Expect: "b"}), true},
 		{withDialogue("tcp://", step{Expect: "b", Send: "a"}), false},
 		{withDialogue("tcp://", step{ExpectHex: "00"}), false},
-		{withHTTP("https://", spec.HTTPCheck{Version: "2"}), false},
-		{check{target: "grpc://"}, false},
-		{check{target: "ws://"}, false},
+		{withHTTP("https://", check.HTTP{Version: "2"}), false},
+		{testCheck{target: "grpc://"}, false},
+		{testCheck{target: "ws://"}, false},
 	} {
-		a := &attempt{Probe: newNode(Config{}).Compile(spec.HandlerOf(tc.target+address), &tc.CheckProbe, nil)}
+		a := &attempt{Probe: newNode(Config{}).Compile(check.HandlerOf(tc.target+address), &tc.Probe, nil)}
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		socket := must(a.connect(ctx, netip.MustParseAddrPort(address)))
 		if _, got := socket.(*fast.Stream); got != tc.want {
-			t.Errorf("%+v: got a %T", tc.check, socket)
+			t.Errorf("%+v: got a %T", tc.testCheck, socket)
 		}
 		socket.Close()
 		cancel()
@@ -157,7 +157,7 @@ func TestRequestLargerThanTheSocketsBufferArrivesOnce(t *testing.T) {
 		n, _ := io.Copy(io.Discard, r.Body)
 		fmt.Fprint(w, n)
 	})
-	withHTTP(target, spec.HTTPCheck{Method: "PUT", Body: strings.Repeat("x", size), FailIfBodyNotMatchesRegexp: []string{fmt.Sprint(size)}}).
+	withHTTP(target, check.HTTP{Method: "PUT", Body: strings.Repeat("x", size), FailIfBodyNotMatchesRegexp: []string{fmt.Sprint(size)}}).
 		want(t, "ok: status 200")
 }
 
@@ -167,13 +167,13 @@ func TestSilentPortTimesOutInConnectOnBothPaths(t *testing.T) {
 	must(l.(*net.TCPListener).SyscallConn()).Control(func(fd uintptr) { must(0, syscall.Listen(int(fd), 0)) })
 	defer must(net.Dial("tcp", l.Addr().String())).Close() // fills the queue, so Linux drops further SYNs
 	for _, node := range []*Handlers{generalNode(), newNode(Config{})} {
-		check{target: "http://" + l.Addr().String()}.from(node).wantAtTimeout(t, "Timeout: connect: timed out after …")
+		testCheck{target: "http://" + l.Addr().String()}.from(node).wantAtTimeout(t, "Timeout: connect: timed out after …")
 	}
 }
 
 func TestEmptyPacketOfNameServerIsTheSameFaultOnBothPaths(t *testing.T) {
 	t.Parallel()
-	c := check{target: "tcp://site.test:1"}
+	c := testCheck{target: "tcp://site.test:1"}
 	c.Nameservers = []string{serveUDP(t, "127.0.0.1", func([]byte) [][]byte { return [][]byte{{}} })}
 	c.want(t, summary(c.from(generalNode()).run()))
 }

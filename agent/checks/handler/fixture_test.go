@@ -30,6 +30,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -168,30 +169,30 @@ func newNode(cfg Config) *Handlers {
 	return h
 }
 
-// check describes an attempt. Only the target is required.
-type check struct {
+// testCheck describes an attempt. Only the target is required.
+type testCheck struct {
 	target string
-	spec.CheckProbe
+	check.Probe
 	secrets map[string][]byte
 	node    *Handlers
 }
 
-func (c check) compile() func(context.Context) *spec.CheckAttempt {
-	target := must(spec.ParseTarget(c.target))
+func (c testCheck) compile() func(context.Context) *check.Attempt {
+	target := must(check.ParseTarget(c.target))
 	c.Timeout = cmp.Or(c.Timeout, patience)
 	c.CertificateWarningDays = cmp.Or(c.CertificateWarningDays, new(int32(14)))
 	if c.node == nil {
 		c.node = newNode(Config{})
 	}
-	p := c.node.Compile(target.Handler, &c.CheckProbe, c.secrets)
-	return func(ctx context.Context) *spec.CheckAttempt { return p.Attempt(ctx, &target) }
+	p := c.node.Compile(target.Handler, &c.Probe, c.secrets)
+	return func(ctx context.Context) *check.Attempt { return p.Attempt(ctx, &target) }
 }
 
-func (c check) run() *spec.CheckAttempt { return c.compile()(context.Background()) }
+func (c testCheck) run() *check.Attempt { return c.compile()(context.Background()) }
 
 // summary returns "ok: MESSAGE", "errored: MESSAGE", "denied: MESSAGE", "warning REASON: MESSAGE", or for a failure "REASON: MESSAGE".
-func summary(r *spec.CheckAttempt) string {
-	if r.Outcome == spec.OutcomeErrored && r.Reason == spec.CheckDenied {
+func summary(r *check.Attempt) string {
+	if r.Outcome == spec.OutcomeErrored && r.Reason == check.ReasonDenied {
 		return "denied: " + r.Message
 	}
 	prefix := map[spec.Outcome]string{spec.OutcomeSuccess: "ok", spec.OutcomeWarning: "warning ", spec.OutcomeErrored: "errored"}
@@ -199,11 +200,11 @@ func summary(r *spec.CheckAttempt) string {
 }
 
 // fits reports whether a result has a summary. In want, "…" stands for any text.
-func fits(r *spec.CheckAttempt, want string) bool {
+func fits(r *check.Attempt, want string) bool {
 	return regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(want), "…", ".*") + "$").MatchString(summary(r))
 }
 
-func wantResult(t *testing.T, r *spec.CheckAttempt, want string) *spec.CheckAttempt {
+func wantResult(t *testing.T, r *check.Attempt, want string) *check.Attempt {
 	t.Helper()
 	if !fits(r, want) {
 		t.Errorf("\n got %s\nwant %s", summary(r), want)
@@ -212,14 +213,14 @@ func wantResult(t *testing.T, r *spec.CheckAttempt, want string) *spec.CheckAtte
 }
 
 // want makes an attempt and compares its summary.
-func (c check) want(t *testing.T, want string) *spec.CheckAttempt {
+func (c testCheck) want(t *testing.T, want string) *check.Attempt {
 	t.Helper()
 	return wantResult(t, c.run(), want)
 }
 
 // wantAtTimeout is like want, for an attempt that lasts until its timeout. On a busy machine a short timeout may pass in an earlier
 // phase, so the attempt is repeated with longer ones.
-func (c check) wantAtTimeout(t *testing.T, want string) (r *spec.CheckAttempt) {
+func (c testCheck) wantAtTimeout(t *testing.T, want string) (r *check.Attempt) {
 	t.Helper()
 	for _, c.Timeout = range []time.Duration{100 * time.Millisecond, time.Second, 4 * time.Second} {
 		r = c.run()
@@ -230,21 +231,21 @@ func (c check) wantAtTimeout(t *testing.T, want string) (r *spec.CheckAttempt) {
 	return wantResult(t, r, want)
 }
 
-func withHTTP(target string, h spec.HTTPCheck) check {
-	return check{target: target, CheckProbe: spec.CheckProbe{HTTP: &h}}
+func withHTTP(target string, h check.HTTP) testCheck {
+	return testCheck{target: target, Probe: check.Probe{HTTP: &h}}
 }
 
-func withDialogue(target string, steps ...spec.QueryResponse) check {
-	return check{target: target, CheckProbe: spec.CheckProbe{TCP: &spec.TCPCheck{QueryResponse: steps}}}
+func withDialogue(target string, steps ...check.QueryResponse) testCheck {
+	return testCheck{target: target, Probe: check.Probe{TCP: &check.TCP{QueryResponse: steps}}}
 }
 
-func withQuery(target string, q spec.DNSCheck) check {
+func withQuery(target string, q check.DNS) testCheck {
 	q.QueryName = cmp.Or(q.QueryName, "www.example.test")
-	return check{target: target, CheckProbe: spec.CheckProbe{DNS: &q}}
+	return testCheck{target: target, Probe: check.Probe{DNS: &q}}
 }
 
 // withTLS returns the check with these settings. A Secret named "tls" gets the keys and values.
-func (c check) withTLS(settings spec.CheckTLS, keysAndValues ...string) check {
+func (c testCheck) withTLS(settings check.TLS, keysAndValues ...string) testCheck {
 	c.TLS, c.secrets = &settings, map[string][]byte{}
 	for i := 0; i < len(keysAndValues); i += 2 {
 		c.TLS.SecretName, c.secrets["tls/"+keysAndValues[i]] = "tls", []byte(keysAndValues[i+1])
@@ -252,7 +253,7 @@ func (c check) withTLS(settings spec.CheckTLS, keysAndValues ...string) check {
 	return c
 }
 
-func (c check) from(node *Handlers) check {
+func (c testCheck) from(node *Handlers) testCheck {
 	c.node = node
 	return c
 }

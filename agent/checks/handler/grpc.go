@@ -17,14 +17,14 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // maxGRPCMessage limits a response, in bytes. A normal one has two.
 const maxGRPCMessage = 4 << 10
 
 func compileGRPC(p *Probe) (runFunc, error) {
-	req := &healthpb.HealthCheckRequest{Service: cmp.Or(p.spec.GRPC, &spec.GRPCCheck{}).Service}
+	req := &healthpb.HealthCheckRequest{Service: cmp.Or(p.spec.GRPC, &check.GRPC{}).Service}
 	return func(a *attempt) error {
 		target := a.target
 		c, err := a.dial(target.Host, target.Port)
@@ -75,15 +75,15 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	case response.GetStatus() == healthpb.HealthCheckResponse_SERVING:
 		return nil
 	case err == nil:
-		return failure(spec.CheckStatusCode, "got %s, want SERVING", response.GetStatus())
+		return failure(check.ReasonStatus, "got %s, want SERVING", response.GetStatus())
 	case a.result.Duration > a.spec.Timeout-10*time.Millisecond: // the server knows the deadline, and may report it first
 		return a.explain("response", context.DeadlineExceeded)
 	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"): // gRPC has no types
 		return errored("the response is too large for muster%s", a.evidence(s.Message()))
 	case s.Code() == codes.Unimplemented:
-		return failure(spec.CheckStatusCode, "the server does not have the service grpc.health.v1.Health")
+		return failure(check.ReasonStatus, "the server does not have the service grpc.health.v1.Health")
 	default:
-		return failure(spec.CheckStatusCode, "got the error %s%s", s.Code(), a.evidence(s.Message()))
+		return failure(check.ReasonStatus, "got the error %s%s", s.Code(), a.evidence(s.Message()))
 	}
 }
 

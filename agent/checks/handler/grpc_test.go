@@ -15,7 +15,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // serveGRPC returns the address of a healthy server whose service "db" is not. It uses TLS unless cfg is nil.
@@ -39,7 +39,7 @@ func TestGRPCReportsHealth(t *testing.T) {
 		for service, want := range map[string]string{
 			"": "ok: SERVING", "db": "Status: got NOT_SERVING, want SERVING", "other": "Status: got the error NotFound: unknown service",
 		} {
-			r := check{target: target, CheckProbe: spec.CheckProbe{GRPC: &spec.GRPCCheck{Service: service}}}.want(t, want)
+			r := testCheck{target: target, Probe: check.Probe{GRPC: &check.GRPC{Service: service}}}.want(t, want)
 			if r.TLS != (cfg != nil) || r.CertificateExpiry.IsZero() != (cfg == nil) || r.Address != "127.0.0.1" {
 				t.Errorf("%s: got %+v", target, r)
 			}
@@ -49,11 +49,11 @@ func TestGRPCReportsHealth(t *testing.T) {
 
 func TestGRPCExplainsErrors(t *testing.T) {
 	t.Parallel()
-	server := func(handle grpc.StreamHandler) check {
+	server := func(handle grpc.StreamHandler) testCheck {
 		s, l := grpc.NewServer(grpc.UnknownServiceHandler(handle)), listen(t, "127.0.0.1")
 		go s.Serve(l)
 		t.Cleanup(s.Stop)
-		return check{target: "grpc://" + l.Addr().String()}
+		return testCheck{target: "grpc://" + l.Addr().String()}
 	}
 	for code, want := range map[codes.Code]string{
 		codes.Unimplemented:     "Status: the server does not have the service grpc.health.v1.Health",
@@ -70,8 +70,8 @@ func TestGRPCExplainsErrors(t *testing.T) {
 		<-s.Context().Done()
 		return s.Context().Err()
 	}).wantAtTimeout(t, "Timeout: response: timed out after …")
-	check{target: "grpc://" + serve(t, says("HTTP/1.1 400 Bad Request\r\n\r\n"))}.want(t, "Status: got the error Unavailable: …")
-	check{target: "grpcs://" + serveGRPC(t, listen(t, "127.0.0.1"), nil)}.want(t, "TLS: handshake: the target does not speak TLS")
+	testCheck{target: "grpc://" + serve(t, says("HTTP/1.1 400 Bad Request\r\n\r\n"))}.want(t, "Status: got the error Unavailable: …")
+	testCheck{target: "grpcs://" + serveGRPC(t, listen(t, "127.0.0.1"), nil)}.want(t, "TLS: handshake: the target does not speak TLS")
 }
 
 // Proxies route by the scheme and the authority of a request.
@@ -91,7 +91,7 @@ func TestGRPCSendsSchemeAndServerName(t *testing.T) {
 			}
 		}
 	}))
-	check{target: "grpcs://" + address}.withTLS(spec.CheckTLS{ServerName: "site.test"}).run()
+	testCheck{target: "grpcs://" + address}.withTLS(check.TLS{ServerName: "site.test"}).run()
 	if got, want := <-seen, "https://"+named("site.test", address)+"/grpc.health.v1.Health/Check"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}

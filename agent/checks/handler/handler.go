@@ -34,20 +34,21 @@ import (
 
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/version"
 )
 
 // handlers has the function that compiles the settings of each handler.
 var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
-	spec.HandlerHTTP: compileHTTP,
-	spec.HandlerTCP:  compileTCP,
-	spec.HandlerDNS:  compileDNS,
-	spec.HandlerICMP: compileICMP,
-	spec.HandlerGRPC: compileGRPC,
-	spec.HandlerExec: compileExec,
+	check.HandlerHTTP: compileHTTP,
+	check.HandlerTCP:  compileTCP,
+	check.HandlerDNS:  compileDNS,
+	check.HandlerICMP: compileICMP,
+	check.HandlerGRPC: compileGRPC,
+	check.HandlerExec: compileExec,
 
-	spec.HandlerWebSocket: compileWebSocket,
+	check.HandlerWebSocket: compileWebSocket,
 }
 
 // runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.
@@ -140,9 +141,9 @@ func New(cfg Config) (h *Handlers, err error) {
 func (h *Handlers) Supported() []spec.CheckHandler {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(handlers)), func(name spec.CheckHandler) bool {
 		switch name {
-		case spec.HandlerExec:
+		case check.HandlerExec:
 			return h.cfg.PluginDir == ""
-		case spec.HandlerICMP:
+		case check.HandlerICMP:
 			return !canPing()
 		}
 		return false
@@ -152,7 +153,7 @@ func (h *Handlers) Supported() []spec.CheckHandler {
 // Probe is the compiled form of a check's settings. It is safe for concurrent use.
 type Probe struct {
 	*Handlers
-	spec    *spec.CheckProbe
+	spec    *check.Probe
 	secrets map[string][]byte
 	tls     tlsSettings
 	run     runFunc
@@ -162,7 +163,7 @@ type Probe struct {
 
 // Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the settings can't be used, for
 // example because a Secret is missing, every attempt is errored and names the cause.
-func (h *Handlers) Compile(name spec.CheckHandler, settings *spec.CheckProbe, secrets map[string][]byte) *Probe {
+func (h *Handlers) Compile(name spec.CheckHandler, settings *check.Probe, secrets map[string][]byte) *Probe {
 	p := &Probe{Handlers: h, spec: settings, secrets: secrets}
 	var err error
 	p.run, err = p.compile(name)
@@ -186,8 +187,8 @@ func (p *Probe) compile(name spec.CheckHandler) (runFunc, error) {
 // attempt is the state of one attempt. A handler fills in the result as it goes.
 type attempt struct {
 	*Probe
-	target *spec.Target
-	result *spec.CheckAttempt
+	target *check.Target
+	result *check.Attempt
 	// ctx ends at the deadline. parent ends only if the attempt is no longer wanted.
 	ctx, parent context.Context
 	// pinned replaces the addresses of the target's host if it is valid.
@@ -210,16 +211,16 @@ type attempt struct {
 }
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
-func (p *Probe) Attempt(ctx context.Context, target *spec.Target) *spec.CheckAttempt {
-	if target.Handler == spec.HandlerExec && p.plugins.Acquire(ctx, 1) == nil { // before the clock starts
+func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attempt {
+	if target.Handler == check.HandlerExec && p.plugins.Acquire(ctx, 1) == nil { // before the clock starts
 		defer p.plugins.Release(1)
 	}
-	r := &spec.CheckAttempt{Time: time.Now()}
+	r := &check.Attempt{Time: time.Now()}
 	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time}
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	if p.spec.Addresses == spec.AllAddresses && !p.usesProxy(target) { // dialProxy explains why that can't work
+	if p.spec.Addresses == check.AllAddresses && !p.usesProxy(target) { // dialProxy explains why that can't work
 		a.probeAll()
 	} else {
 		a.probe()
@@ -244,7 +245,7 @@ func (a *attempt) record(verdict *problem) {
 	r := a.result
 	r.Outcome = verdict.outcome
 	r.Reason = verdict.reason
-	r.Message = excerpt.OneLine(excerpt.Head(verdict.message, spec.MaxCheckMessage))
+	r.Message = excerpt.OneLine(excerpt.Head(verdict.message, check.MaxMessage))
 }
 
 // conclude turns the result of a runFunc into the attempt's outcome.
@@ -269,14 +270,14 @@ func (a *attempt) conclude(err error) *problem {
 	case err != nil:
 		return a.withClientHint(a.explain("response", err))
 	case expires && daysLeft < 0: // a certificate that was not verified
-		return warning(spec.CheckCertificateExpires, "%s expired on %s", certificate, date(expiry))
+		return warning(check.ReasonCertificateExpires, "%s expired on %s", certificate, date(expiry))
 	case expires:
-		return warning(spec.CheckCertificateExpires, "%s expires in %s, on %s",
+		return warning(check.ReasonCertificateExpires, "%s expires in %s, on %s",
 			certificate, english.Plural(int(daysLeft), "day", ""), date(expiry))
 	case a.spec.WarnAfter > 0 && r.Duration-a.resolverWait > a.spec.WarnAfter:
-		return warning(spec.CheckSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
+		return warning(check.ReasonSlow, "took %v, more than %v", r.Duration.Round(time.Millisecond), a.spec.WarnAfter)
 	case a.legacy != "" && a.tls.AllowLegacy == nil:
-		return warning(spec.CheckTLSFailed, "%s", a.legacy)
+		return warning(check.ReasonTLS, "%s", a.legacy)
 	}
 	return &problem{outcome: spec.OutcomeSuccess, message: a.passed}
 }
@@ -309,17 +310,17 @@ func (a *attempt) evidence(text string) string {
 // problem is the outcome of an attempt, with its explanation.
 type problem struct {
 	outcome spec.Outcome
-	reason  spec.CheckReason
+	reason  check.Reason
 	message string
 }
 
 func (p *problem) Error() string { return p.message }
 
-func failure(reason spec.CheckReason, format string, args ...any) *problem {
+func failure(reason check.Reason, format string, args ...any) *problem {
 	return &problem{spec.OutcomeFailure, reason, fmt.Sprintf(format, args...)}
 }
 
-func warning(reason spec.CheckReason, format string, args ...any) *problem {
+func warning(reason check.Reason, format string, args ...any) *problem {
 	return &problem{spec.OutcomeWarning, reason, fmt.Sprintf(format, args...)}
 }
 

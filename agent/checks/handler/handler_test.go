@@ -19,6 +19,7 @@ import (
 	"unicode/utf8"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -33,7 +34,7 @@ func TestEveryHandlerOfAPIIsImplemented(t *testing.T) {
 		}
 	}
 	slices.Sort(inAPI)
-	declared := slices.Sorted(slices.Values(spec.CheckHandlers()))
+	declared := slices.Sorted(slices.Values(check.Handlers()))
 	implemented := slices.Sorted(maps.Keys(handlers))
 	if !slices.Equal(inAPI, declared) || !slices.Equal(inAPI, implemented) {
 		t.Errorf("the API has %v, package spec declares %v, and the table handlers has %v", inAPI, declared, implemented)
@@ -42,12 +43,12 @@ func TestEveryHandlerOfAPIIsImplemented(t *testing.T) {
 
 func TestFaultsOfAgentAreErrored(t *testing.T) {
 	t.Parallel()
-	target := must(spec.ParseTarget("tcp://site.test:1"))
-	p := newNode(Config{}).Compile("newer", &spec.CheckProbe{Timeout: time.Second}, nil)
+	target := must(check.ParseTarget("tcp://site.test:1"))
+	p := newNode(Config{}).Compile("newer", &check.Probe{Timeout: time.Second}, nil)
 	wantResult(t, p.Attempt(t.Context(), &target), `errored: this agent does not have the handler "newer"`)
 	p.run = func(*attempt) error { panic("oops") }
 	wantResult(t, p.Attempt(t.Context(), &target), "errored: the handler has a bug: oops")
-	for _, reason := range []spec.CheckReason{spec.CheckTimeout, spec.CheckDNS, spec.CheckContent} { // a deadline can cause each of them
+	for _, reason := range []check.Reason{check.ReasonTimeout, check.ReasonDNS, check.ReasonContent} { // a deadline can cause each of them
 		p.run = func(a *attempt) error {
 			a.result.Duration = 11 * time.Second
 			return failure(reason, "late")
@@ -56,8 +57,8 @@ func TestFaultsOfAgentAreErrored(t *testing.T) {
 	}
 }
 
-func withSecretHeader(target, value string, h spec.HTTPCheck) check {
-	h.Headers = []spec.CheckHeader{{Name: "X-Key", Secret: &spec.SecretKeyRef{Name: "api", Key: "key"}}}
+func withSecretHeader(target, value string, h check.HTTP) testCheck {
+	h.Headers = []check.Header{{Name: "X-Key", Secret: &check.SecretKeyRef{Name: "api", Key: "key"}}}
 	c := withHTTP(target, h)
 	c.secrets = map[string][]byte{"api/key": []byte(value)}
 	return c
@@ -66,7 +67,7 @@ func withSecretHeader(target, value string, h spec.HTTPCheck) check {
 func TestUnusableHeaderSecretIsErrored(t *testing.T) {
 	t.Parallel()
 	const want = `errored: the Secret api does not exist, or has no valid header value in its key "key"`
-	c := withSecretHeader("http://"+closedPort(t), "two\r\nlines", spec.HTTPCheck{})
+	c := withSecretHeader("http://"+closedPort(t), "two\r\nlines", check.HTTP{})
 	c.want(t, want)
 	c.secrets = nil
 	c.want(t, want)
@@ -96,24 +97,24 @@ func TestResultHasNoSecretThatTargetRepeats(t *testing.T) {
 				says(strings.ReplaceAll(response, "KEY", r.Header.Get("X-Key")))(c)
 			}
 		})
-		h := spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"{"}, JSON: []spec.JSONAssertion{{Path: ".a", Equals: new("b")}}}
+		h := check.HTTP{FailIfBodyNotMatchesRegexp: []string{"{"}, JSON: []check.JSONAssertion{{Path: ".a", Equals: new("b")}}}
 		if r := withSecretHeader(target, secret, h).run(); r.Outcome != spec.OutcomeFailure || strings.Contains(fmt.Sprint(r), secret) {
 			t.Errorf("%q: got %s", response, summary(r))
 		}
-		h.Headers = []spec.CheckHeader{{Name: "X-Key", Value: secret}}
+		h.Headers = []check.Header{{Name: "X-Key", Value: secret}}
 		if r := withHTTP(target, h).run(); !strings.Contains(r.Message, secret) {
 			t.Errorf("%q: without a Secret, got no evidence: %s", response, summary(r))
 		}
 	}
 	withDialogue("tls://"+serve(t, overTLS(siteTLS, says("for your eyes\n"))), step{Expect: "^220"}).
-		withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).want(t, "Content: no complete line matches `^220`")
+		withTLS(check.TLS{}, "ca.crt", testCA.certPEM()).want(t, "Content: no complete line matches `^220`")
 }
 
 func TestMessageIsOneShortLine(t *testing.T) {
 	t.Parallel()
 	target := "tcp://" + serve(t, says("x\x1b\r\u202e\xff"+strings.Repeat("€", 1000)))
 	m := withDialogue(target, step{Expect: strings.Repeat("𝄞", 1000)}).want(t, "Content: …").Message
-	if len(m) > spec.MaxCheckMessage || !utf8.ValidString(m) || strings.ContainsAny(m, "\x1b\r\u202e") {
+	if len(m) > check.MaxMessage || !utf8.ValidString(m) || strings.ContainsAny(m, "\x1b\r\u202e") {
 		t.Errorf("got %d bytes: %q", len(m), m)
 	}
 	m = withDialogue(target, step{Expect: "y"}).want(t, "Content: …€").Message
@@ -129,19 +130,21 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // finalizers would close leaked sockets
 	descriptors := func() int { return len(must(os.ReadDir("/proc/self/fd"))) }
 	goroutines, open := runtime.NumGoroutine(), descriptors()
-	body := spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"end"}}
+	body := check.HTTP{FailIfBodyNotMatchesRegexp: []string{"end"}}
 	// The race detector makes sync.Pool drop a quarter of its items, so package regexp allocates 32 KiB for every fourth line.
 	build, _ := debug.ReadBuildInfo()
 	isRaced := slices.Contains(build.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 	t.Run("attempts", func(t *testing.T) {
-		web := func(server func(net.Conn)) check { return withHTTP("http://"+serve(t, server), body) }
-		lines := func(server func(net.Conn)) check { return withDialogue("tcp://"+serve(t, server), step{Expect: "end"}) }
-		frames := func(server func(net.Conn)) check {
+		web := func(server func(net.Conn)) testCheck { return withHTTP("http://"+serve(t, server), body) }
+		lines := func(server func(net.Conn)) testCheck {
+			return withDialogue("tcp://"+serve(t, server), step{Expect: "end"})
+		}
+		frames := func(server func(net.Conn)) testCheck {
 			return withMessages("ws://"+serve(t, answersUpgrade(switching+"\r\n", server)), message{Expect: "end"})
 		}
 		const large, cut = "errored: response: the header is larger than muster's limit of 64 KiB", "errored: `end` is undecided…"
 		for _, tc := range []struct {
-			check
+			testCheck
 			want string
 		}{
 			{web(repeats(okHeader, "Name: value\r\n")), large},
@@ -150,19 +153,19 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			{web(repeats(okHeader+"\r\n", "x")), cut},
 			{web(repeats(okHeader+"Transfer-Encoding: chunked\r\n\r\n", "10\r\n0123456789abcdef\r\n")), cut},
 			{web(repeats("HTTP/1.1 302 Found\r\nLocation: /\r\n\r\n", "x")), "Status: more than 20 redirects"},
-			{check{target: "https://" + serve(t, overTLS(siteTLS, repeats(okHeader+"\r\n", "x")))}, "ok: status 200"},
+			{testCheck{target: "https://" + serve(t, overTLS(siteTLS, repeats(okHeader+"\r\n", "x")))}, "ok: status 200"},
 			{withMessages("ws://" + serve(t, repeats(switching, "Name: value\r\n"))), large},
 			{frames(repeats("", frame(textFrame, "some text"))), cut},
 			{frames(repeats(frame(firstFragment, ""), frame(0, "some text"))), cut},
 			{lines(repeats("", "x")), "errored: …only the first 64 KiB"},
 			{lines(repeats("", "\n")), "errored: …only the first 64 KiB"},
-			{check{target: "tcp://" + serve(t, repeats("", "x"))}, "ok: connected"},
-			{check{target: "tls://" + serve(t, repeats("", "x"))}, "TLS: handshake: the target does not speak TLS"},
-			{check{target: "grpc://" + serve(t, repeats("", "x"))}, "Status: got the error Unavailable…"},
+			{testCheck{target: "tcp://" + serve(t, repeats("", "x"))}, "ok: connected"},
+			{testCheck{target: "tls://" + serve(t, repeats("", "x"))}, "TLS: handshake: the target does not speak TLS"},
+			{testCheck{target: "grpc://" + serve(t, repeats("", "x"))}, "Status: got the error Unavailable…"},
 		} {
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			tc.check.want(t, tc.want)
+			tc.testCheck.want(t, tc.want)
 			runtime.ReadMemStats(&after)
 			if after.TotalAlloc-before.TotalAlloc > 16*maxBody && !isRaced {
 				t.Errorf("%s: allocated %d bytes", tc.want, after.TotalAlloc-before.TotalAlloc)
@@ -172,7 +175,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 		// These targets never close a connection.
 		var slow sync.WaitGroup
 		silent, began := serve(t, hangs(t, "")), time.Now()
-		for want, c := range map[string]check{
+		for want, c := range map[string]testCheck{
 			"ok: connected": {target: "tcp://" + silent},
 			"Timeout: handshake: timed out after …":   {target: "tls://" + silent},
 			"Timeout: response: timed out after …":    {target: "grpc://" + silent},
@@ -197,7 +200,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 			stacks := make([]byte, 1<<17)
 			return !client.Match(stacks[:runtime.Stack(stacks, true)])
 		})
-		for _, c := range append(healthyChecks(t, "127.0.0.1"), check{target: "icmp://site.test"}) {
+		for _, c := range append(healthyChecks(t, "127.0.0.1"), testCheck{target: "icmp://site.test"}) {
 			c.want(t, "ok: …")
 		}
 	})
@@ -218,7 +221,7 @@ func TestCanceledAttemptEndsEarly(t *testing.T) {
 			c = withQuery("dns://"+serveUDP(t, "127.0.0.1", func([]byte) [][]byte {
 				cancel()
 				return nil
-			}), spec.DNSCheck{})
+			}), check.DNS{})
 		}
 		began := time.Now()
 		c.compile()(ctx)
@@ -232,9 +235,9 @@ func TestCanceledAttemptEndsEarly(t *testing.T) {
 func TestOnlyLargeBodiesWaitForMemory(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{})
-	sized := func(n int) check {
+	sized := func(n int) testCheck {
 		target := "http://" + serveHTTP(t, nil, page(strings.Repeat("x", n)))
-		return withHTTP(target, spec.HTTPCheck{FailIfBodyMatchesRegexp: []string{"y"}}).from(node)
+		return withHTTP(target, check.HTTP{FailIfBodyMatchesRegexp: []string{"y"}}).from(node)
 	}
 	node.largeBodies.TryAcquire(maxLargeBodies)
 	sized(smallBody-1).want(t, "ok: status 200")

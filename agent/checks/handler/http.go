@@ -17,7 +17,7 @@ import (
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/jsonassert"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // maxRedirects is the limit of browsers.
@@ -36,7 +36,7 @@ var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
 
 // httpProbe uses http.Transport only for HTTP/2, because its pool and goroutines would double the cost of an attempt.
 type httpProbe struct {
-	*spec.HTTPCheck
+	*check.HTTP
 	// header is for the target's own host. The other hosts of redirects get defaultHeader.
 	header http.Header
 	json   []*jsonassert.Assertion
@@ -46,12 +46,12 @@ type httpProbe struct {
 	protocol string
 	// Each of these has the forbidden patterns, and then the required ones.
 	bodyPatterns, headerPatterns []*regexp.Regexp
-	headerMatches                []spec.HeaderMatch
+	headerMatches                []check.HeaderMatch
 }
 
 // hop is one request of an attempt.
 type hop struct {
-	spec.Target
+	check.Target
 	method, body string
 	// own is true for the target's host and port, and for its host after an upgrade to HTTPS.
 	own bool
@@ -59,7 +59,7 @@ type hop struct {
 }
 
 func compileHTTP(p *Probe) (_ runFunc, err error) {
-	h := &httpProbe{HTTPCheck: p.spec.HTTP.WithDefaults(), protocol: "http/1.1"}
+	h := &httpProbe{HTTP: p.spec.HTTP.WithDefaults(), protocol: "http/1.1"}
 	p.fastPath = h.Version != "2"
 	if h.Version == "2" {
 		h.protocol = "h2"
@@ -85,7 +85,7 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 }
 
 // compileHeaders returns a check's headers with the values of their Secrets, and the default headers.
-func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) {
+func (p *Probe) compileHeaders(headers []check.Header) (http.Header, error) {
 	if len(headers) == 0 {
 		return defaultHeader, nil
 	}
@@ -94,12 +94,12 @@ func (p *Probe) compileHeaders(headers []spec.CheckHeader) (http.Header, error) 
 		if ref := header.Secret; ref != nil {
 			value, exists := p.secrets[ref.String()]
 			header.Value = strings.TrimSpace(string(value))
-			if !exists || !spec.IsHeaderValue(header.Value) {
+			if !exists || !check.IsHeaderValue(header.Value) {
 				return nil, fmt.Errorf("the Secret %s does not exist, or has no valid header value in its key %q", ref.Name, ref.Key)
 			}
 		}
 		if strings.EqualFold(header.Name, "Host") {
-			header.Value = spec.ASCIIHost(header.Value)
+			header.Value = check.ASCIIHost(header.Value)
 		}
 		compiled.Add(header.Name, header.Value)
 	}
@@ -131,7 +131,7 @@ func (h *httpProbe) run(a *attempt) error {
 		at = next
 		a.redirectedTo = excerpt.Head(at.URL.Scheme+"://"+at.URL.Host, 128)
 	}
-	return failure(spec.CheckStatusCode, "more than %d redirects", maxRedirects)
+	return failure(check.ReasonStatus, "more than %d redirects", maxRedirects)
 }
 
 // exchange sends one request. It returns the next one if the response is a redirect, and otherwise judges the response.
@@ -192,7 +192,7 @@ func sendBuffered(c *conn, send func(io.Writer) error) error {
 // suggestVersion adds a hint if the target refuses the protocol in the handshake, or ignores the offer and closes without a response.
 func (h *httpProbe) suggestVersion(a *attempt, c *conn, err error) error {
 	p := a.explain("response", err)
-	ignoresOffer := c.lacksProtocol() && p.reason == spec.CheckRefused && a.result.HTTPVersion == 0
+	ignoresOffer := c.lacksProtocol() && p.reason == check.ReasonRefused && a.result.HTTPVersion == 0
 	if ignoresOffer || strings.Contains(p.message, "no application protocol") {
 		return failure(p.reason, "%s (muster offered only %s: see http.version)", p.message, h.protocol)
 	}
@@ -231,13 +231,13 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 	u, err := from.URL.Parse(oddInURL.ReplaceAllStringFunc(location, escapeOnce))
 	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
 	if !isHTTP || u.Hostname() == "" {
-		return nil, failure(spec.CheckContent, "the redirect has no valid URL%s", a.evidence(location))
+		return nil, failure(check.ReasonContent, "the redirect has no valid URL%s", a.evidence(location))
 	}
 	u.User = nil
 	// The query of a redirect may be much longer than ParseTarget allows.
 	to := *from
-	if to.Target, err = spec.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
-		return nil, failure(spec.CheckContent, "the redirect has no valid host%s", a.evidence(location))
+	if to.Target, err = check.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
+		return nil, failure(check.ReasonContent, "the redirect has no valid host%s", a.evidence(location))
 	}
 	u.Host = to.URL.Host // in Punycode
 	to.URL = u
@@ -271,7 +271,7 @@ func (h *httpProbe) judge(a *attempt, c *conn, resp *http.Response) error {
 	}
 	needsTLS := h.FailIfNotSSL || h.Version == "2"
 	if needsTLS && !a.result.TLS {
-		return failure(spec.CheckTLSFailed, "the last response came without TLS")
+		return failure(check.ReasonTLS, "the last response came without TLS")
 	}
 	if err := h.judgeHeader(a, resp.Header); err != nil {
 		return err
@@ -293,11 +293,11 @@ func (h *httpProbe) judgeHeader(a *attempt, header http.Header) error {
 		switch {
 		case values == nil && match.AllowMissing:
 		case values == nil:
-			return failure(spec.CheckContent, "the header %s is missing, and allowMissing is not set", match.Header)
+			return failure(check.ReasonContent, "the header %s is missing, and allowMissing is not set", match.Header)
 		case isForbidden && at >= 0:
-			return failure(spec.CheckContent, "the header %s matches %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
+			return failure(check.ReasonContent, "the header %s matches %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
 		case !isForbidden && at < 0:
-			return failure(spec.CheckContent, "the header %s does not match %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
+			return failure(check.ReasonContent, "the header %s does not match %#.100q%s", match.Header, match.Regexp, a.evidence(seen))
 		}
 	}
 	return nil

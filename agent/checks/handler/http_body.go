@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -140,7 +140,7 @@ func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
 		start, _ = io.ReadAll(io.LimitReader(body, 1<<10)) // a part is enough
 	}
 	text := decodeText(string(start), resp.Header, true).text
-	return failure(spec.CheckStatusCode, "got %d, want %s%s", resp.StatusCode, want, a.textEvidence(text))
+	return failure(check.ReasonStatus, "got %d, want %s%s", resp.StatusCode, want, a.textEvidence(text))
 }
 
 // decompress undoes the codings of a body. A target uses them if the check sends Accept-Encoding, and some use them unasked.

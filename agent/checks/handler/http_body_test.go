@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const undecidedAtBound = "errored: … is undecided: muster reads a body only up to 1 MiB, and until the timeout"
@@ -63,7 +63,7 @@ func TestBodyThatBreaksOffFails(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, h := range []spec.HTTPCheck{{}, requiring("start"), forbidding("error")} {
+			for _, h := range []check.HTTP{{}, requiring("start"), forbidding("error")} {
 				withHTTP("http://"+serve(t, server), h).want(t, "Refused: body: …")
 			}
 		})
@@ -73,7 +73,7 @@ func TestBodyThatBreaksOffFails(t *testing.T) {
 func TestBodyThatStallsFails(t *testing.T) {
 	t.Parallel()
 	for _, response := range []string{withLength(9), withLength(9) + "start", chunkedHeader + "\r\n" + chunk("start"), okHeader + "\r\n"} {
-		for _, h := range []spec.HTTPCheck{{}, requiring("start")} {
+		for _, h := range []check.HTTP{{}, requiring("start")} {
 			withHTTP("http://"+serve(t, idles(response)), h).wantAtTimeout(t, "Timeout: body: timed out after …")
 		}
 	}
@@ -81,7 +81,7 @@ func TestBodyThatStallsFails(t *testing.T) {
 
 func TestDownloadThatStallsLateFails(t *testing.T) {
 	t.Parallel()
-	c := check{target: "http://" + serve(t, func(c net.Conn) {
+	c := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		c.SetWriteDeadline(time.Now().Add(2200 * time.Millisecond))
 		trickles(withLength(maxBody), "tick")(c)
 		drain(c)
@@ -92,7 +92,7 @@ func TestDownloadThatStallsLateFails(t *testing.T) {
 
 func TestDownloadWithLongSteadyPausesPasses(t *testing.T) {
 	t.Parallel()
-	c := check{target: "http://" + serve(t, func(c net.Conn) {
+	c := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		for _, err := io.WriteString(c, withLength(maxBody)); err == nil; time.Sleep(2200 * time.Millisecond) {
 			_, err = io.WriteString(c, "tick")
 		}
@@ -104,7 +104,7 @@ func TestDownloadWithLongSteadyPausesPasses(t *testing.T) {
 // At a period of 1 s, a wait for the close would let each vote expire before the next one.
 func TestAttemptAtStreamEndsAtTimeout(t *testing.T) {
 	t.Parallel()
-	c := check{target: "http://" + serve(t, trickles(chunkedHeader+"\r\n", chunk("tick")))}
+	c := testCheck{target: "http://" + serve(t, trickles(chunkedHeader+"\r\n", chunk("tick")))}
 	c.Timeout = time.Second
 	r := c.want(t, status200)
 	if took := time.Since(r.Time); took >= c.Timeout+closeWait {
@@ -126,7 +126,7 @@ func TestBodyThatKeepsArrivingPassesUnlessAssertionIsOpen(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			target := "http://" + serve(t, server)
-			check{target: target}.wantAtTimeout(t, status200)
+			testCheck{target: target}.wantAtTimeout(t, status200)
 			withHTTP(target, requiring("tick")).wantAtTimeout(t, status200)
 			withHTTP(target, forbidding("error")).wantAtTimeout(t, undecidedAtBound)
 			withHTTP(target, forbidding("error", "tick")).wantAtTimeout(t, "Content: the body matches `tick`: tick…")
@@ -136,7 +136,7 @@ func TestBodyThatKeepsArrivingPassesUnlessAssertionIsOpen(t *testing.T) {
 
 func TestOnlyBodyWithEndCountsForDuration(t *testing.T) {
 	t.Parallel()
-	late := check{target: "http://" + serve(t, func(c net.Conn) {
+	late := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		io.WriteString(c, chunkedHeader+"\r\n")
 		time.Sleep(100 * time.Millisecond)
 		io.WriteString(c, chunk("late")+chunk(""))
@@ -144,7 +144,7 @@ func TestOnlyBodyWithEndCountsForDuration(t *testing.T) {
 	late.WarnAfter = 90 * time.Millisecond
 	late.want(t, "warning Slow: …")
 
-	r := check{target: "http://" + serve(t, idles(chunkedHeader+"Content-Type: text/event-stream\r\n\r\n"))}.want(t, status200)
+	r := testCheck{target: "http://" + serve(t, idles(chunkedHeader+"Content-Type: text/event-stream\r\n\r\n"))}.want(t, status200)
 	if took := time.Since(r.Time); took-r.Duration < streamWait || took > patience/2 {
 		t.Errorf("listened to a stream for %v, and reported %v", took, r.Duration)
 	}
@@ -158,7 +158,7 @@ func TestResponseWithoutBodyIsComplete(t *testing.T) {
 	}{{"HEAD", 200, 9}, {"GET", 204, 9}, {"GET", 304, 9}, {"GET", 200, 0}} {
 		for _, coding := range []string{"gzip", "br"} {
 			response := fmt.Sprintf("HTTP/1.1 %d\r\nContent-Length: %d\r\nContent-Encoding: %s\r\n\r\n", tc.code, tc.length, coding)
-			h := spec.HTTPCheck{Method: tc.method, ValidStatusCodes: []int32{tc.code}, FailIfBodyMatchesRegexp: []string{"."}}
+			h := check.HTTP{Method: tc.method, ValidStatusCodes: []int32{tc.code}, FailIfBodyMatchesRegexp: []string{"."}}
 			withHTTP("http://"+serve(t, idles(response)), h).want(t, "ok: …")
 		}
 	}
@@ -168,7 +168,7 @@ func TestOnlyOpenAssertionsAreErroredAtSizeLimit(t *testing.T) {
 	t.Parallel()
 	whole := okHeader + "\r\nstart" + strings.Repeat(" ", maxBody-len("startend")) + "end"
 	for _, tc := range []struct {
-		spec.HTTPCheck
+		check.HTTP
 		rest, want string
 	}{
 		{forbidding("Fatal error"), "", status200},
@@ -181,9 +181,9 @@ func TestOnlyOpenAssertionsAreErroredAtSizeLimit(t *testing.T) {
 		{requiring(`start\b`, "end"), "less", status200},
 		{forbidding("^error", "^error$"), "less", status200},
 		{requiring("^ok$"), "less", "Content: the body does not match…"},
-		{spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".a"}}}, "less", undecidedAtBound},
+		{check.HTTP{JSON: []check.JSONAssertion{{Path: ".a"}}}, "less", undecidedAtBound},
 	} {
-		answered(t, whole+tc.rest, tc.HTTPCheck).want(t, tc.want)
+		answered(t, whole+tc.rest, tc.HTTP).want(t, tc.want)
 	}
 }
 
@@ -208,7 +208,7 @@ func TestHTTPUndoesCodingsOrIsErrored(t *testing.T) {
 	} {
 		response := okHeader + "Content-Encoding: " + tc.coding + "\r\n\r\n" + tc.body
 		answered(t, response, forbidding("^error$")).want(t, tc.want)
-		answered(t, response, spec.HTTPCheck{}).want(t, status200)
+		answered(t, response, check.HTTP{}).want(t, status200)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestWrongStatusShowsStartOfBody(t *testing.T) {
 		"Content-Encoding: br\r\n\r\npacked":                "",
 		"\r\n\x89PNG\r\n\x1a\n\x00":                         "",
 	} {
-		r := check{target: "http://" + serve(t, idles("HTTP/1.1 503 Busy\r\n"+rest))}.want(t, "Status: got 503, want 2xx"+want)
+		r := testCheck{target: "http://" + serve(t, idles("HTTP/1.1 503 Busy\r\n"+rest))}.want(t, "Status: got 503, want 2xx"+want)
 		if took := time.Since(r.Time); took > patience/2 {
 			t.Errorf("waited %v for the body", took)
 		}

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -39,7 +39,7 @@ func (at *hop) storeCookies(req *http.Request, lines []string) {
 		pair, attributes, _ := strings.Cut(line, ";")
 		name, value, hasName := strings.Cut(pair, "=")
 		cookie, err := http.ParseSetCookie("name=;" + attributes)
-		if err != nil || !hasName || !spec.IsHeaderValue(pair) {
+		if err != nil || !hasName || !check.IsHeaderValue(pair) {
 			continue
 		}
 		cookie.Name = strings.TrimSpace(name)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -38,7 +39,7 @@ func TestHTTPReturnsCookiesUnchanged(t *testing.T) {
 		"a=b\x01c":              "own=1",
 	} {
 		h := requiring("^" + regexp.QuoteMeta(want) + "$")
-		h.Headers = []spec.CheckHeader{{Name: "Cookie", Value: "own=1"}, {Name: "Host", Value: "www.site.test"}}
+		h.Headers = []check.Header{{Name: "Cookie", Value: "own=1"}, {Name: "Host", Value: "www.site.test"}}
 		withHTTP(serveRedirect(t, "/next", set, echo), h).want(t, status200)
 	}
 }
@@ -56,33 +57,33 @@ func TestHTTPFollowsLocationsWithoutEscapes(t *testing.T) {
 func TestMessagesShowNoCookies(t *testing.T) {
 	t.Parallel()
 	const cookie = "session=opensesame/4711"
-	own := []spec.CheckHeader{{Name: "Cookie", Value: cookie}}
-	var checks []check
+	own := []check.Header{{Name: "Cookie", Value: cookie}}
+	var checks []testCheck
 	for _, body := range []string{"you sent " + cookie, "session%3Dopensesame%2F4711", strings.Repeat(".", 250) + "opensesame"} {
 		refuse := func(w http.ResponseWriter, _ *http.Request) { http.Error(w, body, http.StatusForbidden) }
 		socket := withMessages("ws://" + serveHTTP(t, nil, refuse))
 		socket.WebSocket.Headers = own
-		checks = append(checks, socket, check{target: serveRedirect(t, "/next", cookie, refuse)},
-			withHTTP("http://"+serveHTTP(t, nil, refuse), spec.HTTPCheck{Headers: own}),
+		checks = append(checks, socket, testCheck{target: serveRedirect(t, "/next", cookie, refuse)},
+			withHTTP("http://"+serveHTTP(t, nil, refuse), check.HTTP{Headers: own}),
 			answered(t, okHeader+"Set-Cookie: "+cookie+"\r\n\r\n"+body, forbidding("o.e")))
 	}
 	checks = append(checks, answered(t, "Set-Cookie: "+cookie+"\r\n", requiring("x")),
 		answered(t, okHeader+"\r\nSet-Cookie: "+cookie, requiring("x")),
 		withHTTP(serveRedirect(t, "/next", cookie, page(`{"a": "opensesame"}`)),
-			spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".a", Equals: new("b")}}}))
+			check.HTTP{JSON: []check.JSONAssertion{{Path: ".a", Equals: new("b")}}}))
 	for _, c := range checks {
 		if r := c.run(); r.Outcome != spec.OutcomeFailure || strings.Contains(r.Message, "open") {
 			t.Errorf("got %s", summary(r))
 		}
 	}
 	answered(t, "HTTP/1.1 403 No\r\nSet-Cookie: "+cookie+"\r\nSet-Cookie: n=42\r\n\r\nthe session opensesame with n=42 is over",
-		spec.HTTPCheck{}).want(t, "Status: got 403, want 2xx: the session * with n* is over")
+		check.HTTP{}).want(t, "Status: got 403, want 2xx: the session * with n* is over")
 }
 
 func TestCookieWithURLDoesNotHideHost(t *testing.T) {
 	t.Parallel()
 	end := "https://" + named("www.site.test", closedPort(t))
-	check{target: "http://" + named("site.test", serveRedirect(t, end, "back="+strings.TrimRight(end, "0123456789"), nil))}.
+	testCheck{target: "http://" + named("site.test", serveRedirect(t, end, "back="+strings.TrimRight(end, "0123456789"), nil))}.
 		want(t, "Refused: … (after a redirect to "+end+")")
 }
 
@@ -98,7 +99,7 @@ func TestEvidenceAndHostOfRedirectShareOneLimit(t *testing.T) {
 
 func TestHiddenCookiesDoNotLengthenEvidence(t *testing.T) {
 	t.Parallel()
-	r := answered(t, "HTTP/1.1 403 No\r\n\r\n"+strings.Repeat("cookie:\n", 50), spec.HTTPCheck{}).run()
+	r := answered(t, "HTTP/1.1 403 No\r\n\r\n"+strings.Repeat("cookie:\n", 50), check.HTTP{}).run()
 	if _, evidence, _ := strings.Cut(r.Message, ": "); len(evidence) > 256 {
 		t.Errorf("got %d bytes of evidence", len(evidence))
 	}

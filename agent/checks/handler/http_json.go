@@ -5,10 +5,10 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/internal/jsonassert"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
-func compileJSON(assertions []spec.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
+func compileJSON(assertions []check.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
 	for i, assertion := range assertions {
 		next, errs := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), assertion)
 		if len(errs) > 0 { // an earlier build has stored the check
@@ -30,11 +30,11 @@ func (h *httpProbe) judgeJSON(a *attempt, body string) error {
 	}
 	document, valid := jsonassert.Parse(body)
 	if !valid {
-		return failure(spec.CheckContent, "the body is not JSON%s", a.textEvidence(body))
+		return failure(check.ReasonContent, "the body is not JSON%s", a.textEvidence(body))
 	}
 	for i := 0; i < len(h.json) && a.mayJudge(); i++ {
 		if violation, seen := h.json[i].Judge(document, jsonassert.Budget{Remains: a.mayJudge, Match: a.match}); violation != "" {
-			return failure(spec.CheckContent, "%s%s", violation, a.evidence(seen))
+			return failure(check.ReasonContent, "%s%s", violation, a.evidence(seen))
 		}
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // dialHTTP connects to the host of a request, through the proxy unless it is nil. It returns the function that sends the request.
@@ -39,7 +39,7 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	a.result.Address = ""
 	a.result.TLS = false
-	if a.spec.Addresses == spec.AllAddresses || len(a.spec.Nameservers) > 0 {
+	if a.spec.Addresses == check.AllAddresses || len(a.spec.Nameservers) > 0 {
 		return nil, errored("a proxy ignores addresses and dnsConfig: add the target to the agent's --check-no-proxy")
 	}
 	// The proxy resolves the name again, and may know names that the node does not. So this check is only a best effort.
@@ -73,7 +73,7 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 }
 
 // usesProxy reports whether the first request to a target goes through the proxy.
-func (h *Handlers) usesProxy(target *spec.Target) bool {
+func (h *Handlers) usesProxy(target *check.Target) bool {
 	u := target.URL
 	proxy, _ := h.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host}) // nil for other schemes
 	return proxy != nil
@@ -109,7 +109,7 @@ func (a *attempt) tunnel(proxy *url.URL, host string, port int) (*conn, error) {
 	case err != nil:
 		return nil, errored("the proxy of --check-proxy: %v", a.explain("response", err))
 	case resp.StatusCode >= 500:
-		return nil, failure(spec.CheckUnreachable, "connect: the proxy responds with status %d", resp.StatusCode)
+		return nil, failure(check.ReasonUnreachable, "connect: the proxy responds with status %d", resp.StatusCode)
 	}
 	return nil, errored("the proxy of --check-proxy refuses with status %d", resp.StatusCode)
 }

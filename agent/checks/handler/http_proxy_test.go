@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // serveProxy returns the address of a proxy that passes all requests to one server. It sends each request's line and credentials to seen.
@@ -48,8 +48,8 @@ func TestProxyCarriesRequestsAndTunnels(t *testing.T) {
 		seen := make(chan string, 1)
 		proxy := url.URL{Scheme: "http", User: url.UserPassword("me", "p@ss"), Host: serveProxy(t, tc.server, seen)}
 		node := newNode(Config{Proxy: proxy.String(), Allow: []string{}}) // the proxy is exempt from the rules
-		r := withHTTP(tc.target, spec.HTTPCheck{
-			Headers: []spec.CheckHeader{{Name: "X-Key", Value: "key"}}, FailIfBodyNotMatchesRegexp: []string{"^key,$"},
+		r := withHTTP(tc.target, check.HTTP{
+			Headers: []check.Header{{Name: "X-Key", Value: "key"}}, FailIfBodyNotMatchesRegexp: []string{"^key,$"},
 		}).from(node).want(t, "ok: status 200")
 		if t.Failed() {
 			return
@@ -74,25 +74,25 @@ func TestProxyFaultsAreErroredAndTargetFaultsAreNot(t *testing.T) {
 		{"https", status("503"), "Unreachable: connect: the proxy responds with status 503"},
 		{"http", status("502"), "Status: got 502, want 2xx"},
 	} {
-		check{target: tc.scheme + "://site.test"}.from(via(tc.proxy)).want(t, tc.want)
+		testCheck{target: tc.scheme + "://site.test"}.from(via(tc.proxy)).want(t, tc.want)
 	}
-	check{target: "https://site.test"}.from(via(serve(t, drain))).wantAtTimeout(t, "Timeout: connect through the proxy: timed out after …")
+	testCheck{target: "https://site.test"}.from(via(serve(t, drain))).wantAtTimeout(t, "Timeout: connect through the proxy: timed out after …")
 	tunnel := serveProxy(t, serve(t, overTLS(siteTLS, says("HTTP/1.1 407 X\r\n\r\n"))), make(chan string, 1))
-	check{target: "https://site.test"}.from(via(tunnel)).want(t, "Status: got 407, want 2xx")
+	testCheck{target: "https://site.test"}.from(via(tunnel)).want(t, "Status: got 407, want 2xx")
 }
 
 func TestHeadersFromProxyAreLimited(t *testing.T) {
 	t.Parallel()
 	proxy := serve(t, says(okHeader+strings.Repeat("Name: value\r\n", maxHeader/10)+"\r\n"))
 	node := newNode(Config{Proxy: "http://" + proxy})
-	check{target: "https://site.test"}.from(node).want(t, "errored: the proxy of --check-proxy: response: …")
-	check{target: "http://site.test"}.from(node).want(t, "errored: response: the header is larger than muster's limit of 64 KiB")
+	testCheck{target: "https://site.test"}.from(node).want(t, "errored: the proxy of --check-proxy: response: …")
+	testCheck{target: "http://site.test"}.from(node).want(t, "errored: response: the header is larger than muster's limit of 64 KiB")
 }
 
 func TestProxyWorksWhileNodesNameServerIsSilent(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{Proxy: "http://" + serve(t, says("HTTP/1.1 200 OK\r\n\r\n"))})
-	check{target: "http://silent.test"}.from(node).wantAtTimeout(t, "ok: status 200")
+	testCheck{target: "http://silent.test"}.from(node).wantAtTimeout(t, "ok: status 200")
 }
 
 func TestProxyGetsNoRequestForDeniedHost(t *testing.T) {
@@ -100,11 +100,11 @@ func TestProxyGetsNoRequestForDeniedHost(t *testing.T) {
 	proxy := serve(t, func(net.Conn) { t.Error("the proxy got a connection") })
 	node := newNode(Config{Proxy: "http://" + proxy, Allow: []string{"127.0.0.1"}})
 	for _, scheme := range []string{"http", "https"} {
-		check{target: scheme + "://second.test"}.from(node).want(t, "denied: 127.0.0.2 is denied…")
-		check{target: scheme + "://169.254.0.1"}.from(node).want(t, "denied: 169.254.0.1 is denied…")
-		check{target: scheme + "://192.2"}.from(node).want(t, "errored: the host is neither a name nor an IP address in standard form")
+		testCheck{target: scheme + "://second.test"}.from(node).want(t, "denied: 127.0.0.2 is denied…")
+		testCheck{target: scheme + "://169.254.0.1"}.from(node).want(t, "denied: 169.254.0.1 is denied…")
+		testCheck{target: scheme + "://192.2"}.from(node).want(t, "errored: the host is neither a name nor an IP address in standard form")
 	}
-	withHTTP("http://site.test", spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Host", Value: "second.test"}}}).from(node).
+	withHTTP("http://site.test", check.HTTP{Headers: []check.Header{{Name: "Host", Value: "second.test"}}}).from(node).
 		want(t, "errored: a Host header needs https:// with a proxy…")
 }
 
@@ -112,9 +112,9 @@ func TestProxyIsSkippedForExceptionsAndOtherHandlers(t *testing.T) {
 	t.Parallel()
 	address := serve(t, says("HTTP/1.1 407 X\r\n\r\n"))
 	node := newNode(Config{Proxy: "http://" + closedPort(t), NoProxy: []string{"site.test"}})
-	check{target: "http://" + named("www.site.test", address)}.from(node).want(t, "Status: got 407, want 2xx…")
-	check{target: "http://" + named("other.test", address)}.from(node).want(t, "errored: the proxy…")
-	check{target: "tcp://" + named("other.test", address)}.from(node).want(t, "ok: connected")
+	testCheck{target: "http://" + named("www.site.test", address)}.from(node).want(t, "Status: got 407, want 2xx…")
+	testCheck{target: "http://" + named("other.test", address)}.from(node).want(t, "errored: the proxy…")
+	testCheck{target: "tcp://" + named("other.test", address)}.from(node).want(t, "ok: connected")
 }
 
 func TestProxyVariablesAreIgnored(t *testing.T) {
@@ -125,6 +125,6 @@ func TestProxyVariablesAreIgnored(t *testing.T) {
 	t.Setenv("HTTPS_PROXY", "http://"+closedPort(t))
 	t.Setenv("NO_PROXY", "")
 	t.Setenv("no_proxy", "")
-	check{target: "http://" + named("site.test", serveHTTP(t, nil, page("")))}.want(t, "ok: status 200")
-	check{target: "grpc://" + named("site.test", serveGRPC(t, listen(t, "127.0.0.1"), nil))}.want(t, "ok: SERVING")
+	testCheck{target: "http://" + named("site.test", serveHTTP(t, nil, page("")))}.want(t, "ok: status 200")
+	testCheck{target: "grpc://" + named("site.test", serveGRPC(t, listen(t, "127.0.0.1"), nil))}.want(t, "ok: SERVING")
 }

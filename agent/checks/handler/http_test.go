@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 func TestHTTPJudgesStatus(t *testing.T) {
@@ -33,7 +33,7 @@ func TestHTTPJudgesStatus(t *testing.T) {
 		{204, []int32{200, 429}, "Status: got 204, want 200 or 429"},
 		{500, []int32{200, 201, 202, 203, 204, 205, 206, 207, 208}, "Status: got 500, want one of validStatusCodes"},
 	} {
-		r := withHTTP(fmt.Sprint("http://", address, "/", tc.code), spec.HTTPCheck{ValidStatusCodes: tc.valid}).want(t, tc.want)
+		r := withHTTP(fmt.Sprint("http://", address, "/", tc.code), check.HTTP{ValidStatusCodes: tc.valid}).want(t, tc.want)
 		if r.StatusCode != tc.code || r.HTTPVersion != 1.1 || r.Address != "127.0.0.1" || r.TLS || !r.CertificateExpiry.IsZero() {
 			t.Errorf("status %d: got %+v", tc.code, r)
 		}
@@ -47,12 +47,12 @@ func TestHTTPSendsConfiguredRequest(t *testing.T) {
 		seen <- fmt.Sprintf("%s %s %s, host %s, SNI %q, %v, %q", r.Method, r.RequestURI, r.Proto, r.Host, r.TLS.ServerName, r.Header,
 			must(io.ReadAll(r.Body)))
 	})
-	full := withHTTP("https://"+address+"/a%2Fb?q=1#part", spec.HTTPCheck{Method: "PUT", Body: "hello", Headers: []spec.CheckHeader{
+	full := withHTTP("https://"+address+"/a%2Fb?q=1#part", check.HTTP{Method: "PUT", Body: "hello", Headers: []check.Header{
 		{Name: "host", Value: "site.test"}, {Name: "user-agent", Value: "mine"}, {Name: "X-Two", Value: "1"}, {Name: "X-Two", Value: "2"},
-		{Name: "Authorization", Secret: &spec.SecretKeyRef{Name: "api", Key: "header"}},
+		{Name: "Authorization", Secret: &check.SecretKeyRef{Name: "api", Key: "header"}},
 	}})
 	full.secrets = map[string][]byte{"api/header": []byte("Bearer abc\n")} // a file usually ends with a newline
-	for want, c := range map[string]check{
+	for want, c := range map[string]testCheck{
 		`GET / HTTP/1.1, host ` + address + `, SNI "", map[Accept:[*/*] Connection:[close] User-Agent:[` + userAgent + `]], ""`: {
 			target: "https://" + address,
 		},
@@ -87,7 +87,7 @@ func TestHTTPUnderstandsUnusualResponses(t *testing.T) {
 		ok + "Content-Encoding: gzip\r\n\r\nfine, but not packed": "Content: body: invalid data: gzip: invalid header",
 		ok + "Content-Encoding: br\r\n\r\nfine":                   "errored: muster can't decode the body…: it is br",
 	} {
-		withHTTP("http://"+serve(t, says(response)), spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"^fine$"}}).want(t, want)
+		withHTTP("http://"+serve(t, says(response)), check.HTTP{FailIfBodyNotMatchesRegexp: []string{"^fine$"}}).want(t, want)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestHTTPTimesEachPhase(t *testing.T) {
 		time.Sleep(delay)
 		io.WriteString(w, "fine")
 	})
-	c := withHTTP("https://"+named("site.test", address), spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"fine"}})
+	c := withHTTP("https://"+named("site.test", address), check.HTTP{FailIfBodyNotMatchesRegexp: []string{"fine"}})
 	c.WarnAfter = delay / 2
 	r := c.want(t, "warning Slow: took …, more than 10ms")
 	p := r.Phases
@@ -116,10 +116,10 @@ func TestHTTPFollowsTwentyRedirects(t *testing.T) {
 			w.WriteHeader([]int{301, 302, 303, 307, 308}[n%5])
 		}
 	})
-	check{target: "http://" + address + "/20"}.want(t, "ok: status 200")
-	check{target: "http://" + address + "/21"}.want(t, "Status: more than 20 redirects")
-	withHTTP("http://"+address+"/1", spec.HTTPCheck{NoRedirects: true}).want(t, "Status: got 302, want 2xx")
-	withHTTP("http://"+address+"/1", spec.HTTPCheck{NoRedirects: true, ValidStatusCodes: []int32{302}}).want(t, "ok: status 302")
+	testCheck{target: "http://" + address + "/20"}.want(t, "ok: status 200")
+	testCheck{target: "http://" + address + "/21"}.want(t, "Status: more than 20 redirects")
+	withHTTP("http://"+address+"/1", check.HTTP{NoRedirects: true}).want(t, "Status: got 302, want 2xx")
+	withHTTP("http://"+address+"/1", check.HTTP{NoRedirects: true, ValidStatusCodes: []int32{302}}).want(t, "ok: status 302")
 }
 
 func TestHTTPNamesTheHostThatFailsAfterRedirect(t *testing.T) {
@@ -132,7 +132,7 @@ func TestHTTPNamesTheHostThatFailsAfterRedirect(t *testing.T) {
 		"tcp://" + closed:            "Content: the redirect has no valid URL: …",
 		"http://site.test:0/":        "Content: the redirect has no valid host: …",
 	} {
-		check{target: "http://" + serveHTTP(t, nil, redirectTo(location))}.want(t, want)
+		testCheck{target: "http://" + serveHTTP(t, nil, redirectTo(location))}.want(t, want)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestHTTPKeepsMethodAndBodyOnlyFor307And308(t *testing.T) {
 		}
 	})
 	for code, want := range map[string]string{"301": "^GET $", "302": "^GET $", "303": "^GET $", "307": "^POST x$", "308": "^POST x$"} {
-		withHTTP("http://"+address+"/"+code, spec.HTTPCheck{Method: "POST", Body: "x", FailIfBodyNotMatchesRegexp: []string{want}}).
+		withHTTP("http://"+address+"/"+code, check.HTTP{Method: "POST", Body: "x", FailIfBodyNotMatchesRegexp: []string{want}}).
 			want(t, "ok: status 200")
 	}
 }
@@ -165,7 +165,7 @@ func TestHTTPReturnsLimitedCookiesDuringOneAttempt(t *testing.T) {
 		}
 		http.Redirect(w, r, "/", http.StatusFound)
 	})
-	attempt := withHTTP("http://"+address, spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{fmt.Sprint("^", maxCookies, "$")}}).compile()
+	attempt := withHTTP("http://"+address, check.HTTP{FailIfBodyNotMatchesRegexp: []string{fmt.Sprint("^", maxCookies, "$")}}).compile()
 	for range 2 {
 		wantResult(t, attempt(t.Context()), "ok: status 200")
 	}
@@ -197,8 +197,8 @@ func TestHTTPSendsHeadersOnlyToOwnHost(t *testing.T) {
 		{"password in the redirect", own, "http://user:word@" + named("other.test", plain), ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withHTTP(tc.from+"/?to="+tc.to, spec.HTTPCheck{
-				Headers: []spec.CheckHeader{{Name: "X-Key", Value: "key"}}, FailIfBodyNotMatchesRegexp: []string{`\[` + tc.want + `\]`},
+			withHTTP(tc.from+"/?to="+tc.to, check.HTTP{
+				Headers: []check.Header{{Name: "X-Key", Value: "key"}}, FailIfBodyNotMatchesRegexp: []string{`\[` + tc.want + `\]`},
 			}).want(t, "ok: status 200")
 		})
 	}
@@ -207,10 +207,10 @@ func TestHTTPSendsHeadersOnlyToOwnHost(t *testing.T) {
 // A redirect keeps the credentials only within the target's origin, or for the step from HTTP to HTTPS on its host.
 func TestRedirectIsOwnOnlyForSameOriginOrUpgrade(t *testing.T) {
 	t.Parallel()
-	var origins []spec.Target
+	var origins []check.Target
 	for _, scheme := range []string{"http://", "https://"} {
 		for _, address := range []string{"a.test:80", "a.test:443", "b.test:80", "b.test:443"} {
-			origins = append(origins, must(spec.ParseTarget(scheme+address)))
+			origins = append(origins, must(check.ParseTarget(scheme+address)))
 		}
 	}
 	for _, target := range origins {
@@ -240,7 +240,7 @@ func TestHTTPAppliesPatterns(t *testing.T) {
 		{nil, []string{"error", "read-only mode"}, "Content: the body matches `read-only mode`: read-only mode, größer"},
 		{[]string{"("}, nil, "errored: error parsing regexp…"},
 	} {
-		withHTTP(target, spec.HTTPCheck{FailIfBodyNotMatchesRegexp: tc.required, FailIfBodyMatchesRegexp: tc.forbidden}).want(t, tc.want)
+		withHTTP(target, check.HTTP{FailIfBodyNotMatchesRegexp: tc.required, FailIfBodyMatchesRegexp: tc.forbidden}).want(t, tc.want)
 	}
 }
 
@@ -276,18 +276,18 @@ func TestHTTPAppliesJSONPaths(t *testing.T) {
 		{".parts[*].up", "true", `Content: .parts[*].up is not "true": it is false`},
 		{".parts[", exists, "errored: spec.http.json[1].path: …"},
 	} {
-		a := spec.JSONAssertion{Path: tc.path}
+		a := check.JSONAssertion{Path: tc.path}
 		if tc.equals != exists {
 			a.Equals = &tc.equals
 		}
-		withHTTP(target, spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".ok"}, a, {Path: ".ok"}}}).want(t, tc.want)
+		withHTTP(target, check.HTTP{JSON: []check.JSONAssertion{{Path: ".ok"}, a, {Path: ".ok"}}}).want(t, tc.want)
 	}
 	for body, want := range map[string]string{
 		"<html>": "Content: the body is not JSON: <html>", "": "Content: the body is not JSON",
 		"null": "Content: the JSON body has no .status: found only null",
 		`{"pad": "` + strings.Repeat("x", 2*smallBody) + `", "status": 1}`: ok,
 	} {
-		withHTTP("http://"+serveHTTP(t, nil, page(body)), spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".status"}}}).want(t, want)
+		withHTTP("http://"+serveHTTP(t, nil, page(body)), check.HTTP{JSON: []check.JSONAssertion{{Path: ".status"}}}).want(t, want)
 	}
 }
 
@@ -302,7 +302,7 @@ func TestHTTPDecodesAtMostOneMiB(t *testing.T) {
 		io.WriteString(w, strings.Repeat(" ", maxBody-len("inside"))+"inside outside")
 		w.Close()
 		target := "http://" + serve(t, says("HTTP/1.1 200 OK\r\nContent-Encoding: "+encoding+"\r\n\r\n"+packed.String()))
-		withHTTP(target, spec.HTTPCheck{FailIfBodyNotMatchesRegexp: []string{"inside", "outside"}}).
+		withHTTP(target, check.HTTP{FailIfBodyNotMatchesRegexp: []string{"inside", "outside"}}).
 			want(t, "errored: `outside` is undecided…")
 	}
 }

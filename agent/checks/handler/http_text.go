@@ -13,7 +13,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 var (
@@ -93,15 +93,15 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 		isForbidden := i < len(h.FailIfBodyMatchesRegexp)
 		at, isFinal := a.find(pattern, body.text)
 		if at != nil && body.cut {
-			isFinal = at[1] < len(body.text) || !spec.LooksAhead.MatchString(pattern.String())
+			isFinal = at[1] < len(body.text) || !check.LooksAhead.MatchString(pattern.String())
 		}
 		switch {
 		case body.cut && !isFinal, at == nil && body.mayHide(pattern.String()):
 			open = body.undecided(fmt.Sprintf("%#.100q", pattern))
 		case isForbidden && at != nil:
-			return failure(spec.CheckContent, "the body matches %#.100q%s", pattern, a.textEvidence(body.text[at[0]:]))
+			return failure(check.ReasonContent, "the body matches %#.100q%s", pattern, a.textEvidence(body.text[at[0]:]))
 		case !isForbidden && at == nil:
-			return failure(spec.CheckContent, "the body does not match %#.100q%s", pattern, a.textEvidence(body.text))
+			return failure(check.ReasonContent, "the body does not match %#.100q%s", pattern, a.textEvidence(body.text))
 		}
 	}
 	if len(h.JSON) == 0 {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // inWindows1251 is "Ошибка".
@@ -54,7 +54,7 @@ func TestAssertionThatUndecodableTextMayHideIsErrored(t *testing.T) {
 	const undecided = "errored: … is undecided: muster can't decode the body's charset"
 	for _, tc := range []struct {
 		contentType, body string
-		spec.HTTPCheck
+		check.HTTP
 		want string
 	}{
 		{"text/html", inWindows1251, forbidding("Ошибка"), undecided},
@@ -67,8 +67,8 @@ func TestAssertionThatUndecodableTextMayHideIsErrored(t *testing.T) {
 		{"text/plain; charset=ibm037", "\x85\x99\x99", forbidding("err"), undecided},
 		{"text/plain", "n\x00o\x00", forbidding("no"), undecided},
 		{"application/json", "\"\x00n\x00o\x00\"\x00", forbidding("no"), undecided},
-		{"application/json", "{\"a\":\"\xe9\"}", spec.HTTPCheck{JSON: []spec.JSONAssertion{{Path: ".a", NotEquals: new("é")}}}, undecided},
+		{"application/json", "{\"a\":\"\xe9\"}", check.HTTP{JSON: []check.JSONAssertion{{Path: ".a", NotEquals: new("é")}}}, undecided},
 	} {
-		answered(t, typed(tc.contentType, tc.body), tc.HTTPCheck).want(t, tc.want)
+		answered(t, typed(tc.contentType, tc.body), tc.HTTP).want(t, tc.want)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // This file reads responses. http.ReadResponse refuses many that curl accepts, removes headers, and quotes cookies in its errors.
@@ -72,7 +72,7 @@ func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *me
 		return nil, a.explain("response", err)
 	}
 	a.noteResponse(resp)
-	if req.Method != http.MethodHead && spec.StatusHasBody(a.result.StatusCode) {
+	if req.Method != http.MethodHead && check.StatusHasBody(a.result.StatusCode) {
 		err = frameBody(resp, reader)
 	}
 	wire.left = max(resp.ContentLength, 2*maxBody) // leaves room for the sizes of chunks
@@ -99,9 +99,9 @@ func (a *attempt) readHead(reader *bufio.Reader) (*http.Response, error) {
 	case err != nil:
 		return nil, err
 	case strings.HasPrefix(line, "\x00\x00"): // the length of a SETTINGS frame
-		return nil, failure(spec.CheckContent, `response: binary data (for HTTP/2, muster needs https:// and http.version "2")`)
+		return nil, failure(check.ReasonContent, `response: binary data (for HTTP/2, muster needs https:// and http.version "2")`)
 	case parts == nil:
-		return nil, failure(spec.CheckContent, "response: invalid status line%s", a.evidence(line))
+		return nil, failure(check.ReasonContent, "response: invalid status line%s", a.evidence(line))
 	}
 	version, _ := strconv.ParseFloat(parts[1], 32) // statusLine allows only numbers
 	a.result.HTTPVersion = float32(version)
@@ -192,7 +192,7 @@ func (b *framedBody) nextChunk() error {
 // roundTripHTTP2 makes a request after a handshake that has offered h2. The client's goroutines end when the connection is closed.
 func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, error) {
 	if c.lacksProtocol() {
-		return nil, failure(spec.CheckTLSFailed, "handshake: the target does not offer HTTP/2")
+		return nil, failure(check.ReasonTLS, "handshake: the target does not offer HTTP/2")
 	}
 	defer a.lap(&a.result.Phases.Processing)
 	transport := &http.Transport{
@@ -213,7 +213,7 @@ func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, er
 	}
 	a.result.HTTPVersion = 2
 	a.noteResponse(resp)
-	if !spec.StatusHasBody(a.result.StatusCode) {
+	if !check.StatusHasBody(a.result.StatusCode) {
 		resp.Body = http.NoBody
 	}
 	return resp, nil

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -17,15 +17,15 @@ const (
 	chunkedHeader = okHeader + "Transfer-Encoding: chunked\r\n"
 )
 
-func requiring(patterns ...string) spec.HTTPCheck {
-	return spec.HTTPCheck{FailIfBodyNotMatchesRegexp: patterns}
+func requiring(patterns ...string) check.HTTP {
+	return check.HTTP{FailIfBodyNotMatchesRegexp: patterns}
 }
-func forbidding(patterns ...string) spec.HTTPCheck {
-	return spec.HTTPCheck{FailIfBodyMatchesRegexp: patterns}
+func forbidding(patterns ...string) check.HTTP {
+	return check.HTTP{FailIfBodyMatchesRegexp: patterns}
 }
 
 // answered returns a check whose target sends a response and closes.
-func answered(t *testing.T, response string, h spec.HTTPCheck) check {
+func answered(t *testing.T, response string, h check.HTTP) testCheck {
 	return withHTTP("http://"+serve(t, says(response)), h)
 }
 
@@ -58,7 +58,7 @@ func TestHTTPAcceptsWhatOrdinaryClientsAccept(t *testing.T) {
 	} {
 		t.Run(response, func(t *testing.T) {
 			answered(t, response, requiring("^fine$")).want(t, status200)
-			answered(t, response, spec.HTTPCheck{}).want(t, status200)
+			answered(t, response, check.HTTP{}).want(t, status200)
 		})
 	}
 	withMessages("ws://"+serve(t, answersUpgrade(switching+"Set-Cookie: c=ab\x01cd\r\n\r\n", drain))).want(t, upgraded)
@@ -75,12 +75,12 @@ func TestHTTPSendsOnlyConnectionHeaderOfCheck(t *testing.T) {
 			fmt.Fprint(w, r.Header["Connection"])
 		}
 	})
-	withHTTP("http://"+address, spec.HTTPCheck{ValidStatusCodes: []int32{101}, Headers: []spec.CheckHeader{
+	withHTTP("http://"+address, check.HTTP{ValidStatusCodes: []int32{101}, Headers: []check.Header{
 		{Name: "connection", Value: "Upgrade"}, {Name: "Upgrade", Value: "websocket"},
 		{Name: "Sec-WebSocket-Version", Value: "13"}, {Name: "Sec-WebSocket-Key", Value: "c2l4dGVlbiBieXRlcyBvaw=="},
 	}}).want(t, "ok: status 101")
 	h := requiring(`^\[keep-alive\]$`)
-	h.Headers = []spec.CheckHeader{{Name: "Connection", Value: "keep-alive"}}
+	h.Headers = []check.Header{{Name: "Connection", Value: "keep-alive"}}
 	withHTTP("http://"+address, h).want(t, status200)
 }
 
@@ -115,12 +115,12 @@ func TestHTTP2IsJudgedLikeHTTP1(t *testing.T) {
 			<-r.Context().Done()
 		}
 	})
-	post := spec.HTTPCheck{Version: "2", Method: "POST", Body: "hello", FailIfBodyNotMatchesRegexp: []string{"^HTTP/2.0 true hello a=b$"}}
+	post := check.HTTP{Version: "2", Method: "POST", Body: "hello", FailIfBodyNotMatchesRegexp: []string{"^HTTP/2.0 true hello a=b$"}}
 	if r := withHTTP(origin+"/moved", post).want(t, status200); r.HTTPVersion != 2 || r.CertificateExpiry.IsZero() {
 		t.Errorf("got %+v, want the version 2 and an expiry", r)
 	}
 	withHTTP(origin, requiring("^HTTP/1.1")).want(t, status200)
-	withHTTP(origin+"/short", spec.HTTPCheck{Version: "2", Method: "HEAD"}).want(t, status200)
+	withHTTP(origin+"/short", check.HTTP{Version: "2", Method: "HEAD"}).want(t, status200)
 	for path, want := range map[string]string{
 		"/plain":        "TLS: the last response came without TLS (after a redirect…",
 		"/busy":         "Status: got 503, want 2xx: try later",
@@ -131,7 +131,7 @@ func TestHTTP2IsJudgedLikeHTTP1(t *testing.T) {
 		"/html":         "Timeout: body: timed out after …",
 		"/silent":       "Timeout: response: timed out after …",
 	} {
-		withHTTP(origin+path, spec.HTTPCheck{Version: "2"}).wantAtTimeout(t, want)
+		withHTTP(origin+path, check.HTTP{Version: "2"}).wantAtTimeout(t, want)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestHTTPExplainsVersionThatTargetLacks(t *testing.T) {
 		{"", overTLS(offering("other"), drain), "TLS: …http.version)"},
 		{"", overTLS(offering("http/1.1"), says("")), "Refused: response: the connection was closed too early"},
 	} {
-		withHTTP("https://"+serve(t, tc.server), spec.HTTPCheck{Version: tc.version}).want(t, tc.want)
+		withHTTP("https://"+serve(t, tc.server), check.HTTP{Version: tc.version}).want(t, tc.want)
 	}
 }
 
@@ -173,15 +173,15 @@ func TestHTTPAppliesHeaderAssertions(t *testing.T) {
 		{"set-cookie", "Secure", false, status200, "Content: the header set-cookie matches `Secure`"},
 		{"Set-Cookie", "HttpOnly", false, "Content: the header Set-Cookie does not match `HttpOnly`", status200},
 	} {
-		matches := []spec.HeaderMatch{{Header: tc.header, Regexp: tc.pattern, AllowMissing: tc.allowMissing}}
-		answered(t, response, spec.HTTPCheck{FailIfHeaderNotMatches: matches}).want(t, tc.required)
-		answered(t, response, spec.HTTPCheck{FailIfHeaderMatches: matches}).want(t, tc.forbidden)
+		matches := []check.HeaderMatch{{Header: tc.header, Regexp: tc.pattern, AllowMissing: tc.allowMissing}}
+		answered(t, response, check.HTTP{FailIfHeaderNotMatches: matches}).want(t, tc.required)
+		answered(t, response, check.HTTP{FailIfHeaderMatches: matches}).want(t, tc.forbidden)
 	}
 }
 
 func TestFailIfNotSSLJudgesLastResponse(t *testing.T) {
 	t.Parallel()
-	h := spec.HTTPCheck{FailIfNotSSL: true}
+	h := check.HTTP{FailIfNotSSL: true}
 	plain := "http://" + serveHTTP(t, nil, page(""))
 	secure := "https://" + serveHTTP(t, siteTLS, page(""))
 	withHTTP(plain, h).want(t, "TLS: the last response came without TLS")
@@ -195,12 +195,12 @@ func TestHTTP2WorksWithNginx(t *testing.T) {
 	}
 	address := serveNginx(t, "ssl http2", `listen 127.0.0.1:8081 ssl; listen 127.0.0.1:8082 http2; keepalive_timeout 0;
 		return 200 "$scheme $server_protocol";`)
-	h := spec.HTTPCheck{Version: "2", FailIfBodyNotMatchesRegexp: []string{"^https HTTP/2.0$"}}
+	h := check.HTTP{Version: "2", FailIfBodyNotMatchesRegexp: []string{"^https HTTP/2.0$"}}
 	if r := withHTTP("https://"+address, h).want(t, status200); r.HTTPVersion != 2 {
 		t.Errorf("got the version %v, want 2", r.HTTPVersion)
 	}
 	withHTTP("https://127.0.0.1:8081", h).want(t, "TLS: handshake: …")
-	check{target: "http://127.0.0.1:8082"}.want(t, "Content: …http.version…")
+	testCheck{target: "http://127.0.0.1:8082"}.want(t, "Content: …http.version…")
 }
 
 // The HTTP/2 client of Go 1.26 gives such a response a body that fails with io.ErrUnexpectedEOF (missingBody in h2_bundle.go).
@@ -210,5 +210,5 @@ func TestHTTP2StatusWithoutBodyMayHaveLength(t *testing.T) {
 		w.Header().Set("Content-Length", "9")
 		w.WriteHeader(http.StatusNotModified)
 	})
-	withHTTP(target, spec.HTTPCheck{Version: "2", ValidStatusCodes: []int32{304}}).want(t, "ok: status 304")
+	withHTTP(target, check.HTTP{Version: "2", ValidStatusCodes: []int32{304}}).want(t, "ok: status 304")
 }

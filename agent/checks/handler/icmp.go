@@ -15,7 +15,7 @@ import (
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // pingSocket opens a ping socket, or else a raw one. Root needs the second in a new network namespace, where ping_group_range is empty.
@@ -78,7 +78,7 @@ func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echo
 	}
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
 	p := &pinger{socket: socket, request: request, reply: reply, unanswered: map[string]time.Time{}}
-	err = p.run(ctx, max(1, cmp.Or(a.spec.ICMP, &spec.ICMPCheck{}).Count))
+	err = p.run(ctx, max(1, cmp.Or(a.spec.ICMP, &check.ICMP{}).Count))
 	if p.replies == 0 {
 		return p.echoes, a.explain("echo", cmp.Or(err, ctx.Err()))
 	}
@@ -105,7 +105,7 @@ func (p *pinger) run(ctx context.Context, count int32) (last error) {
 		var err error
 		if sent < count && !time.Now().Before(due) {
 			sent++
-			due = due.Add(spec.EchoInterval)
+			due = due.Add(check.EchoInterval)
 			err = p.send(int(sent))
 		} else if sent < count {
 			err = p.receive(due)

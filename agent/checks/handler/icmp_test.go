@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // sysctl changes a setting of the test's own network namespace.
@@ -50,7 +50,7 @@ func TestPingWorksWithRawAndPingSockets(t *testing.T) {
 		for host, address := range map[string]string{"site.test": "127.0.0.1", "[::ffff:127.0.0.1]": "127.0.0.1", "[::1]": "::1"} {
 			for range 5 { // raw sockets see each other's replies
 				pings.Go(func() {
-					if r := (check{target: "icmp://" + host}).want(t, "ok: echo reply"); r.Address != address || r.Phases.Processing <= 0 {
+					if r := (testCheck{target: "icmp://" + host}).want(t, "ok: echo reply"); r.Address != address || r.Phases.Processing <= 0 {
 						t.Errorf("%s: got %+v", host, r)
 					}
 				})
@@ -62,7 +62,7 @@ func TestPingWorksWithRawAndPingSockets(t *testing.T) {
 		sysctl(t, "ipv4/icmp_echo_ignore_all", "1")
 		sysctl(t, "ipv6/icmp/echo_ignore_all", "1")
 		for _, host := range []string{"127.0.0.1", "[::1]"} {
-			pings.Go(func() { check{target: "icmp://" + host}.wantAtTimeout(t, "Timeout: echo: timed out after …") })
+			pings.Go(func() { testCheck{target: "icmp://" + host}.wantAtTimeout(t, "Timeout: echo: timed out after …") })
 		}
 		pings.Wait()
 	}
@@ -72,7 +72,7 @@ func TestPingWithoutPermissionIsErrored(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	supported := func() bool { return slices.Contains(newNode(Config{}).Supported(), spec.HandlerICMP) }
+	supported := func() bool { return slices.Contains(newNode(Config{}).Supported(), check.HandlerICMP) }
 	if !supported() {
 		t.Error("root does not support ICMP")
 	}
@@ -81,7 +81,7 @@ func TestPingWithoutPermissionIsErrored(t *testing.T) {
 	if supported() {
 		t.Error("a node without capabilities supports ICMP")
 	}
-	check{target: "icmp://127.0.0.1"}.want(t, "errored: open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: …")
+	testCheck{target: "icmp://127.0.0.1"}.want(t, "errored: open an ICMP socket, which needs CAP_NET_RAW or net.ipv4.ping_group_range: …")
 }
 
 func TestPingCountsLostRequestsAndFailsOnlyWithoutReply(t *testing.T) {
@@ -105,7 +105,7 @@ func TestPingCountsLostRequestsAndFailsOnlyWithoutReply(t *testing.T) {
 		{"127.0.0.3", 1, 1, "Timeout: echo: timed out after 2s"},
 		{"127.0.0.3", 3, 3, "Timeout: echo: timed out after 2s"},
 	} {
-		c := check{target: "icmp://" + tc.host, CheckProbe: spec.CheckProbe{ICMP: &spec.ICMPCheck{Count: tc.count}, WarnAfter: time.Second / 2}}
+		c := testCheck{target: "icmp://" + tc.host, Probe: check.Probe{ICMP: &check.ICMP{Count: tc.count}, WarnAfter: time.Second / 2}}
 		pings.Go(func() {
 			if r := c.wantWithin(t, 2*time.Second, tc.want); r.Requests != tc.count || r.LostRequests != tc.lost {
 				t.Errorf("%+v: %d of %d requests are lost", tc, r.LostRequests, r.Requests)

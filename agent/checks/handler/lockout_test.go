@@ -35,8 +35,8 @@ func inLockoutNamespace(t *testing.T) (string, bool) {
 }
 
 // awaitServer returns a bare check of a port, after it has passed once.
-func awaitServer(t *testing.T, port string) check {
-	c := check{target: "tcp://" + lockoutHost + ":" + port, node: newNode(Config{Allow: []string{lockoutHost}})}
+func awaitServer(t *testing.T, port string) testCheck {
+	c := testCheck{target: "tcp://" + lockoutHost + ":" + port, node: newNode(Config{Allow: []string{lockoutHost}})}
 	waitFor(t, "the server", func() bool { return fits(c.run(), "ok: connected") })
 	return c
 }

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"pgregory.net/rapid"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // slowPattern is an ordinary pattern that must look at each character of slowText.
@@ -20,8 +20,8 @@ const slowPattern = `(?i)\w+ (error|warning|fault) \d+`
 var slowText = strings.Repeat("some text ", maxBody/10)
 
 func newAttempt(ctx context.Context, node *Handlers, timeout time.Duration) *attempt {
-	return &attempt{Probe: &Probe{Handlers: node, spec: &spec.CheckProbe{Timeout: timeout}}, parent: ctx,
-		result: &spec.CheckAttempt{Time: time.Now()}}
+	return &attempt{Probe: &Probe{Handlers: node, spec: &check.Probe{Timeout: timeout}}, parent: ctx,
+		result: &check.Attempt{Time: time.Now()}}
 }
 
 func TestMatchAgreesWithPackageRegexp(t *testing.T) {
@@ -46,7 +46,7 @@ func TestExpensivePatternsEndSoonAfterTimeout(t *testing.T) {
 	t.Parallel()
 	// Without a limit, they would take several seconds. Being forbidden, they would also pass if they were only cut short.
 	patterns := slices.Repeat([]string{slowPattern}, 320)
-	c := withHTTP("http://"+serveHTTP(t, nil, page(slowText)), spec.HTTPCheck{FailIfBodyMatchesRegexp: patterns})
+	c := withHTTP("http://"+serveHTTP(t, nil, page(slowText)), check.HTTP{FailIfBodyMatchesRegexp: patterns})
 	c.node = newNode(Config{})
 	c.node.judges = semaphore.NewWeighted(1)
 	c.wantAtTimeout(t, "errored: the assertions took too long on this node: use fewer or simpler ones, or raise timeoutSeconds")
@@ -83,8 +83,8 @@ func TestCheapAssertionsNeedNoPlace(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{})
 	node.judges = semaphore.NewWeighted(0) // a wait for it never ends
-	withHTTP("http://"+serveHTTP(t, nil, page(`{"status": "UP"}`)), spec.HTTPCheck{
-		FailIfBodyNotMatchesRegexp: []string{"UP"}, FailIfBodyMatchesRegexp: []string{"DOWN.*"}, JSON: []spec.JSONAssertion{{Path: ".status"}},
+	withHTTP("http://"+serveHTTP(t, nil, page(`{"status": "UP"}`)), check.HTTP{
+		FailIfBodyNotMatchesRegexp: []string{"UP"}, FailIfBodyMatchesRegexp: []string{"DOWN.*"}, JSON: []check.JSONAssertion{{Path: ".status"}},
 	}).from(node).want(t, "ok: status 200")
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 func TestInternationalNamesAreSentInPunycode(t *testing.T) {
@@ -23,13 +23,13 @@ func TestInternationalNamesAreSentInPunycode(t *testing.T) {
 			}
 		})
 		host := named(name, address)
-		check{target: "https://" + host}.want(t, "ok: status 200")
-		check{target: "wss://" + host}.want(t, "Status: got 200, want 101")
-		check{target: "tls://" + host}.want(t, "ok: connected")
-		check{target: "tls://" + address}.withTLS(spec.CheckTLS{ServerName: name}).want(t, "ok: connected")
-		withHTTP("https://"+address, spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "host", Value: host}}}).want(t, "ok: status 200")
+		testCheck{target: "https://" + host}.want(t, "ok: status 200")
+		testCheck{target: "wss://" + host}.want(t, "Status: got 200, want 101")
+		testCheck{target: "tls://" + host}.want(t, "ok: connected")
+		testCheck{target: "tls://" + address}.withTLS(check.TLS{ServerName: name}).want(t, "ok: connected")
+		withHTTP("https://"+address, check.HTTP{Headers: []check.Header{{Name: "host", Value: host}}}).want(t, "ok: status 200")
 		for _, location := range []string{host, url.PathEscape(host)} {
-			check{target: "http://" + serve(t, says("HTTP/1.1 302 Found\r\nLocation: https://"+location+"\r\n\r\n"))}.want(t, "ok: status 200")
+			testCheck{target: "http://" + serve(t, says("HTTP/1.1 302 Found\r\nLocation: https://"+location+"\r\n\r\n"))}.want(t, "ok: status 200")
 		}
 		server := serveUDP(t, "127.0.0.1", func(packet []byte) [][]byte {
 			var query dns.Msg
@@ -38,6 +38,6 @@ func TestInternationalNamesAreSentInPunycode(t *testing.T) {
 			}
 			return [][]byte{must(new(dns.Msg).SetRcode(&query, dns.RcodeNameError).Pack())}
 		})
-		withQuery("dns://"+named(name, server), spec.DNSCheck{QueryName: name}).want(t, "Status: got NXDOMAIN…")
+		withQuery("dns://"+named(name, server), check.DNS{QueryName: name}).want(t, "Status: got NXDOMAIN…")
 	}
 }

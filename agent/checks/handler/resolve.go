@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -23,7 +24,7 @@ const (
 	maxControls = 1024
 )
 
-var refusedQuery = failure(spec.CheckStatusCode, "got REFUSED")
+var refusedQuery = failure(check.ReasonStatus, "got REFUSED")
 
 // lookup is the search for the addresses of one name. Go's resolver waits 5 s for each name server, and always reads the hosts file.
 type lookup struct {
@@ -31,7 +32,7 @@ type lookup struct {
 	resolverConfig
 	host string
 	// family is empty if both are wanted.
-	family spec.IPFamily
+	family check.IPFamily
 	// delay is the head start of a name server.
 	delay time.Duration
 }
@@ -45,7 +46,7 @@ type answer struct {
 
 // lookUp returns one or more addresses of a host. It omits the queries for the other family unless family is empty.
 // The caller must not change the result.
-func (a *attempt) lookUp(ctx context.Context, host string, family spec.IPFamily) ([]netip.Addr, *problem) {
+func (a *attempt) lookUp(ctx context.Context, host string, family check.IPFamily) ([]netip.Addr, *problem) {
 	defer a.lap(&a.result.Phases.Resolve)
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return []netip.Addr{ip.Unmap()}, nil
@@ -74,14 +75,14 @@ func (a *attempt) lookUp(ctx context.Context, host string, family spec.IPFamily)
 
 // lostTimeToResolver reports whether the target has run out of time because it got less than half of the timeout.
 func (a *attempt) lostTimeToResolver(p *problem) bool {
-	timedOut := p.reason == spec.CheckTimeout || p.reason == spec.CheckContent && a.result.Duration >= a.spec.Timeout
+	timedOut := p.reason == check.ReasonTimeout || p.reason == check.ReasonContent && a.result.Duration >= a.spec.Timeout
 	return timedOut && a.result.Phases.Resolve > a.spec.Timeout/2
 }
 
 // askServer searches twice, because a packet may be lost. The second search runs with a control query, which decides whose fault it is.
 // It ignores the option ndots, so that a silent search domain can't hide the names outside it.
 func (l *lookup) askServer(ctx context.Context, address string) (answer, *problem) {
-	server := spec.ParseNameserver(address)
+	server := check.ParseNameserver(address)
 	if len(l.spec.Nameservers) > 0 {
 		if err := l.access.check(server.Addr()); err != nil {
 			return answer{}, err
@@ -101,16 +102,16 @@ func (l *lookup) askServer(ctx context.Context, address string) (answer, *proble
 	case best.fault == nil:
 		return best.value, nil
 	case control.clearsServer(ctx, best.fault):
-		return answer{}, failure(spec.CheckDNS, "resolve: the name server %s works, but not for this name: %v", address, best.fault)
+		return answer{}, failure(check.ReasonDNS, "resolve: the name server %s works, but not for this name: %v", address, best.fault)
 	}
 	return answer{}, errored("%v", best.fault)
 }
 
-func noAddress(family spec.IPFamily) *problem {
+func noAddress(family check.IPFamily) *problem {
 	if family != "" {
-		return failure(spec.CheckDNS, "resolve: the host has no %s address", family)
+		return failure(check.ReasonDNS, "resolve: the host has no %s address", family)
 	}
-	return failure(spec.CheckDNS, "resolve: no such host")
+	return failure(check.ReasonDNS, "resolve: no such host")
 }
 
 // likeliestFirst returns the host's full names. The first is the host itself if it has a dot, and else that in the first search domain.
@@ -142,10 +143,10 @@ func (l *lookup) askFamilies(ctx context.Context, server netip.AddrPort, name st
 	defer cancel()
 	var four, six addressRecords
 	var pending sync.WaitGroup
-	if l.family != spec.IPv4 {
+	if l.family != check.IPv4 {
 		pending.Go(func() { six = l.askType(ctx, server, name, dns.TypeAAAA) })
 	}
-	if l.family != spec.IPv6 {
+	if l.family != check.IPv6 {
 		four = l.askType(ctx, server, name, dns.TypeA)
 	}
 	took := time.Since(start)
@@ -157,7 +158,7 @@ func (l *lookup) askFamilies(ctx context.Context, server netip.AddrPort, name st
 		return answer{six.addresses, time.Since(start)}, cmp.Or(four.fault, six.fault)
 	}
 	patience := 2 * l.delay
-	if l.spec.Addresses == spec.AllAddresses {
+	if l.spec.Addresses == check.AllAddresses {
 		patience = timeLeft(ctx) / 4 // it ends before the second search begins
 	}
 	defer time.AfterFunc(patience, cancel).Stop()
@@ -214,9 +215,9 @@ func checkAnswer(r *dns.Msg) *problem {
 	case r.Rcode == dns.RcodeRefused:
 		return refusedQuery
 	case r.Rcode != dns.RcodeSuccess:
-		return failure(spec.CheckStatusCode, "got %s", dns.RcodeToString[r.Rcode])
+		return failure(check.ReasonStatus, "got %s", dns.RcodeToString[r.Rcode])
 	case len(r.Answer) == 0 && !r.Authoritative && !r.RecursionAvailable:
-		return failure(spec.CheckStatusCode, "got a referral")
+		return failure(check.ReasonStatus, "got a referral")
 	}
 	return nil
 }
@@ -261,7 +262,7 @@ func (c *controlQuery) clearsServer(ctx context.Context, fault *problem) bool {
 	case <-ctx.Done():
 	}
 	r := c.response.Load()
-	mayBeName := fault.reason == spec.CheckTimeout || fault.reason == spec.CheckStatusCode
+	mayBeName := fault.reason == check.ReasonTimeout || fault.reason == check.ReasonStatus
 	if r == nil || !mayBeName {
 		return false
 	}

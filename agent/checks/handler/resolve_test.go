@@ -13,7 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // serveNames starts a name server, and returns its address.
@@ -56,7 +56,7 @@ func nodeAsking(lines string, servers ...string) *Handlers {
 }
 
 // wantWithin is like want, with a short timeout. It repeats the attempt, because a busy machine may stall it.
-func (c check) wantWithin(t *testing.T, timeout time.Duration, want string) *spec.CheckAttempt {
+func (c testCheck) wantWithin(t *testing.T, timeout time.Duration, want string) *check.Attempt {
 	t.Helper()
 	c.Timeout = timeout
 	for range 3 {
@@ -80,7 +80,7 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 		serveNames(t, ifQuestionHas(" AAAA", answersCode(dns.RcodeServerFailure), resolve)),
 		serveNames(t, ifQuestionHas("site.test", answersCode(dns.RcodeServerFailure), resolve)),
 	} {
-		c := check{target: "tcp://" + named("site", serve(t, drain)), node: nodeAsking("search a.test b.test test", faulty, faulty, nameServer)}
+		c := testCheck{target: "tcp://" + named("site", serve(t, drain)), node: nodeAsking("search a.test b.test test", faulty, faulty, nameServer)}
 		c.WarnAfter = 190 * time.Millisecond
 		attempts.Go(func() { c.wantWithin(t, time.Second, "ok: connected") })
 	}
@@ -91,19 +91,19 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 	redirect := serveHTTP(t, nil, redirectTo(strings.Replace(checks[0].target, "127.0.0.1", "other.test", 1)))
 	proxied := newNode(Config{Proxy: "http://" + named("proxy.test", serveHTTP(t, nil, page("")))})
 	proxied.resolver.etc = node.resolver.etc
-	for _, c := range append(checks, check{target: "http://" + redirect}, check{target: "http://site.test", node: proxied}) {
+	for _, c := range append(checks, testCheck{target: "http://" + redirect}, testCheck{target: "http://site.test", node: proxied}) {
 		c.target = strings.Replace(c.target, "127.0.0.1", "site.test", 1)
 		attempts.Go(func() { c.from(cmp.Or(c.node, node)).wantWithin(t, 4*time.Second, "ok: …") })
 	}
-	check{target: "http://missing.test"}.from(node).wantAtTimeout(t, "DNS: resolve: no such host")
-	check{target: "http://" + named("site.test", serve(t, hangs(t, "")))}.from(node).wantAtTimeout(t, "Timeout: response: …")
+	testCheck{target: "http://missing.test"}.from(node).wantAtTimeout(t, "DNS: resolve: no such host")
+	testCheck{target: "http://" + named("site.test", serve(t, hangs(t, "")))}.from(node).wantAtTimeout(t, "Timeout: response: …")
 	attempts.Wait()
 }
 
 func TestSlowFirstNameServerKeepsItsPrivateNames(t *testing.T) {
 	t.Parallel()
 	node := nodeAsking("", serveNames(t, answersAfter(2*headStart)), serveNames(t, answersCode(dns.RcodeNameError)))
-	check{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: connected")
+	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: connected")
 }
 
 func TestLostQueryIsRepeated(t *testing.T) {
@@ -114,7 +114,7 @@ func TestLostQueryIsRepeated(t *testing.T) {
 			resolve(w, query)
 		}
 	}, resolve))
-	check{target: "tcp://" + named("both.test", serve(t, drain)), CheckProbe: spec.CheckProbe{Timeout: 3 * time.Second}}.
+	testCheck{target: "tcp://" + named("both.test", serve(t, drain)), Probe: check.Probe{Timeout: 3 * time.Second}}.
 		from(nodeAsking("", lossy)).want(t, "ok: connected")
 }
 
@@ -157,7 +157,7 @@ func TestTargetsShareTheirControlQueries(t *testing.T) {
 	})))
 	began := time.Now().Unix()
 	for i := range 200 {
-		check{target: fmt.Sprintf("http://www.site-%d.test", i)}.from(node).want(t, "errored: …got SERVFAIL")
+		testCheck{target: fmt.Sprintf("http://www.site-%d.test", i)}.from(node).want(t, "errored: …got SERVFAIL")
 	}
 	if seconds := time.Now().Unix() - began + 1; controls.Load() > seconds {
 		t.Errorf("got %d control queries in %d s", controls.Load(), seconds)
@@ -174,7 +174,7 @@ func TestTimeoutAfterSlowResolverIsErrored(t *testing.T) {
 		closedPort(t):               "Refused: …",
 	} {
 		attempts.Go(func() {
-			check{target: "http://" + named("site.test", address)}.from(node).wantWithin(t, time.Second, want)
+			testCheck{target: "http://" + named("site.test", address)}.from(node).wantWithin(t, time.Second, want)
 		})
 	}
 	attempts.Wait()
@@ -195,7 +195,7 @@ func TestNameServersOfCheckReplaceFilesOfNode(t *testing.T) {
 		{"site.test", "[::ffff:127.0.0.9]:54", "", "denied: resolve: …127.0.0.9 is denied…"},
 		{"site.test", "127.0.0.1:1", "", "errored: resolve: no name server works (127.0.0.1:1): …"},
 	} {
-		c := check{target: "tcp://" + tc.host + ":1", node: node, CheckProbe: spec.CheckProbe{Nameservers: strings.Fields(tc.servers)}}
+		c := testCheck{target: "tcp://" + tc.host + ":1", node: node, Probe: check.Probe{Nameservers: strings.Fields(tc.servers)}}
 		if r := c.want(t, tc.want); r.Address != tc.address {
 			t.Errorf("%+v: got the address %q", tc, r.Address)
 		}
@@ -213,7 +213,7 @@ func TestAliasesOfAuthoritativeServerAreFollowed(t *testing.T) {
 	for host, want := range map[string]string{
 		"alias.alias.site.test": "ok: connected", "alias.missing.test": "DNS: resolve: no such host", "endless.alias.test": "DNS: …",
 	} {
-		check{target: "tcp://" + named(host, serve(t, drain)), CheckProbe: spec.CheckProbe{Nameservers: []string{server}}}.want(t, want)
+		testCheck{target: "tcp://" + named(host, serve(t, drain)), Probe: check.Probe{Nameservers: []string{server}}}.want(t, want)
 	}
 }
 
@@ -222,7 +222,7 @@ func TestNodeMayResolveOnlyOverTCP(t *testing.T) {
 	l := listen(t, "127.0.0.1")
 	go (&dns.Server{Listener: l, Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
 	node := nodeAsking("options edns0 use-vc", l.Addr().String())
-	check{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: …")
+	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: …")
 }
 
 // In our trial, dnsmasq 2.90 refused a name without an upstream server, and gave an extended error. It also refused queries above
@@ -243,9 +243,9 @@ func TestRefusalOfDnsmasqClearsItOnlyIfItHasNoUpstream(t *testing.T) {
 		start(t, exec.Command(program(t, "dnsmasq"), "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--port="+tc.port,
 			"--local=/example.test/", "--addn-hosts="+writeFile(t.TempDir(), "hosts", hosts), "--server="+tc.upstream, "--dns-forward-max=2"))
 		node := nodeAsking("", "127.0.0.1:"+tc.port)
-		waitFor(t, "dnsmasq", func() bool { return fits(check{target: "icmp://many.example.test"}.from(node).run(), "ok: …") })
+		waitFor(t, "dnsmasq", func() bool { return fits(testCheck{target: "icmp://many.example.test"}.from(node).run(), "ok: …") })
 		atAll("icmp://many.example.test").from(node).want(t, "ok: 127.0.1.0: echo reply; probed 16 of 120 addresses")
-		check{target: "http://www.broken.test", node: node, CheckProbe: spec.CheckProbe{Timeout: 1500 * time.Millisecond}}.want(t, tc.want)
+		testCheck{target: "http://www.broken.test", node: node, Probe: check.Probe{Timeout: 1500 * time.Millisecond}}.want(t, tc.want)
 	}
 }
 
@@ -255,8 +255,8 @@ func TestMissingShortNameFails(t *testing.T) {
 	for _, code := range []int{dns.RcodeRefused, dns.RcodeServerFailure} {
 		working := serveNames(t, ifQuestionHas(".test.", answersCode(dns.RcodeNameError), answersCode(code)))
 		for _, search := range []string{"search office.test", "search . office.test\noptions ndots:0"} {
-			check{target: "tcp://db:1"}.from(nodeAsking(search, working)).want(t, "DNS: resolve: …")
-			check{target: "tcp://db:1"}.from(nodeAsking(search, serveNames(t, answersCode(code)))).want(t, "errored: resolve: …")
+			testCheck{target: "tcp://db:1"}.from(nodeAsking(search, working)).want(t, "DNS: resolve: …")
+			testCheck{target: "tcp://db:1"}.from(nodeAsking(search, serveNames(t, answersCode(code)))).want(t, "errored: resolve: …")
 		}
 	}
 }
@@ -264,5 +264,5 @@ func TestMissingShortNameFails(t *testing.T) {
 func TestSilentSearchDomainMakesNoOtherNameFail(t *testing.T) {
 	t.Parallel()
 	node := nodeAsking("search office.test\noptions ndots:5", serveNames(t, ifQuestionHas("office.", ignoresQuery, resolve)))
-	check{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).wantWithin(t, time.Second, "ok: connected")
+	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).wantWithin(t, time.Second, "ok: connected")
 }

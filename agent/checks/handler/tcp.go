@@ -9,7 +9,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // maxDialogue limits the bytes that a dialogue reads, in total.
@@ -26,7 +26,7 @@ type dialogue struct {
 }
 
 func compileTCP(p *Probe) (runFunc, error) {
-	steps := cmp.Or(p.spec.TCP, &spec.TCPCheck{}).QueryResponse
+	steps := cmp.Or(p.spec.TCP, &check.TCP{}).QueryResponse
 	p.fastPath = len(steps) == 0 || steps[0].Expect+steps[0].ExpectHex == ""
 	var patterns []string
 	for _, step := range steps {
@@ -60,16 +60,16 @@ func compileTCP(p *Probe) (runFunc, error) {
 	}, err
 }
 
-func (d *dialogue) step(index int, step spec.QueryResponse, expected *regexp.Regexp) error {
+func (d *dialogue) step(index int, step check.QueryResponse, expected *regexp.Regexp) error {
 	if d.lines == nil {
 		d.lines = bufio.NewReader(&d.limit)
 	}
-	send, _ := spec.DecodeHex(step.SendHex) // validation has refused other values
+	send, _ := check.DecodeHex(step.SendHex) // validation has refused other values
 	if step.Send != "" && !step.NoNewline {
 		step.Send += "\n"
 	}
 	text := step.Send + string(send)
-	want, _ := spec.DecodeHex(step.ExpectHex)
+	want, _ := check.DecodeHex(step.ExpectHex)
 	err := d.expectBytes(want)
 	if step.Expect != "" {
 		err = d.expect(expected, step.NoNewline)
@@ -94,7 +94,7 @@ func (d *dialogue) step(index int, step spec.QueryResponse, expected *regexp.Reg
 // explainStep adds a hint to the timeout of a first step that also sends. Users often mean {send: ping, expect: pong} in that order.
 func (a *attempt) explainStep(err error, index int, send string) *problem {
 	p := a.explain("response", err)
-	if index == 0 && send != "" && p.reason == spec.CheckTimeout {
+	if index == 0 && send != "" && p.reason == check.ReasonTimeout {
 		p.message += " (nothing was sent: within a step, expect comes before send)"
 	}
 	return p
@@ -109,7 +109,7 @@ func (d *dialogue) expectBytes(want []byte) error {
 		}
 		if got[n] != want[n] {
 			got, _ = d.lines.Peek(d.lines.Buffered())
-			return failure(spec.CheckContent, "the next bytes are not %.32x%s", want, d.evidence(fmt.Sprintf("%x", got)))
+			return failure(check.ReasonContent, "the next bytes are not %.32x%s", want, d.evidence(fmt.Sprintf("%x", got)))
 		}
 	}
 	_, err := d.lines.Discard(len(want))
@@ -144,9 +144,9 @@ func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
 		case last == "" || isAlert(err) || d.limit.N == 0:
 			return d.explainWait(fmt.Sprintf("%#.100q", pattern), err)
 		case d.match(pattern, last):
-			return failure(spec.CheckContent, "only an incomplete line matches %#.100q: set newline: false in this step", pattern)
+			return failure(check.ReasonContent, "only an incomplete line matches %#.100q: set newline: false in this step", pattern)
 		default:
-			return failure(spec.CheckContent, "no complete line matches %#.100q%s", pattern, d.evidence(last))
+			return failure(check.ReasonContent, "no complete line matches %#.100q%s", pattern, d.evidence(last))
 		}
 	}
 }

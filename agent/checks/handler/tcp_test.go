@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
-type step = spec.QueryResponse
+type step = check.QueryResponse
 
 func TestDialogueMatchesLines(t *testing.T) {
 	t.Parallel()
@@ -91,7 +91,7 @@ func TestDialogueContinuesAfterSTARTTLS(t *testing.T) {
 		t.Errorf("the server got %q, and the result has TLS %v", got, r.TLS)
 	}
 	wantExpiry(t, r, siteCert)
-	c.withTLS(spec.CheckTLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
+	c.withTLS(check.TLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
 	<-sessions
 	withDialogue(c.target, append(startTLS[:3:3], step{Send: "QUIT\r"}, step{Expect: "^221"})...).want(t, "ok: …")
 }
@@ -156,7 +156,7 @@ func TestDialogueWithoutNewlinesIgnoresPacketBoundaries(t *testing.T) {
 	}
 	target := "tcp://" + serve(t, says("S"))
 	withDialogue(target, step{ExpectHex: "5300"}).want(t, "Refused: wait for byte 2 of 5300: the connection was closed too early")
-	withDialogue(target, step{ExpectHex: "00"}).withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).
+	withDialogue(target, step{ExpectHex: "00"}).withTLS(check.TLS{}, "ca.crt", testCA.certPEM()).
 		want(t, "Content: the next bytes are not 00")
 }
 

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/crypto/ocsp"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -43,9 +43,9 @@ type digest = [sha256.Size]byte
 
 type verifiedChain struct{ expiry, cachedUntil time.Time }
 
-// tlsSettings is the compiled form of spec.CheckTLS.
+// tlsSettings is the compiled form of check.TLS.
 type tlsSettings struct {
-	spec.CheckTLS
+	check.TLS
 	// roots replaces the node's roots unless it is nil.
 	roots     *x509.CertPool
 	rootsHash digest
@@ -77,13 +77,13 @@ type retryState struct {
 
 func (p *Probe) compileTLS() error {
 	t := &p.tls
-	t.CheckTLS = *cmp.Or(p.spec.TLS, &spec.CheckTLS{})
-	t.ServerName = spec.ASCIIHost(t.ServerName)
+	t.TLS = *cmp.Or(p.spec.TLS, &check.TLS{})
+	t.ServerName = check.ASCIIHost(t.ServerName)
 	if t.SecretName == "" {
 		return nil
 	}
-	value := func(key string) []byte { return p.secrets[spec.SecretKeyRef{Name: t.SecretName, Key: key}.String()] }
-	ca, cert, key := value(spec.SecretKeyCA), value(spec.SecretKeyCert), value(spec.SecretKeyKey)
+	value := func(key string) []byte { return p.secrets[check.SecretKeyRef{Name: t.SecretName, Key: key}.String()] }
+	ca, cert, key := value(check.SecretKeyCA), value(check.SecretKeyCert), value(check.SecretKeyKey)
 	if len(ca)+len(cert)+len(key) == 0 {
 		return fmt.Errorf("the Secret %s does not exist, or has none of the keys ca.crt, tls.crt and tls.key", t.SecretName)
 	}
@@ -181,13 +181,13 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	case err == nil:
 		return nil
 	case errors.As(err, new(tls.RecordHeaderError)):
-		return failure(spec.CheckTLSFailed, "handshake: the target does not speak TLS")
+		return failure(check.ReasonTLS, "handshake: the target does not speak TLS")
 	}
 	p := a.explain("handshake", err)
-	if p.reason == spec.CheckContent {
-		p = failure(spec.CheckTLSFailed, "the handshake failed%s", a.evidence(strings.TrimPrefix(err.Error(), "tls: ")))
+	if p.reason == check.ReasonContent {
+		p = failure(check.ReasonTLS, "the handshake failed%s", a.evidence(strings.TrimPrefix(err.Error(), "tls: ")))
 	}
-	if !sawCertificate && p.reason != spec.CheckTimeout {
+	if !sawCertificate && p.reason != check.ReasonTimeout {
 		a.refusal = err
 		if mayBeOwnLimit.MatchString(err.Error()) {
 			p.message += "; this may be a limit of muster, which lacks DHE ciphers and parses certificates strictly"
@@ -233,7 +233,7 @@ func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 	case allowed == nil && len(a.secrets) > 0:
 		return errored("%s in a check with a Secret", a.legacy)
 	case allowed != nil && !*allowed:
-		return failure(spec.CheckTLSFailed, "%s", a.legacy)
+		return failure(check.ReasonTLS, "%s", a.legacy)
 	}
 	return nil
 }
@@ -242,7 +242,7 @@ func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 func (a *attempt) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 	a.clientRequested = true
 	for _, cert := range a.tls.clientChain {
-		if err := a.checkOwnDates(spec.SecretKeyCert, cert); err != nil {
+		if err := a.checkOwnDates(check.SecretKeyCert, cert); err != nil {
 			return nil, err
 		}
 	}
@@ -278,7 +278,7 @@ func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	endsChain := func(cert *x509.Certificate) bool { return cert.NotAfter.Equal(expiry) }
 	switch {
 	case !endsChain(leaf) && slices.ContainsFunc(a.tls.rootCerts, endsChain):
-		a.expiring = a.tls.describe(spec.SecretKeyCA)
+		a.expiring = a.tls.describe(check.SecretKeyCA)
 	case own:
 		a.expiring = "the certificate"
 	case isCertified:
@@ -307,10 +307,10 @@ func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expi
 	if err == nil || errors.As(err, new(*problem)) {
 		return expiry, err
 	}
-	fault := failure(spec.CheckCertificate, "%s", a.certificateFault(s.PeerCertificates, err))
+	fault := failure(check.ReasonCertificate, "%s", a.certificateFault(s.PeerCertificates, err))
 	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
 	if invalid.Cert != s.PeerCertificates[0] && slices.ContainsFunc(a.tls.rootCerts, invalid.Cert.Equal) {
-		return expiry, cmp.Or[error](a.checkOwnDates(spec.SecretKeyCA, invalid.Cert), fault)
+		return expiry, cmp.Or[error](a.checkOwnDates(check.SecretKeyCA, invalid.Cert), fault)
 	}
 	return expiry, fault
 }
@@ -376,7 +376,7 @@ func checkStaple(staple []byte, leaf, issuer *x509.Certificate) error {
 	}
 	isDelegated := r.Certificate != nil && r.Certificate.CheckSignatureFrom(issuer) == nil // the parser has verified its signature
 	if isDelegated || r.CheckSignatureFrom(issuer) == nil {
-		return failure(spec.CheckCertificate, "the certificate was revoked on %s (stapled OCSP response)", date(r.RevokedAt))
+		return failure(check.ReasonCertificate, "the certificate was revoked on %s (stapled OCSP response)", date(r.RevokedAt))
 	}
 	return nil
 }
@@ -386,7 +386,7 @@ func (a *attempt) firstExpiry() (name string, expiry time.Time) {
 	name, expiry = a.expiring, a.result.CertificateExpiry
 	for _, cert := range a.tls.clientChain {
 		if cert.NotAfter.Before(expiry) {
-			name, expiry = a.tls.describe(spec.SecretKeyCert), cert.NotAfter
+			name, expiry = a.tls.describe(check.SecretKeyCert), cert.NotAfter
 		}
 	}
 	return name, expiry
@@ -394,7 +394,7 @@ func (a *attempt) firstExpiry() (name string, expiry time.Time) {
 
 // withClientHint adds the remedies to a failure that a missing client certificate may have caused. nginx responds with status 400.
 func (a *attempt) withClientHint(p *problem) *problem {
-	isRefusal := p.reason == spec.CheckTLSFailed || p.reason == spec.CheckRefused || a.result.StatusCode/100 == 4
+	isRefusal := p.reason == check.ReasonTLS || p.reason == check.ReasonRefused || a.result.StatusCode/100 == 4
 	if isRefusal && a.clientRequested && a.tls.clientChain == nil {
 		p.message += "; the target asks for a client certificate: give tlsConfig a Secret with tls.crt, or set certificateOnly"
 	}

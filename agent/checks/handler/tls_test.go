@@ -10,14 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
-func tlsTarget(t *testing.T, cfg *tls.Config) check {
-	return check{target: "tls://" + named("site.test", serve(t, overTLS(cfg, drain)))}
+func tlsTarget(t *testing.T, cfg *tls.Config) testCheck {
+	return testCheck{target: "tls://" + named("site.test", serve(t, overTLS(cfg, drain)))}
 }
 
-func wantExpiry(t *testing.T, r *spec.CheckAttempt, of *identity) {
+func wantExpiry(t *testing.T, r *check.Attempt, of *identity) {
 	t.Helper()
 	if !r.CertificateExpiry.Equal(of.NotAfter) {
 		t.Errorf("%s: got the expiry %v, want %v of %s", summary(r), r.CertificateExpiry, of.NotAfter, of.Subject)
@@ -70,13 +70,13 @@ func TestCertificateNearExpiryWarns(t *testing.T) {
 		wantExpiry(t, c.want(t, tc.want), cert)
 	}
 	soon := testCA.issue("site", day, "127.0.0.1")
-	wantExpiry(t, check{target: "https://" + serveHTTP(t, soon.config(), http.NotFound)}.want(t, "Status: got 404, want 2xx…"), soon)
+	wantExpiry(t, testCheck{target: "https://" + serveHTTP(t, soon.config(), http.NotFound)}.want(t, "Status: got 404, want 2xx…"), soon)
 }
 
 func TestWithoutVerificationExpiryIsOnlyWarning(t *testing.T) {
 	t.Parallel()
 	cert := (*identity)(nil).issue("self", -day, "other.test")
-	r := tlsTarget(t, cert.config()).withTLS(spec.CheckTLS{InsecureSkipVerify: true}).
+	r := tlsTarget(t, cert.config()).withTLS(check.TLS{InsecureSkipVerify: true}).
 		want(t, "warning CertificateExpires: the certificate expired on "+date(cert.NotAfter))
 	wantExpiry(t, r, cert)
 }
@@ -103,7 +103,7 @@ func TestExpiryIsEarliestOfAllHops(t *testing.T) {
 	for _, hops := range [][2]*tls.Config{{short.config(), siteTLS}, {siteTLS, short.config()}, {short.config(), nil}} {
 		scheme := map[bool]string{true: "https://", false: "http://"}[hops[1] != nil]
 		first := serveHTTP(t, hops[0], redirectTo(scheme+serveHTTP(t, hops[1], page(""))))
-		r := check{target: "https://" + first}.want(t, "ok: status 200")
+		r := testCheck{target: "https://" + first}.want(t, "ok: status 200")
 		wantExpiry(t, r, short)
 		if r.TLS != (hops[1] != nil) {
 			t.Errorf("got TLS %v after a redirect to %s", r.TLS, scheme)
@@ -120,7 +120,7 @@ func TestReplacedCertificateIsSeenAlthoughTicketKeysAreKept(t *testing.T) {
 		cfg := &tls.Config{MaxVersion: version, GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return &current.Load().config().Certificates[0], nil
 		}}
-		attempt := check{target: "https://" + serveHTTP(t, cfg, page(""))}.compile()
+		attempt := testCheck{target: "https://" + serveHTTP(t, cfg, page(""))}.compile()
 		for _, step := range []struct {
 			cert *identity
 			want string
@@ -154,8 +154,8 @@ func TestChainCacheHoldsOnlyForSameNameRootsAndTime(t *testing.T) {
 	if left := time.Until(cached.cachedUntil); left > time.Hour || left < 50*time.Minute {
 		t.Errorf("the chain is cached for %v, want an hour", left)
 	}
-	c.withTLS(spec.CheckTLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
-	c.withTLS(spec.CheckTLS{}, "ca.crt", otherCA.certPEM()).want(t, "Certificate: the issuer is unknown…")
+	c.withTLS(check.TLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
+	c.withTLS(check.TLS{}, "ca.crt", otherCA.certPEM()).want(t, "Certificate: the issuer is unknown…")
 	if n := node.chains.Len(); n != 1 {
 		t.Errorf("the cache has %d chains, want only the valid one", n)
 	}
@@ -175,14 +175,14 @@ func TestChainCacheNeverChangesResult(t *testing.T) {
 	lapsed.NotAfter = time.Now().Add(-day)
 	leaf := issuer.issue("site", 200*day, "site.test", "127.0.0.1")
 	otherCA := (*identity)(nil).issue("Other CA", 100*day)
-	var checks []check
+	var checks []testCheck
 	for _, cfg := range []*tls.Config{
 		leaf.config(issuer), leaf.config(), leaf.config(otherCA), leaf.config(otherCA, issuer), leaf.config(testCA.sign(&lapsed, issuer.key)),
 		issuer.issue("old", -day, "site.test", "127.0.0.1").config(issuer),
 	} {
 		c := tlsTarget(t, cfg)
-		checks = append(checks, c, c.withTLS(spec.CheckTLS{ServerName: "wrong.test"}),
-			c.withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()), c.withTLS(spec.CheckTLS{}, "ca.crt", otherCA.certPEM()))
+		checks = append(checks, c, c.withTLS(check.TLS{ServerName: "wrong.test"}),
+			c.withTLS(check.TLS{}, "ca.crt", testCA.certPEM()), c.withTLS(check.TLS{}, "ca.crt", otherCA.certPEM()))
 	}
 	warm := newNode(Config{})
 	for _, c := range checks {
@@ -205,10 +205,10 @@ func TestPrivateCAComesFromAgentOrSecret(t *testing.T) {
 	node := must(New(Config{Allow: []string{"127.0.0.1"}, CAFile: writeFile(t.TempDir(), "ca", private.certPEM())}))
 	node.resolver.etc = etcWith("nameserver "+nameServer, "")
 	c.from(node).want(t, "ok: connected")
-	c.withTLS(spec.CheckTLS{}, "ca.crt", private.certPEM()).want(t, "ok: connected")
+	c.withTLS(check.TLS{}, "ca.crt", private.certPEM()).want(t, "ok: connected")
 
 	public := "https://" + named("other.test", serveHTTP(t, siteTLS, page("")))
-	check{target: "https://" + serveHTTP(t, cfg, redirectTo(public))}.withTLS(spec.CheckTLS{}, "ca.crt", private.certPEM()).
+	testCheck{target: "https://" + serveHTTP(t, cfg, redirectTo(public))}.withTLS(check.TLS{}, "ca.crt", private.certPEM()).
 		want(t, "ok: status 200")
 
 	bare := newNode(Config{})
@@ -219,9 +219,9 @@ func TestPrivateCAComesFromAgentOrSecret(t *testing.T) {
 func TestUnusableTLSSecretIsErrored(t *testing.T) {
 	t.Parallel()
 	c := tlsTarget(t, siteTLS)
-	c.withTLS(spec.CheckTLS{SecretName: "tls"}).want(t, "errored: the Secret tls does not exist, or has none of the keys…")
-	c.withTLS(spec.CheckTLS{}, "ca.crt", "text").want(t, "errored: ca.crt of the Secret tls has no certificate in PEM format")
-	c.withTLS(spec.CheckTLS{}, "tls.crt", siteCert.certPEM(), "tls.key", testCA.keyPEM()).
+	c.withTLS(check.TLS{SecretName: "tls"}).want(t, "errored: the Secret tls does not exist, or has none of the keys…")
+	c.withTLS(check.TLS{}, "ca.crt", "text").want(t, "errored: ca.crt of the Secret tls has no certificate in PEM format")
+	c.withTLS(check.TLS{}, "tls.crt", siteCert.certPEM(), "tls.key", testCA.keyPEM()).
 		want(t, "errored: tls.crt and tls.key of the Secret tls are not a certificate and its key in PEM format")
 }
 
@@ -232,18 +232,18 @@ func TestMissingClientCertificateIsReported(t *testing.T) {
 	cfg := siteCert.config()
 	cfg.ClientAuth, cfg.ClientCAs = tls.RequireAndVerifyClientCert, testCA.pool()
 	client, address := testCA.issue("client", 90*day, "client.test"), serve(t, overTLS(cfg, says("hello\n")))
-	for _, c := range []check{
+	for _, c := range []testCheck{
 		{target: "tls://" + address},
-		withDialogue("tls://"+address, spec.QueryResponse{Expect: "hello"}),
-		withDialogue("tls://"+serveHTTP(t, cfg, page("")), spec.QueryResponse{Send: "a"}, spec.QueryResponse{Send: "b"}),
-		withHTTP("https://"+serveHTTP(t, cfg, page("")), spec.HTTPCheck{Method: "POST", Body: fmt.Sprintf("%60000s", "")}),
+		withDialogue("tls://"+address, check.QueryResponse{Expect: "hello"}),
+		withDialogue("tls://"+serveHTTP(t, cfg, page("")), check.QueryResponse{Send: "a"}, check.QueryResponse{Send: "b"}),
+		withHTTP("https://"+serveHTTP(t, cfg, page("")), check.HTTP{Method: "POST", Body: fmt.Sprintf("%60000s", "")}),
 		{target: "grpcs://" + serveGRPC(t, listen(t, "127.0.0.1"), cfg)},
 	} {
 		for range 5 { // the alert races with the client's writes
-			c.withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).
+			c.withTLS(check.TLS{}, "ca.crt", testCA.certPEM()).
 				want(t, `TLS: …: the target sent the alert "certificate required"`+clientHint)
 		}
-		c.withTLS(spec.CheckTLS{}, "tls.crt", client.certPEM(), "tls.key", client.keyPEM()).want(t, "ok: …")
+		c.withTLS(check.TLS{}, "tls.crt", client.certPEM(), "tls.key", client.keyPEM()).want(t, "ok: …")
 	}
 }
 
@@ -258,7 +258,7 @@ func TestClientCertificateAndServerNameGoOnlyToOwnHost(t *testing.T) {
 			http.Redirect(w, r, "https://"+named("other.test", r.Host)+"/end", http.StatusFound)
 		}
 	})
-	check{target: "https://" + address}.withTLS(spec.CheckTLS{ServerName: "site.test"}, "tls.crt", siteCert.certPEM(), "tls.key",
+	testCheck{target: "https://" + address}.withTLS(check.TLS{ServerName: "site.test"}, "tls.crt", siteCert.certPEM(), "tls.key",
 		siteCert.keyPEM()).want(t, "ok: status 200")
 	if len(seen) != 2 {
 		t.Fatalf("got %d requests, want 2", len(seen))
@@ -278,7 +278,7 @@ func TestOnlyATargetThatNeedsAPostQuantumKeyExchangeGetsASecondHandshake(t *test
 			connections.Add(1)
 			overTLS(cfg, drain)(c)
 		})
-		check{target: "tls://" + named("site.test.", address)}.want(t, "ok: connected")
+		testCheck{target: "tls://" + named("site.test.", address)}.want(t, "ok: connected")
 		if got := connections.Load(); got != want {
 			t.Errorf("%v: got %d connections, want %d", curve, got, want)
 		}
@@ -297,7 +297,7 @@ func TestFailedHandshakeIsExplained(t *testing.T) {
 		`TLS: … failed to parse certificate…a limit of muster, …`:       overTLS(garbled, drain),
 		"Refused: handshake: the connection was closed too early":       says(""),
 	} {
-		check{target: "tls://" + serve(t, server)}.want(t, want)
+		testCheck{target: "tls://" + serve(t, server)}.want(t, want)
 	}
 }
 
@@ -313,7 +313,7 @@ func TestTLSEndsWithCloseNotify(t *testing.T) {
 		c.Read(first)
 		rest <- first
 	})
-	check{target: "tls://" + address}.want(t, "ok: connected")
+	testCheck{target: "tls://" + address}.want(t, "ok: connected")
 	if got, alert := <-rest, byte(21); got[0] != alert {
 		t.Errorf("the record after the handshake has the type %d, want an alert", got[0])
 	}

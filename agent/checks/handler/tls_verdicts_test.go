@@ -18,15 +18,15 @@ import (
 	"github.com/coder/websocket"
 	"golang.org/x/crypto/ocsp"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const clientHint = "; the target asks for a client certificate: give tlsConfig a Secret with tls.crt, or set certificateOnly"
 
 // everyTLSHandler returns a check for each way to reach a handshake. All servers use cfg.
-func everyTLSHandler(t *testing.T, cfg *tls.Config) []check {
+func everyTLSHandler(t *testing.T, cfg *tls.Config) []testCheck {
 	plain := serve(t, overTLS(cfg, drain))
-	return []check{
+	return []testCheck{
 		{target: "tls://" + plain},
 		withDialogue("tcp://"+plain, step{StartTLS: true}),
 		{target: "https://" + serveHTTP(t, cfg, page(""))},
@@ -44,12 +44,12 @@ func requiresClient(version uint16) *tls.Config {
 	return cfg
 }
 
-func (c check) asClient(client *identity, issuers ...*identity) check {
+func (c testCheck) asClient(client *identity, issuers ...*identity) testCheck {
 	chain := client.certPEM()
 	for _, issuer := range issuers {
 		chain += issuer.certPEM()
 	}
-	return c.withTLS(spec.CheckTLS{}, "tls.crt", chain, "tls.key", client.keyPEM())
+	return c.withTLS(check.TLS{}, "tls.crt", chain, "tls.key", client.keyPEM())
 }
 
 func onlyTLS10() *tls.Config {
@@ -77,7 +77,7 @@ func TestOwnClientCertificateWarnsAndThenIsErrored(t *testing.T) {
 	}
 	// These results don't depend on the certificate.
 	tlsTarget(t, siteTLS).asClient(expired).want(t, "warning CertificateExpires: "+own+"expired on …")
-	check{target: "tls://" + closedPort(t)}.asClient(expired).want(t, "Refused: …")
+	testCheck{target: "tls://" + closedPort(t)}.asClient(expired).want(t, "Refused: …")
 }
 
 func TestOwnCAWarnsAndThenIsErrored(t *testing.T) {
@@ -91,12 +91,12 @@ func TestOwnCAWarnsAndThenIsErrored(t *testing.T) {
 		leaf, lower := ca.issue("site", 90*day, "site.test"), middle.issue("site", 90*day, "site.test")
 		bundle := testCA.certPEM() + ca.certPEM()
 		for _, cfg := range []*tls.Config{leaf.config(), leaf.config(ca), lower.config(middle)} {
-			tlsTarget(t, cfg).withTLS(spec.CheckTLS{}, "ca.crt", bundle).want(t, want+date(ca.NotAfter))
+			tlsTarget(t, cfg).withTLS(check.TLS{}, "ca.crt", bundle).want(t, want+date(ca.NotAfter))
 		}
-		tlsTarget(t, siteTLS).withTLS(spec.CheckTLS{}, "ca.crt", bundle).want(t, "ok: connected")
+		tlsTarget(t, siteTLS).withTLS(check.TLS{}, "ca.crt", bundle).want(t, "ok: connected")
 	}
 	pinned := (*identity)(nil).issue("self", -day, "site.test")
-	tlsTarget(t, pinned.config()).withTLS(spec.CheckTLS{}, "ca.crt", pinned.certPEM()).want(t, "Certificate: the certificate expired on …")
+	tlsTarget(t, pinned.config()).withTLS(check.TLS{}, "ca.crt", pinned.certPEM()).want(t, "Certificate: the certificate expired on …")
 }
 
 // Go 1.26.8 sends a certificate of Config.Certificates only if the server lists its issuer: see getClientCertificate in crypto/tls.
@@ -109,7 +109,7 @@ func TestClientCertificateIsSentAlthoughServerListsOtherCAs(t *testing.T) {
 
 func TestCertificateOnlyJudgesServerThatRefusesTheClient(t *testing.T) {
 	t.Parallel()
-	only := spec.CheckTLS{CertificateOnly: true}
+	only := check.TLS{CertificateOnly: true}
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		tlsTarget(t, requiresClient(version)).want(t, `TLS: handshake: the target sent the alert "…"`+clientHint)
 		for want, server := range map[string]*identity{
@@ -127,7 +127,7 @@ func TestCertificateOnlyJudgesServerThatRefusesTheClient(t *testing.T) {
 	}
 	cfg := siteCert.config()
 	cfg.ClientAuth = tls.RequestClientCert
-	likeNginx := check{target: "https://" + serveHTTP(t, cfg, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(400) })}
+	likeNginx := testCheck{target: "https://" + serveHTTP(t, cfg, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(400) })}
 	likeNginx.want(t, "Status: got 400, want 2xx"+clientHint)
 	likeNginx.withTLS(only).want(t, "ok: the certificate is accepted")
 }
@@ -148,10 +148,10 @@ func TestOutdatedTLSFollowsAllowLegacy(t *testing.T) {
 			", which is outdated: set tlsConfig.allowLegacy to true to accept it"
 		for _, c := range everyTLSHandler(t, cfg) {
 			c.want(t, "warning TLS: "+needs)
-			c.withTLS(spec.CheckTLS{AllowLegacy: new(false)}).want(t, "TLS: "+needs)
-			c.withTLS(spec.CheckTLS{}, "ca.crt", testCA.certPEM()).want(t, "errored: "+needs+" in a check with a Secret")
-			c.withTLS(spec.CheckTLS{AllowLegacy: new(true)}, "ca.crt", testCA.certPEM()).want(t, "ok: …")
-			c.withTLS(spec.CheckTLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
+			c.withTLS(check.TLS{AllowLegacy: new(false)}).want(t, "TLS: "+needs)
+			c.withTLS(check.TLS{}, "ca.crt", testCA.certPEM()).want(t, "errored: "+needs+" in a check with a Secret")
+			c.withTLS(check.TLS{AllowLegacy: new(true)}, "ca.crt", testCA.certPEM()).want(t, "ok: …")
+			c.withTLS(check.TLS{ServerName: "wrong.test"}).want(t, "Certificate: the name does not match…")
 		}
 	}
 }
@@ -159,8 +159,8 @@ func TestOutdatedTLSFollowsAllowLegacy(t *testing.T) {
 func TestCheckWithSecretCompletesNoOutdatedHandshake(t *testing.T) {
 	t.Parallel()
 	address := serve(t, overTLS(onlyTLS10(), func(net.Conn) { t.Error("the handshake is complete") }))
-	headers := []spec.CheckHeader{{Name: "A", Secret: &spec.SecretKeyRef{Name: "a", Key: "b"}}}
-	c := withHTTP("https://"+address, spec.HTTPCheck{Headers: headers})
+	headers := []check.Header{{Name: "A", Secret: &check.SecretKeyRef{Name: "a", Key: "b"}}}
+	c := withHTTP("https://"+address, check.HTTP{Headers: headers})
 	c.secrets = map[string][]byte{"a/b": []byte("token")}
 	c.want(t, "errored: …tlsConfig.allowLegacy…")
 }
@@ -184,7 +184,7 @@ func TestSecondHandshakeCountsOnlyIfServerNeedsIt(t *testing.T) {
 	} {
 		for second, want := range map[*tls.Config]string{onlyTLS10(): "warning TLS: …", classic: want} {
 			var refused atomic.Bool
-			check{target: "tls://" + serve(t, func(c net.Conn) {
+			testCheck{target: "tls://" + serve(t, func(c net.Conn) {
 				if refused.Swap(true) {
 					overTLS(second, drain)(c)
 				} else {
@@ -205,7 +205,7 @@ func TestSecondHandshakeRepeatsNoRequest(t *testing.T) {
 		withHTTP("https://"+serveHTTP(t, siteTLS, func(w http.ResponseWriter, r *http.Request) {
 			posts.Add(1)
 			redirectTo("https://"+next)(w, r)
-		}), spec.HTTPCheck{Method: "POST"}).want(t, want)
+		}), check.HTTP{Method: "POST"}).want(t, want)
 		if n := posts.Load(); n != 1 {
 			t.Errorf("the first server got %d requests, want 1", n)
 		}
@@ -220,8 +220,8 @@ func TestServerMayRenegotiate(t *testing.T) {
 	}
 	start(t, exec.Command(program(t, "openssl"), "s_server", "-tls1_2", "-www", "-accept", "127.0.0.1:443",
 		"-cert", writeFile(t.TempDir(), "site.pem", siteCert.certPEM()+siteCert.keyPEM())))
-	waitFor(t, "openssl", func() bool { return fits(check{target: "https://127.0.0.1/"}.run(), "ok: status 200") })
-	check{target: "https://127.0.0.1/reneg"}.want(t, "ok: status 200")
+	waitFor(t, "openssl", func() bool { return fits(testCheck{target: "https://127.0.0.1/"}.run(), "ok: status 200") })
+	testCheck{target: "https://127.0.0.1/reneg"}.want(t, "ok: status 200")
 	// If the request has only one line, the server completes the renegotiation first.
 	waits := withDialogue("tls://127.0.0.1:443", step{Send: "GET /renegcert HTTP/1.0"}, step{Expect: "200"})
 	waits.asClient(testCA.issue("client", -day, "a")).want(t, "errored: a certificate in tls.crt …")
@@ -234,24 +234,24 @@ func TestCertificateWithNegativeSerialNumberIsRead(t *testing.T) {
 	template.SerialNumber = big.NewInt(0x7f010203)
 	cert := testCA.sign(&template, siteCert.key)
 	cert.Raw = bytes.Replace(cert.Raw, []byte{0x7f, 1, 2, 3}, []byte{0x80, 1, 2, 3}, 1)
-	tlsTarget(t, cert.config()).withTLS(spec.CheckTLS{InsecureSkipVerify: true}).want(t, "ok: connected")
+	tlsTarget(t, cert.config()).withTLS(check.TLS{InsecureSkipVerify: true}).want(t, "ok: connected")
 }
 
 func TestExpiryWarningNamesHostOfRedirect(t *testing.T) {
 	t.Parallel()
 	soon := testCA.issue("soon", 5*day+time.Hour, "other.test").config()
 	middle := "https://" + named("other.test", serveHTTP(t, soon, redirectTo("https://"+serveHTTP(t, siteTLS, page("")))))
-	c := check{target: "https://" + serveHTTP(t, siteTLS, redirectTo(middle))}
+	c := testCheck{target: "https://" + serveHTTP(t, siteTLS, redirectTo(middle))}
 	c.want(t, "warning CertificateExpires: the certificate of other.test expires in 5 days, on …")
 	c.asClient(siteCert).want(t, "warning CertificateExpires: the certificate of other.test expires in 5 days, on …")
-	check{target: middle}.want(t, "warning CertificateExpires: the certificate expires in 5 days, on …")
+	testCheck{target: middle}.want(t, "warning CertificateExpires: the certificate expires in 5 days, on …")
 
 	// A name that no CA has signed may repeat the Secret.
 	const hidden = "warning CertificateExpires: the certificate of a redirect's host expires in 5 days, on …"
-	c.withTLS(spec.CheckTLS{InsecureSkipVerify: true}, "ca.crt", testCA.certPEM()).want(t, hidden)
+	c.withTLS(check.TLS{InsecureSkipVerify: true}, "ca.crt", testCA.certPEM()).want(t, hidden)
 	wildcard := testCA.issue("soon", 5*day+time.Hour, "*.other.test").config()
 	end := "https://" + named("token.other.test", serveHTTP(t, wildcard, page("")))
-	check{target: "https://" + serveHTTP(t, siteTLS, redirectTo(end))}.asClient(siteCert).want(t, hidden)
+	testCheck{target: "https://" + serveHTTP(t, siteTLS, redirectTo(end))}.asClient(siteCert).want(t, hidden)
 }
 
 // ParseResponseForCert of x/crypto v0.60.0 reports a bad signature if an intermediate CA attaches its own certificate, as
@@ -293,7 +293,7 @@ func TestOnlyAuthenticStapledRevocationFails(t *testing.T) {
 			cfg.Certificates[0].OCSPStaple = tc.staple
 			c := tlsTarget(t, cfg).from(node)
 			wantExpiry(t, c.want(t, tc.want), leaf)
-			c.withTLS(spec.CheckTLS{InsecureSkipVerify: true}).want(t, ok)
+			c.withTLS(check.TLS{InsecureSkipVerify: true}).want(t, ok)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -28,8 +28,8 @@ const (
 
 // Trace finds the routers on the way to an address of a target. It needs no privileges. The node starts one trace a second, so Trace
 // may wait for up to 40 s, and then takes up to 60 s. If the trace can't run, the path's message says why.
-func (h *Handlers) Trace(ctx context.Context, target *spec.Target, address string) *spec.Path {
-	path := &spec.Path{Time: time.Now()}
+func (h *Handlers) Trace(ctx context.Context, target *check.Target, address string) *check.Path {
+	path := &check.Path{Time: time.Now()}
 	if err := h.trace(ctx, target, address, path); err != nil {
 		path.Hops = nil
 		path.Message = err.Error()
@@ -37,12 +37,12 @@ func (h *Handlers) Trace(ctx context.Context, target *spec.Target, address strin
 	return path
 }
 
-func (h *Handlers) trace(ctx context.Context, target *spec.Target, address string, path *spec.Path) error {
+func (h *Handlers) trace(ctx context.Context, target *check.Target, address string, path *check.Path) error {
 	ip, err := netip.ParseAddr(address)
 	switch {
 	case !h.cfg.Trace:
-		return errors.New(spec.NoTrace)
-	case target.Handler == spec.HandlerExec:
+		return errors.New(check.NoTrace)
+	case target.Handler == check.HandlerExec:
 		return errors.New("a plugin opens its own connections")
 	case h.usesProxy(target):
 		return errors.New("the node reaches the target through a proxy")
@@ -57,11 +57,11 @@ func (h *Handlers) trace(ctx context.Context, target *spec.Target, address strin
 	queued, cancel := context.WithTimeout(ctx, maxTraceWait)
 	defer cancel()
 	if h.traces.Wait(queued) != nil { // at once, if the turn would come too late
-		return errors.New(spec.TooManyTraces)
+		return errors.New(check.TooManyTraces)
 	}
 	path.Time = time.Now()
 	t := tracer{path: path, to: netip.AddrPortFrom(ip, uint16(cmp.Or(target.Port, tracePort))), kind: syscall.SOCK_STREAM}
-	if target.Handler == spec.HandlerICMP || target.Handler == spec.HandlerDNS {
+	if target.Handler == check.HandlerICMP || target.Handler == check.HandlerDNS {
 		t.kind = syscall.SOCK_DGRAM
 	}
 	return t.run(ctx)
@@ -70,7 +70,7 @@ func (h *Handlers) trace(ctx context.Context, target *spec.Target, address strin
 // tracer is the state of one trace. Each packet has its own socket, because an ICMP error ends a TCP connection, and makes the next
 // send of a UDP socket fail.
 type tracer struct {
-	path *spec.Path
+	path *check.Path
 	to   netip.AddrPort
 	// kind is SOCK_STREAM or SOCK_DGRAM.
 	kind int
@@ -93,8 +93,8 @@ func (t *tracer) run(ctx context.Context) error {
 	}
 	defer syscall.Close(reserved)
 	t.from, _ = syscall.Getsockname(reserved) // can't fail on an open socket
-	for ttl, silent := 1, 0; ttl <= spec.MaxPathHops && silent < maxSilentHops && !t.ended; ttl++ {
-		hop := spec.PathHop{TTL: int32(ttl)}
+	for ttl, silent := 1, 0; ttl <= check.MaxPathHops && silent < maxSilentHops && !t.ended; ttl++ {
+		hop := check.PathHop{TTL: int32(ttl)}
 		for try := 0; try < 2 && hop.Address == ""; try++ { // a healthy router may have reached its limit of ICMP errors
 			if err := t.probe(ctx, &hop); err != nil {
 				return err
@@ -137,7 +137,7 @@ func (t *tracer) open(ttl int) (int, error) {
 }
 
 // probe sends one packet, and fills in the hop if an answer arrives within hopWait.
-func (t *tracer) probe(ctx context.Context, hop *spec.PathHop) error {
+func (t *tracer) probe(ctx context.Context, hop *check.PathHop) error {
 	fd, err := t.open(int(hop.TTL))
 	if err != nil {
 		return err

@@ -22,15 +22,15 @@ import (
 	"golang.org/x/net/ipv6"
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
-func traceFrom(ctx context.Context, node *Handlers, url, address string) *spec.Path {
-	return node.Trace(ctx, new(must(spec.ParseTarget(url))), address)
+func traceFrom(ctx context.Context, node *Handlers, url, address string) *check.Path {
+	return node.Trace(ctx, new(must(check.ParseTarget(url))), address)
 }
 
 // pathText returns the message of a path, or else its hops. A silent hop is "*", and "reached" is the last word of a complete path.
-func pathText(p *spec.Path) string {
+func pathText(p *check.Path) string {
 	var words []string
 	for i, hop := range p.Hops {
 		if int(hop.TTL) != i+1 || (hop.RTT > 0) != (hop.Address != "") {
@@ -198,7 +198,7 @@ func TestTraceEndsAtATargetThatAnswersInAnyWay(t *testing.T) {
 		"tcp://" + listen(t, "127.0.0.1").Addr().String(), "tcp://" + listen(t, "::1").Addr().String(), "tcp://" + closedPort(t),
 		"icmp://127.0.0.1", "icmp://[::1]", "dns://" + nameServer,
 	} {
-		host := must(spec.ParseTarget(url)).Host
+		host := must(check.ParseTarget(url)).Host
 		if got := pathText(traceFrom(t.Context(), newNode(Config{Trace: true}), url, host)); got != host+" reached" {
 			t.Errorf("%s: got %s", url, got)
 		}
@@ -245,7 +245,7 @@ func TestTraceThatCannotRunSaysWhy(t *testing.T) {
 		cfg                Config
 		url, address, want string
 	}{
-		{Config{}, "http://site.test/", "127.0.0.1", spec.NoTrace},
+		{Config{}, "http://site.test/", "127.0.0.1", check.NoTrace},
 		{on, "exec://check_load", "127.0.0.1", "a plugin opens its own connections"},
 		{proxied, "wss://site.test/", "127.0.0.1", "the node reaches the target through a proxy"},
 		{proxied, "tcp://site.test:1", "127.0.0.1", "127.0.0.1 reached"},
@@ -265,19 +265,19 @@ func TestTraceThatCannotRunSaysWhy(t *testing.T) {
 func TestNodeStartsOneTraceASecondAndRefusesALongQueue(t *testing.T) {
 	node := newNode(Config{Trace: true})
 	synctest.Test(t, func(t *testing.T) {
-		start, paths := time.Now(), make([]*spec.Path, 100)
+		start, paths := time.Now(), make([]*check.Path, 100)
 		var traces sync.WaitGroup
 		for i := range paths {
 			traces.Go(func() { paths[i] = traceFrom(t.Context(), node, "icmp://site.test", "127.0.0.1") })
 		}
 		traces.Wait()
-		paths = slices.DeleteFunc(paths, func(p *spec.Path) bool {
+		paths = slices.DeleteFunc(paths, func(p *check.Path) bool {
 			return p.Message == "too many traces are waiting on the node" && p.Time.Equal(start)
 		})
 		if len(paths) < 40 || len(paths) > 41 {
 			t.Errorf("%d traces have run, want those of 40 s", len(paths))
 		}
-		slices.SortFunc(paths, func(a, b *spec.Path) int { return a.Time.Compare(b.Time) })
+		slices.SortFunc(paths, func(a, b *check.Path) int { return a.Time.Compare(b.Time) })
 		for i, path := range paths {
 			if path.Time.Sub(start) != time.Duration(i)*time.Second || !path.Reached {
 				t.Errorf("trace %d has started after %v: %s", i, path.Time.Sub(start), pathText(path))

@@ -16,19 +16,19 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // webSocketProbe upgrades a connection to WebSocket (RFC 6455), and runs a dialogue on it.
 type webSocketProbe struct {
 	options websocket.DialOptions
-	steps   []spec.WebSocketStep
+	steps   []check.WebSocketStep
 	// expected has the pattern of each step.
 	expected []*regexp.Regexp
 }
 
 func compileWebSocket(p *Probe) (runFunc, error) {
-	settings := cmp.Or(p.spec.WebSocket, &spec.WebSocketCheck{})
+	settings := cmp.Or(p.spec.WebSocket, &check.WebSocket{})
 	header, err := p.compileHeaders(settings.Headers)
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func (s *webSocketSession) open(options websocket.DialOptions) error {
 	options.HTTPClient = &http.Client{Transport: s}
 	messages, resp, err := websocket.Dial(context.Background(), s.target.URL.String(), &options)
 	if err != nil && resp != nil {
-		return failure(spec.CheckContent, "the upgrade is invalid%s", s.evidence(cmp.Or(errors.Unwrap(err), err).Error()))
+		return failure(check.ReasonContent, "the upgrade is invalid%s", s.evidence(cmp.Or(errors.Unwrap(err), err).Error()))
 	}
 	if err != nil {
 		return err
@@ -168,7 +168,7 @@ func (s *webSocketSession) expect(pattern *regexp.Regexp) error {
 			return s.explainWait(pattern, last, err)
 		}
 		if kind == websocket.MessageText && !utf8.Valid(message) { // RFC 6455, 8.1; the library does not check it
-			return failure(spec.CheckContent, "a text message is not valid UTF-8")
+			return failure(check.ReasonContent, "a text message is not valid UTF-8")
 		}
 		last = string(message)
 		if s.match(pattern, last) {
@@ -185,9 +185,9 @@ func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err 
 	case errors.Is(err, errBound):
 		return errored("%#.100q is undecided: muster reads only the first %d KiB%s", pattern, maxDialogue>>10, s.evidence(last))
 	case last != "":
-		return failure(spec.CheckContent, "no message matches %#.100q%s", pattern, s.evidence(last))
+		return failure(check.ReasonContent, "no message matches %#.100q%s", pattern, s.evidence(last))
 	case isClosed:
-		return failure(spec.CheckRefused, "%s: the target closed with the code %d%s", phase, closed.Code, s.evidence(closed.Reason))
+		return failure(check.ReasonRefused, "%s: the target closed with the code %d%s", phase, closed.Code, s.evidence(closed.Reason))
 	}
 	return s.explain(phase, err)
 }

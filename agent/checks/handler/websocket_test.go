@@ -18,10 +18,11 @@ import (
 
 	"github.com/coder/websocket"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-type message = spec.WebSocketStep
+type message = check.WebSocketStep
 
 const (
 	upgraded = "ok: upgraded to WebSocket"
@@ -30,8 +31,8 @@ const (
 	switching = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Accept: ACCEPT\r\n"
 )
 
-func withMessages(target string, steps ...message) check {
-	return check{target: target, CheckProbe: spec.CheckProbe{WebSocket: &spec.WebSocketCheck{QueryResponse: steps}}}
+func withMessages(target string, steps ...message) testCheck {
+	return testCheck{target: target, Probe: check.Probe{WebSocket: &check.WebSocket{QueryResponse: steps}}}
 }
 
 // echoMessages is a WebSocket server that describes the request in its first message, and then returns each message.
@@ -150,10 +151,10 @@ func TestWebSocketSendsHeadersAndHidesTheirSecrets(t *testing.T) {
 	t.Parallel()
 	c := withMessages("wss://"+serveHTTP(t, testCA.issue("chat", 90*day, "chat.test").config(), echoMessages)+"/a%2Fb?c=d",
 		message{Expect: `^chat.test/a%2Fb\?c=d key=opensesame protocol=mqtt$`, Send: "hello"}, message{Expect: "^hello$"})
-	c.WebSocket.Headers = []spec.CheckHeader{
+	c.WebSocket.Headers = []check.Header{
 		{Name: "Host", Value: "chat.test"},
 		{Name: "sec-websocket-protocol", Value: "wamp, mqtt"},
-		{Name: "X-Key", Secret: &spec.SecretKeyRef{Name: "api", Key: "key"}},
+		{Name: "X-Key", Secret: &check.SecretKeyRef{Name: "api", Key: "key"}},
 	}
 	c.want(t, "errored: the Secret api does not exist…")
 	c.secrets = map[string][]byte{}
@@ -179,7 +180,7 @@ func TestWebSocketVerifiesCertificate(t *testing.T) {
 	t.Parallel()
 	c := withMessages("wss://" + named("wrong.test", serveHTTP(t, siteTLS, echoMessages)))
 	c.want(t, "Certificate: the name does not match…")
-	c.withTLS(spec.CheckTLS{ServerName: "site.test"}).want(t, upgraded)
+	c.withTLS(check.TLS{ServerName: "site.test"}).want(t, upgraded)
 }
 
 func TestWebSocketGetsTunnelFromProxy(t *testing.T) {
@@ -223,7 +224,7 @@ func TestWebSocketWorksWithRealServerBehindNginx(t *testing.T) {
 		location /plain { proxy_pass http://127.0.0.1:9000; }`)
 	withMessages("wss://"+address+"/chat").want(t, "Status: got 502, want 101: …Bad Gateway…")
 	start(t, server)
-	waitFor(t, "the server", func() bool { return fits(check{target: "tcp://127.0.0.1:9000"}.run(), "ok: …") })
+	waitFor(t, "the server", func() bool { return fits(testCheck{target: "tcp://127.0.0.1:9000"}.run(), "ok: …") })
 	for _, origin := range []string{"ws://127.0.0.1:8081", "wss://" + address} {
 		withMessages(origin+"/chat").want(t, upgraded)
 		withMessages(origin+"/chat", message{Expect: "^welcome$", Send: "ping"}, message{Expect: "^got ping$"}).want(t, complete)

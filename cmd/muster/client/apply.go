@@ -22,9 +22,10 @@ import (
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 type applyFlags struct {
@@ -385,7 +386,7 @@ func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client)
 		switch {
 		case reflect.DeepEqual(is, claim.Value):
 		case isRequest && !x.Lenient:
-			f := spec.FieldError{Path: claim.Path, Kind: spec.NotBuilt, Message: "leave it out"}
+			f := validation.FieldError{Path: claim.Path, Kind: validation.NotBuilt, Message: "leave it out"}
 			rejected = errors.New(f.String())
 		case isRequest:
 			warnings = append(warnings, claim.Path+": ignored: not built yet")
@@ -404,7 +405,7 @@ func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client)
 func isImmutableError(err error) bool {
 	violations := cli.FieldViolations(err)
 	for _, v := range violations {
-		if v.GetReason() != spec.ReasonImmutable {
+		if v.GetReason() != validation.ReasonImmutable {
 			return false
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	voter "github.com/musterhq/muster/agent/checks"
 	"github.com/musterhq/muster/agent/checks/handler"
 	api "github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -40,13 +41,13 @@ func checkShell(t *testing.T) (s *shell, url string, status *atomic.Int32) {
 	})
 	for _, node := range []string{"n1", "n2", "n3"} {
 		v := voter.New(voter.Config{MaxInFlight: 10, Log: slog.New(slog.DiscardHandler),
-			Compile: func(name spec.CheckHandler, p *spec.CheckProbe, secrets map[string][]byte) voter.AttemptFunc {
+			Compile: func(name spec.CheckHandler, p *check.Probe, secrets map[string][]byte) voter.AttemptFunc {
 				return handlers.Compile(name, p, secrets).Attempt
 			}})
 		accepted.Add(1)
 		running.Go(func() { v.Run(t.Context()) })
 		running.Go(func() {
-			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{spec.HandlerHTTP}}
+			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}}
 			v.Vote(metadata.AppendToOutgoingContext(t.Context(), "node", node), conn, info, accepted.Done)
 		})
 	}

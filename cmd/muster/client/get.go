@@ -17,8 +17,10 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func getCommand(o *command.Options) *cobra.Command {
@@ -86,8 +88,8 @@ func (g *getFlags) query(o *command.Options, k *kind.Kind) (object.Query, error)
 	if g.since > 0 {
 		if k != kind.Check && k != kind.CheckTarget && k != kind.Outage || g.watch || g.watchOnly {
 			return q, cli.Usagef("--since is for lists of checks, targets and outages")
-		} else if k != kind.Outage && g.since > spec.KeptDays*spec.Day {
-			return q, cli.Usagef("--since: uptime is kept for %d days", spec.KeptDays)
+		} else if k != kind.Outage && g.since > check.KeptDays*spec.Day {
+			return q, cli.Usagef("--since: uptime is kept for %d days", check.KeptDays)
 		}
 		q.Since = durationpb.New(g.since)
 	}
@@ -147,7 +149,7 @@ func (g *getFlags) parse(p *output.Printer) (err error) {
 		return cli.Usagef("-L: %d labels, at most %d", len(g.labels), output.MaxColumns)
 	}
 	for _, key := range g.labels {
-		if why := spec.CheckLabelKey(key); why != "" {
+		if why := validation.CheckLabelKey(key); why != "" {
 			return cli.Usagef("-L %q: %s", key, why)
 		}
 	}

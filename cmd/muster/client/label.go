@@ -16,7 +16,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // metaField describes the metadata map that a command edits: the labels or the annotations.
@@ -33,10 +33,10 @@ var labelsField = &metaField{
 	verb: "label", noun: "label", plural: "labels", done: "labeled",
 	of: func(m *musterv1.ObjectMeta) *map[string]string { return &m.Labels },
 	check: func(key, value string) string {
-		if why := spec.CheckLabelKey(key); why != "" {
+		if why := validation.CheckLabelKey(key); why != "" {
 			return fmt.Sprintf("%q: %s", key, why)
 		}
-		if why := spec.CheckLabelValue(value); why != "" {
+		if why := validation.CheckLabelValue(value); why != "" {
 			return fmt.Sprintf("%q: %s", value, why)
 		}
 		return ""
@@ -47,7 +47,7 @@ var annotationsField = &metaField{
 	verb: "annotate", noun: "annotation", plural: "annotations", done: "annotated",
 	of: func(m *musterv1.ObjectMeta) *map[string]string { return &m.Annotations },
 	check: func(key, _ string) string {
-		if why := spec.CheckLabelKey(strings.ToLower(key)); why != "" {
+		if why := validation.CheckLabelKey(strings.ToLower(key)); why != "" {
 			return fmt.Sprintf("%q: %s", key, why)
 		}
 		return ""

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 func noticeManifest(name, fields string) string {
@@ -66,7 +66,7 @@ func TestNamespaceHasALimitOfNotices(t *testing.T) {
 	t.Parallel()
 	s, _, _ := checkShell(t)
 	var all strings.Builder
-	for i := range spec.MaxNotices {
+	for i := range check.MaxNotices {
 		all.WriteString(noticeManifest(fmt.Sprint("n", i), "endTime: 2020-01-01T00:00:00+01:00"))
 	}
 	if a := s.runWith(all.String(), "apply", "-f", "-"); a.status != 0 || !strings.Contains(a.stderr, "spec.endTime: has passed") {

@@ -30,12 +30,12 @@ import (
 	"github.com/musterhq/muster/cmd/muster/teardown"
 	control "github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -192,7 +192,7 @@ func (m *machine) setUp(ctx context.Context) error {
 	}
 	host, _ := os.Hostname() // the check below rejects an empty name
 	m.node = cmp.Or(m.node, m.settings[agent]["node"], strings.ToLower(host))
-	if why := spec.CheckNodeName(m.node); why != "" && !m.noAgent {
+	if why := validation.CheckNodeName(m.node); why != "" && !m.noAgent {
 		return cli.Usagef("--node %q: %s", m.node, why)
 	}
 	if err := m.refuseSecondCluster(); err != nil {

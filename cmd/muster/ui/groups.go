@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -23,12 +24,12 @@ type group[R hasRow] struct {
 	Rows   []R
 }
 
-func (r *row) group() string { return r.meta.GetLabels()[spec.LabelGroup] }
+func (r *row) group() string { return r.meta.GetLabels()[check.LabelGroup] }
 
 // groupTitle returns the name of a row's group. A label can't have spaces, so an annotation with the same key may spell it for people.
 // The annotation has no effect after the label has changed.
 func (r *row) groupTitle() string {
-	if text := r.meta.GetAnnotations()[spec.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
+	if text := r.meta.GetAnnotations()[check.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
 		return excerpt.Truncate(text, spec.MaxDisplayName)
 	}
 	return r.group()

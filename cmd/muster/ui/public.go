@@ -14,10 +14,11 @@ import (
 	"unicode/utf8"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/sys/smallfile"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/sys/smallfile"
 )
 
 const (
@@ -32,7 +33,7 @@ const (
 
 // publicLists is what the public page shows in addition to its notices. A template finds no target, node or reason in it.
 type publicLists struct {
-	Checks []*check
+	Checks []*publicCheck
 	// Days is the length of the bars. In the first week they show the time since Young instead, which is otherwise zero.
 	Days  int
 	Young time.Time
@@ -41,8 +42,8 @@ type publicLists struct {
 	OutagesOmitted bool
 }
 
-// check is a row of the public page.
-type check struct {
+// publicCheck is a row of the public page.
+type publicCheck struct {
 	row
 	Uptime       *float64
 	FailureRatio float64
@@ -53,7 +54,7 @@ type check struct {
 }
 
 // Bar draws the past of a public check. In the first week it has equal parts instead of days, or else a short outage would fill it.
-func (s *snapshot) Bar(c *check) strip {
+func (s *snapshot) Bar(c *publicCheck) strip {
 	if s.Young.IsZero() {
 		return dayBar(s.Time, s.Days, c.targets...)
 	}
@@ -94,7 +95,7 @@ func (s *snapshot) addPublic(c *copied) {
 		k := key(t.GetNamespace(), t.GetCheck(), "")
 		targets[k] = append(targets[k], t)
 	}
-	byKey, checks := rows(c.checks, func(pb *musterv1.Check) *check { return newCheck(pb, targets[objectKey(pb)]) })
+	byKey, checks := rows(c.checks, func(pb *musterv1.Check) *publicCheck { return newCheck(pb, targets[objectKey(pb)]) })
 	all := slices.Collect(maps.Values(c.targets))
 	s.Checks, s.Days = checks, barLength(s.Time, all...)
 	incomplete := func(t *musterv1.CheckTarget) bool { return t.GetHistory().GetTransitionsSince() != nil }
@@ -111,7 +112,7 @@ func (s *snapshot) addPublic(c *copied) {
 		h.add("service", len(checks), ch.State)
 	}
 	// An Incident may be about a fault that no check detects. The headline must not deny it.
-	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == "Active" && n.Type == string(spec.NoticeIncident) }) {
+	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == "Active" && n.Type == string(check.NoticeIncident) }) {
 		h.add("", 0, state{Level: warning, claim: "there is an incident"})
 	}
 	s.Headline = h.sentence("All services are up")
@@ -120,9 +121,9 @@ func (s *snapshot) addPublic(c *copied) {
 	}
 }
 
-func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *check {
+func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck {
 	meta := pb.GetMeta()
-	ch := &check{name: title(meta.GetNamespace(), meta.GetName()), targets: targets}
+	ch := &publicCheck{name: title(meta.GetNamespace(), meta.GetName()), targets: targets}
 	ch.row = checkRow(meta.GetNamespace(), meta.GetName(), meta, verdictState(pb.GetStatus().GetVerdict(), false))
 	ch.State.Since = pb.GetStatus().GetSince()
 	var sum, measured float64
@@ -157,7 +158,7 @@ func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
 
 // mergeOutages gives the checks their outages, and returns those of all. Overlapping outages of a check become one, so that its targets
 // can't be counted. The argument and the result are sorted newest first.
-func mergeOutages(all []*musterv1.Outage, checks map[string]*check, now time.Time) (list []*publicOutage) {
+func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now time.Time) (list []*publicOutage) {
 	for _, o := range slices.Backward(all) {
 		c := checks[key(o.GetNamespace(), o.GetCheck(), "")]
 		if c == nil {
@@ -285,7 +286,7 @@ type badge struct {
 	Width, NameAt, ValueAt int
 }
 
-func newBadge(c *check, stale error) badge {
+func newBadge(c *publicCheck, stale error) badge {
 	level := c.State.Level
 	value := strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
 	if stale != nil {

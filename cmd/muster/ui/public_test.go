@@ -103,7 +103,7 @@ func TestTheBarOfTheFirstWeekIsGreenOnlyWhereItWasMeasured(t *testing.T) {
 		s.Young = s.Time.Add(-90 * time.Minute)
 		var got []string
 		target := parse[musterv1.CheckTarget]("history {%s}", history)
-		for _, m := range slices.Compact(s.Bar(&check{targets: []*musterv1.CheckTarget{target}}).Marks) {
+		for _, m := range slices.Compact(s.Bar(&publicCheck{targets: []*musterv1.CheckTarget{target}}).Marks) {
 			got = append(got, m.Level.String())
 		}
 		if want := "[unknown ok failing unknown ok unknown ok unknown]"; fmt.Sprint(got) != want {

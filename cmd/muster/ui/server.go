@@ -204,10 +204,10 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 	switch {
 	case v.Public && isBadge:
 		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
-		if i := slices.IndexFunc(v.Checks, func(c *check) bool { return c.name == name }); svg && i >= 0 {
+		if i := slices.IndexFunc(v.Checks, func(c *publicCheck) bool { return c.name == name }); svg && i >= 0 {
 			v.Object = v.Checks[i]
 		} else if svg && v.Contact.IsZero() { // the check may exist
-			v.Object = &check{row: row{Title: "status"}}
+			v.Object = &publicCheck{row: row{Title: "status"}}
 			path = "badge/"
 		} else {
 			return nil, nil

@@ -23,11 +23,11 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/reason"
-	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/uplot"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/uplot"
 )
 
 const (
@@ -84,7 +84,7 @@ func parseTemplates() *template.Template {
 		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
 		"add":      func(a, b int) int { return a + b },
 		"ranges":   func() []timeRange { return timeRanges },
-		"isHTTP":   func(url string) bool { return spec.HandlerOf(url) == spec.HandlerHTTP },
+		"isHTTP":   func(url string) bool { return check.HandlerOf(url) == check.HandlerHTTP },
 		"duration": display.Duration,
 		"squares":  func(pods []*pod) []*pod { return first(pods, nodeSquares) },
 		"percent":  func(x float64) string { return fmt.Sprintf("%.2f%%", x) },

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -51,9 +52,9 @@ func Checks(e *Evaluation, table *verdict.Table) {
 // MarkNotified records in the history of targets that a receiver has accepted these alerts.
 func MarkNotified(table *verdict.Table, alerts map[Key]*Alert, now time.Time) {
 	for key, alert := range alerts {
-		state := spec.CheckUnknown
+		state := check.Unknown
 		if len(alert.Targets) == 0 {
-			state = spec.CheckVerdict(strings.TrimPrefix(key.Name, "Check"))
+			state = check.Verdict(strings.TrimPrefix(key.Name, "Check"))
 		}
 		for _, id := range targetsOf(key, alert) {
 			if alert.Firing() {
@@ -124,9 +125,9 @@ func (c *checkEvaluation) beginAlerts() {
 // causeOf returns the label "cause" for a group with this target.
 func causeOf(target *verdict.Facts) string {
 	switch {
-	case target.State.Reason == spec.CheckDependency:
+	case target.State.Reason == check.ReasonDependency:
 		return "dependency"
-	case target.State.Reason == spec.CheckUnconfirmed || len(target.Unready) > 0:
+	case target.State.Reason == check.ReasonUnconfirmed || len(target.Unready) > 0:
 		return "nodes"
 	}
 	return "checks"
@@ -270,7 +271,7 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 
 func describeVotes(target *verdict.Facts) string {
 	text := fmt.Sprintf("%d of %d nodes warn", target.Warning, target.Nodes)
-	if isDown(target.State) || target.State.Reason == spec.CheckPartial {
+	if isDown(target.State) || target.State.Reason == check.ReasonPartial {
 		text = fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
 	}
 	if missing := target.Nodes - target.Passing - target.Failing; missing > 0 {

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -16,7 +17,7 @@ import (
 type checkFixture struct {
 	Evaluation
 	table *verdict.Table
-	check spec.Check
+	check check.Check
 	// sent has the states for the receivers.
 	sent []*Alert
 }
@@ -26,20 +27,20 @@ func newCheckFixture(wait time.Duration, urls ...string) *checkFixture {
 	f.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	f.Firing = map[Key]*Alert{}
 	f.check.Name = "shop"
-	f.check.Spec = spec.CheckSpec{Targets: urls, AlertAfter: &wait, Probe: spec.CheckProbe{Period: time.Second}}
-	spec.DefaultCheck(&f.check)
-	f.table.SetNode(verdict.Node{Name: "n1", Handlers: []spec.CheckHandler{spec.HandlerHTTP}, Ready: true}, f.Now)
+	f.check.Spec = check.Spec{Targets: urls, AlertAfter: &wait, Probe: check.Probe{Period: time.Second}}
+	check.Default(&f.check)
+	f.table.SetNode(verdict.Node{Name: "n1", Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true}, f.Now)
 	return f
 }
 
 func (f *checkFixture) run(duration time.Duration, outcome spec.Outcome) {
-	f.table.SetCheck(new(f.check), "", func(string) *spec.TargetRecord { return nil }, f.Now)
+	f.table.SetCheck(new(f.check), "", func(string) *check.TargetRecord { return nil }, f.Now)
 	f.table.Reassign(f.Now)
 	_, targets := f.table.Assignment("n1", f.check.Key())
 	for range duration / time.Second {
 		for _, target := range targets {
-			attempt := &spec.CheckAttempt{Time: f.Now, Outcome: outcome, Message: "got 503"}
-			f.table.Observe("n1", spec.VoteReport{Handle: target.Handle, Vote: outcome.Vote(), Since: f.Now, Attempt: attempt}, f.Now)
+			attempt := &check.Attempt{Time: f.Now, Outcome: outcome, Message: "got 503"}
+			f.table.Observe("n1", check.VoteReport{Handle: target.Handle, Vote: check.VoteOf(outcome), Since: f.Now, Attempt: attempt}, f.Now)
 		}
 		f.Changed = map[Key]*Alert{}
 		Checks(&f.Evaluation, f.table)
@@ -102,13 +103,13 @@ func TestLastingWarningNeitherHurriesNorHidesOtherAlerts(t *testing.T) {
 }
 
 func TestMutingOrRemovingATargetEndsItsAlertAtOnce(t *testing.T) {
-	for name, change := range map[string]func(*spec.Check){
-		"pause": func(c *spec.Check) {
+	for name, change := range map[string]func(*check.Check){
+		"pause": func(c *check.Check) {
 			c.Annotations = map[string]string{spec.AnnotationPauseUntil: "2030-01-01T00:00:00Z"}
 		},
-		"annotation": func(c *spec.Check) { c.Annotations = map[string]string{spec.AnnotationAlert: "false"} },
-		"field":      func(c *spec.Check) { c.Spec.NoAlert = true },
-		"other URL":  func(c *spec.Check) { c.Spec.Targets = []string{shopURL + "new"} },
+		"annotation": func(c *check.Check) { c.Annotations = map[string]string{spec.AnnotationAlert: "false"} },
+		"field":      func(c *check.Check) { c.Spec.NoAlert = true },
+		"other URL":  func(c *check.Check) { c.Spec.Targets = []string{shopURL + "new"} },
 	} {
 		for _, outcome := range []spec.Outcome{spec.OutcomeWarning, spec.OutcomeErrored, spec.OutcomeFailure} {
 			f := newCheckFixture(time.Minute, shopURL)
@@ -198,21 +199,21 @@ func TestAlertGetsTheLastHopBeforeOrAfterItBegins(t *testing.T) {
 		f := newCheckFixture(wait, shopURL)
 		nodes := []string{"n1", "n2"}
 		for _, node := range nodes {
-			f.table.SetNode(verdict.Node{Name: node, Handlers: []spec.CheckHandler{spec.HandlerHTTP}, Ready: true, Trace: true}, f.Now)
+			f.table.SetNode(verdict.Node{Name: node, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true}, f.Now)
 		}
 		f.run(0, spec.OutcomeSuccess)
 		since := f.Now
 		for second := range 20 {
 			for _, node := range nodes {
 				_, targets := f.table.Assignment(node, f.check.Key())
-				attempt := &spec.CheckAttempt{
-					Time: f.Now, Outcome: spec.OutcomeFailure, Reason: spec.CheckTimeout, Message: "connect: timed out", Address: "10.80.6.2",
+				attempt := &check.Attempt{
+					Time: f.Now, Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout, Message: "connect: timed out", Address: "10.80.6.2",
 				}
-				f.table.Observe(node, spec.VoteReport{Handle: targets[0].Handle, Vote: spec.VoteFail, Since: since, Attempt: attempt}, f.Now)
+				f.table.Observe(node, check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteFail, Since: since, Attempt: attempt}, f.Now)
 			}
 			if second == 5 {
 				for _, r := range f.table.Paths.Take() {
-					f.table.Paths.Observe(r.Node, r.Target.Handle, spec.Path{Address: r.Address, Hops: []spec.PathHop{{Address: "10.80.5.1"}}})
+					f.table.Paths.Observe(r.Node, r.Target.Handle, check.Path{Address: r.Address, Hops: []check.PathHop{{Address: "10.80.5.1"}}})
 				}
 			}
 			f.Changed = map[Key]*Alert{}

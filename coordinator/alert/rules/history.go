@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // A target flaps if it has had flapIntervals without becoming steady, over flapTime or more.
@@ -23,7 +23,7 @@ type history struct {
 	unsteadySince time.Time
 }
 
-func historyOf(target *verdict.Facts, bad func(spec.CheckTransition) bool, now time.Time) (h history) {
+func historyOf(target *verdict.Facts, bad func(check.Transition) bool, now time.Time) (h history) {
 	end := now
 	for i, state := range slices.Backward(target.Transitions) {
 		if state.Paused {

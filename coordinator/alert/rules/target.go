@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -25,26 +26,26 @@ type targetRule struct {
 	// title begins the alert's title, and adjective describes its targets.
 	title, adjective string
 	// begins selects the states that count toward the alert's start, and continues those that prevent its end.
-	begins, continues func(spec.CheckTransition) bool
+	begins, continues func(check.Transition) bool
 	// replacedBy has the worse alerts.
 	replacedBy []string
 	// grouped means that targets that become due together share an alert.
 	grouped bool
 }
 
-func isDown(s spec.CheckTransition) bool    { return s.Verdict == spec.CheckDown }
-func isWarning(s spec.CheckTransition) bool { return s.Verdict == spec.CheckWarning }
-func isNotUp(s spec.CheckTransition) bool   { return s.Verdict != spec.CheckUp }
-func isFailing(s spec.CheckTransition) bool { return isDown(s) || verdict.MayBeDown(s.Reason) }
+func isDown(s check.Transition) bool    { return s.Verdict == check.Down }
+func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
+func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
+func isFailing(s check.Transition) bool { return isDown(s) || verdict.MayBeDown(s.Reason) }
 
 // isNotPassing includes Unknown, because that is no evidence of a recovery.
-func isNotPassing(s spec.CheckTransition) bool { return isNotUp(s) && !isWarning(s) }
+func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) }
 
 // isFlaky reports whether a target is flaky, or was so right before its outage.
 func isFlaky(target *verdict.Facts) bool {
 	for _, state := range slices.Backward(target.Transitions) {
 		if !isDown(state) {
-			return state.Reason == spec.CheckFlaky || target.State.Reason == spec.CheckFlaky
+			return state.Reason == check.ReasonFlaky || target.State.Reason == check.ReasonFlaky
 		}
 	}
 	return false
@@ -77,7 +78,7 @@ const (
 	begins decision = "it is due"
 )
 
-func isMuted(check *spec.Check, now time.Time) bool {
+func isMuted(check *check.Check, now time.Time) bool {
 	return now.Before(check.PausedUntil()) || check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
 }
 
@@ -99,7 +100,7 @@ func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
 // decideStart decides whether a rule's alert about a target begins now.
 func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) decision {
 	// A check with other receivers covers nothing: its alert may never be delivered, and other people would read it.
-	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *spec.Check) bool {
+	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *check.Check) bool {
 		return isMuted(dependency, c.Now) || !c.reachesReceivers(dependency, target.Check)
 	})
 	switch {
@@ -107,7 +108,7 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 		return muted
 	case c.names(target, rule.name) || c.names(target, rule.replacedBy...):
 		return alreadyNamed
-	case slices.ContainsFunc(mayCover, func(dependency *spec.Check) bool { return c.failingChecks[dependency.Key()] }):
+	case slices.ContainsFunc(mayCover, func(dependency *check.Check) bool { return c.failingChecks[dependency.Key()] }):
 		return covered
 	case !c.hasEvidence(rule, target):
 		return awaitsEvidence
@@ -124,7 +125,7 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 }
 
 // reachesReceivers reports whether the alerts of a dependency go to all receivers of a check.
-func (c *checkEvaluation) reachesReceivers(dependency, check *spec.Check) bool {
+func (c *checkEvaluation) reachesReceivers(dependency, check *check.Check) bool {
 	reached := c.Route(dependency.Spec.Receivers)
 	return !slices.ContainsFunc(c.Route(check.Spec.Receivers), func(name string) bool { return !slices.Contains(reached, name) })
 }
@@ -133,10 +134,10 @@ func (c *checkEvaluation) reachesReceivers(dependency, check *spec.Check) bool {
 func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
-		return c.Now.Sub(c.TermStart) >= reconnectTime || target.State.Reason == spec.CheckGap
+		return c.Now.Sub(c.TermStart) >= reconnectTime || target.State.Reason == check.ReasonGap
 	case rule.name == CheckWarning:
 		return target.Warning+target.Failing > 0
-	case target.State.Reason == spec.CheckDependency:
+	case target.State.Reason == check.ReasonDependency:
 		return len(target.Dependencies) > 0 && (target.Failing > 0 || target.Errored)
 	}
 	return target.Failing > 0
@@ -152,10 +153,10 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	if rule == unknownRule {
 		wait = max(wait, verdict.Grace)
 	}
-	if target.State.Reason == spec.CheckGap {
+	if target.State.Reason == check.ReasonGap {
 		return c.Now.Sub(target.State.Time) >= gapWait+extra
 	}
-	if target.State.Reason == spec.CheckUnconfirmed { // unlike Down, this state begins only after a wait for more votes
+	if target.State.Reason == check.ReasonUnconfirmed { // unlike Down, this state begins only after a wait for more votes
 		waited := target.Undecided - c.Now.Sub(target.State.Time)
 		wait -= min(max(waited, 0), verdict.Grace, wait)
 	}

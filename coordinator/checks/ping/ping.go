@@ -24,7 +24,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -122,7 +122,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // receive returns the status of the response.
 func (s *Server) receive(r *http.Request) int {
 	match := pingPath.FindStringSubmatch(r.URL.Path)
-	if match == nil || spec.HashToken(match[1]) == "" {
+	if match == nil || check.HashToken(match[1]) == "" {
 		return http.StatusNotFound
 	}
 	p := &ping{token: strings.Clone(match[1]), signal: signals[match[2]], arrived: time.Now()} // the copy frees a long URL
@@ -169,14 +169,14 @@ func (s *Server) limitOf(token string) (limit *rate.Limiter, ready bool) {
 	view := s.deps.Cache.View()
 	if changed(view, s.checks, store.Checks) || changed(view, s.secrets, store.Secrets) {
 		limits := map[string]*rate.Limiter{}
-		for check := range store.AllOf[*spec.Check](view, store.Checks) {
-			if hash := checks.TokenOf(view, check); hash != "" {
+		for c := range store.AllOf[*check.Check](view, store.Checks) {
+			if hash := checks.TokenOf(view, c); hash != "" {
 				limits[hash] = cmp.Or(s.limits[hash], rate.NewLimiter(maxRate, maxRate))
 			}
 		}
 		s.limits, s.checks, s.secrets = limits, view.Only(store.Checks), view.Only(store.Secrets)
 	}
-	return s.limits[spec.HashToken(token)], true
+	return s.limits[check.HashToken(token)], true
 }
 
 func changed(view, earlier *store.View, family store.Family) bool {

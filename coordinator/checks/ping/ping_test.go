@@ -22,6 +22,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -52,10 +53,10 @@ func test(t *testing.T, cacheReady bool, stopped time.Duration, run func(*testin
 		defer db.Close()
 		for _, name := range []string{token, otherToken} {
 			meta := spec.Meta{Namespace: "default", Name: name}
-			check := &spec.Check{Meta: meta, Spec: spec.CheckSpec{Probe: spec.CheckProbe{Push: &spec.PushCheck{SecretName: name}}}}
+			c := &check.Check{Meta: meta, Spec: check.Spec{Probe: check.Probe{Push: &check.Push{SecretName: name}}}}
 			secret := &spec.Secret{Meta: meta, Data: map[string][]byte{"token": []byte(name)}}
 			if _, err := db.Commit(t.Context(), store.Txn{Then: []store.Write{
-				{Key: store.Key{Family: store.Checks, Namespace: "default", Name: name}, Value: check},
+				{Key: store.Key{Family: store.Checks, Namespace: "default", Name: name}, Value: c},
 				{Key: store.Key{Family: store.Secrets, Namespace: "default", Name: name}, Value: secret},
 			}}); err != nil {
 				t.Fatal(err)
@@ -190,7 +191,7 @@ func TestPingThatTheLeaderDoesNotConfirmIsPassedOnLaterWithItsAge(t *testing.T) 
 func TestNeitherWrongTokensNorABusyJobCrowdOutAPing(t *testing.T) {
 	test(t, true, 0, func(t *testing.T, f *fixture) {
 		f.setLeader("gone")
-		for i := range 2 * spec.MaxPushChecks {
+		for i := range 2 * check.MaxPushChecks {
 			f.request("GET", fmt.Sprintf("/ping/%030d", i), "", 404)
 		}
 		if f.calls > maxRate {
@@ -213,7 +214,7 @@ func TestCoordinatorThatHasNotReadTheStoreQueuesAnyTokenUntilItIsFull(t *testing
 	test(t, false, 0, func(t *testing.T, f *fixture) {
 		f.setLeader("gone")
 		f.request("GET", "/ping/"+token, "", 200)
-		for i := range spec.MaxPushChecks {
+		for i := range check.MaxPushChecks {
 			f.request("GET", fmt.Sprintf("/ping/%030d", i), "", 200)
 		}
 		f.request("GET", "/ping/"+otherToken, "", 503)

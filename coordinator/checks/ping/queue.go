@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -77,7 +78,7 @@ func (q *queue) add(p *ping) bool {
 	defer q.mu.Unlock()
 	pings := q.waiting[p.token]
 	switch {
-	case len(pings) == 0 && len(q.waiting) > spec.MaxPushChecks:
+	case len(pings) == 0 && len(q.waiting) > check.MaxPushChecks:
 		return false
 	case len(pings) >= maxPerToken || len(pings) >= 2 && q.count >= crowded:
 		pings = pings[1:]

@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
@@ -41,8 +41,8 @@ func (s *sum) add(other sum) {
 
 func (s *sum) mean() float64 { return s.total / max(1, s.attempts-s.failed) }
 
-func (s *sum) point(start time.Time, step time.Duration) spec.CheckPoint {
-	return spec.CheckPoint{
+func (s *sum) point(start time.Time, step time.Duration) check.Point {
+	return check.Point{
 		Time: start, Step: step, Attempts: int32(s.attempts), FailedRatio: s.failed / s.attempts,
 		Mean: time.Duration(s.mean() * float64(unit)).Round(time.Microsecond),
 		Max:  time.Duration(s.longest * float64(unit)).Round(time.Microsecond),
@@ -85,7 +85,7 @@ func (f frame) end() time.Time      { return time.Unix(0, f.header(1)) }
 func (f frame) step() time.Duration { return time.Duration(f.header(2)) }
 
 // sumOf returns the sum of a target that has a slot. It is empty if the frame is older than that slot.
-func (f frame) sumOf(target *spec.TargetRecord) sum {
+func (f frame) sumOf(target *check.TargetRecord) sum {
 	end := headerBytes + int(target.Slot)*slotBytes
 	if end > len(f) || !f.end().After(target.SlotTime) {
 		return sum{}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -22,7 +23,7 @@ const (
 
 // Config has the cluster's settings.
 type Config struct {
-	// Targets is the number of slots, from 0 to spec.MaxClusterTargets. Further targets have no series.
+	// Targets is the number of slots, from 0 to check.MaxClusterTargets. Further targets have no series.
 	Targets int
 	// Step is the length of the shortest interval, from 1 s to 5 min. What this package calls an hour is always twelve steps.
 	Step time.Duration
@@ -33,8 +34,8 @@ var Defaults = Config{Targets: 10000, Step: 5 * time.Minute}
 
 // Check returns an error that names the flag of a wrong setting.
 func (c Config) Check() error {
-	if c.Targets < 0 || c.Targets > spec.MaxClusterTargets {
-		return fmt.Errorf("--check-history-targets: %d, must be 0 to %d", c.Targets, spec.MaxClusterTargets)
+	if c.Targets < 0 || c.Targets > check.MaxClusterTargets {
+		return fmt.Errorf("--check-history-targets: %d, must be 0 to %d", c.Targets, check.MaxClusterTargets)
 	}
 	if c.Step < time.Second || c.Step > Defaults.Step {
 		return fmt.Errorf("--check-history-step: %v, must be 1s to 5m", c.Step)
@@ -57,7 +58,7 @@ type Recorder struct {
 }
 
 type slot struct {
-	owner *spec.TargetRecord
+	owner *check.TargetRecord
 	// sum has the attempts that are in no frame yet.
 	sum sum
 }
@@ -82,7 +83,7 @@ func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Re
 func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
 
 // Claim gives a target the slot in its record, unless another target has got that slot later.
-func (r *Recorder) Claim(target *spec.TargetRecord) {
+func (r *Recorder) Claim(target *check.TargetRecord) {
 	if target.Slot < 1 || int(target.Slot) > r.cfg.Targets {
 		return
 	}
@@ -98,20 +99,20 @@ func (r *Recorder) Claim(target *spec.TargetRecord) {
 }
 
 // Release frees the slot of a deleted target.
-func (r *Recorder) Release(target *spec.TargetRecord) {
+func (r *Recorder) Release(target *check.TargetRecord) {
 	if r.owns(target) {
 		r.slots[target.Slot-1] = slot{}
 		r.free = min(r.free, int(target.Slot-1))
 	}
 }
 
-func (r *Recorder) owns(target *spec.TargetRecord) bool {
+func (r *Recorder) owns(target *check.TargetRecord) bool {
 	return target.Slot > 0 && int(target.Slot) <= len(r.slots) && r.slots[target.Slot-1].owner == target
 }
 
 // Add counts an attempt that has passed or failed. A target gets its slot with its first one, so all stored targets must have made their
 // Claim. Add reports whether it has changed the record.
-func (r *Recorder) Add(target *spec.TargetRecord, attempt *spec.CheckAttempt, now time.Time) (changed bool) {
+func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now time.Time) (changed bool) {
 	r.Tick(now)
 	if !r.owns(target) {
 		for r.free < len(r.slots) && r.slots[r.free].owner != nil {
@@ -149,7 +150,7 @@ func (r *Recorder) Tick(now time.Time) {
 		if f == nil || hour.Add(r.hour()).After(now) || !made.Before(hour) && made.Before(now) {
 			continue
 		}
-		r.makeFrame(hour, hour.Add(r.hour()), r.hour(), func(target *spec.TargetRecord) (total sum) {
+		r.makeFrame(hour, hour.Add(r.hour()), r.hour(), func(target *check.TargetRecord) (total sum) {
 			for i := range time.Duration(stepsPerHour) {
 				total.add(r.frame(hour.Add(i*r.cfg.Step), r.cfg.Step).sumOf(target))
 			}
@@ -164,13 +165,13 @@ func (r *Recorder) Flush(now time.Time) {
 		return
 	}
 	end := spec.Earlier(now, r.start.Add(r.cfg.Step))
-	r.makeFrame(r.start, end, r.cfg.Step, func(target *spec.TargetRecord) sum { return r.stepSum(r.start, target) })
+	r.makeFrame(r.start, end, r.cfg.Step, func(target *check.TargetRecord) sum { return r.stepSum(r.start, target) })
 	for i := range r.slots {
 		r.slots[i].sum = sum{}
 	}
 }
 
-func (r *Recorder) makeFrame(start, end time.Time, length time.Duration, sumOf func(*spec.TargetRecord) sum) {
+func (r *Recorder) makeFrame(start, end time.Time, length time.Duration, sumOf func(*check.TargetRecord) sum) {
 	f := newFrame(start, end, r.cfg.Step, len(r.slots))
 	for _, slot := range r.slots {
 		var total sum
@@ -205,7 +206,7 @@ func (r *Recorder) frame(start time.Time, length time.Duration) frame {
 }
 
 // stepSum returns the attempts of one step. The current step may have a frame too, from the previous leader.
-func (r *Recorder) stepSum(start time.Time, target *spec.TargetRecord) sum {
+func (r *Recorder) stepSum(start time.Time, target *check.TargetRecord) sum {
 	total := r.frame(start, r.cfg.Step).sumOf(target)
 	if start.Equal(r.start) {
 		total.add(r.slots[target.Slot-1].sum)
@@ -215,7 +216,7 @@ func (r *Recorder) stepSum(start time.Time, target *spec.TargetRecord) sum {
 
 // Points returns a target's series since from, oldest first. A point has the stored intervals that begin in it. It is step long, but at
 // least as long as those. An interval without attempts has no point.
-func (r *Recorder) Points(target *spec.TargetRecord, from, now time.Time, step time.Duration) (points []spec.CheckPoint) {
+func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step time.Duration) (points []check.Point) {
 	if !r.owns(target) {
 		return nil
 	}
@@ -227,7 +228,7 @@ func (r *Recorder) Points(target *spec.TargetRecord, from, now time.Time, step t
 		length = max(length, step)
 		start = start.Truncate(length)
 		if len(points) == 0 || start.After(points[len(points)-1].Time) {
-			points = append(points, spec.CheckPoint{})
+			points = append(points, check.Point{})
 			total = sum{}
 		}
 		total.add(part)
@@ -257,6 +258,6 @@ func (r *Recorder) Step(since time.Duration) time.Duration {
 }
 
 // Lacks reports whether a target has no slot, and none is free.
-func (r *Recorder) Lacks(target *spec.TargetRecord) bool {
+func (r *Recorder) Lacks(target *check.TargetRecord) bool {
 	return !r.owns(target) && r.free == r.cfg.Targets
 }

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -19,13 +20,13 @@ type cluster struct {
 	now     time.Time
 	stored  map[int][]byte
 	writes  int
-	targets []*spec.TargetRecord
+	targets []*check.TargetRecord
 }
 
 func newCluster(targets int) *cluster {
 	c := &cluster{cfg: Defaults, now: time.Date(2026, 3, 1, 23, 0, 0, 0, time.UTC), stored: map[int][]byte{}}
 	for range targets {
-		c.targets = append(c.targets, &spec.TargetRecord{})
+		c.targets = append(c.targets, &check.TargetRecord{})
 	}
 	c.takeOver()
 	return c
@@ -52,11 +53,11 @@ func (c *cluster) wait(d time.Duration) {
 	c.Tick(c.now)
 }
 
-func pass(d time.Duration) *spec.CheckAttempt {
-	return &spec.CheckAttempt{Outcome: spec.OutcomeSuccess, Duration: d}
+func pass(d time.Duration) *check.Attempt {
+	return &check.Attempt{Outcome: spec.OutcomeSuccess, Duration: d}
 }
 
-var failure = &spec.CheckAttempt{Outcome: spec.OutcomeFailure, Duration: time.Minute}
+var failure = &check.Attempt{Outcome: spec.OutcomeFailure, Duration: time.Minute}
 
 // run gives each target one passing attempt in each step.
 func (c *cluster) run(d, latency time.Duration) {
@@ -68,7 +69,7 @@ func (c *cluster) run(d, latency time.Duration) {
 	}
 }
 
-func (c *cluster) points(target int, since, step time.Duration) []spec.CheckPoint {
+func (c *cluster) points(target int, since, step time.Duration) []check.Point {
 	return c.Points(c.targets[target], c.now.Add(-since), c.now, step)
 }
 
@@ -80,7 +81,7 @@ func near[T int32 | time.Duration](got, want T, share float64) bool {
 func TestPointsAgreeWithTheAttempts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type attempt struct {
-			*spec.CheckAttempt
+			*check.Attempt
 			time time.Time
 		}
 		c := newCluster(3)
@@ -109,14 +110,14 @@ func TestPointsAgreeWithTheAttempts(t *testing.T) {
 			}
 			points := c.points(i, spec.Day, step)
 			starts := slices.SortedFunc(maps.Keys(groups), time.Time.Compare)
-			if !slices.EqualFunc(points, starts, func(p spec.CheckPoint, start time.Time) bool { return p.Time.Equal(start) && p.Step == step }) {
+			if !slices.EqualFunc(points, starts, func(p check.Point, start time.Time) bool { return p.Time.Equal(start) && p.Step == step }) {
 				t.Fatalf("got %+v, want points at %v", points, starts)
 			}
 			for j, got := range points {
 				var total, longest, passed time.Duration
 				group := groups[starts[j]]
 				for _, a := range group {
-					if a.CheckAttempt != failure {
+					if a.Attempt != failure {
 						passed++
 						total += a.Duration
 						longest = max(longest, a.Duration)
@@ -213,7 +214,7 @@ func TestATargetInTheSlotOfADeletedOneStartsWithoutHistory(t *testing.T) {
 			c.takeOver()
 		}
 		c.Release(c.targets[0])
-		c.targets[0] = &spec.TargetRecord{}
+		c.targets[0] = &check.TargetRecord{}
 		c.run(2*time.Hour, time.Millisecond)
 		for _, step := range []time.Duration{5 * time.Minute, time.Hour} {
 			attempts := int32(0)

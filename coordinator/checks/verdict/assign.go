@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -29,16 +30,16 @@ type pool struct {
 	lacksTrust bool
 }
 
-func allowsOutposts(check *spec.Check) bool {
+func allowsOutposts(check *check.Check) bool {
 	return check.Spec.From.SecretsOnOutposts || len(check.Spec.Probe.Secrets()) == 0
 }
 
 // poolKey has everything that newPool reads from a check.
-func poolKey(check *spec.Check) string {
+func poolKey(check *check.Check) string {
 	return fmt.Sprintf("%s %d %t %q", check.Handler(), check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)
 }
 
-func (t *Table) newPool(check *spec.Check) *pool {
+func (t *Table) newPool(check *check.Check) *pool {
 	eligible := &pool{lost: map[string]time.Time{}}
 	selector := spec.Selector{Labels: check.Spec.From.NodeSelector}
 	handler, version := check.Handler(), check.NeededVersion()
@@ -255,7 +256,7 @@ func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time)
 	target.votes = slices.DeleteFunc(target.votes, leaves)
 	for _, node := range nodes {
 		if target.voteOf(node.Name) == nil {
-			vote := &voteState{node: node, assigned: now, reported: spec.VoteMissing, effective: spec.VoteMissing}
+			vote := &voteState{node: node, assigned: now, reported: check.VoteMissing, effective: check.VoteMissing}
 			target.restorePath(vote)
 			target.votes = append(target.votes, vote)
 			countTarget(node, 1)
@@ -283,7 +284,7 @@ func (t *Table) AssignedChecks(name string) map[string]spec.ObjectName {
 }
 
 // Assignment returns a check and those of its targets that a node probes. The check is nil if it does not exist.
-func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, targets []AssignedTarget) {
+func (t *Table) Assignment(node string, name spec.ObjectName) (_ *check.Check, targets []AssignedTarget) {
 	check := t.checks[name]
 	if check == nil {
 		return nil, nil
@@ -300,7 +301,7 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *spec.Check, ta
 
 // TrialNodes returns the nodes that probe each target of a valid check, or that would do so. With all, it returns every node that
 // may probe the check. whyNone is the explanation for an empty result.
-func (t *Table) TrialNodes(check *spec.Check, all bool) (nodes map[string][]string, whyNone string) {
+func (t *Table) TrialNodes(check *check.Check, all bool) (nodes map[string][]string, whyNone string) {
 	nodes = map[string][]string{}
 	trial := &checkState{Check: check, pool: t.newPool(check)}
 	for _, url := range check.Spec.Targets {

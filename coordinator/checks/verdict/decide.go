@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -60,7 +61,7 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 // that is what a broken uplink of the one zone looks like.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	// An edit or a restart may have replaced the votes that failed first.
-	if t.current().Verdict == spec.CheckUnknown && t.lastKnown() != spec.CheckUnknown {
+	if t.current().Verdict == check.Unknown && t.lastKnown() != check.Unknown {
 		since = spec.Earlier(since, t.verdictSince().Add(-2*Grace))
 	}
 	if t.undecided.running {
@@ -68,7 +69,7 @@ func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	}
 	for other, lost := range t.check.pool.lost {
 		lostTogether := since.Sub(lost) < t.check.voteLifetime()
-		if other != zone && lostTogether && t.current().Verdict != spec.CheckDown {
+		if other != zone && lostTogether && t.current().Verdict != check.Down {
 			return true
 		}
 	}
@@ -96,17 +97,17 @@ func (t *targetState) find(selected func(*voteState) bool) *voteState {
 
 func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(selected) != nil }
 
-func (v *voteState) passes() bool { return v.effective == spec.VotePass || v.warns() }
-func (v *voteState) warns() bool  { return v.effective == spec.VoteWarn }
-func (v *voteState) fails() bool  { return v.effective == spec.VoteFail }
-func (v *voteState) flaky() bool  { return v.warns() && v.cause.Reason == spec.CheckFlaky }
+func (v *voteState) passes() bool { return v.effective == check.VotePass || v.warns() }
+func (v *voteState) warns() bool  { return v.effective == check.VoteWarn }
+func (v *voteState) fails() bool  { return v.effective == check.VoteFail }
+func (v *voteState) flaky() bool  { return v.warns() && v.cause.Reason == check.ReasonFlaky }
 
 func (v *voteState) errored() bool { return v.last != nil && v.last.Outcome == spec.OutcomeErrored }
-func (v *voteState) denied() bool  { return v.errored() && v.last.Reason == spec.CheckDenied }
+func (v *voteState) denied() bool  { return v.errored() && v.last.Reason == check.ReasonDenied }
 
 // failedOffline reports whether the vote fails, but only by attempts that began before the node connected.
 func (v *voteState) failedOffline() bool {
-	return v.reported == spec.VoteFail && v.cause != nil && v.cause.Time.Before(v.node.Connected)
+	return v.reported == check.VoteFail && v.cause != nil && v.cause.Time.Before(v.node.Connected)
 }
 
 // needsRetry reports whether the node has failed offline, and has made no attempt since.
@@ -140,8 +141,8 @@ func (v *voteState) missing(check *checkState, now time.Time) string {
 
 // conclusion is a verdict with its explanation.
 type conclusion struct {
-	verdict spec.CheckVerdict
-	reason  spec.CheckReason
+	verdict check.Verdict
+	reason  check.Reason
 	message string
 }
 
@@ -153,7 +154,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 	for _, vote := range target.votes {
 		effective := vote.reported
 		if vote.missing(target.check, now) != "" {
-			effective = spec.VoteMissing
+			effective = check.VoteMissing
 		}
 		if effective != vote.effective {
 			vote.effective, vote.changed = effective, now
@@ -199,7 +200,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	if (failuresSuffice || becameErrored) && dependency != nil && dependency.down() {
 		target.endWait()
 		target.undecided.total = 0
-		return conclusion{spec.CheckUnknown, spec.CheckDependency, "the check " + dependency.Name + " is Down"}
+		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
 	}
 
 	// Row 2: the failing votes suffice. A new outage first waits for evidence about the dependency.
@@ -209,7 +210,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		}
 		target.endWait()
 		target.undecided.total = 0
-		return target.commonest(spec.CheckDown, (*voteState).fails)
+		return target.commonest(check.Down, (*voteState).fails)
 	}
 
 	// Row 3: the failing and the missing votes together are a quorum, for less than Grace.
@@ -231,23 +232,23 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	}
 
 	// Row 6: failing votes have been outvoted for partialAfter, or most passing votes have a warning.
-	longOutvoted := target.outvoted.total >= partialAfter || target.reason == spec.CheckPartial
+	longOutvoted := target.outvoted.total >= partialAfter || target.reason == check.ReasonPartial
 	if failing != nil && longOutvoted {
 		target.undecided.total = 0
-		return conclusion{spec.CheckWarning, spec.CheckPartial, failing.node.Name + " fails: " + failing.cause.Message}
+		return conclusion{check.Warning, check.ReasonPartial, failing.node.Name + " fails: " + failing.cause.Message}
 	}
 	if 2*target.count((*voteState).warns) > passing {
-		return target.commonest(spec.CheckWarning, (*voteState).warns)
+		return target.commonest(check.Warning, (*voteState).warns)
 	}
 
 	// Row 7: the target is Warning or Unconfirmed, and the vote that caused this may still arrive, for example after a takeover.
-	doubted := unchanged.verdict == spec.CheckWarning || unchanged.reason == spec.CheckUnconfirmed
+	doubted := unchanged.verdict == check.Warning || unchanged.reason == check.ReasonUnconfirmed
 	if doubted && target.expectsVote(now) {
 		return unchanged
 	}
 
 	// Row 8: otherwise.
-	return conclusion{verdict: spec.CheckUp}
+	return conclusion{verdict: check.Up}
 }
 
 // awaitMissingVotes starts, continues or ends the wait for votes that could complete a quorum. It reports whether the verdict is held.
@@ -266,7 +267,7 @@ func (t *Table) awaitMissingVotes(target *targetState, now time.Time) bool {
 // expectsVote reports whether a node is new to the target or has just reconnected, and has not voted yet.
 func (t *targetState) expectsVote(now time.Time) bool {
 	return t.has(func(vote *voteState) bool {
-		isNew := vote.reported == spec.VoteMissing && now.Sub(vote.assigned) < Grace
+		isNew := vote.reported == check.VoteMissing && now.Sub(vote.assigned) < Grace
 		return isNew || vote.needsRetry()
 	})
 }
@@ -275,7 +276,7 @@ func (t *targetState) expectsVote(now time.Time) bool {
 func (t *Table) wait(target *targetState, now time.Time) bool {
 	if target.waiting.IsZero() {
 		target.waiting = now
-		t.trigger(target, func(vote *voteState) bool { return vote.effective == spec.VoteMissing })
+		t.trigger(target, func(vote *voteState) bool { return vote.effective == check.VoteMissing })
 	}
 	waitedOften := target.undecided.running && target.undecided.total >= Grace && up(target.current().Verdict)
 	return now.Sub(target.waiting) < Grace && !waitedOften
@@ -293,7 +294,7 @@ func (t *Table) dependencyOf(check *checkState) *checkState {
 // the target failed, then the dependency passed, and then the target failed again. Otherwise a short outage of the uplink would count
 // against the target.
 func (t *Table) awaitDependency(target *targetState, dependency *checkState, now time.Time) bool {
-	if dependency == nil || target.current().Verdict == spec.CheckDown {
+	if dependency == nil || target.current().Verdict == check.Down {
 		return false
 	}
 	if !t.wait(target, now) {
@@ -341,12 +342,12 @@ func (t *targetState) lastFailure() (last time.Time) {
 // down reports whether all targets are Down, or fail together with their own dependency.
 func (c *checkState) down() bool {
 	return !slices.ContainsFunc(c.targets, func(target *targetState) bool {
-		return target.current().Verdict != spec.CheckDown && target.reason != spec.CheckDependency
+		return target.current().Verdict != check.Down && target.reason != check.ReasonDependency
 	})
 }
 
 // commonest returns a verdict with the most frequent reason among the selected votes.
-func (t *targetState) commonest(verdict spec.CheckVerdict, selected func(*voteState) bool) (best conclusion) {
+func (t *targetState) commonest(verdict check.Verdict, selected func(*voteState) bool) (best conclusion) {
 	most := 0
 	for _, vote := range t.votes {
 		if !selected(vote) {
@@ -366,13 +367,13 @@ func (t *targetState) unknown(now time.Time) conclusion {
 	explain := func(vote *voteState) string { return vote.node.Name + ": " + vote.missing(t.check, now) }
 	switch errored := t.find((*voteState).errored); {
 	case t.has((*voteState).fails):
-		return conclusion{spec.CheckUnknown, spec.CheckUnconfirmed, t.whyUnconfirmed()}
+		return conclusion{check.Unknown, check.ReasonUnconfirmed, t.whyUnconfirmed()}
 	case errored != nil:
-		return conclusion{spec.CheckUnknown, spec.CheckErrored, explain(errored)}
+		return conclusion{check.Unknown, check.ReasonErrored, explain(errored)}
 	case len(t.votes) > 0:
-		return conclusion{spec.CheckUnknown, spec.CheckNoNodes, explain(t.votes[0])}
+		return conclusion{check.Unknown, check.ReasonNoNodes, explain(t.votes[0])}
 	}
-	return conclusion{spec.CheckUnknown, spec.CheckNoNodes, t.check.whyNoNodes()}
+	return conclusion{check.Unknown, check.ReasonNoNodes, t.check.whyNoNodes()}
 }
 
 func (t *targetState) whyUnconfirmed() string {
@@ -384,7 +385,7 @@ func (t *targetState) whyUnconfirmed() string {
 	if passing := t.find((*voteState).passes); passing != nil {
 		obstacle = "the outpost " + passing.node.Name + " passes"
 	}
-	cause := t.commonest(spec.CheckUnknown, (*voteState).fails).message
+	cause := t.commonest(check.Unknown, (*voteState).fails).message
 	return fmt.Sprintf("%d of %d nodes fail, but %s: %s", failing, t.size(), obstacle, cause)
 }
 
@@ -421,6 +422,6 @@ func (s *stopwatch) update(holds bool, now time.Time) {
 	s.lastRun = now
 }
 
-func up(verdict spec.CheckVerdict) bool {
-	return verdict == spec.CheckUp || verdict == spec.CheckWarning
+func up(verdict check.Verdict) bool {
+	return verdict == check.Up || verdict == check.Warning
 }

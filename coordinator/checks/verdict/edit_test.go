@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
-func withTargets(urls ...string) func(*spec.Check) {
-	return func(c *spec.Check) { c.Spec.Targets = urls }
+func withTargets(urls ...string) func(*check.Check) {
+	return func(c *check.Check) { c.Spec.Targets = urls }
 }
 
 // afterAnOutage returns a world in which the targets of the check "web" have been Down for a while, and are Up.
@@ -44,13 +44,13 @@ func TestOnlyAnEditThatReplacesOneURLKeepsItsHistory(t *testing.T) {
 		w.apply("web", 0, withTargets(tc.after...))
 		id := TargetID{name, c}
 		got := w.table.Target(id, w.now)
-		if kept := got.Uptime != nil && *got.Uptime == uptime && uptime < 1; kept != tc.keeps || got.Verdict != spec.CheckUnknown {
+		if kept := got.Uptime != nil && *got.Uptime == uptime && uptime < 1; kept != tc.keeps || got.Verdict != check.Unknown {
 			t.Errorf("%v to %v: got %+v", tc.before, tc.after, got)
 		}
 		w.run(time.Minute)
 		w.restart(time.Second)
-		marked := slices.ContainsFunc(w.table.Record(id).Transitions, func(s spec.CheckTransition) bool { return s.URLChanged })
-		if got := w.table.Target(id, w.now); marked != tc.keeps || (*got.Uptime < 1) != tc.keeps || got.Verdict != spec.CheckUp {
+		marked := slices.ContainsFunc(w.table.Record(id).Transitions, func(s check.Transition) bool { return s.URLChanged })
+		if got := w.table.Target(id, w.now); marked != tc.keeps || (*got.Uptime < 1) != tc.keeps || got.Verdict != check.Up {
 			t.Errorf("%v to %v, after a restart: marked is %t, got %+v", tc.before, tc.after, marked, got)
 		}
 	}
@@ -65,7 +65,7 @@ func TestThePreviousURLDecidesNothingAboutTheNewOne(t *testing.T) {
 		w.run(45 * time.Second)
 	}
 	name := w.checks["web"].Key()
-	if old := w.table.Targets(name, w.now)[0]; !old.Flapping || old.Verdict != spec.CheckUp {
+	if old := w.table.Targets(name, w.now)[0]; !old.Flapping || old.Verdict != check.Up {
 		t.Fatalf("before the edit: %+v", old)
 	}
 	w.apply("web", 0, withTargets("http://10.0.0.2/"))

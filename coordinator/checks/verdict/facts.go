@@ -5,27 +5,28 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // MayBeDown reports whether an Unknown target with this reason has failing votes or a failing dependency.
-func MayBeDown(reason spec.CheckReason) bool {
-	return reason == spec.CheckUnconfirmed || reason == spec.CheckDependency
+func MayBeDown(reason check.Reason) bool {
+	return reason == check.ReasonUnconfirmed || reason == check.ReasonDependency
 }
 
 // Unjudged reports whether a target is Unknown without any evidence. A job that is not due yet lacks none.
-func Unjudged(state spec.CheckTransition) bool {
-	return state.Verdict == spec.CheckUnknown && !MayBeDown(state.Reason) && state.Reason != spec.CheckNoPing
+func Unjudged(state check.Transition) bool {
+	return state.Verdict == check.Unknown && !MayBeDown(state.Reason) && state.Reason != check.ReasonNoPing
 }
 
 // Facts is what the alert rules know about a target. Its slices must not be modified.
 type Facts struct {
 	ID    TargetID
-	Check *spec.Check
+	Check *check.Check
 	// State is the last transition, with the current reason and message.
-	State spec.CheckTransition
+	State check.Transition
 	// Transitions is never empty. It and UnsteadySince are from the target's record, without those of a previous URL.
-	Transitions   []spec.CheckTransition
+	Transitions   []check.Transition
 	UnsteadySince time.Time
 	// Rewound is when the times of a wrong clock were replaced, or zero. The true age of that state is unknown.
 	Rewound time.Time
@@ -43,15 +44,15 @@ type Facts struct {
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
 	// Dependencies has the chain of failing checks behind the reason Dependency. It is empty while their recovery is being confirmed.
-	Dependencies []*spec.Check
+	Dependencies []*check.Check
 }
 
 // Unwell returns the targets that are not Up, or have no passing vote.
 func (t *Table) Unwell() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
 		for target := range t.active {
-			well := target.current().Verdict == spec.CheckUp && (target.has((*voteState).passes) || target.push != nil) ||
-				target.reason == spec.CheckNoPing
+			well := target.current().Verdict == check.Up && (target.has((*voteState).passes) || target.push != nil) ||
+				target.reason == check.ReasonNoPing
 			if !well && !yield(t.factsOf(target)) {
 				return
 			}
@@ -84,7 +85,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		facts.UnsteadySince = target.record.UnsteadySince
 	}
 	if len(facts.Transitions) == 0 {
-		facts.Transitions = []spec.CheckTransition{facts.State}
+		facts.Transitions = []check.Transition{facts.State}
 	}
 	for _, vote := range target.votes {
 		if !vote.node.Ready {
@@ -99,9 +100,9 @@ func (t *Table) factsOf(target *targetState) *Facts {
 	return facts
 }
 
-func (t *targetState) blamesDependency() bool { return t.reason == spec.CheckDependency }
+func (t *targetState) blamesDependency() bool { return t.reason == check.ReasonDependency }
 
-func (t *Table) failingDependencies(check *checkState) (chain []*spec.Check) {
+func (t *Table) failingDependencies(check *checkState) (chain []*check.Check) {
 	for {
 		check = t.dependencyOf(check)
 		if check == nil || !check.down() {

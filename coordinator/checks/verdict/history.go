@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -30,16 +31,16 @@ type Gap struct {
 }
 
 // withGaps returns a target's transitions for people: it was Unknown during each of the latest gaps.
-func withGaps(transitions []spec.CheckTransition, gaps []Gap) []spec.CheckTransition {
+func withGaps(transitions []check.Transition, gaps []Gap) []check.Transition {
 	transitions = slices.Clip(transitions) // so that Insert copies it
 	for _, gap := range gaps[max(0, len(gaps)-maxTransitions):] {
-		next, _ := slices.BinarySearchFunc(transitions, gap.From, func(state spec.CheckTransition, from time.Time) int {
+		next, _ := slices.BinarySearchFunc(transitions, gap.From, func(state check.Transition, from time.Time) int {
 			return cmp.Or(state.Time.Compare(from), -1)
 		})
 		if next == 0 {
 			continue
 		}
-		added := []spec.CheckTransition{{Time: gap.From, Verdict: spec.CheckUnknown, Message: "monitoring gap: the cluster had no leader"}}
+		added := []check.Transition{{Time: gap.From, Verdict: check.Unknown, Message: "monitoring gap: the cluster had no leader"}}
 		if next == len(transitions) || transitions[next].Time.After(gap.To) {
 			added = append(added, transitions[next-1])
 			added[1].Time = gap.To
@@ -51,7 +52,7 @@ func withGaps(transitions []spec.CheckTransition, gaps []Gap) []spec.CheckTransi
 }
 
 // Flapping reports whether a target has had six transitions in the last ten minutes. Changes of the pause don't count.
-func Flapping(record *spec.TargetRecord, now time.Time) bool {
+func Flapping(record *check.TargetRecord, now time.Time) bool {
 	transitions := sinceURLChange(record)
 	count := 0
 	for i := len(transitions) - 1; i >= 0 && now.Sub(transitions[i].Time) < flapWindow; i-- {
@@ -62,35 +63,35 @@ func Flapping(record *spec.TargetRecord, now time.Time) bool {
 	return count >= flapTransitions
 }
 
-func changesOnlyPause(transitions []spec.CheckTransition, i int) bool {
+func changesOnlyPause(transitions []check.Transition, i int) bool {
 	return i > 0 && transitions[i].Paused != transitions[i-1].Paused && transitions[i].Verdict == transitions[i-1].Verdict
 }
 
 // current returns the last transition. Before the first one, a target is Unknown.
-func (t *targetState) current() spec.CheckTransition {
+func (t *targetState) current() check.Transition {
 	if count := len(t.record.Transitions); count > 0 {
 		last := t.record.Transitions[count-1]
-		last.Verdict = cmp.Or(last.Verdict, spec.CheckUnknown) // the field is optional in the store
+		last.Verdict = cmp.Or(last.Verdict, check.Unknown) // the field is optional in the store
 		return last
 	}
-	return spec.CheckTransition{Time: t.record.CreateTime, Verdict: spec.CheckUnknown, Reason: spec.CheckNoNodes, Message: "no result yet"}
+	return check.Transition{Time: t.record.CreateTime, Verdict: check.Unknown, Reason: check.ReasonNoNodes, Message: "no result yet"}
 }
 
 // transition records a new verdict, or a change of the pause. It replaces the record's slices, because readers share them.
-func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, paused bool, now time.Time) {
+func (t *Table) transition(target *targetState, verdict check.Verdict, paused bool, now time.Time) {
 	was := target.current()
 	record := &target.record
-	next := spec.CheckTransition{Time: now, Verdict: verdict, Reason: target.reason, Message: target.message, Paused: paused}
-	if verdict == spec.CheckDown && up(was.Verdict) && paused == was.Paused {
+	next := check.Transition{Time: now, Verdict: verdict, Reason: target.reason, Message: target.message, Paused: paused}
+	if verdict == check.Down && up(was.Verdict) && paused == was.Paused {
 		next.Time = target.outageStart(now)
 	}
 	next.Time = spec.Later(next.Time, was.Time)
-	if verdict != spec.CheckUp || len(record.Transitions) > 0 && was.Verdict != verdict { // most targets stay Up, so this saves much memory
+	if verdict != check.Up || len(record.Transitions) > 0 && was.Verdict != verdict { // most targets stay Up, so this saves much memory
 		next.Votes = target.nodeVotes(now)
 	}
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
 	addOutage(record, record.Transitions, next.Time, t.gaps)
-	record.Transitions = slices.Concat(record.Transitions, []spec.CheckTransition{next})
+	record.Transitions = slices.Concat(record.Transitions, []check.Transition{next})
 	if len(record.Transitions) > maxTransitions {
 		dropTransitions(record)
 	}
@@ -104,7 +105,7 @@ func (t *Table) transition(target *targetState, verdict spec.CheckVerdict, pause
 }
 
 // dropTransitions makes room in a record. Pauses go first, so that a nightly maintenance does not push out the outages.
-func dropTransitions(record *spec.TargetRecord) {
+func dropTransitions(record *check.TargetRecord) {
 	all := record.Transitions
 	drop := func(i, count int) {
 		record.TransitionsSince = spec.Later(record.TransitionsSince, all[i+1].Time)
@@ -130,7 +131,7 @@ func dropTransitions(record *spec.TargetRecord) {
 
 // dropExplanations leaves votes and a message to the last explainedTransitions, and to as many that a pause has not caused or covered.
 // A change of the URL keeps its message, which names the previous one.
-func dropExplanations(transitions []spec.CheckTransition) {
+func dropExplanations(transitions []check.Transition) {
 	unrelated := 0
 	for i, transition := range slices.Backward(transitions) {
 		keep := transition.URLChanged || i >= len(transitions)-explainedTransitions
@@ -149,9 +150,9 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.record = previous.record
 	target.record.Target = target.url
 	t.Series.Claim(&target.record)
-	target.reason = spec.CheckNoNodes
-	target.message = excerpt.Head("the URL was changed from "+previous.url, spec.MaxCheckMessage)
-	t.transition(target, spec.CheckUnknown, now.Before(target.check.pausedUntil), now)
+	target.reason = check.ReasonNoNodes
+	target.message = excerpt.Head("the URL was changed from "+previous.url, check.MaxMessage)
+	t.transition(target, check.Unknown, now.Before(target.check.pausedUntil), now)
 	target.record.Transitions[len(target.record.Transitions)-1].URLChanged = true
 	target.record.Outages = slices.Clone(target.record.Outages)
 	for i, outage := range target.record.Outages {
@@ -160,7 +161,7 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 }
 
 // sinceURLChange returns the transitions of a record's current URL. Only these may influence its verdict and its alerts.
-func sinceURLChange(record *spec.TargetRecord) []spec.CheckTransition {
+func sinceURLChange(record *check.TargetRecord) []check.Transition {
 	for i, transition := range slices.Backward(record.Transitions) {
 		if transition.URLChanged {
 			return record.Transitions[i:]
@@ -232,36 +233,36 @@ func (t *targetState) outageStart(now time.Time) time.Time {
 }
 
 // countDays returns a copy of the daily counters, with the time from a transition until end added (sign 1) or taken away (sign -1).
-func (t *Table) countDays(days []spec.CheckDay, state spec.CheckTransition, end time.Time, sign time.Duration) []spec.CheckDay {
-	first := dayOf(end) - spec.KeptDays + 1
+func (t *Table) countDays(days []check.DaySummary, state check.Transition, end time.Time, sign time.Duration) []check.DaySummary {
+	first := dayOf(end) - check.KeptDays + 1
 	days = slices.Clone(days)
 	for date := max(first, dayOf(state.Time)); date <= dayOf(end); date++ {
 		down, notMeasured := measure(t.gaps, state, spec.Later(state.Time, startOf(date)), spec.Earlier(end, startOf(date+1)))
 		if down == 0 && notMeasured == 0 {
 			continue
 		}
-		i, found := slices.BinarySearchFunc(days, date, func(counters spec.CheckDay, date int32) int { return int(counters.Day - date) })
+		i, found := slices.BinarySearchFunc(days, date, func(counters check.DaySummary, date int32) int { return int(counters.Day - date) })
 		if !found {
-			days = slices.Insert(days, i, spec.CheckDay{Day: date})
+			days = slices.Insert(days, i, check.DaySummary{Day: date})
 		}
 		days[i].Down += sign * down
 		days[i].NotMeasured += sign * notMeasured
 	}
-	return slices.DeleteFunc(days, func(counters spec.CheckDay) bool {
+	return slices.DeleteFunc(days, func(counters check.DaySummary) bool {
 		empty := counters.Down <= 0 && counters.NotMeasured <= 0
 		return empty || counters.Day < first
 	})
 }
 
 // measure returns the counters for an interval that a target has spent in one state.
-func measure(gaps []Gap, state spec.CheckTransition, from, to time.Time) (down, notMeasured time.Duration) {
+func measure(gaps []Gap, state check.Transition, from, to time.Time) (down, notMeasured time.Duration) {
 	if !state.Measured() {
 		return 0, to.Sub(from)
 	}
 	for _, gap := range gaps {
 		notMeasured += spec.Overlap(from, to, gap.From, gap.To)
 	}
-	if state.Verdict == spec.CheckDown {
+	if state.Verdict == check.Down {
 		down = to.Sub(from) - notMeasured
 	}
 	return down, notMeasured
@@ -275,11 +276,11 @@ type recentAttempt struct {
 	unixNano int64
 	duration time.Duration
 	// rest is nil if the next attempt differs only in its times. The garbage collector then has fewer pointers to follow.
-	rest *spec.CheckAttempt
+	rest *check.Attempt
 }
 
 // remember adds an attempt to the recent ones. nodes is the number of the target's nodes.
-func (v *voteState) remember(attempt *spec.CheckAttempt, nodes int) {
+func (v *voteState) remember(attempt *check.Attempt, nodes int) {
 	limit := max(maxRecent, RecentAttempts/nodes)
 	if count := len(v.recent); count == 0 {
 		v.recent = make([]recentAttempt, 0, limit)
@@ -290,9 +291,9 @@ func (v *voteState) remember(attempt *spec.CheckAttempt, nodes int) {
 	v.recent = append(v.recent, recentAttempt{attempt.Time.UnixNano(), attempt.Duration, attempt})
 }
 
-func withoutTimes(attempt spec.CheckAttempt) spec.CheckAttempt {
+func withoutTimes(attempt check.Attempt) check.Attempt {
 	attempt.Time = time.Time{}
 	attempt.Duration = 0
-	attempt.Phases = spec.CheckPhases{}
+	attempt.Phases = check.Phases{}
 	return attempt
 }

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -18,34 +19,34 @@ func anyTime(t *rapid.T, now time.Time) time.Time {
 }
 
 var (
-	anyVote    = rapid.SampledFrom([]spec.Vote{spec.VoteFail, spec.VotePass, spec.VoteWarn, spec.VoteMissing, ""})
-	anyVerdict = rapid.SampledFrom([]spec.CheckVerdict{"", spec.CheckUp, spec.CheckWarning, spec.CheckDown, spec.CheckUnknown})
-	anyReason  = rapid.SampledFrom([]spec.CheckReason{"", spec.CheckTimeout, spec.CheckDenied, spec.CheckPartial, spec.CheckDependency})
+	anyVote    = rapid.SampledFrom([]check.Vote{check.VoteFail, check.VotePass, check.VoteWarn, check.VoteMissing, ""})
+	anyVerdict = rapid.SampledFrom([]check.Verdict{"", check.Up, check.Warning, check.Down, check.Unknown})
+	anyReason  = rapid.SampledFrom([]check.Reason{"", check.ReasonTimeout, check.ReasonDenied, check.ReasonPartial, check.ReasonDependency})
 )
 
-func anyReport(t *rapid.T, now time.Time) spec.VoteReport {
-	attempt := &spec.CheckAttempt{
+func anyReport(t *rapid.T, now time.Time) check.VoteReport {
+	attempt := &check.Attempt{
 		Time:     anyTime(t, now),
 		Duration: time.Duration(rapid.Int64().Draw(t, "duration")),
 		Outcome:  spec.Outcome(rapid.IntRange(0, 5).Draw(t, "outcome")),
 		Reason:   anyReason.Draw(t, "reason"),
 		Message:  rapid.SampledFrom([]string{"", "text"}).Draw(t, "message"),
 	}
-	report := spec.VoteReport{Vote: attempt.Outcome.Vote(), Since: anyTime(t, now), Attempt: attempt, Resent: rapid.Bool().Draw(t, "resent")}
+	report := check.VoteReport{Vote: check.VoteOf(attempt.Outcome), Since: anyTime(t, now), Attempt: attempt, Resent: rapid.Bool().Draw(t, "resent")}
 	if rapid.Bool().Draw(t, "disagrees") {
 		report.Vote = anyVote.Draw(t, "vote")
 	}
 	return report
 }
 
-func anyRecord(t *rapid.T, uid string, now time.Time) *spec.TargetRecord {
-	record := &spec.TargetRecord{CheckUID: uid, CreateTime: anyTime(t, now)}
+func anyRecord(t *rapid.T, uid string, now time.Time) *check.TargetRecord {
+	record := &check.TargetRecord{CheckUID: uid, CreateTime: anyTime(t, now)}
 	for range rapid.IntRange(0, 7).Draw(t, "transitions") {
-		record.Transitions = append(record.Transitions, spec.CheckTransition{
+		record.Transitions = append(record.Transitions, check.Transition{
 			Time: anyTime(t, now), Verdict: anyVerdict.Draw(t, "verdict"), Reason: anyReason.Draw(t, "reason"),
-			Paused: rapid.Bool().Draw(t, "paused"), Votes: []spec.NodeVote{{Vote: anyVote.Draw(t, "vote")}},
+			Paused: rapid.Bool().Draw(t, "paused"), Votes: []check.NodeVote{{Vote: anyVote.Draw(t, "vote")}},
 		})
-		record.Days = append(record.Days, spec.CheckDay{Day: dayOf(anyTime(t, now)), Down: time.Duration(rapid.Int64().Draw(t, "down"))})
+		record.Days = append(record.Days, check.DaySummary{Day: dayOf(anyTime(t, now)), Down: time.Duration(rapid.Int64().Draw(t, "down"))})
 	}
 	return record
 }
@@ -59,7 +60,7 @@ func TestEveryVoteHasEvidenceAfterAnyReportsAndRecords(test *testing.T) {
 		w.stored[idOf("uplink", 0)] = anyRecord(t, "uid-uplink", w.now)
 		w.stored[idOf("web", 0)] = anyRecord(t, "uid-web", w.now)
 		w.apply("uplink", 1)
-		w.apply("web", suspectHosts, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+		w.apply("web", suspectHosts, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
 		anyNode := rapid.SampledFrom(slices.Sorted(maps.Keys(w.agents)))
 		anyID := rapid.SampledFrom([]TargetID{idOf("web", 0), idOf("uplink", 0)})
 		t.Repeat(map[string]func(*rapid.T){
@@ -92,14 +93,14 @@ func readEverything(t *rapid.T, table *Table, now time.Time) {
 	for _, id := range table.IDs(func(spec.ObjectName) bool { return true }) {
 		target := table.Target(id, now)
 		for _, vote := range target.Votes {
-			if vote.Vote == spec.VoteMissing && vote.Missing == "" {
+			if vote.Vote == check.VoteMissing && vote.Missing == "" {
 				t.Fatalf("a vote is missing without a reason: %+v", vote)
 			}
-			if vote.Vote != spec.VoteMissing && vote.Cause == nil {
+			if vote.Vote != check.VoteMissing && vote.Cause == nil {
 				t.Fatalf("a vote counts without an attempt: %+v", vote)
 			}
 		}
-		Summarize([]*spec.CheckTarget{target})
+		Summarize([]*check.TargetStatus{target})
 		table.Facts(id)
 		table.History(id, now)
 		table.Results(id, 3)
@@ -116,8 +117,8 @@ func liarWorld(t *testing.T, zones ...string) (w *world, lie func(outcome spec.O
 	w.run(10 * time.Minute)
 	_, targets := w.table.Assignment("n1", idOf("web", 0).Check)
 	return w, func(outcome spec.Outcome, since time.Time) {
-		attempt := &spec.CheckAttempt{Time: w.now, Outcome: outcome}
-		w.table.Observe("n1", spec.VoteReport{Handle: targets[0].Handle, Vote: outcome.Vote(), Since: since, Attempt: attempt}, w.now)
+		attempt := &check.Attempt{Time: w.now, Outcome: outcome}
+		w.table.Observe("n1", check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteOf(outcome), Since: since, Attempt: attempt}, w.now)
 	}
 }
 

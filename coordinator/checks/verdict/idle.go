@@ -3,6 +3,7 @@ package verdict
 import (
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -17,8 +18,8 @@ import (
 func (t *Table) updateActive(target *targetState) {
 	passing := target.count((*voteState).passes)
 	state := target.current()
-	idle := passing > 0 && passing == len(target.votes) && state.Verdict == spec.CheckUp && !state.Time.After(t.ticked)
-	if target.push != nil && state.Verdict == spec.CheckUp && !state.Time.After(t.ticked) {
+	idle := passing > 0 && passing == len(target.votes) && state.Verdict == check.Up && !state.Time.After(t.ticked)
+	if target.push != nil && state.Verdict == check.Up && !state.Time.After(t.ticked) {
 		idle = true
 		target.check.idleUntil = target.push.idleUntil(target.record.LastPing)
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -68,22 +69,22 @@ func (w *twins) both(change func(*Table)) {
 
 func (w *twins) setNode(i int, ready bool) {
 	node := Node{
-		Name: fmt.Sprint("n", i), Labels: map[string]string{zoneLabel: fmt.Sprint(i % 2)}, Handlers: []spec.CheckHandler{spec.HandlerHTTP},
+		Name: fmt.Sprint("n", i), Labels: map[string]string{zoneLabel: fmt.Sprint(i % 2)}, Handlers: []spec.CheckHandler{check.HandlerHTTP},
 		Outpost: i == 0, Ready: ready, Lost: !ready && w.IntN(3) == 0, Connected: w.now,
 	}
 	w.both(func(t *Table) { t.SetNode(node, w.now) })
 }
 
 func (w *twins) setCheck(name string) {
-	check := &spec.Check{Meta: spec.Meta{Name: name, UID: name}}
+	c := &check.Check{Meta: spec.Meta{Name: name, UID: name}}
 	for i := range twinTargets - w.IntN(3) {
-		check.Spec.Targets = append(check.Spec.Targets, urlOf(name, i))
+		c.Spec.Targets = append(c.Spec.Targets, urlOf(name, i))
 	}
-	check.Spec.Probe.Period = time.Duration(10+20*w.IntN(2)) * time.Second
-	check.Spec.From.Nodes = 1 + w.Int32N(twinNodes)
-	check.Annotations = map[string]string{spec.AnnotationPauseUntil: w.now.Add(w.upTo(time.Minute)).Format(time.RFC3339)}
-	spec.DefaultCheck(check)
-	w.both(func(t *Table) { t.SetCheck(check, "", func(string) *spec.TargetRecord { return nil }, w.now) })
+	c.Spec.Probe.Period = time.Duration(10+20*w.IntN(2)) * time.Second
+	c.Spec.From.Nodes = 1 + w.Int32N(twinNodes)
+	c.Annotations = map[string]string{spec.AnnotationPauseUntil: w.now.Add(w.upTo(time.Minute)).Format(time.RFC3339)}
+	check.Default(c)
+	w.both(func(t *Table) { t.SetCheck(c, "", func(string) *check.TargetRecord { return nil }, w.now) })
 }
 
 func (w *twins) upTo(limit time.Duration) time.Duration {
@@ -136,13 +137,13 @@ func (w *twins) report() {
 			if outcome == silent || w.IntN(2) == 0 {
 				continue
 			}
-			attempt := &spec.CheckAttempt{Time: w.now, Outcome: outcome}
+			attempt := &check.Attempt{Time: w.now, Outcome: outcome}
 			if w.IntN(100) == 0 {
 				attempt.Time = w.now.Add(-w.upTo(time.Minute))
 			}
-			report := spec.VoteReport{Handle: handle, Vote: vote.reported, Since: vote.since, Attempt: attempt}
-			if outcome != spec.OutcomeErrored && outcome.Vote() != vote.reported {
-				report.Vote, report.Since = outcome.Vote(), attempt.Time
+			report := check.VoteReport{Handle: handle, Vote: vote.reported, Since: vote.since, Attempt: attempt}
+			if outcome != spec.OutcomeErrored && check.VoteOf(outcome) != vote.reported {
+				report.Vote, report.Since = check.VoteOf(outcome), attempt.Time
 			}
 			w.table.Observe(node, report, w.now)
 			w.reference.active[w.reference.handles[handle]] = true
@@ -198,8 +199,8 @@ func idleFleet(b *testing.B, nodes int) *world {
 	}
 	for handle, target := range w.table.handles {
 		for _, vote := range target.votes {
-			attempt := &spec.CheckAttempt{Time: w.now, Outcome: spec.OutcomeSuccess}
-			w.table.Observe(vote.node.Name, spec.VoteReport{Handle: handle, Vote: spec.VotePass, Since: w.now, Attempt: attempt}, w.now)
+			attempt := &check.Attempt{Time: w.now, Outcome: spec.OutcomeSuccess}
+			w.table.Observe(vote.node.Name, check.VoteReport{Handle: handle, Vote: check.VotePass, Since: w.now, Attempt: attempt}, w.now)
 		}
 	}
 	w.table.Tick(w.now)

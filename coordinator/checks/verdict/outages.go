@@ -5,26 +5,26 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // maxOutages limits the outages of a record, and maxOutageText the bytes of their messages and URLs.
 const maxOutages, maxOutageText = 50, 160
 
 // isOutage reports whether a transition begins or continues an outage.
-func isOutage(state spec.CheckTransition) bool {
-	return state.Verdict == spec.CheckDown && !state.Paused
+func isOutage(state check.Transition) bool {
+	return state.Verdict == check.Down && !state.Paused
 }
 
 // addOutage adds an outage that lasts from the last transition until end. It does nothing if that transition is no outage. It merges
 // the outages of a flapping target. It replaces the record's slice, because readers share it.
-func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, end time.Time, gaps []Gap) {
+func addOutage(record *check.TargetRecord, transitions []check.Transition, end time.Time, gaps []Gap) {
 	if len(transitions) == 0 || !isOutage(transitions[len(transitions)-1]) {
 		return
 	}
 	state := transitions[len(transitions)-1]
 	down, _ := measure(gaps, state, state.Time, end)
-	outages := append(slices.Clip(record.Outages), spec.Outage{
+	outages := append(slices.Clip(record.Outages), check.Outage{
 		StartTime: state.Time, EndTime: end, Duration: down, Count: 1,
 		Reason: state.Reason, Message: excerpt.Truncate(state.Message, maxOutageText),
 	})
@@ -57,7 +57,7 @@ func addOutage(record *spec.TargetRecord, transitions []spec.CheckTransition, en
 }
 
 // continuesOutage reports whether only pauses and the verdict Unknown are between the last transition and an earlier outage.
-func continuesOutage(transitions []spec.CheckTransition) bool {
+func continuesOutage(transitions []check.Transition) bool {
 	for _, earlier := range slices.Backward(transitions[:len(transitions)-1]) {
 		if isOutage(earlier) || up(earlier.Verdict) || earlier.URLChanged {
 			return isOutage(earlier)
@@ -67,7 +67,7 @@ func continuesOutage(transitions []spec.CheckTransition) bool {
 }
 
 // upgrade completes a record of a build that kept no outages.
-func upgrade(record *spec.TargetRecord, gaps []Gap) {
+func upgrade(record *check.TargetRecord, gaps []Gap) {
 	if len(record.Outages) > 0 || !record.TransitionsSince.IsZero() {
 		return
 	}

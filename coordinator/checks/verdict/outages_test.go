@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -20,10 +21,10 @@ func (w *world) outage(down, up time.Duration) {
 	w.run(up)
 }
 
-func (w *world) history() *spec.TargetRecord { return w.table.History(idOf("web", 0), w.now) }
+func (w *world) history() *check.TargetRecord { return w.table.History(idOf("web", 0), w.now) }
 
-func pausedUntil(end time.Time) func(*spec.Check) {
-	return func(c *spec.Check) {
+func pausedUntil(end time.Time) func(*check.Check) {
+	return func(c *check.Check) {
 		c.Annotations = map[string]string{spec.AnnotationPauseUntil: end.Format(time.RFC3339)}
 	}
 }
@@ -45,7 +46,7 @@ func TestATargetKeepsItsLastFiftyOutagesWithTheirReasons(t *testing.T) {
 	}
 	w.restart(time.Second)
 	for _, got := range w.history().Outages {
-		if got.Reason != spec.CheckTimeout || got.Message != "no response" || got.Count != 1 || got.Duration != got.EndTime.Sub(got.StartTime) {
+		if got.Reason != check.ReasonTimeout || got.Message != "no response" || got.Count != 1 || got.Duration != got.EndTime.Sub(got.StartTime) {
 			t.Fatalf("got %+v", got)
 		}
 	}
@@ -81,8 +82,8 @@ func TestFlappingDoesNotHideALongerOutage(t *testing.T) {
 		w.outage(time.Minute, time.Minute)
 	}
 	target := w.table.target(idOf("web", 0))
-	target.reason, target.message = spec.CheckStatusCode, "got 401"
-	w.table.transition(target, spec.CheckDown, false, w.now)
+	target.reason, target.message = check.ReasonStatus, "got 401"
+	w.table.transition(target, check.Down, false, w.now)
 	for after, want := range map[time.Duration]int{flapWindow / 2: 1, flapWindow: 2} {
 		if got, _ := w.table.Outages(idOf("web", 0), w.now.Add(after)); len(got) != want || got[want-1].Message != "got 401" {
 			t.Errorf("after %v: got %+v", after, got)
@@ -91,9 +92,9 @@ func TestFlappingDoesNotHideALongerOutage(t *testing.T) {
 }
 
 func TestTheDowntimeOfACheckIsThatOfItsWorstTarget(t *testing.T) {
-	var targets []*spec.CheckTarget
+	var targets []*check.TargetStatus
 	for _, down := range []time.Duration{0, time.Minute, time.Second} {
-		targets = append(targets, &spec.CheckTarget{Verdict: spec.CheckUp, Downtime: &down})
+		targets = append(targets, &check.TargetStatus{Verdict: check.Up, Downtime: &down})
 	}
 	if got := Summarize(targets).Downtime; *got != time.Minute {
 		t.Errorf("got %v", got)
@@ -131,7 +132,7 @@ func TestARecordOfAnEarlierBuildHasTheOutagesOfItsTransitions(t *testing.T) {
 	old.Outages, old.TransitionsSince = nil, time.Time{}
 	w.restart(time.Second)
 	got := w.history()
-	sameTimes := func(a, b spec.Outage) bool { return a.StartTime.Equal(b.StartTime) && a.Duration == b.Duration }
+	sameTimes := func(a, b check.Outage) bool { return a.StartTime.Equal(b.StartTime) && a.Duration == b.Duration }
 	if !slices.EqualFunc(got.Outages, want[5:], sameTimes) || got.OutagesSince.IsZero() {
 		t.Errorf("got %d outages, complete since %v", len(got.Outages), got.OutagesSince)
 	}
@@ -151,7 +152,7 @@ func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
 			w.run(5 * time.Minute)
 		}
 		got := w.history()
-		outage := got.Transitions[slices.IndexFunc(got.Transitions, func(s spec.CheckTransition) bool { return s.Verdict == spec.CheckDown })]
+		outage := got.Transitions[slices.IndexFunc(got.Transitions, func(s check.Transition) bool { return s.Verdict == check.Down })]
 		if outage.Paused || len(outage.Votes) != 3 || outage.Message == "" || len(got.Outages) != 1 || len(got.Transitions) > maxTransitions {
 			t.Errorf("stops at night %t: the first Down is %+v, and the outages are %+v", stopsAtNight, outage, got.Outages)
 		}
@@ -175,16 +176,16 @@ func TestUptimeOfAnyRangeAgreesWithTheStates(t *testing.T) {
 		w := newWorld(t)
 		w.apply("web", 1)
 		target := w.table.target(idOf("web", 0))
-		var minutes []spec.CheckTransition
+		var minutes []check.Transition
 		flaps := rapid.Bool().Draw(rt, "flaps")
 		for range rapid.SampledFrom([]int{1, 20, 50, 90, 300}).Draw(rt, "transitions") {
-			verdict := rapid.SampledFrom([]spec.CheckVerdict{spec.CheckUp, spec.CheckDown, spec.CheckUnknown}).Draw(rt, "verdict")
+			verdict := rapid.SampledFrom([]check.Verdict{check.Up, check.Down, check.Unknown}).Draw(rt, "verdict")
 			w.table.transition(target, verdict, rapid.IntRange(0, 5).Draw(rt, "paused") == 0, w.now)
 			length := rapid.IntRange(10, 300).Draw(rt, "minutes")
 			if flaps {
 				length /= 10
 			}
-			minutes = append(minutes, slices.Repeat([]spec.CheckTransition{target.current()}, length)...)
+			minutes = append(minutes, slices.Repeat([]check.Transition{target.current()}, length)...)
 			w.now = w.now.Add(time.Duration(length) * time.Minute)
 		}
 		since := rapid.IntRange(1, len(minutes)+10).Draw(rt, "since")
@@ -200,7 +201,7 @@ func TestUptimeOfAnyRangeAgreesWithTheStates(t *testing.T) {
 		from := w.now.Add(-time.Duration(since) * time.Minute)
 		history := w.history()
 		share, gotDown := history.Uptime(from, w.now)
-		inOutage := func(o spec.Outage) bool {
+		inOutage := func(o check.Outage) bool {
 			return o.StartTime.Before(from) && (o.EndTime.IsZero() || o.EndTime.After(from))
 		}
 		switch {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -31,7 +32,7 @@ type Paths struct {
 // TraceRequest asks a node for its path to an address of a target.
 type TraceRequest struct {
 	Node, Address string
-	Check         *spec.Check
+	Check         *check.Check
 	// Target has the handle for Paths.Observe.
 	Target AssignedTarget
 }
@@ -46,7 +47,7 @@ type trace struct {
 	// passing means that it was requested for a passing vote, and that the node has not failed at its address since.
 	passing bool
 	// path is nil until the node responds.
-	path *spec.Path
+	path *check.Path
 }
 
 // Take returns the requests since its last call.
@@ -57,7 +58,7 @@ func (p *Paths) Take() []TraceRequest {
 }
 
 // Observe takes a node's response to a TraceRequest. The votes have it after the next Tick. It ignores a path that was not requested.
-func (p *Paths) Observe(node string, handle uint64, path spec.Path) {
+func (p *Paths) Observe(node string, handle uint64, path check.Path) {
 	if state := p.table.nodes[node]; state != nil {
 		for _, trace := range state.traces {
 			if trace.handle == handle && trace.path == nil && (path.Address == trace.address || path.Message != "") {
@@ -107,12 +108,12 @@ func (p *Paths) update(target *targetState, now time.Time) {
 }
 
 // unconnected reports whether an attempt at a URL has failed on the way to its address. After a redirect, the port is unknown.
-func unconnected(url string, attempt *spec.CheckAttempt) bool {
-	if attempt.Address == "" || attempt.Reason != spec.CheckTimeout && attempt.Reason != spec.CheckUnreachable {
+func unconnected(url string, attempt *check.Attempt) bool {
+	if attempt.Address == "" || attempt.Reason != check.ReasonTimeout && attempt.Reason != check.ReasonUnreachable {
 		return false
 	}
-	handler := spec.HandlerOf(url)
-	return handler == spec.HandlerICMP || handler == spec.HandlerDNS ||
+	handler := check.HandlerOf(url)
+	return handler == check.HandlerICMP || handler == check.HandlerDNS ||
 		strings.Contains(attempt.Message, "connect: ") && !strings.Contains(attempt.Message, "after a redirect")
 }
 
@@ -123,7 +124,7 @@ func (t *trace) predates(failure time.Time) bool {
 
 // nextPath returns the path that a vote is to show. A vote that does not pass keeps a broken path until another broken one
 // arrives: a later trace may be complete only because the fault has ended. Such a vote shows no complete path from before its failure.
-func (v *voteState) nextPath(now time.Time) *spec.Path {
+func (v *voteState) nextPath(now time.Time) *check.Path {
 	path := v.trace.result(now)
 	switch {
 	case v.trace == nil || v.passes():
@@ -136,7 +137,7 @@ func (v *voteState) nextPath(now time.Time) *spec.Path {
 }
 
 // result returns nil without a trace, and while it runs.
-func (t *trace) result(now time.Time) *spec.Path {
+func (t *trace) result(now time.Time) *check.Path {
 	if t == nil {
 		return nil
 	}
@@ -147,7 +148,7 @@ func (t *trace) result(now time.Time) *spec.Path {
 }
 
 func (t *trace) fail(why string) {
-	t.path = &spec.Path{Time: t.asked, Address: t.address, Message: why}
+	t.path = &check.Path{Time: t.asked, Address: t.address, Message: why}
 }
 
 // request returns the node's recent trace to the network of a vote's address, or else starts one.
@@ -167,9 +168,9 @@ func (p *Paths) request(target *targetState, vote *voteState, now time.Time) *tr
 	next := &trace{asked: now, address: vote.cause.Address, network: network, passing: vote.passes()}
 	switch {
 	case !node.Trace:
-		next.fail(spec.NoTrace)
+		next.fail(check.NoTrace)
 	case queued >= maxQueuedTraces || len(node.traces) >= maxTraces:
-		next.fail(spec.TooManyTraces)
+		next.fail(check.TooManyTraces)
 	default:
 		p.count++
 		next.handle = firstTraceHandle + p.count
@@ -192,7 +193,7 @@ func networkOf(address string) netip.Prefix {
 // It keeps a stored failing vote. It replaces the record's slices, because readers share them.
 func (p *Paths) store(target *targetState, vote *voteState, now time.Time) {
 	votes, i := target.storedVote(vote.node)
-	if i < 0 || vote.path == nil || vote.trace.handle == 0 || votes[i].Vote == spec.VoteFail && !vote.fails() {
+	if i < 0 || vote.path == nil || vote.trace.handle == 0 || votes[i].Vote == check.VoteFail && !vote.fails() {
 		return
 	}
 	if stored := votes[i].Path; stored != nil && !vote.path.Time.After(stored.Time) { // an outpost could alternate between two paths
@@ -206,10 +207,10 @@ func (p *Paths) store(target *targetState, vote *voteState, now time.Time) {
 }
 
 // storedVote returns the votes of the current transition, and the index of a node's vote. That is -1 if it has none, or is Up.
-func (t *targetState) storedVote(node *nodeState) ([]spec.NodeVote, int) {
+func (t *targetState) storedVote(node *nodeState) ([]check.NodeVote, int) {
 	state := t.current()
-	return state.Votes, slices.IndexFunc(state.Votes, func(vote spec.NodeVote) bool {
-		return vote.Node == node.Name && state.Verdict != spec.CheckUp
+	return state.Votes, slices.IndexFunc(state.Votes, func(vote check.NodeVote) bool {
+		return vote.Node == node.Name && state.Verdict != check.Up
 	})
 }
 
@@ -223,12 +224,12 @@ func (t *targetState) restorePath(vote *voteState) {
 
 // lastHop returns CheckTarget.LastHop. The path of a missing vote counts, so that a takeover does not change the result.
 func (t *targetState) lastHop() string {
-	var paths []*spec.Path
+	var paths []*check.Path
 	for _, vote := range t.votes {
 		if !vote.passes() {
 			paths = append(paths, vote.path)
 		}
 	}
-	router, _ := spec.LastHop(paths)
+	router, _ := check.LastHop(paths)
 	return router
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -16,11 +17,11 @@ type pathFixture struct {
 	*Table
 	t     *testing.T
 	now   time.Time
-	check *spec.Check
+	check *check.Check
 	// failing has the nodes that fail with the attempt in failure. "n1@10.80.6.2" fails only at that target.
 	failing string
-	failure spec.CheckAttempt
-	reports map[string]spec.VoteReport
+	failure check.Attempt
+	reports map[string]check.VoteReport
 	// asked has the requests without a response.
 	asked  []TraceRequest
 	writes int
@@ -28,14 +29,14 @@ type pathFixture struct {
 
 func newPathFixture(t *testing.T, addresses ...string) *pathFixture {
 	f := &pathFixture{
-		t: t, now: time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC), reports: map[string]spec.VoteReport{},
-		check:   &spec.Check{Meta: spec.Meta{Name: "shop", UID: "uid"}},
-		failure: spec.CheckAttempt{Outcome: spec.OutcomeFailure, Reason: spec.CheckTimeout, Message: "connect: timed out after 5s"},
+		t: t, now: time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC), reports: map[string]check.VoteReport{},
+		check:   &check.Check{Meta: spec.Meta{Name: "shop", UID: "uid"}},
+		failure: check.Attempt{Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout, Message: "connect: timed out after 5s"},
 	}
 	for _, address := range addresses {
 		f.check.Spec.Targets = append(f.check.Spec.Targets, "http://"+netip.AddrPortFrom(netip.MustParseAddr(address), 81).String()+"/")
 	}
-	spec.DefaultCheck(f.check)
+	check.Default(f.check)
 	f.takeOver()
 	f.run(3*time.Second, "")
 	return f
@@ -45,9 +46,9 @@ func (f *pathFixture) takeOver() {
 	old := f.Table
 	f.Table = New(nil)
 	for _, node := range []string{"n1", "n2", "n3"} {
-		f.SetNode(Node{Name: node, Handlers: []spec.CheckHandler{spec.HandlerHTTP}, Ready: true, Trace: true}, f.now)
+		f.SetNode(Node{Name: node, Handlers: []spec.CheckHandler{check.HandlerHTTP}, Ready: true, Trace: true}, f.now)
 	}
-	f.SetCheck(f.check, "", func(url string) *spec.TargetRecord {
+	f.SetCheck(f.check, "", func(url string) *check.TargetRecord {
 		if old == nil {
 			return nil
 		}
@@ -63,13 +64,13 @@ func (f *pathFixture) run(duration time.Duration, failing string) {
 		for _, node := range []string{"n1", "n2", "n3"} {
 			_, targets := f.Assignment(node, f.check.Key())
 			for _, target := range targets {
-				attempt := spec.CheckAttempt{Outcome: spec.OutcomeSuccess}
+				attempt := check.Attempt{Outcome: spec.OutcomeSuccess}
 				if f.fails(node, f.handles[target.Handle].host) {
 					attempt = f.failure
 				}
 				attempt.Time, attempt.Address = f.now, f.handles[target.Handle].host
 				report := f.reports[node+target.URL]
-				if vote := attempt.Outcome.Vote(); vote != report.Vote {
+				if vote := check.VoteOf(attempt.Outcome); vote != report.Vote {
 					report.Vote, report.Since = vote, f.now
 				}
 				report.Handle, report.Attempt = target.Handle, &attempt
@@ -91,10 +92,10 @@ func (f *pathFixture) fails(node, address string) bool {
 	return slices.ContainsFunc(strings.Fields(f.failing), func(word string) bool { return word == node || word == node+"@"+address })
 }
 
-func pathOver(address string, hops ...string) spec.Path {
-	path := spec.Path{Address: address, Reached: slices.Contains(hops, address)}
+func pathOver(address string, hops ...string) check.Path {
+	path := check.Path{Address: address, Reached: slices.Contains(hops, address)}
 	for i, hop := range hops {
-		path.Hops = append(path.Hops, spec.PathHop{TTL: int32(i + 1), Address: hop})
+		path.Hops = append(path.Hops, check.PathHop{TTL: int32(i + 1), Address: hop})
 	}
 	return path
 }
@@ -112,14 +113,14 @@ func (f *pathFixture) respond() {
 	f.run(time.Second, f.failing)
 }
 
-func (f *pathFixture) first() *spec.CheckTarget { return f.Targets(f.check.Key(), f.now)[0] }
+func (f *pathFixture) first() *check.TargetStatus { return f.Targets(f.check.Key(), f.now)[0] }
 
-func (f *pathFixture) storedVotes() []spec.NodeVote {
+func (f *pathFixture) storedVotes() []check.NodeVote {
 	return f.targetsOf(f.check.Key())[0].current().Votes
 }
 
 // want compares the kinds of the votes' paths, in any order.
-func (f *pathFixture) want(votes []spec.NodeVote, want ...string) {
+func (f *pathFixture) want(votes []check.NodeVote, want ...string) {
 	f.t.Helper()
 	var got []string
 	for _, vote := range votes {
@@ -142,7 +143,7 @@ func (f *pathFixture) want(votes []spec.NodeVote, want ...string) {
 func TestPathsAfterTheVerdictAreStoredWithOneWriteAndSurviveATakeover(t *testing.T) {
 	f := newPathFixture(t, "10.80.6.2")
 	f.run(time.Second, "n1 n2 n3")
-	if got := f.first(); got.Verdict != spec.CheckDown || got.LastHop != "" {
+	if got := f.first(); got.Verdict != check.Down || got.LastHop != "" {
 		t.Fatalf("before the paths: %+v", got)
 	}
 	f.writes = 0
@@ -172,7 +173,7 @@ func TestOneFailingNodeIsComparedWithOnePassingNode(t *testing.T) {
 	f.run(3*time.Second, "n1")
 	f.respond()
 	f.want(f.first().Votes, "complete", "ends")
-	if got := f.first(); got.Verdict != spec.CheckUp || got.LastHop != "" || f.writes > 0 {
+	if got := f.first(); got.Verdict != check.Up || got.LastHop != "" || f.writes > 0 {
 		t.Errorf("got %+v, and %d writes", got, f.writes)
 	}
 	f.run(time.Second, "n1 n2 n3")
@@ -270,7 +271,7 @@ func TestANodeThatAlternatesBetweenTwoPathsCausesNoWrites(t *testing.T) {
 		f.now = f.now.Add(time.Millisecond)
 		attempt := f.failure
 		attempt.Time, attempt.Address = f.now, fmt.Sprintf("10.80.%d.2", 6+i%2)
-		f.Observe("n1", spec.VoteReport{Handle: targets[0].Handle, Vote: spec.VoteFail, Since: f.now, Attempt: &attempt}, f.now)
+		f.Observe("n1", check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteFail, Since: f.now, Attempt: &attempt}, f.now)
 		for _, request := range append(f.asked, f.Paths.Take()...) {
 			f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", ""))
 		}
@@ -286,15 +287,15 @@ func TestStoredVotesAgreeWithTheirPaths(t *testing.T) {
 	f.respond()
 	f.run(90*time.Second, "n1 n2 n3") // the stored vote of n3 still passes
 	f.respond()
-	f.failure.Reason = spec.CheckRefused
+	f.failure.Reason = check.ReasonRefused
 	f.run(time.Minute, "n2 n3")
-	f.failure.Reason = spec.CheckTimeout
+	f.failure.Reason = check.ReasonTimeout
 	f.run(time.Second, f.failing) // n1 now traces for comparison
 	f.respond()
 	f.want(f.first().Votes, "complete", "ends", "ends")
 	f.want(f.storedVotes(), "ends", "ends", "ends")
 	for _, vote := range f.storedVotes() {
-		if vote.Vote != spec.VoteFail {
+		if vote.Vote != check.VoteFail {
 			t.Errorf("got %+v", vote)
 		}
 	}
@@ -315,7 +316,7 @@ func TestFailingVoteDoesNotKeepTheCompletePathToANeighbour(t *testing.T) {
 	f.run(time.Second, "n1@10.80.6.3")
 	f.respond()
 	for _, node := range []string{"n2", "n3"} { // a vote changes at its threshold, which is later than the failure's start
-		f.reports[node+f.check.Spec.Targets[0]] = spec.VoteReport{Vote: spec.VoteFail, Since: began}
+		f.reports[node+f.check.Spec.Targets[0]] = check.VoteReport{Vote: check.VoteFail, Since: began}
 	}
 	f.run(time.Minute, "n1 n2@10.80.6.2 n3@10.80.6.2")
 	f.respond()
@@ -343,8 +344,8 @@ func TestNodeThatCannotTraceIsNotAsked(t *testing.T) {
 		node.Trace = false
 	}
 	f.run(time.Second, "n1 n2 n3")
-	f.want(f.first().Votes, spec.NoTrace, spec.NoTrace, spec.NoTrace)
-	if len(f.asked) > 0 || f.first().Verdict != spec.CheckDown {
+	f.want(f.first().Votes, check.NoTrace, check.NoTrace, check.NoTrace)
+	if len(f.asked) > 0 || f.first().Verdict != check.Down {
 		t.Errorf("got %+v, and the requests %v", f.first(), f.asked)
 	}
 }
@@ -373,7 +374,7 @@ func TestPathGoesWhenTheTargetResponds(t *testing.T) {
 	f := newPathFixture(t, "10.80.6.2")
 	f.run(time.Second, "n1 n2 n3")
 	f.respond()
-	f.failure.Reason = spec.CheckStatusCode
+	f.failure.Reason = check.ReasonStatus
 	f.run(time.Second, f.failing)
 	f.want(f.first().Votes)
 	f.want(f.storedVotes(), "ends", "ends", "ends")
@@ -382,20 +383,20 @@ func TestPathGoesWhenTheTargetResponds(t *testing.T) {
 func TestOnlyFailuresBeforeAConnectionAreTraced(t *testing.T) {
 	for _, test := range []struct {
 		scheme  string
-		reason  spec.CheckReason
+		reason  check.Reason
 		message string
 		want    bool
 	}{
-		{"http", spec.CheckTimeout, "connect: timed out after 5s", true},
-		{"tcp", spec.CheckUnreachable, "2 of 2 addresses fail: 10.0.0.1: connect: no route to host", true},
-		{"icmp", spec.CheckTimeout, "echo: timed out after 5s", true},
-		{"dns", spec.CheckTimeout, "response: timed out after 5s", true},
-		{"http", spec.CheckTimeout, "response: timed out after 5s", false},
-		{"https", spec.CheckTimeout, "handshake: timed out after 5s", false},
-		{"http", spec.CheckRefused, "connect: connection refused", false},
-		{"http", spec.CheckTimeout, "connect: timed out after 5s (after a redirect to https://a.test)", false},
+		{"http", check.ReasonTimeout, "connect: timed out after 5s", true},
+		{"tcp", check.ReasonUnreachable, "2 of 2 addresses fail: 10.0.0.1: connect: no route to host", true},
+		{"icmp", check.ReasonTimeout, "echo: timed out after 5s", true},
+		{"dns", check.ReasonTimeout, "response: timed out after 5s", true},
+		{"http", check.ReasonTimeout, "response: timed out after 5s", false},
+		{"https", check.ReasonTimeout, "handshake: timed out after 5s", false},
+		{"http", check.ReasonRefused, "connect: connection refused", false},
+		{"http", check.ReasonTimeout, "connect: timed out after 5s (after a redirect to https://a.test)", false},
 	} {
-		attempt := &spec.CheckAttempt{Reason: test.reason, Message: test.message}
+		attempt := &check.Attempt{Reason: test.reason, Message: test.message}
 		withoutAddress := unconnected(test.scheme+"://a.test", attempt)
 		attempt.Address = "10.0.0.1"
 		if withoutAddress || unconnected(test.scheme+"://a.test", attempt) != test.want {
@@ -409,11 +410,11 @@ func TestLastHopIsTheCommonestEndOfAtLeastTwoPaths(t *testing.T) {
 		"": "", "a,b,,": "", "a,b,, c,b,,": "b", "a,,b, c,b": "b", "a,b, a,c,": "", ",, ,, ,,": "", "a,T a,T": "", "a,T a,": "",
 		"b b a a": "a", "a a b b b": "b",
 	} {
-		var paths []*spec.Path
+		var paths []*check.Path
 		for hops := range strings.FieldsSeq(text) {
 			paths = append(paths, new(pathOver("T", strings.Split(hops, ",")...)))
 		}
-		if got, _ := spec.LastHop(paths); got != want {
+		if got, _ := check.LastHop(paths); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -39,9 +40,9 @@ type Pushes struct {
 
 type pushState struct {
 	// PingRecord may be newer than the one in the target's record.
-	spec.PingRecord
+	check.PingRecord
 	token string
-	probe *spec.CheckProbe
+	probe *check.Probe
 	next  func(time.Time) time.Time
 	// slack is writePause as long as the previous leader may have known a later ping.
 	slack time.Duration
@@ -61,7 +62,7 @@ func (p *Pushes) add(target *targetState, previous *pushState, now time.Time) {
 		target.record.LastPing = nil
 		return
 	}
-	push := cmp.Or(previous, &pushState{PingRecord: spec.PingRecord{Since: now.Round(0)}, history: voteState{node: &nodeState{}}})
+	push := cmp.Or(previous, &pushState{PingRecord: check.PingRecord{Since: now.Round(0)}, history: voteState{node: &nodeState{}}})
 	if previous != nil && (probe.Push.Schedule != push.probe.Push.Schedule || probe.Push.TimeZone != push.probe.Push.TimeZone) {
 		push.Since = now.Round(0) // the new schedule applies only to later times
 		p.store(target, push)
@@ -118,7 +119,7 @@ func (p *Pushes) Target(token string) (id TargetID, found bool) {
 
 // Observe applies a ping for a result of Target. It returns the attempt that the ping ends, or nil. It ignores a ping that is older than
 // the last end of a run.
-func (p *Pushes) Observe(id TargetID, ping Ping, now time.Time) (attempt *spec.CheckAttempt) {
+func (p *Pushes) Observe(id TargetID, ping Ping, now time.Time) (attempt *check.Attempt) {
 	target := p.table.target(id)
 	push := target.push
 	ping.Time = ping.Time.Round(0)
@@ -152,16 +153,16 @@ func (p *Pushes) Observe(id TargetID, ping Ping, now time.Time) (attempt *spec.C
 }
 
 // finish applies the end of a run.
-func (s *pushState) finish(ping Ping) *spec.CheckAttempt {
-	attempt := &spec.CheckAttempt{Time: ping.Time, Outcome: spec.OutcomeSuccess, Message: ping.Message}
+func (s *pushState) finish(ping Ping) *check.Attempt {
+	attempt := &check.Attempt{Time: ping.Time, Outcome: spec.OutcomeSuccess, Message: ping.Message}
 	if ping.Failed {
-		attempt.Outcome, attempt.Reason = spec.OutcomeFailure, spec.CheckExit
+		attempt.Outcome, attempt.Reason = spec.OutcomeFailure, check.ReasonExit
 	}
 	if !s.StartTime.IsZero() && !s.StartTime.After(ping.Time) {
 		attempt.Duration = ping.Time.Sub(s.StartTime)
 		s.StartTime = time.Time{}
 	}
-	s.PingRecord = spec.PingRecord{Since: ping.Time, Attempt: attempt, StartTime: s.StartTime}
+	s.PingRecord = check.PingRecord{Since: ping.Time, Attempt: attempt, StartTime: s.StartTime}
 	s.slack = 0
 	s.history.remember(attempt, 1)
 	return attempt
@@ -188,7 +189,7 @@ func (s *pushState) failed() bool {
 // window returns the interval in which the next end of a run is expected. A job may also be a little early.
 func (s *pushState) window() (from, deadline time.Time) {
 	due, grace := s.next(s.Since), *s.probe.Push.Grace
-	from = due.Add(-max(spec.EarlyPing, min(grace, s.probe.Period/4)))
+	from = due.Add(-max(check.EarlyPing, min(grace, s.probe.Period/4)))
 	if !s.StartTime.Before(s.Since) {
 		from, due = spec.Earlier(from, s.StartTime), spec.Earlier(due, s.StartTime)
 	}
@@ -239,27 +240,27 @@ func (p *Pushes) conclude(target *targetState, now time.Time) conclusion {
 	push := target.push
 	switch owners := p.byToken[push.token]; {
 	case owners == nil:
-		return conclusion{spec.CheckUnknown, spec.CheckErrored, push.probe.Push.WhyNoToken()}
+		return conclusion{check.Unknown, check.ReasonErrored, push.probe.Push.WhyNoToken()}
 	case owners[0] != target:
-		return conclusion{spec.CheckUnknown, spec.CheckErrored, "the older check " + owners[0].check.Key().String() + " has the same token"}
-	case target.reason == spec.CheckErrored: // no ping could arrive until now
+		return conclusion{check.Unknown, check.ReasonErrored, "the older check " + owners[0].check.Key().String() + " has the same token"}
+	case target.reason == check.ReasonErrored: // no ping could arrive until now
 		push.Since = now.Round(0)
 	}
 	_, deadline := push.window()
 	push.Missed = push.Missed || !push.failed() && now.After(deadline)
 	switch dependency := p.table.dependencyOf(target.check); {
 	case push.down() && dependency != nil && dependency.down():
-		return conclusion{spec.CheckUnknown, spec.CheckDependency, "the check " + dependency.Name + " is Down"}
+		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
 	case push.failed():
-		return conclusion{spec.CheckDown, spec.CheckExit, push.Attempt.Message}
+		return conclusion{check.Down, check.ReasonExit, push.Attempt.Message}
 	case push.Missed:
-		return conclusion{spec.CheckDown, spec.CheckLate, push.silence()}
+		return conclusion{check.Down, check.ReasonLate, push.silence()}
 	case !push.GapTime.IsZero() && now.After(push.GapTime):
-		return conclusion{spec.CheckUnknown, spec.CheckGap, "a ping may have been lost in a takeover or a restart: " + push.silence()}
+		return conclusion{check.Unknown, check.ReasonGap, "a ping may have been lost in a takeover or a restart: " + push.silence()}
 	case push.Attempt == nil:
-		return conclusion{spec.CheckUnknown, spec.CheckNoPing, push.silence()}
+		return conclusion{check.Unknown, check.ReasonNoPing, push.silence()}
 	}
-	return conclusion{verdict: spec.CheckUp}
+	return conclusion{verdict: check.Up}
 }
 
 // silence says what was last heard of the job.
@@ -277,7 +278,7 @@ func (s *pushState) silence() string {
 }
 
 // idleUntil returns when a target that is Up needs its next evaluation.
-func (s *pushState) idleUntil(stored *spec.PingRecord) time.Time {
+func (s *pushState) idleUntil(stored *check.PingRecord) time.Time {
 	_, deadline := s.window()
 	if !s.StartTime.Equal(stored.StartTime) {
 		deadline = spec.Earlier(deadline, s.StartTime.Add(writePause))

@@ -4,14 +4,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func addPushCheck(table *Table, name, dependsOn string, now time.Time) TargetID {
-	check := &spec.Check{Meta: spec.Meta{Name: name, UID: name}, Spec: spec.CheckSpec{Targets: []string{"push://job"}, DependsOn: dependsOn}}
-	check.Spec.Probe = spec.CheckProbe{Period: time.Hour, Push: &spec.PushCheck{}}
-	spec.DefaultCheck(check)
-	table.SetCheck(check, name, func(string) *spec.TargetRecord { return nil }, now)
+	c := &check.Check{Meta: spec.Meta{Name: name, UID: name}, Spec: check.Spec{Targets: []string{"push://job"}, DependsOn: dependsOn}}
+	c.Spec.Probe = check.Probe{Period: time.Hour, Push: &check.Push{}}
+	check.Default(c)
+	table.SetCheck(c, name, func(string) *check.TargetRecord { return nil }, now)
 	table.Reassign(now)
 	id, _ := table.Pushes.Target(name)
 	return id
@@ -26,11 +27,11 @@ func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
 	table.Tick(now)
 	now = now.Add(2*time.Hour + time.Second)
 	table.Tick(now)
-	if table.Target(id, now).Reason != spec.CheckLate {
+	if table.Target(id, now).Reason != check.ReasonLate {
 		t.Errorf("after the deadline: %+v", table.Target(id, now))
 	}
 	table.Pushes.Observe(id, Ping{Time: now}, now)
-	if table.Target(id, now).Verdict != spec.CheckUp {
+	if table.Target(id, now).Verdict != check.Up {
 		t.Errorf("after a ping: %+v", table.Target(id, now))
 	}
 }
@@ -41,29 +42,29 @@ func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
 	table.Pushes.Observe(uplink, Ping{Time: now, Failed: true}, now)
 	now = now.Add(3 * time.Hour)
 	table.Tick(now)
-	if table.Target(job, now).Reason != spec.CheckDependency {
+	if table.Target(job, now).Reason != check.ReasonDependency {
 		t.Errorf("got %+v", table.Target(job, now))
 	}
 	table.Pushes.Observe(uplink, Ping{Time: now}, now)
 	table.Tick(now)
-	if table.Target(job, now).Reason != spec.CheckLate {
+	if table.Target(job, now).Reason != check.ReasonLate {
 		t.Errorf("got %+v", table.Target(job, now))
 	}
 }
 
 func TestSmallStepBackOfTheClockAsksForNoSecondPing(t *testing.T) {
 	table, due := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	check := &spec.Check{Meta: spec.Meta{Name: "job", UID: "job"}, Spec: spec.CheckSpec{Targets: []string{"push://job"}}}
-	check.Spec.Probe.Push = &spec.PushCheck{Schedule: "@daily"}
-	spec.DefaultCheck(check)
-	table.SetCheck(check, "job", func(string) *spec.TargetRecord { return nil }, due.Add(-time.Hour))
+	c := &check.Check{Meta: spec.Meta{Name: "job", UID: "job"}, Spec: check.Spec{Targets: []string{"push://job"}}}
+	c.Spec.Probe.Push = &check.Push{Schedule: "@daily"}
+	check.Default(c)
+	table.SetCheck(c, "job", func(string) *check.TargetRecord { return nil }, due.Add(-time.Hour))
 	table.Tick(due)
 	id, _ := table.Pushes.Target("job")
 	table.Pushes.Observe(id, Ping{Time: due}, due)
 	table.Tick(due.Add(-30 * time.Second))
 	now := due.Add(2 * time.Hour)
 	table.Tick(now)
-	if target := table.Target(id, now); target.Verdict != spec.CheckUp {
+	if target := table.Target(id, now); target.Verdict != check.Up {
 		t.Errorf("got %+v", target)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -23,7 +24,7 @@ func (t *Table) IDs(match func(spec.ObjectName) bool) (ids []TargetID) {
 }
 
 // Check returns a check, or nil.
-func (t *Table) Check(name spec.ObjectName) *spec.Check {
+func (t *Table) Check(name spec.ObjectName) *check.Check {
 	if check := t.checks[name]; check != nil {
 		return check.Check
 	}
@@ -48,15 +49,15 @@ func (t *Table) target(id TargetID) *targetState {
 }
 
 // Target returns the current state of a target, or nil if it does not exist. The attempts in it must not be modified.
-func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
+func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	target := t.target(id)
 	if target == nil {
 		return nil
 	}
 	state := target.current()
-	counted := spec.TargetRecord{CreateTime: target.record.CreateTime, Days: t.countDays(target.record.Days, state, now, 1)}
+	counted := check.TargetRecord{CreateTime: target.record.CreateTime, Days: t.countDays(target.record.Days, state, now, 1)}
 	uptime, _ := counted.Uptime(startOf(dayOf(now)-uptimeDays+1), now)
-	result := &spec.CheckTarget{
+	result := &check.TargetStatus{
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
@@ -64,7 +65,7 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 	}
 	if push := target.push; push != nil {
 		result.Last = push.Attempt
-		if !push.down() && target.reason != spec.CheckErrored {
+		if !push.down() && target.reason != check.ReasonErrored {
 			_, result.PingDeadline = push.window()
 		}
 	}
@@ -77,7 +78,7 @@ func (t *Table) Target(id TargetID, now time.Time) *spec.CheckTarget {
 // failureRatio returns the mean share of failures of the nodes that find the target flaky. It is 0 while the target is Up.
 func (t *targetState) failureRatio() (mean float64) {
 	for _, vote := range t.votes {
-		if vote.flaky() && t.current().Verdict != spec.CheckUp {
+		if vote.flaky() && t.current().Verdict != check.Up {
 			mean += vote.cause.FailureRatio / float64(t.count((*voteState).flaky))
 		}
 	}
@@ -97,10 +98,10 @@ func (t *targetState) verdictSince() time.Time {
 }
 
 // latestEvidence returns the newest attempt that agrees with a verdict, or nil.
-func (t *targetState) latestEvidence(verdict spec.CheckVerdict) (latest *spec.CheckAttempt) {
+func (t *targetState) latestEvidence(verdict check.Verdict) (latest *check.Attempt) {
 	for _, vote := range t.votes {
 		provesUp := up(verdict) && vote.passes()
-		provesDown := verdict == spec.CheckDown && vote.fails()
+		provesDown := verdict == check.Down && vote.fails()
 		if !provesUp && !provesDown {
 			continue
 		}
@@ -111,26 +112,26 @@ func (t *targetState) latestEvidence(verdict spec.CheckVerdict) (latest *spec.Ch
 	return latest
 }
 
-func (t *targetState) nodeVotes(now time.Time) []spec.NodeVote {
-	votes := make([]spec.NodeVote, len(t.votes))
+func (t *targetState) nodeVotes(now time.Time) []check.NodeVote {
+	votes := make([]check.NodeVote, len(t.votes))
 	for i, vote := range t.votes {
 		votes[i] = t.nodeVote(vote, now)
 	}
-	slices.SortFunc(votes, func(a, b spec.NodeVote) int { return strings.Compare(a.Node, b.Node) })
+	slices.SortFunc(votes, func(a, b check.NodeVote) int { return strings.Compare(a.Node, b.Node) })
 	return votes
 }
 
-func (t *targetState) nodeVote(v *voteState, now time.Time) spec.NodeVote {
-	vote := spec.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.path}
+func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
+	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.path}
 	if why := v.missing(t.check, now); why != "" {
-		vote.Vote, vote.Missing = spec.VoteMissing, why
+		vote.Vote, vote.Missing = check.VoteMissing, why
 		vote.Cause = v.last
 	}
 	return vote
 }
 
 // Targets returns the current state of a check's targets, sorted by URL.
-func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*spec.CheckTarget) {
+func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.TargetStatus) {
 	for _, target := range t.targetsOf(name) {
 		targets = append(targets, t.Target(target.id(), now))
 	}
@@ -138,7 +139,7 @@ func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*spec.Ch
 }
 
 // Record returns what must be stored about a target, or nil if it does not exist. Its slices must not be modified.
-func (t *Table) Record(id TargetID) *spec.TargetRecord {
+func (t *Table) Record(id TargetID) *check.TargetRecord {
 	if target := t.target(id); target != nil {
 		return new(target.record)
 	}
@@ -146,7 +147,7 @@ func (t *Table) Record(id TargetID) *spec.TargetRecord {
 }
 
 // History is like Record, but includes the time since the last transition, and has the gaps as transitions.
-func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
+func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	record := t.Record(id)
 	if record != nil {
 		record.Days = t.countDays(record.Days, t.target(id).current(), now, 1)
@@ -157,7 +158,7 @@ func (t *Table) History(id TargetID, now time.Time) *spec.TargetRecord {
 }
 
 // Outages returns the fields Outages and OutagesSince of History. The slice must not be modified.
-func (t *Table) Outages(id TargetID, now time.Time) (outages []spec.Outage, since time.Time) {
+func (t *Table) Outages(id TargetID, now time.Time) (outages []check.Outage, since time.Time) {
 	target := t.target(id)
 	if target == nil {
 		return nil, since
@@ -171,7 +172,7 @@ func (t *Table) Outages(id TargetID, now time.Time) (outages []spec.Outage, sinc
 }
 
 // Points is like series.Recorder.Points. kept is false if the target can't get a series.
-func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (points []spec.CheckPoint, kept bool) {
+func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (points []check.Point, kept bool) {
 	target := t.target(id)
 	if target == nil {
 		return nil, true
@@ -180,7 +181,7 @@ func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (po
 }
 
 // SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
-func (t *Table) SetNotified(id TargetID, verdict spec.CheckVerdict, now time.Time) {
+func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 	target := t.target(id)
 	if target == nil || len(target.record.Transitions) == 0 {
 		return
@@ -193,10 +194,10 @@ func (t *Table) SetNotified(id TargetID, verdict spec.CheckVerdict, now time.Tim
 }
 
 // Results returns the last attempts of a check's current nodes, oldest first. An empty URL selects all targets.
-func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
+func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
 	var oldest int64 // of the newest limit attempts so far
 	trim := func() {
-		slices.SortStableFunc(results, func(a, b spec.CheckResult) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
+		slices.SortStableFunc(results, func(a, b check.Result) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
 		if len(results) > limit {
 			results = results[len(results)-limit:]
 			oldest = results[0].Attempt.Time.UnixNano()
@@ -224,7 +225,7 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 				attempt := withoutTimes(*vote.recent[i].rest)
 				attempt.Time = time.Unix(0, recent.unixNano)
 				attempt.Duration = recent.duration
-				results = append(results, spec.CheckResult{Target: target.url, Node: vote.node.Name, Attempt: &attempt})
+				results = append(results, check.Result{Target: target.url, Node: vote.node.Name, Attempt: &attempt})
 			}
 		}
 	}
@@ -233,8 +234,8 @@ func (t *Table) Results(id TargetID, limit int) (results []spec.CheckResult) {
 }
 
 // Summarize returns the status of a check with these targets.
-func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
-	bestToWorst := []spec.CheckVerdict{spec.CheckUp, spec.CheckUnknown, spec.CheckWarning, spec.CheckDown}
+func Summarize(targets []*check.TargetStatus) (status check.Status) {
+	bestToWorst := []check.Verdict{check.Up, check.Unknown, check.Warning, check.Down}
 	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
 	var uptimeSum, measured float64
@@ -263,7 +264,7 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
 		status.PausedUntil, status.PausedBy = target.PausedUntil, target.PausedBy
 		addVotes(&status, target.Votes)
-		if target.Last != nil && spec.HandlerOf(target.Target) == spec.HandlerPush {
+		if target.Last != nil && check.HandlerOf(target.Target) == check.HandlerPush {
 			status.Duration = target.Last.Duration
 		}
 	}
@@ -271,13 +272,13 @@ func Summarize(targets []*spec.CheckTarget) (status spec.CheckStatus) {
 	return status
 }
 
-func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
+func addVotes(status *check.Status, votes []check.NodeVote) {
 	for _, vote := range votes {
 		status.Votes++
-		if vote.Vote == spec.VoteMissing {
+		if vote.Vote == check.VoteMissing {
 			continue
 		}
-		if vote.Vote != spec.VoteFail {
+		if vote.Vote != check.VoteFail {
 			status.PassingVotes++
 			status.Duration += vote.Cause.Duration
 		}
@@ -291,7 +292,7 @@ func addVotes(status *spec.CheckStatus, votes []spec.NodeVote) {
 func (t *Table) Verdicts() map[string]int32 {
 	counts := map[string]int32{}
 	if idle := t.Len() - len(t.active); idle > 0 {
-		counts[string(spec.CheckUp)] = int32(idle)
+		counts[string(check.Up)] = int32(idle)
 	}
 	for target := range t.active {
 		counts[string(target.current().Verdict)]++

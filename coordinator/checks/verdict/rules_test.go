@@ -13,23 +13,24 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // cast makes the nodes n1, n2 and so on vote on a target now. Each has one letter: Pass, Warn, Fail, Timeout (which fails too),
 // Errored, or "-" for no report.
 func (w *world) cast(id TargetID, letters string) {
-	attempts := map[rune]spec.CheckAttempt{
+	attempts := map[rune]check.Attempt{
 		'P': {Outcome: spec.OutcomeSuccess},
-		'W': {Outcome: spec.OutcomeWarning, Reason: spec.CheckSlow},
-		'F': {Outcome: spec.OutcomeFailure, Reason: spec.CheckRefused},
-		'T': {Outcome: spec.OutcomeFailure, Reason: spec.CheckTimeout},
+		'W': {Outcome: spec.OutcomeWarning, Reason: check.ReasonSlow},
+		'F': {Outcome: spec.OutcomeFailure, Reason: check.ReasonRefused},
+		'T': {Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout},
 		'E': {Outcome: spec.OutcomeErrored},
 	}
 	for i, letter := range letters {
 		if attempt, ok := attempts[letter]; ok {
 			attempt.Time = w.now
-			report := spec.VoteReport{Handle: w.table.target(id).handle, Vote: attempt.Outcome.Vote(), Since: w.now, Attempt: &attempt}
+			report := check.VoteReport{Handle: w.table.target(id).handle, Vote: check.VoteOf(attempt.Outcome), Since: w.now, Attempt: &attempt}
 			w.table.Observe(fmt.Sprint("n", i+1), report, w.now)
 		}
 	}
@@ -42,24 +43,24 @@ func (w *world) skip(d time.Duration) {
 }
 
 // documented returns what the table in docs/checks.md gives for votes that have held for some minutes.
-func documented(letters string, quorum int) (spec.CheckVerdict, spec.CheckReason) {
+func documented(letters string, quorum int) (check.Verdict, check.Reason) {
 	failing, warning := strings.Count(letters, "F"), strings.Count(letters, "W")
 	passing := strings.Count(letters, "P") + warning
 	switch {
 	case failing >= quorum:
-		return spec.CheckDown, spec.CheckRefused
+		return check.Down, check.ReasonRefused
 	case passing == 0 && failing > 0:
-		return spec.CheckUnknown, spec.CheckUnconfirmed
+		return check.Unknown, check.ReasonUnconfirmed
 	case passing == 0 && strings.Contains(letters, "E"):
-		return spec.CheckUnknown, spec.CheckErrored
+		return check.Unknown, check.ReasonErrored
 	case passing == 0:
-		return spec.CheckUnknown, spec.CheckNoNodes
+		return check.Unknown, check.ReasonNoNodes
 	case failing > 0:
-		return spec.CheckWarning, spec.CheckPartial
+		return check.Warning, check.ReasonPartial
 	case 2*warning > passing:
-		return spec.CheckWarning, spec.CheckSlow
+		return check.Warning, check.ReasonSlow
 	}
-	return spec.CheckUp, ""
+	return check.Up, ""
 }
 
 func TestEveryCombinationOfVotesGetsTheDocumentedVerdict(t *testing.T) {
@@ -67,7 +68,7 @@ func TestEveryCombinationOfVotesGetsTheDocumentedVerdict(t *testing.T) {
 	extend = func(letters string) {
 		for quorum := range len(letters) + 1 {
 			w := newWorld(t, make([]string, len(letters))...)
-			w.apply("web", 1, func(c *spec.Check) { c.Spec.From = spec.CheckFrom{Nodes: 4, Quorum: int32(quorum)} })
+			w.apply("web", 1, func(c *check.Check) { c.Spec.From = check.From{Nodes: 4, Quorum: int32(quorum)} })
 			for range 6 {
 				w.cast(idOf("web", 0), letters)
 				w.skip(30 * time.Second)
@@ -85,7 +86,7 @@ func TestEveryCombinationOfVotesGetsTheDocumentedVerdict(t *testing.T) {
 }
 
 func TestVerdictWaitsOnlyForMissingVotesThatCouldCompleteAQuorum(t *testing.T) {
-	for letters, want := range map[string]spec.CheckVerdict{"EPF": spec.CheckDown, "EEP": spec.CheckDown, "EPP": spec.CheckUp} {
+	for letters, want := range map[string]check.Verdict{"EPF": check.Down, "EEP": check.Down, "EPP": check.Up} {
 		w := healthy(t, 1)
 		for range 2 { // each outage gets the whole wait
 			w.cast(idOf("web", 0), "FFF")
@@ -95,7 +96,7 @@ func TestVerdictWaitsOnlyForMissingVotesThatCouldCompleteAQuorum(t *testing.T) {
 				t.Errorf("%s: got %s, want %s", letters, got, want)
 			}
 			w.skip(time.Second)
-			w.want("web", spec.CheckUp, "")
+			w.want("web", check.Up, "")
 		}
 	}
 }
@@ -104,7 +105,7 @@ func TestOutageHasTheMostFrequentReason(t *testing.T) {
 	w := healthy(t, 1)
 	for _, letters := range []string{"TFF", "FTF", "FFT"} {
 		w.cast(idOf("web", 0), letters)
-		w.want("web", spec.CheckDown, spec.CheckRefused)
+		w.want("web", check.Down, check.ReasonRefused)
 	}
 }
 
@@ -114,7 +115,7 @@ func TestVoteExpiresAfterTwoPeriodsAndTheTimeout(t *testing.T) {
 	w.skip(voteLifetime)
 	before := w.target("web", 0).Votes[0]
 	w.skip(time.Second)
-	if after := w.target("web", 0).Votes[0]; before.Vote != spec.VotePass || after.Missing != "no recent attempt" {
+	if after := w.target("web", 0).Votes[0]; before.Vote != check.VotePass || after.Missing != "no recent attempt" {
 		t.Errorf("got %+v, and then %+v", before, after)
 	}
 }
@@ -130,7 +131,7 @@ func TestEachCheckGetsExactlyItsEligibleNodesAfterAnyChange(test *testing.T) {
 			"set node": func(t *rapid.T) {
 				node := Node{
 					Name: anyName.Draw(t, "name"), Labels: anyLabels.Draw(t, "labels"), Outpost: rapid.Bool().Draw(t, "outpost"), Ready: true,
-					Handlers: []spec.CheckHandler{spec.HandlerOf(anyURL.Draw(t, "handler"))},
+					Handlers: []spec.CheckHandler{check.HandlerOf(anyURL.Draw(t, "handler"))},
 				}
 				nodes[node.Name] = node
 				w.table.SetNode(node, w.now)
@@ -141,10 +142,10 @@ func TestEachCheckGetsExactlyItsEligibleNodesAfterAnyChange(test *testing.T) {
 				w.table.RemoveNode(name)
 			},
 			"set check": func(t *rapid.T) {
-				w.apply(anyName.Draw(t, "name"), 0, func(c *spec.Check) {
+				w.apply(anyName.Draw(t, "name"), 0, func(c *check.Check) {
 					c.Spec.Targets = []string{anyURL.Draw(t, "target")}
-					c.Spec.From = spec.CheckFrom{NodeSelector: anyLabels.Draw(t, "selector"), SecretsOnOutposts: rapid.Bool().Draw(t, "shared")}
-					c.Spec.Probe.TLS = rapid.SampledFrom([]*spec.CheckTLS{nil, {SecretName: "s"}}).Draw(t, "tls")
+					c.Spec.From = check.From{NodeSelector: anyLabels.Draw(t, "selector"), SecretsOnOutposts: rapid.Bool().Draw(t, "shared")}
+					c.Spec.Probe.TLS = rapid.SampledFrom([]*check.TLS{nil, {SecretName: "s"}}).Draw(t, "tls")
 				})
 			},
 			"": func(t *rapid.T) {
@@ -191,14 +192,14 @@ func TestNewLeaderKnowsThatAZoneWasLostLongAgo(t *testing.T) {
 	w.setReady("n3", false)
 	w.apply("web", 1)
 	w.cast(idOf("web", 0), "FF")
-	w.want("web", spec.CheckDown, spec.CheckRefused)
+	w.want("web", check.Down, check.ReasonRefused)
 }
 
 func TestChangedSecretDiscardsTheVotes(t *testing.T) {
 	w := healthy(t, 1)
 	w.table.SetCheck(w.checks["web"], "changed", nil, w.now)
 	w.table.Reassign(w.now)
-	if vote := w.target("web", 0).Votes[0]; vote.Vote != spec.VoteMissing || w.table.Len() != 1 {
+	if vote := w.target("web", 0).Votes[0]; vote.Vote != check.VoteMissing || w.table.Len() != 1 {
 		t.Errorf("got %+v, and %d targets", vote, w.table.Len())
 	}
 }
@@ -207,7 +208,7 @@ func TestRecreatedCheckAndRemovedTargetLeaveNothing(t *testing.T) {
 	w := healthy(t, 2)
 	w.apply("web", 1)
 	w.deliver()
-	w.apply("web", 1, func(c *spec.Check) { c.UID = "second" })
+	w.apply("web", 1, func(c *check.Check) { c.UID = "second" })
 	w.wantVerdicts("web", "[]")
 	if w.stored[idOf("web", 1)] != nil || w.table.Len() != 1 || len(w.table.AssignedChecks("n1")) != 1 {
 		t.Errorf("records %v, %d targets, checks %v", w.stored, w.table.Len(), w.table.AssignedChecks("n1"))
@@ -217,12 +218,12 @@ func TestRecreatedCheckAndRemovedTargetLeaveNothing(t *testing.T) {
 func TestDependenciesFormChainsWithinTheirNamespace(t *testing.T) {
 	w := newWorld(t, "", "", "")
 	w.apply("uplink", 1)
-	w.apply("db", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
-	w.apply("web", 1, func(c *spec.Check) { c.Spec.DependsOn = "db" })
-	w.apply("foreign", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" }, func(c *spec.Check) { c.Namespace = "other" })
+	w.apply("db", 1, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
+	w.apply("web", 1, func(c *check.Check) { c.Spec.DependsOn = "db" })
+	w.apply("foreign", 1, func(c *check.Check) { c.Spec.DependsOn = "uplink" }, func(c *check.Check) { c.Namespace = "other" })
 	w.failAll()
 	w.run(5 * time.Minute)
-	w.want("web", spec.CheckUnknown, spec.CheckDependency)
+	w.want("web", check.Unknown, check.ReasonDependency)
 	if got := w.table.Verdicts(); got["Down"] != 2 || got["Unknown"] != 2 {
 		t.Errorf("got %v, want only the uplink and the foreign check Down", got)
 	}
@@ -232,7 +233,7 @@ func TestDependencyCoversOnlyErrorsThatBeginWithItsOutage(t *testing.T) {
 	w := healthy(t, 1)
 	w.apply("uplink", 1)
 	for _, name := range []string{"web", "denied"} {
-		w.apply(name, 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+		w.apply(name, 1, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
 	}
 	hold := func(uplink string) {
 		for range 20 {
@@ -243,22 +244,22 @@ func TestDependencyCoversOnlyErrorsThatBeginWithItsOutage(t *testing.T) {
 		}
 	}
 	hold("FFF")
-	w.want("web", spec.CheckUnknown, spec.CheckDependency)
-	w.want("denied", spec.CheckUnknown, spec.CheckErrored)
+	w.want("web", check.Unknown, check.ReasonDependency)
+	w.want("denied", check.Unknown, check.ReasonErrored)
 	hold("PPP")
-	w.want("web", spec.CheckUnknown, spec.CheckErrored)
+	w.want("web", check.Unknown, check.ReasonErrored)
 }
 
 func TestSilentDependencyDelaysAnOutageOnlyForTheGrace(t *testing.T) {
 	w := healthy(t, 1)
 	w.apply("uplink", 1)
-	w.apply("web", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+	w.apply("web", 1, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
 	began := w.now
 	w.cast(idOf("web", 0), "FFF")
 	w.skip(Grace - time.Second)
-	w.want("web", spec.CheckUp, "")
+	w.want("web", check.Up, "")
 	w.skip(time.Second)
-	if since := w.want("web", spec.CheckDown, spec.CheckRefused).Since; !since.Equal(began) {
+	if since := w.want("web", check.Down, check.ReasonRefused).Since; !since.Equal(began) {
 		t.Errorf("Down since %v, want %v", since, began)
 	}
 }
@@ -296,7 +297,7 @@ func TestNewSuspectCancelsOnlyRecentOutagesThatNeededIt(t *testing.T) {
 func TestAddressServesWhileAllItsTargetsWereLastSeenUp(t *testing.T) {
 	w := newWorld(t, "")
 	urls := []string{"http://10.0.0.1/a", "http://10.0.0.1/b", "http://[2001:db8::1]/", "http://name/"}
-	w.apply("db", 0, func(c *spec.Check) { c.Spec.Targets = urls })
+	w.apply("db", 0, func(c *check.Check) { c.Spec.Targets = urls })
 	name := w.checks["db"].Key()
 	for step := range strings.SplitSeq("P- false,PW true,EE true,FP false,EP false,PF false", ",") {
 		w.cast(TargetID{name, urls[0]}, step[:1])
@@ -323,7 +324,7 @@ func TestEveryChangeIsPublishedAndNoPublishedRecordChanges(t *testing.T) {
 		case 0:
 			w.skip(10 * time.Second)
 		case 1:
-			w.table.SetNotified(id, spec.CheckDown, w.now)
+			w.table.SetNotified(id, check.Down, w.now)
 		default:
 			w.cast(id, strings.Repeat("-", random.IntN(3))+string("PWFTE"[random.IntN(5)]))
 		}
@@ -342,9 +343,9 @@ func TestEveryChangeIsPublishedAndNoPublishedRecordChanges(t *testing.T) {
 func TestOnlyTheFirstNotificationOfTheCurrentVerdictIsRecorded(t *testing.T) {
 	w := healthy(t, 1)
 	w.cast(idOf("web", 0), "FFF")
-	w.table.SetNotified(idOf("web", 0), spec.CheckWarning, w.now.Add(-time.Second))
-	w.table.SetNotified(idOf("web", 0), spec.CheckDown, w.now)
-	w.table.SetNotified(idOf("web", 0), spec.CheckDown, w.now.Add(time.Second))
+	w.table.SetNotified(idOf("web", 0), check.Warning, w.now.Add(-time.Second))
+	w.table.SetNotified(idOf("web", 0), check.Down, w.now)
+	w.table.SetNotified(idOf("web", 0), check.Down, w.now.Add(time.Second))
 	if got := w.table.Record(idOf("web", 0)).Transitions[1].NotifyTime; !got.Equal(w.now) {
 		t.Errorf("got %v, want %v", got, w.now)
 	}
@@ -369,30 +370,30 @@ func TestResultsHaveEachAttemptOfTheirTargetOnce(t *testing.T) {
 		w.cast(idOf("web", 1), "W")
 		w.skip(time.Second)
 	}
-	w.table.Observe("n1", spec.VoteReport{Handle: 1, Vote: spec.VotePass, Attempt: w.target("web", 0).Last, Resent: true}, w.now)
-	var got []spec.CheckReason
+	w.table.Observe("n1", check.VoteReport{Handle: 1, Vote: check.VotePass, Attempt: w.target("web", 0).Last, Resent: true}, w.now)
+	var got []check.Reason
 	for _, result := range w.table.Results(idOf("web", 0), 100) {
 		got = append(got, result.Attempt.Reason)
 	}
-	if !slices.Equal(got, []spec.CheckReason{"", "", spec.CheckRefused, spec.CheckTimeout, ""}) {
+	if !slices.Equal(got, []check.Reason{"", "", check.ReasonRefused, check.ReasonTimeout, ""}) {
 		t.Errorf("got %q", got)
 	}
 }
 
 func TestSummaryNamesTheOldestOfTheWorstTargetsInAnyOrder(t *testing.T) {
 	at := func(second int64) time.Time { return time.Unix(second, 0) }
-	votes := func(vote spec.Vote, n int64) []spec.NodeVote {
-		return []spec.NodeVote{{Vote: vote, Cause: &spec.CheckAttempt{Duration: time.Duration(n), CertificateExpiry: at(n)}}}
+	votes := func(vote check.Vote, n int64) []check.NodeVote {
+		return []check.NodeVote{{Vote: vote, Cause: &check.Attempt{Duration: time.Duration(n), CertificateExpiry: at(n)}}}
 	}
-	targets := []*spec.CheckTarget{
-		{Verdict: spec.CheckUp, Since: at(9), Uptime: new(1.0), Votes: votes(spec.VotePass, 10)},
-		{Verdict: spec.CheckUnknown, Since: at(1), Votes: votes(spec.VoteMissing, 1)},
-		{Verdict: spec.CheckWarning, Since: at(2), Votes: votes(spec.VoteWarn, 20)},
-		{Verdict: spec.CheckDown, Since: at(3), Target: "oldest", Uptime: new(0.5), Votes: votes(spec.VoteFail, 5)},
-		{Verdict: spec.CheckDown, Since: at(4)},
+	targets := []*check.TargetStatus{
+		{Verdict: check.Up, Since: at(9), Uptime: new(1.0), Votes: votes(check.VotePass, 10)},
+		{Verdict: check.Unknown, Since: at(1), Votes: votes(check.VoteMissing, 1)},
+		{Verdict: check.Warning, Since: at(2), Votes: votes(check.VoteWarn, 20)},
+		{Verdict: check.Down, Since: at(3), Target: "oldest", Uptime: new(0.5), Votes: votes(check.VoteFail, 5)},
+		{Verdict: check.Down, Since: at(4)},
 	}
-	want := spec.CheckStatus{
-		Verdict: spec.CheckDown, Target: "oldest", Since: at(4), Up: 1, Warning: 1, Down: 2, Unknown: 1, PassingVotes: 2, Votes: 4, Duration: 15,
+	want := check.Status{
+		Verdict: check.Down, Target: "oldest", Since: at(4), Up: 1, Warning: 1, Down: 2, Unknown: 1, PassingVotes: 2, Votes: 4, Duration: 15,
 		Uptime: new(0.75), CertificateExpiry: at(5),
 	}
 	for i, worst := range targets {
@@ -423,14 +424,14 @@ func TestSingleOutpostClearsNoTargetAndTakesNoUptime(t *testing.T) {
 		w := newWorld(t, zones...)
 		w.agents["n1"].Outpost = true
 		w.setReady("n1", true)
-		w.apply("web", 1, func(c *spec.Check) { c.Spec.From.Nodes = 5 })
+		w.apply("web", 1, func(c *check.Check) { c.Spec.From.Nodes = 5 })
 		w.run(time.Minute)
 		w.fail(func(node, _ string) bool { return node != "n1" })
 		w.run(5 * time.Minute)
 		w.restart(3 * time.Second)
 		w.run(5 * time.Minute)
 		w.wantVerdicts("web", "[Up Unknown]")
-		if got := w.want("web", spec.CheckUnknown, spec.CheckUnconfirmed); *got.Uptime != 1 {
+		if got := w.want("web", check.Unknown, check.ReasonUnconfirmed); *got.Uptime != 1 {
 			t.Errorf("the uptime is %v", *got.Uptime)
 		}
 	}
@@ -442,7 +443,7 @@ func TestSeriesOfEditsHoldsNoVerdictWithoutEnd(t *testing.T) {
 	w.run(time.Minute)
 	w.failAll()
 	for i := range time.Duration(10) {
-		w.apply("web", 1, func(c *spec.Check) { c.Spec.Probe.Period = (10 + i) * time.Second })
+		w.apply("web", 1, func(c *check.Check) { c.Spec.Probe.Period = (10 + i) * time.Second })
 		w.run(10 * time.Second)
 	}
 	w.wantVerdicts("web", "[Up Unknown]")

@@ -4,17 +4,18 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // lastKnown returns the target's latest verdict other than Unknown, or Unknown.
-func (t *targetState) lastKnown() spec.CheckVerdict {
+func (t *targetState) lastKnown() check.Verdict {
 	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
-		if transition.Verdict != spec.CheckUnknown {
+		if transition.Verdict != check.Unknown {
 			return transition.Verdict
 		}
 	}
-	return spec.CheckUnknown
+	return check.Unknown
 }
 
 // Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic: all its targets are Up or Warning, or

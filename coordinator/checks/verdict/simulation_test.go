@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -122,7 +123,7 @@ func (s *simulation) checkVerdicts() {
 	}
 	for i := range simulatedTargets {
 		g, url := s.table.target(idOf("web", i)), urlOf("web", i)
-		down := g.current().Verdict == spec.CheckDown
+		down := g.current().Verdict == check.Down
 		if down && g.decided.Equal(s.now) {
 			witnesses := 0
 			for node := range s.agents {
@@ -157,11 +158,11 @@ func (s *simulation) checkAssignments() {
 func (s *simulation) checkCounters() {
 	for i := range simulatedTargets {
 		history := s.table.History(idOf("web", i), s.now)
-		want := map[int32]spec.CheckDay{}
+		want := map[int32]check.DaySummary{}
 		down := 0.0
 		measured := 0.0
 		for at := history.CreateTime; at.Before(s.now); at = at.Add(time.Second) {
-			verdict := spec.CheckUnknown
+			verdict := check.Unknown
 			for _, t := range history.Transitions {
 				if !t.Time.After(at) {
 					verdict = t.Verdict
@@ -170,9 +171,9 @@ func (s *simulation) checkCounters() {
 			d := want[dayOf(at)]
 			d.Day = dayOf(at)
 			switch {
-			case verdict == spec.CheckUnknown || slices.ContainsFunc(s.gaps, func(g Gap) bool { return !at.Before(g.From) && at.Before(g.To) }):
+			case verdict == check.Unknown || slices.ContainsFunc(s.gaps, func(g Gap) bool { return !at.Before(g.From) && at.Before(g.To) }):
 				d.NotMeasured += time.Second
-			case verdict == spec.CheckDown:
+			case verdict == check.Down:
 				d.Down += time.Second
 				down++
 				measured++
@@ -182,7 +183,7 @@ func (s *simulation) checkCounters() {
 			}
 			want[d.Day] = d
 		}
-		if len(history.Days) != len(want) || slices.ContainsFunc(history.Days, func(d spec.CheckDay) bool { return want[d.Day] != d }) {
+		if len(history.Days) != len(want) || slices.ContainsFunc(history.Days, func(d check.DaySummary) bool { return want[d.Day] != d }) {
 			s.t.Fatalf("target %d has the counters %v, want %v", i, history.Days, want)
 		}
 		if got := s.target("web", i).Uptime; measured > 0 && (got == nil || *got != 1-down/measured) {

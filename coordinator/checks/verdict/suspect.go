@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -38,9 +39,9 @@ func (t *targetState) tally() {
 	}
 	for _, vote := range t.votes {
 		switch node := vote.node; {
-		case !node.Ready || vote.reported == spec.VoteMissing || vote.failedOffline():
+		case !node.Ready || vote.reported == check.VoteMissing || vote.failedOffline():
 			continue
-		case vote.reported != spec.VoteFail:
+		case vote.reported != check.VoteFail:
 			node.agreed++
 		case 2*t.count(vote.contradictedBy) > t.size():
 			node.outvoted++
@@ -89,14 +90,14 @@ func (t *Table) judgeNodes(now time.Time) {
 
 // cancelOutages takes back the recent outages that needed the vote of a new suspect.
 func (t *Table) cancelOutages(node *nodeState, now time.Time) {
-	for check := range node.checks {
-		for _, target := range check.targets {
+	for c := range node.checks {
+		for _, target := range c.targets {
 			vote := target.voteOf(node.Name)
 			if vote == nil || !vote.fails() {
 				continue
 			}
 			trustedFailure := func(other *voteState) bool { return other.fails() && !other.node.suspect() }
-			recentlyDown := target.current().Verdict == spec.CheckDown && now.Sub(target.decided) < cancelWithin
+			recentlyDown := target.current().Verdict == check.Down && now.Sub(target.decided) < cancelWithin
 			if recentlyDown && !target.suffices(trustedFailure) {
 				t.undoTransition(target)
 			}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/checks/series"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -23,7 +24,7 @@ type Node struct {
 	Name     string
 	Labels   map[string]string
 	Handlers []spec.CheckHandler
-	// Version is the node's spec.CheckVersion.
+	// Version is the node's check.Version.
 	Version int32
 	Outpost bool
 	// Trace means that the node traces paths on request.
@@ -98,7 +99,7 @@ type nodeState struct {
 }
 
 type checkState struct {
-	*spec.Check
+	*check.Check
 	secrets     string
 	pausedUntil time.Time
 	targets     []*targetState // sorted by URL
@@ -121,8 +122,8 @@ type targetState struct {
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
-	record  spec.TargetRecord
-	reason  spec.CheckReason
+	record  check.TargetRecord
+	reason  check.Reason
 	message string
 	// decided is when the last transition was made. The transition's own time may be earlier.
 	decided time.Time
@@ -140,18 +141,18 @@ type voteState struct {
 	node     *nodeState
 	assigned time.Time
 	// reported and since are from the node. effective is what the last evaluation used: VoteMissing if the reported vote does not count.
-	reported, effective spec.Vote
+	reported, effective check.Vote
 	since               time.Time
 	// changed is when effective last changed.
 	changed time.Time
 	// triggersPaid is when an outpost has all its triggers again; see spendTrigger.
 	triggersPaid time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
-	last, counted, cause *spec.CheckAttempt
+	last, counted, cause *check.Attempt
 	recent               []recentAttempt
 	// path is the result of trace at the last evaluation. Both may be nil.
 	trace *trace
-	path  *spec.Path
+	path  *check.Path
 }
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
@@ -213,9 +214,9 @@ func (t *Table) RemoveNode(name string) {
 }
 
 // SetCheck adds or updates a valid check. secrets must change whenever a Secret of the check does. For a push check, it is
-// spec.HashToken of the token. stored returns the stored record of a target that is new to the Table, or nil. New targets get their nodes
+// check.HashToken of the token. stored returns the stored record of a target that is new to the Table, or nil. New targets get their nodes
 // from Reassign. If the update replaces exactly one URL by another, the new target keeps the history of the old one.
-func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url string) *spec.TargetRecord, now time.Time) {
+func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url string) *check.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
 		t.RemoveCheck(update.Key())
@@ -270,11 +271,11 @@ func (t *Table) SetCheck(update *spec.Check, secrets string, stored func(url str
 	}
 }
 
-func newTarget(check *checkState, url string, stored *spec.TargetRecord, now time.Time) *targetState {
-	parsed, _ := spec.ParseTarget(url) // the check is valid
-	target := &targetState{check: check, url: url, host: parsed.Host, hash: hash(check.Key().String() + " " + url)}
-	target.record = spec.TargetRecord{CheckUID: check.UID, Target: url, CreateTime: now}
-	if stored != nil && stored.CheckUID == check.UID {
+func newTarget(c *checkState, url string, stored *check.TargetRecord, now time.Time) *targetState {
+	parsed, _ := check.ParseTarget(url) // the check is valid
+	target := &targetState{check: c, url: url, host: parsed.Host, hash: hash(c.Key().String() + " " + url)}
+	target.record = check.TargetRecord{CheckUID: c.UID, Target: url, CreateTime: now}
+	if stored != nil && stored.CheckUID == c.UID {
 		target.record = *stored
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
@@ -297,7 +298,7 @@ func (t *Table) RemoveCheck(name spec.ObjectName) {
 
 // drop takes a target away from its nodes, and invalidates its handle.
 func (t *Table) drop(target *targetState) {
-	hadResult := target.has(func(vote *voteState) bool { return vote.effective != spec.VoteMissing })
+	hadResult := target.has(func(vote *voteState) bool { return vote.effective != check.VoteMissing })
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
 	delete(t.active, target)
@@ -319,7 +320,7 @@ func (t *Table) publish(target *targetState) {
 func (t *Table) publishRecord(target *targetState) { t.changes.Targets[target.id()] = true }
 
 // Observe applies a node's report and returns its target. It reports false and does nothing if the node does not probe that target.
-func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (TargetID, bool) {
+func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (TargetID, bool) {
 	target := t.handles[report.Handle]
 	if target == nil || target.voteOf(node) == nil {
 		return TargetID{}, false
@@ -350,7 +351,7 @@ func (t *Table) Observe(node string, report spec.VoteReport, now time.Time) (Tar
 
 // earliestSince returns the earliest start that an outpost may claim for a vote, so that it can't backdate an outage. A new vote
 // is at most as old as the attempts for the threshold, which follow each other within a timeout or two seconds, plus Grace.
-func (v *voteState) earliestSince(vote spec.Vote, probe *spec.CheckProbe, now time.Time) time.Time {
+func (v *voteState) earliestSince(vote check.Vote, probe *check.Probe, now time.Time) time.Time {
 	if vote == v.effective {
 		return v.since
 	}
@@ -368,8 +369,8 @@ func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 }
 
 // apply takes over the reported vote, and keeps the attempt as evidence.
-func (v *voteState) apply(report spec.VoteReport, nodes int) {
-	expired := v.errored() && v.effective == spec.VoteMissing // only an attempt that agrees may revive the vote
+func (v *voteState) apply(report check.VoteReport, nodes int) {
+	expired := v.errored() && v.effective == check.VoteMissing // only an attempt that agrees may revive the vote
 	if v.reported != report.Vote || expired {
 		v.cause = nil
 	}
@@ -378,26 +379,26 @@ func (v *voteState) apply(report spec.VoteReport, nodes int) {
 	if !report.Resent || len(v.recent) == 0 {
 		v.remember(report.Attempt, nodes)
 	}
-	implied := report.Attempt.Outcome.Vote()
-	if implied == spec.VoteMissing {
+	implied := check.VoteOf(report.Attempt.Outcome)
+	if implied == check.VoteMissing {
 		return
 	}
 	v.counted = report.Attempt
-	passesWithWarning := implied == spec.VoteWarn && report.Vote == spec.VotePass
+	passesWithWarning := implied == check.VoteWarn && report.Vote == check.VotePass
 	if implied == report.Vote || passesWithWarning {
 		v.cause = report.Attempt
 	}
 }
 
 // measures reports whether a report has a new attempt that says something about the target, and not about the node.
-func (v *voteState) measures(report spec.VoteReport) bool {
+func (v *voteState) measures(report check.VoteReport) bool {
 	attempt := report.Attempt
 	offline := attempt.Outcome == spec.OutcomeFailure && attempt.Time.Before(v.node.Connected)
-	return attempt.Outcome.Vote() != spec.VoteMissing && !report.Resent && !offline && !v.node.suspect()
+	return check.VoteOf(attempt.Outcome) != check.VoteMissing && !report.Resent && !offline && !v.node.suspect()
 }
 
 // reportsFailure is like fails, but also true for a vote that does not count.
-func (v *voteState) reportsFailure() bool { return v.reported == spec.VoteFail }
+func (v *voteState) reportsFailure() bool { return v.reported == check.VoteFail }
 
 func (t *targetState) voteOf(node string) *voteState {
 	return t.find(func(vote *voteState) bool { return vote.node.Name == node })

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -22,9 +23,9 @@ func healthy(t *testing.T, targets int) *world {
 func TestNewTargetIsUpAfterItsFirstAttempts(t *testing.T) {
 	w := newWorld(t, "", "", "")
 	w.apply("web", 1)
-	w.want("web", spec.CheckUnknown, spec.CheckNoNodes)
+	w.want("web", check.Unknown, check.ReasonNoNodes)
 	w.run(2 * time.Second)
-	if s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now)); s.Verdict != spec.CheckUp || s.PassingVotes != 3 || s.Votes != 3 {
+	if s := Summarize(w.table.Targets(idOf("web", 0).Check, w.now)); s.Verdict != check.Up || s.PassingVotes != 3 || s.Votes != 3 {
 		t.Errorf("status %+v", s)
 	}
 }
@@ -33,8 +34,8 @@ func TestOutageBeginsWithTheFirstFailureOfTheVoteThatCompletesTheQuorum(t *testi
 	w := healthy(t, 1)
 	w.failAll()
 	w.run(downWithin)
-	g := w.want("web", spec.CheckDown, spec.CheckTimeout)
-	slices.SortFunc(g.Votes, func(a, b spec.NodeVote) int { return a.Since.Compare(b.Since) })
+	g := w.want("web", check.Down, check.ReasonTimeout)
+	slices.SortFunc(g.Votes, func(a, b check.NodeVote) int { return a.Since.Compare(b.Since) })
 	if !g.Since.Equal(g.Votes[1].Since) || g.Message != "no response" || g.Last.Outcome != spec.OutcomeFailure {
 		t.Errorf("%+v", g)
 	}
@@ -47,9 +48,9 @@ func TestOneBadRouteIsAWarningAfterAMinuteAndCostsNoUptime(t *testing.T) {
 	w := healthy(t, 1)
 	w.failFrom("n2")
 	w.run(time.Minute)
-	w.want("web", spec.CheckUp, "")
+	w.want("web", check.Up, "")
 	w.run(2 * time.Minute)
-	if g := w.want("web", spec.CheckWarning, spec.CheckPartial); *g.Uptime != 1 || g.Message != "n2 fails: no response" {
+	if g := w.want("web", check.Warning, check.ReasonPartial); *g.Uptime != 1 || g.Message != "n2 fails: no response" {
 		t.Errorf("uptime %v, message %q", *g.Uptime, g.Message)
 	}
 	w.restart(10 * time.Second)
@@ -112,7 +113,7 @@ func TestOutageOfManyTargetsMakesNoNodeSuspect(t *testing.T) {
 
 func TestManyURLsOfOneHostDoNotMakeANodeSuspect(t *testing.T) {
 	w := newWorld(t, "", "", "")
-	w.apply("web", 0, func(c *spec.Check) {
+	w.apply("web", 0, func(c *check.Check) {
 		for i := range 10 {
 			c.Spec.Targets = append(c.Spec.Targets, fmt.Sprint("http://one.test/", i))
 		}
@@ -130,7 +131,7 @@ func TestOutagesThatTwoBrokenNodesCausedAreCanceled(t *testing.T) {
 	w.run(time.Minute)
 	broken := w.nodesOf("web", 0)[:2]
 	w.fail(func(node, url string) bool { return slices.Contains(broken, node) && url == urlOf("web", 0) })
-	for w.target("web", 0).Verdict != spec.CheckDown {
+	for w.target("web", 0).Verdict != check.Down {
 		w.run(time.Second)
 	}
 	w.failFrom(broken...)
@@ -144,17 +145,17 @@ func TestOutagesThatTwoBrokenNodesCausedAreCanceled(t *testing.T) {
 func TestDefaultQuorumMustSpanTwoZones(t *testing.T) {
 	w := newWorld(t, "a", "a", "b")
 	w.apply("web", 1)
-	w.apply("explicit", 1, func(c *spec.Check) { c.Spec.From.Quorum = 2 })
+	w.apply("explicit", 1, func(c *check.Check) { c.Spec.From.Quorum = 2 })
 	w.run(time.Minute)
 	w.failFrom("n1", "n2")
 	w.run(3 * time.Minute)
-	w.want("web", spec.CheckWarning, spec.CheckPartial)
-	w.want("explicit", spec.CheckDown, spec.CheckTimeout)
+	w.want("web", check.Warning, check.ReasonPartial)
+	w.want("explicit", check.Down, check.ReasonTimeout)
 	w.addNode("n4", "a")
 	w.failAll()
 	w.setReady("n3", false) // from zone a, this looks the same as a broken uplink
 	w.run(3 * time.Minute)
-	if g := w.want("web", spec.CheckUnknown, spec.CheckUnconfirmed); !strings.Contains(g.Message, "one zone") {
+	if g := w.want("web", check.Unknown, check.ReasonUnconfirmed); !strings.Contains(g.Message, "one zone") {
 		t.Error(g.Message)
 	}
 }
@@ -181,11 +182,11 @@ func TestZoneThatCannotVoteHidesNoOutage(t *testing.T) {
 			w.apply("web", 1)
 			breakZone(w)
 			w.run(5 * time.Minute)
-			w.want("web", spec.CheckUp, "")
+			w.want("web", check.Up, "")
 			w.failAll()
 			breakZone(w)
 			w.run(70 * time.Second)
-			w.want("web", spec.CheckDown, spec.CheckTimeout)
+			w.want("web", check.Down, check.ReasonTimeout)
 		})
 	}
 }
@@ -209,7 +210,7 @@ func TestOutpostsThatMustNotReachATargetDoNotCount(t *testing.T) {
 		w.apply("web", 10)
 		w.run(time.Minute)
 		for i := range 10 {
-			if g := w.target("web", i); g.Verdict != spec.CheckDown {
+			if g := w.target("web", i); g.Verdict != check.Down {
 				t.Errorf("with %d other nodes: %+v", real, g)
 			}
 		}
@@ -220,21 +221,21 @@ func TestNewRulesDoNotRewriteThePast(t *testing.T) {
 	w := healthy(t, 1)
 	w.failFrom("n1")
 	w.run(time.Hour)
-	w.apply("web", 1, func(c *spec.Check) { c.Spec.From.Quorum = 1 })
-	if g := w.want("web", spec.CheckDown, spec.CheckTimeout); !g.Since.Equal(w.now) || *g.Uptime != 1 {
+	w.apply("web", 1, func(c *check.Check) { c.Spec.From.Quorum = 1 })
+	if g := w.want("web", check.Down, check.ReasonTimeout); !g.Since.Equal(w.now) || *g.Uptime != 1 {
 		t.Errorf("Down since %v, at %v; uptime %v", g.Since, w.now, *g.Uptime)
 	}
 }
 
 func TestQuorumAboveTheNumberOfNodesNeedsAllOfThem(t *testing.T) {
 	w := healthy(t, 1)
-	w.apply("web", 1, func(c *spec.Check) { c.Spec.From = spec.CheckFrom{Nodes: 5, Quorum: 4} })
+	w.apply("web", 1, func(c *check.Check) { c.Spec.From = check.From{Nodes: 5, Quorum: 4} })
 	w.failFrom("n1", "n2")
 	w.run(3 * time.Minute)
-	w.want("web", spec.CheckWarning, spec.CheckPartial)
+	w.want("web", check.Warning, check.ReasonPartial)
 	w.failAll()
 	w.run(time.Minute)
-	w.want("web", spec.CheckDown, spec.CheckTimeout)
+	w.want("web", check.Down, check.ReasonTimeout)
 }
 
 func TestResultsAreTheNewestOfAllTargets(t *testing.T) {
@@ -258,7 +259,7 @@ func TestConfirmedOutageOutlastsTheSecondZone(t *testing.T) {
 	w.run(time.Minute)
 	w.setReady("n3", false)
 	w.run(5 * time.Minute)
-	w.want("web", spec.CheckDown, spec.CheckTimeout)
+	w.want("web", check.Down, check.ReasonTimeout)
 }
 
 func TestLastNodeCanProveUpButNotDown(t *testing.T) {
@@ -266,17 +267,17 @@ func TestLastNodeCanProveUpButNotDown(t *testing.T) {
 	w.setReady("n1", false)
 	w.setReady("n2", false)
 	w.run(3 * time.Minute)
-	w.want("web", spec.CheckUp, "")
+	w.want("web", check.Up, "")
 	w.failAll()
 	w.run(time.Minute)
-	w.want("web", spec.CheckUnknown, spec.CheckUnconfirmed)
+	w.want("web", check.Unknown, check.ReasonUnconfirmed)
 	w.table.RemoveNode("n1")
 	w.table.RemoveNode("n2")
 	delete(w.agents, "n1")
 	delete(w.agents, "n2")
 	w.table.Reassign(w.now)
 	w.run(time.Second)
-	w.want("web", spec.CheckDown, spec.CheckTimeout)
+	w.want("web", check.Down, check.ReasonTimeout)
 }
 
 func TestVerdictOutlastsItsVotesOnlyForTheGrace(t *testing.T) {
@@ -285,9 +286,9 @@ func TestVerdictOutlastsItsVotesOnlyForTheGrace(t *testing.T) {
 		w.setReady(name, false)
 	}
 	w.run(Grace)
-	w.want("web", spec.CheckUp, "")
+	w.want("web", check.Up, "")
 	w.run(time.Second)
-	w.want("web", spec.CheckUnknown, spec.CheckNoNodes)
+	w.want("web", check.Unknown, check.ReasonNoNodes)
 }
 
 func TestFailuresOfDisconnectedNodesDoNotCountWhenTheyReturn(t *testing.T) {
@@ -310,12 +311,12 @@ func TestErroredAttemptsProveNothingAndAddNodes(t *testing.T) {
 	w.outcome = func(string, string) spec.Outcome { return spec.OutcomeErrored }
 	w.apply("web", 1)
 	w.run(10 * time.Second)
-	if g := w.want("web", spec.CheckUnknown, spec.CheckErrored); len(g.Votes) != 6 || !strings.HasSuffix(g.Message, "the address is denied") {
+	if g := w.want("web", check.Unknown, check.ReasonErrored); len(g.Votes) != 6 || !strings.HasSuffix(g.Message, "the address is denied") {
 		t.Errorf("%d votes, message %q", len(g.Votes), g.Message)
 	}
 	w.fail(nil)
 	w.run(time.Minute)
-	if g := w.want("web", spec.CheckUp, ""); len(g.Votes) != 3 {
+	if g := w.want("web", check.Up, ""); len(g.Votes) != 3 {
 		t.Errorf("%d votes", len(g.Votes))
 	}
 }
@@ -325,13 +326,13 @@ func TestBrokenUplinkIsBlamedOnlyOnTheDependency(t *testing.T) {
 		t.Run(fmt.Sprint(outage, "s"), func(t *testing.T) {
 			w := newWorld(t, "", "", "")
 			w.apply("uplink", 3)
-			w.apply("web", 50, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+			w.apply("web", 50, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
 			w.run(5 * time.Minute)
 			w.failAll()
 			w.run(time.Duration(outage) * time.Second)
 			if outage == 300 {
-				w.want("uplink", spec.CheckDown, spec.CheckTimeout)
-				w.want("web", spec.CheckUnknown, spec.CheckDependency)
+				w.want("uplink", check.Down, check.ReasonTimeout)
+				w.want("web", check.Unknown, check.ReasonDependency)
 			}
 			w.fail(nil)
 			w.run(3 * time.Minute)
@@ -347,7 +348,7 @@ func TestBrokenUplinkIsBlamedOnlyOnTheDependency(t *testing.T) {
 func TestOneDeadHostOfTheDependencySuppressesNothing(t *testing.T) {
 	w := newWorld(t, "", "", "")
 	w.apply("uplink", 3)
-	w.apply("web", 1, func(c *spec.Check) { c.Spec.DependsOn = "uplink" })
+	w.apply("web", 1, func(c *check.Check) { c.Spec.DependsOn = "uplink" })
 	w.run(time.Minute)
 	w.fail(func(_, url string) bool { return url == urlOf("uplink", 0) || url == urlOf("web", 0) })
 	w.run(downWithin + 10*time.Second)
@@ -421,18 +422,18 @@ func TestOnlyMatchingNodesGetACheck(t *testing.T) {
 	w := newWorld(t, "a", "b", "b")
 	w.agents["n3"].Outpost = true
 	w.setReady("n3", true)
-	secret := func(c *spec.Check) { c.Spec.Probe.TLS = &spec.CheckTLS{SecretName: "s"} }
-	for want, changes := range map[string][]func(*spec.Check){
-		"[n1]":       {func(c *spec.Check) { c.Spec.From.NodeSelector = map[string]string{zoneLabel: "a"} }},
+	secret := func(c *check.Check) { c.Spec.Probe.TLS = &check.TLS{SecretName: "s"} }
+	for want, changes := range map[string][]func(*check.Check){
+		"[n1]":       {func(c *check.Check) { c.Spec.From.NodeSelector = map[string]string{zoneLabel: "a"} }},
 		"[n1 n2]":    {secret},
-		"[n1 n2 n3]": {secret, func(c *spec.Check) { c.Spec.From.SecretsOnOutposts = true }},
+		"[n1 n2 n3]": {secret, func(c *check.Check) { c.Spec.From.SecretsOnOutposts = true }},
 	} {
 		w.apply("web", 1, changes...)
 		if fmt.Sprint(w.nodesOf("web", 0)) != want {
 			t.Errorf("nodes %v, want %s", w.nodesOf("web", 0), want)
 		}
 	}
-	w.apply("plugin", 0, func(c *spec.Check) { c.Spec.Targets = []string{"exec://host.test"} })
+	w.apply("plugin", 0, func(c *check.Check) { c.Spec.Targets = []string{"exec://host.test"} })
 	w.run(time.Second)
 	if g := w.table.Targets(idOf("plugin", 0).Check, w.now)[0]; len(g.Votes) != 0 || !strings.Contains(g.Message, "--check-plugins") {
 		t.Errorf("%+v", g)
@@ -442,15 +443,15 @@ func TestOnlyMatchingNodesGetACheck(t *testing.T) {
 func TestOnlyAChangeOfTheProbeDiscardsVotes(t *testing.T) {
 	w := healthy(t, 1)
 	old := w.agents["n1"].probes[idOf("web", 0)].VoteReport
-	w.apply("web", 2, func(c *spec.Check) { c.Spec.NoAlert = true })
-	if _, ok := w.table.Observe("n1", old, w.now); !ok || w.target("web", 0).Votes[1].Vote != spec.VotePass {
+	w.apply("web", 2, func(c *check.Check) { c.Spec.NoAlert = true })
+	if _, ok := w.table.Observe("n1", old, w.now); !ok || w.target("web", 0).Votes[1].Vote != check.VotePass {
 		t.Error("a new target discarded the votes")
 	}
 	if _, ok := w.table.Observe("stranger", old, w.now); ok {
 		t.Error("a node voted on a target that it does not have")
 	}
-	w.apply("web", 2, func(c *spec.Check) { c.Spec.Probe.Period = time.Minute })
-	if _, ok := w.table.Observe("n1", old, w.now); ok || w.target("web", 0).Votes[1].Vote != spec.VoteMissing {
+	w.apply("web", 2, func(c *check.Check) { c.Spec.Probe.Period = time.Minute })
+	if _, ok := w.table.Observe("n1", old, w.now); ok || w.target("web", 0).Votes[1].Vote != check.VoteMissing {
 		t.Error("a vote for the old probe counts")
 	}
 }
@@ -458,10 +459,10 @@ func TestOnlyAChangeOfTheProbeDiscardsVotes(t *testing.T) {
 func TestPausedTimeIsNotMeasured(t *testing.T) {
 	w := healthy(t, 1)
 	until := w.now.Add(5 * time.Minute).Format(time.RFC3339)
-	w.apply("web", 1, func(c *spec.Check) { c.Annotations = map[string]string{spec.AnnotationPauseUntil: until} })
+	w.apply("web", 1, func(c *check.Check) { c.Annotations = map[string]string{spec.AnnotationPauseUntil: until} })
 	w.failAll()
 	w.run(4 * time.Minute)
-	g := w.want("web", spec.CheckDown, spec.CheckTimeout)
+	g := w.want("web", check.Down, check.ReasonTimeout)
 	if !g.Paused || *g.Uptime != 1 {
 		t.Errorf("paused %v, uptime %v", g.Paused, *g.Uptime)
 	}
@@ -473,7 +474,7 @@ func TestPausedTimeIsNotMeasured(t *testing.T) {
 
 func TestHistoryIsBounded(t *testing.T) {
 	w := newWorld(t, "")
-	w.apply("web", 1, func(c *spec.Check) { c.Spec.Probe.Period, c.Spec.Probe.FailureThreshold = time.Second, 1 })
+	w.apply("web", 1, func(c *check.Check) { c.Spec.Probe.Period, c.Spec.Probe.FailureThreshold = time.Second, 1 })
 	w.fail(func(string, string) bool { return w.now.Unix()/5%2 == 0 })
 	w.run(10 * time.Minute)
 	w.failAll()
@@ -482,8 +483,8 @@ func TestHistoryIsBounded(t *testing.T) {
 		t.Error("the target is not flapping")
 	}
 	history := w.table.History(idOf("web", 0), w.now.Add(200*spec.Day))
-	explained := slices.IndexFunc(history.Transitions, func(t spec.CheckTransition) bool { return t.Votes != nil })
-	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != spec.KeptDays {
+	explained := slices.IndexFunc(history.Transitions, func(t check.Transition) bool { return t.Votes != nil })
+	if len(history.Transitions) != maxTransitions || explained != maxTransitions-explainedTransitions || len(history.Days) != check.KeptDays {
 		t.Errorf("%d transitions, explained from %d, %d days", len(history.Transitions), explained, len(history.Days))
 	}
 	if results := w.table.Results(idOf("web", 0), 100); len(results) != RecentAttempts ||
@@ -496,7 +497,7 @@ func TestHistoryShowsEachGapSinceTheFirstVerdict(t *testing.T) {
 	at := func(second int64) time.Time { return time.Unix(second, 0) }
 	table := New([]Gap{{From: at(1), To: at(5)}, {From: at(20), To: at(30)}, {From: at(40), To: at(50)}, {From: at(60), To: at(70)}})
 	got := ""
-	stored := []spec.CheckTransition{{Time: at(10), Verdict: spec.CheckUp}, {Time: at(45), Verdict: spec.CheckDown}}
+	stored := []check.Transition{{Time: at(10), Verdict: check.Up}, {Time: at(45), Verdict: check.Down}}
 	for _, state := range withGaps(stored, table.gaps) {
 		got += fmt.Sprintf("%d %s, ", state.Time.Unix(), state.Verdict)
 	}

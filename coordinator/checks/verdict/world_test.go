@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -19,8 +20,8 @@ type world struct {
 	now    time.Time
 	table  *Table
 	agents map[string]*agent
-	checks map[string]*spec.Check
-	stored map[TargetID]*spec.TargetRecord
+	checks map[string]*check.Check
+	stored map[TargetID]*check.TargetRecord
 	gaps   []Gap
 	writes int
 	// outcome returns the result of an attempt that starts now.
@@ -35,21 +36,21 @@ type agent struct {
 }
 
 type probe struct {
-	spec.VoteReport
-	spec        spec.CheckProbe
+	check.VoteReport
+	spec        check.Probe
 	due, ends   time.Time
-	running     *spec.CheckAttempt
-	cause       *spec.CheckAttempt
+	running     *check.Attempt
+	cause       *check.Attempt
 	streak      int32
-	streakVote  spec.Vote
+	streakVote  check.Vote
 	streakStart time.Time
 }
 
 // newWorld returns a world with one node for each zone name, called n1, n2 and so on. It begins ten minutes before midnight.
 func newWorld(t testing.TB, zones ...string) *world {
 	w := &world{
-		t: t, now: time.Date(2026, 3, 1, 23, 50, 0, 0, time.UTC), table: New(nil), agents: map[string]*agent{}, checks: map[string]*spec.Check{},
-		stored: map[TargetID]*spec.TargetRecord{}, eachStep: func() {},
+		t: t, now: time.Date(2026, 3, 1, 23, 50, 0, 0, time.UTC), table: New(nil), agents: map[string]*agent{}, checks: map[string]*check.Check{},
+		stored: map[TargetID]*check.TargetRecord{}, eachStep: func() {},
 	}
 	w.fail(nil)
 	for i, zone := range zones {
@@ -59,7 +60,7 @@ func newWorld(t testing.TB, zones ...string) *world {
 }
 
 func (w *world) addNode(name, zone string) {
-	w.agents[name] = &agent{Node{Name: name, Labels: map[string]string{zoneLabel: zone}, Handlers: []spec.CheckHandler{spec.HandlerHTTP}}, nil}
+	w.agents[name] = &agent{Node{Name: name, Labels: map[string]string{zoneLabel: zone}, Handlers: []spec.CheckHandler{check.HandlerHTTP}}, nil}
 	w.setReady(name, true)
 }
 
@@ -95,22 +96,22 @@ func idOf(check string, i int) TargetID {
 }
 
 // apply creates or replaces a check with default settings, which change may modify.
-func (w *world) apply(name string, targets int, change ...func(*spec.Check)) {
-	c := &spec.Check{Meta: spec.Meta{Name: name, UID: "uid-" + name}}
+func (w *world) apply(name string, targets int, change ...func(*check.Check)) {
+	c := &check.Check{Meta: spec.Meta{Name: name, UID: "uid-" + name}}
 	for i := range targets {
 		c.Spec.Targets = append(c.Spec.Targets, urlOf(name, i))
 	}
 	for _, f := range change {
 		f(c)
 	}
-	spec.DefaultCheck(c)
+	check.Default(c)
 	w.checks[name] = c
 	w.setCheck(c)
 	w.table.Reassign(w.now)
 }
 
-func (w *world) setCheck(c *spec.Check) {
-	w.table.SetCheck(c, "", func(url string) *spec.TargetRecord { return w.stored[TargetID{c.Key(), url}] }, w.now)
+func (w *world) setCheck(c *check.Check) {
+	w.table.SetCheck(c, "", func(url string) *check.TargetRecord { return w.stored[TargetID{c.Key(), url}] }, w.now)
 }
 
 // restart replaces the coordinator after a downtime. The agents keep probing, and reconnect one per second.
@@ -192,7 +193,7 @@ func (w *world) assign(a *agent) {
 			id := TargetID{name, g.URL}
 			p := old[id]
 			if p == nil || p.spec.Period != c.Spec.Probe.Period {
-				p = &probe{VoteReport: spec.VoteReport{Vote: spec.VoteMissing}, spec: c.Spec.Probe, due: w.now}
+				p = &probe{VoteReport: check.VoteReport{Vote: check.VoteMissing}, spec: c.Spec.Probe, due: w.now}
 				if !g.Urgent {
 					p.due = w.now.Add(time.Duration(hash(a.Name+g.URL) % uint64(p.spec.Period)))
 				}
@@ -202,9 +203,9 @@ func (w *world) assign(a *agent) {
 				continue
 			}
 			p.Handle = g.Handle
-			for _, attempt := range []*spec.CheckAttempt{p.cause, p.Attempt} {
+			for _, attempt := range []*check.Attempt{p.cause, p.Attempt} {
 				if attempt != nil {
-					w.table.Observe(a.Name, spec.VoteReport{Handle: p.Handle, Vote: p.Vote, Since: p.Since, Attempt: attempt, Resent: true}, w.now)
+					w.table.Observe(a.Name, check.VoteReport{Handle: p.Handle, Vote: p.Vote, Since: p.Since, Attempt: attempt, Resent: true}, w.now)
 				}
 			}
 		}
@@ -231,16 +232,16 @@ func (w *world) run(d time.Duration) {
 // step starts or ends an attempt. A failure takes the whole timeout.
 func (w *world) step(a *agent, url string, p *probe) {
 	if p.running == nil && !w.now.Before(p.due) {
-		p.running, p.ends = &spec.CheckAttempt{Time: w.now, Outcome: w.outcome(a.Name, url), Duration: time.Millisecond}, w.now
+		p.running, p.ends = &check.Attempt{Time: w.now, Outcome: w.outcome(a.Name, url), Duration: time.Millisecond}, w.now
 		switch p.running.Outcome {
 		case spec.OutcomeFailure:
-			p.running.Reason, p.running.Message, p.ends = spec.CheckTimeout, "no response", w.now.Add(p.spec.Timeout)
+			p.running.Reason, p.running.Message, p.ends = check.ReasonTimeout, "no response", w.now.Add(p.spec.Timeout)
 		case spec.OutcomeWarning:
-			p.running.Reason, p.running.Message = spec.CheckCertificateExpires, "expires in 9 days"
+			p.running.Reason, p.running.Message = check.ReasonCertificateExpires, "expires in 9 days"
 		case spec.OutcomeErrored:
 			p.running.Message = "the address is denied"
 			if w.denied {
-				p.running.Reason = spec.CheckDenied
+				p.running.Reason = check.ReasonDenied
 			}
 		}
 	}
@@ -249,14 +250,14 @@ func (w *world) step(a *agent, url string, p *probe) {
 	}
 	p.Attempt, p.running = p.running, nil
 	p.due = p.Attempt.Time.Add(p.spec.Period)
-	if vote := p.Attempt.Outcome.Vote(); vote != spec.VoteMissing {
+	if vote := check.VoteOf(p.Attempt.Outcome); vote != check.VoteMissing {
 		if vote != p.streakVote {
 			p.streakVote = vote
 			p.streak = 0
 			p.streakStart = p.Attempt.Time
 		}
 		p.streak++
-		if vote != p.Vote && (vote == spec.VotePass || p.streak >= p.spec.FailureThreshold) {
+		if vote != p.Vote && (vote == check.VotePass || p.streak >= p.spec.FailureThreshold) {
 			p.Vote, p.Since = vote, p.streakStart
 		}
 		if vote == p.Vote {
@@ -292,12 +293,12 @@ func (w *world) deliver() {
 	}
 }
 
-func (w *world) target(check string, i int) *spec.CheckTarget {
+func (w *world) target(check string, i int) *check.TargetStatus {
 	return w.table.Target(idOf(check, i), w.now)
 }
 
 // want fails unless a check's first target has the verdict and reason.
-func (w *world) want(check string, verdict spec.CheckVerdict, reason spec.CheckReason) *spec.CheckTarget {
+func (w *world) want(check string, verdict check.Verdict, reason check.Reason) *check.TargetStatus {
 	w.t.Helper()
 	g := w.target(check, 0)
 	if g.Verdict != verdict || g.Reason != reason {
@@ -307,9 +308,9 @@ func (w *world) want(check string, verdict spec.CheckVerdict, reason spec.CheckR
 }
 
 // verdicts returns the stored verdicts of a target, oldest first.
-func (w *world) verdicts(check string, i int) string {
-	var all []spec.CheckVerdict
-	for _, t := range w.table.Record(idOf(check, i)).Transitions {
+func (w *world) verdicts(c string, i int) string {
+	var all []check.Verdict
+	for _, t := range w.table.Record(idOf(c, i)).Transitions {
 		all = append(all, t.Verdict)
 	}
 	return fmt.Sprint(all)

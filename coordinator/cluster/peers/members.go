@@ -15,7 +15,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -94,7 +94,7 @@ func (f *Followers) newMember(req *peerv1.JoinRequest) (Member, error) {
 	if err := checkAddress(m.Address, f.cfg.Address); err != nil {
 		return m, err
 	}
-	if spec.CheckNodeName(m.Directory) != "" {
+	if validation.CheckNodeName(m.Directory) != "" {
 		return m, fmt.Errorf("%w: directory: not an ID", ErrRefused)
 	}
 	others, learners := 0, 0
@@ -130,7 +130,7 @@ func checkAddress(joining, leader string) error {
 		return ip.IsLoopback() || host == "localhost"
 	}
 	host, port, err := net.SplitHostPort(joining)
-	if _, notIP := netip.ParseAddr(host); err != nil || port == "" || notIP != nil && spec.CheckNodeName(host) != "" {
+	if _, notIP := netip.ParseAddr(host); err != nil || port == "" || notIP != nil && validation.CheckNodeName(host) != "" {
 		return fmt.Errorf("%w: --advertise %.80q: want an IP address, or a host name in lower case", ErrRefused, host)
 	}
 	if loopback(joining) != loopback(leader) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Default is the default network of cluster IPs.
@@ -97,7 +98,7 @@ func New(cidr netip.Prefix, cache *store.Cache) *Allocator {
 // cluster IP and all its node ports. It returns a field error if one of them is unavailable.
 //
 // Call the returned function exactly once, after the cache contains s or the write has certainly failed.
-func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *spec.FieldError) {
+func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *validation.FieldError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.syncLocked()
@@ -145,7 +146,7 @@ func (a *Allocator) availableLocked(c claim, s *spec.Service) bool {
 	return len(a.owners[c]) == 0 || a.owners[c][0] == s.Key()
 }
 
-func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.FieldError {
+func (a *Allocator) clusterIPLocked(s *spec.Service) *validation.FieldError {
 	const path = "spec.clusterIP"
 	switch ip := s.Spec.Address(); {
 	case !s.Spec.NeedsAddress():
@@ -168,7 +169,7 @@ func (a *Allocator) clusterIPLocked(s *spec.Service) *spec.FieldError {
 	return nil
 }
 
-func (a *Allocator) nodePortsLocked(s *spec.Service) *spec.FieldError {
+func (a *Allocator) nodePortsLocked(s *spec.Service) *validation.FieldError {
 	if !s.Spec.HasNodePorts() {
 		return nil
 	}
@@ -226,6 +227,6 @@ func search(s *spec.Service, size uint32, accept func(uint32) bool) bool {
 	return false
 }
 
-func refuse(path string, value any, format string, args ...any) *spec.FieldError {
-	return &spec.FieldError{Path: path, Kind: spec.Invalid, Value: value, Message: fmt.Sprintf(format, args...)}
+func refuse(path string, value any, format string, args ...any) *validation.FieldError {
+	return &validation.FieldError{Path: path, Kind: validation.Invalid, Value: value, Message: fmt.Sprintf(format, args...)}
 }

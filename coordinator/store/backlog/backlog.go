@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -136,7 +137,7 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time, selected func(K) bool) (b
 		switch value := write.Value.(type) {
 		case *spec.Blob:
 			size += len(value.Data)
-		case *spec.TargetRecord:
+		case *check.TargetRecord:
 			size += wire.TargetRecordSize(value)
 		}
 		if len(batch) == store.MaxOps || size > maxBatchBytes {

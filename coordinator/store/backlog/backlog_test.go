@@ -16,9 +16,10 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // fixture has a version of each key in memory, and in a fake store. It needs a synctest bubble.
@@ -138,7 +139,7 @@ func TestBusyKeyIsWrittenOncePerPause(t *testing.T) {
 }
 
 func TestRecordsWithAFullHistoryFitIntoCommits(t *testing.T) {
-	record := &spec.TargetRecord{Outages: slices.Repeat([]spec.Outage{{Message: strings.Repeat("x", 400)}}, 50)}
+	record := &check.TargetRecord{Outages: slices.Repeat([]check.Outage{{Message: strings.Repeat("x", 400)}}, 50)}
 	written := 0
 	w := New(Owner[int]{
 		Mutex: &sync.Mutex{},

@@ -13,6 +13,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -29,9 +30,9 @@ type (
 const UptimeColumn = "30 DAYS"
 
 // Check probes services that muster does not run.
-var Check = declare(declaration[*spec.Check, *checkProto]{
+var Check = declare(declaration[*check.Check, *checkProto]{
 	Info:      Info{Name: "Check", PluralName: "Checks", Namespaced: true, Family: "checks", Form: manifest.CheckForm, Roles: defaultRoles},
-	toProto:   func(c *spec.Check) *checkProto { return wire.CheckToProto(c, nil) },
+	toProto:   func(c *check.Check) *checkProto { return wire.CheckToProto(c, nil) },
 	fromProto: wire.CheckFromProto,
 	encode: func(pb *checkProto) (manifest.JSON, error) {
 		check, err := wire.CheckFromProto(pb)
@@ -76,7 +77,7 @@ func checkReason(c *checkProto) string {
 		if s.GetPausedBy() != "" {
 			pause += " (notice/" + s.GetPausedBy() + ")"
 		} else if reason := c.GetMeta().GetAnnotations()[spec.AnnotationPauseReason]; reason != "" {
-			pause += " (" + excerpt.Truncate(reason, spec.MaxCheckMessage) + ")"
+			pause += " (" + excerpt.Truncate(reason, check.MaxMessage) + ")"
 		}
 		return excerpt.OneLine(pause + ". " + text)
 	}
@@ -105,7 +106,7 @@ var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 })
 
 func votesCell(target string, passing, all int) string {
-	if spec.HandlerOf(target) == spec.HandlerPush {
+	if check.HandlerOf(target) == check.HandlerPush {
 		return "-"
 	}
 	return fmt.Sprintf("%d/%d", passing, all)

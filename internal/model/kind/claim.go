@@ -7,6 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -20,7 +21,7 @@ var PersistentVolumeClaim = declare(declaration[*spec.PersistentVolumeClaim, *cl
 	},
 	toProto:   wire.ClaimToProto,
 	fromProto: wire.ClaimFromProto,
-	admit: func(c *spec.PersistentVolumeClaim) []spec.FieldError {
+	admit: func(c *spec.PersistentVolumeClaim) []validation.FieldError {
 		c.Status = spec.PersistentVolumeClaimStatus{}
 		return nil
 	},

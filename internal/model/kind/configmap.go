@@ -7,6 +7,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -19,7 +20,7 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	toProto:   wire.ConfigMapToProto,
 	fromProto: wire.ConfigMapFromProto,
 	admit:     dropUnreadable[*spec.ConfigMap],
-	admitUpdate: func(old, m *spec.ConfigMap) []spec.FieldError {
+	admitUpdate: func(old, m *spec.ConfigMap) []validation.FieldError {
 		if why := old.Unreadable(); why != "" {
 			return checkOverwrite(why, len(m.Data)+len(m.Binary))
 		}
@@ -33,7 +34,7 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 })
 
 // dropUnreadable removes spec.AnnotationUnreadable, which only the coordinator sets. It reports no errors.
-func dropUnreadable[T spec.Object](o T) []spec.FieldError {
+func dropUnreadable[T spec.Object](o T) []validation.FieldError {
 	m := o.ObjectMeta()
 	m.Annotations = maps.Clone(m.Annotations)
 	delete(m.Annotations, spec.AnnotationUnreadable)
@@ -42,10 +43,10 @@ func dropUnreadable[T spec.Object](o T) []spec.FieldError {
 
 // checkOverwrite rejects an empty update of an object whose stored data is unreadable. Such an object looks empty to clients.
 // Without this check, a client could destroy the data by reading the object and writing it back.
-func checkOverwrite(unreadable string, values int) []spec.FieldError {
+func checkOverwrite(unreadable string, values int) []validation.FieldError {
 	if values > 0 {
 		return nil
 	}
-	return []spec.FieldError{{Path: "data", Kind: spec.Required, Message: "the stored data can't be read (" + unreadable +
+	return []validation.FieldError{{Path: "data", Kind: validation.Required, Message: "the stored data can't be read (" + unreadable +
 		") and an empty update would destroy it: apply the object with its data, or delete it first"}}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -18,7 +19,7 @@ var DaemonSet = declare(declaration[*spec.DaemonSet, *musterv1.DaemonSet]{
 	},
 	toProto:   wire.DaemonSetToProto,
 	fromProto: wire.DaemonSetFromProto,
-	admit: func(o *spec.DaemonSet) []spec.FieldError {
+	admit: func(o *spec.DaemonSet) []validation.FieldError {
 		o.Status = spec.DaemonSetStatus{} // the leader stores the status in a separate record
 		return nil
 	},

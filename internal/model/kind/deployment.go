@@ -7,6 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -18,7 +19,7 @@ var Deployment = declare(declaration[*spec.Deployment, *musterv1.Deployment]{
 	},
 	toProto:   wire.DeploymentToProto,
 	fromProto: wire.DeploymentFromProto,
-	admit: func(d *spec.Deployment) []spec.FieldError {
+	admit: func(d *spec.Deployment) []validation.FieldError {
 		d.Status = spec.DeploymentStatus{} // the leader stores the status in a separate record
 		return nil
 	},

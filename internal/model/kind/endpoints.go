@@ -10,6 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -21,7 +22,7 @@ var Endpoints = declare(declaration[*spec.Endpoints, *musterv1.Endpoints]{
 	},
 	toProto:   wire.EndpointsToProto,
 	fromProto: wire.EndpointsFromProto,
-	admit: func(e *spec.Endpoints) []spec.FieldError {
+	admit: func(e *spec.Endpoints) []validation.FieldError {
 		e.Namespace = cmp.Or(e.Namespace, "default")
 		errs := spec.ValidateEndpoints(e, func(i int) (address, ports string) {
 			return fmt.Sprintf("endpoints[%d]", i), fmt.Sprintf("endpoints[%d].ports", i)

@@ -9,6 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -20,7 +21,7 @@ var Job = declare(declaration[*spec.Job, *musterv1.Job]{
 	},
 	toProto:   wire.JobToProto,
 	fromProto: wire.JobFromProto,
-	admit: func(o *spec.Job) []spec.FieldError {
+	admit: func(o *spec.Job) []validation.FieldError {
 		o.Status = spec.JobStatus{} // the leader stores the status in a separate record
 		return nil
 	},
@@ -43,7 +44,7 @@ var CronJob = declare(declaration[*spec.CronJob, *musterv1.CronJob]{
 	},
 	toProto:   wire.CronJobToProto,
 	fromProto: wire.CronJobFromProto,
-	admit: func(o *spec.CronJob) []spec.FieldError {
+	admit: func(o *spec.CronJob) []validation.FieldError {
 		o.Status = spec.CronJobStatus{} // the leader stores the status in a separate record
 		return nil
 	},

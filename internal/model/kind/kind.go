@@ -24,6 +24,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -95,10 +96,10 @@ type Kind struct {
 	ToProto   func(spec.Object) Message
 	FromProto func(Message) (spec.Object, error)
 	// Admit applies defaults to an object that a user wrote, validates it, and returns the errors and warnings.
-	Admit func(spec.Object, spec.Options) []spec.FieldError
+	Admit func(spec.Object, spec.Options) []validation.FieldError
 	// AdmitUpdate compares the old object with the updated object, and returns an error for each forbidden change. It may copy
 	// values that the server allocated, such as a cluster IP, into the updated object.
-	AdmitUpdate func(old, updated spec.Object) []spec.FieldError
+	AdmitUpdate func(old, updated spec.Object) []validation.FieldError
 
 	service protoreflect.ServiceDescriptor
 	message Message // a nil pointer of the kind's message type
@@ -117,9 +118,9 @@ type declaration[T spec.Object, M Message] struct {
 	Info
 	toProto     func(T) M
 	fromProto   func(M) (T, error)
-	admit       func(T) []spec.FieldError              // optional; runs before Info.Form.Check, but not for manifests
-	admitUpdate func(old, updated T) []spec.FieldError // if nil, every change is allowed
-	encode      func(M) (manifest.JSON, error)         // if nil, Info.Form.Encode is used
+	admit       func(T) []validation.FieldError              // optional; runs before Info.Form.Check, but not for manifests
+	admitUpdate func(old, updated T) []validation.FieldError // if nil, every change is allowed
+	encode      func(M) (manifest.JSON, error)               // if nil, Info.Form.Encode is used
 	columns     []column[M]
 }
 
@@ -134,7 +135,7 @@ func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
 	}
 	k.ToProto = func(o spec.Object) Message { return d.toProto(o.(T)) }
 	k.FromProto = func(m Message) (spec.Object, error) { return d.fromProto(m.(M)) }
-	k.Admit = func(o spec.Object, opts spec.Options) (errs []spec.FieldError) {
+	k.Admit = func(o spec.Object, opts spec.Options) (errs []validation.FieldError) {
 		if d.admit != nil {
 			errs = d.admit(o.(T))
 		}
@@ -143,7 +144,7 @@ func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
 		}
 		return errs
 	}
-	k.AdmitUpdate = func(old, updated spec.Object) []spec.FieldError {
+	k.AdmitUpdate = func(old, updated spec.Object) []validation.FieldError {
 		if d.admitUpdate == nil {
 			return nil
 		}

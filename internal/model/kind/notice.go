@@ -8,16 +8,16 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
 type noticeProto = musterv1.Notice
 
 // Notice announces a maintenance or an incident for a set of checks.
-var Notice = declare(declaration[*spec.Notice, *noticeProto]{
+var Notice = declare(declaration[*check.Notice, *noticeProto]{
 	Info: Info{
 		Name: "Notice", PluralName: "Notices", Namespaced: true, Family: "notices", Form: manifest.NoticeForm, Roles: defaultRoles,
 	},

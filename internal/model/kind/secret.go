@@ -8,6 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -22,7 +23,7 @@ var Secret = declare(declaration[*spec.Secret, *musterv1.Secret]{
 	toProto:   wire.SecretToProto,
 	fromProto: wire.SecretFromProto,
 	admit:     dropUnreadable[*spec.Secret],
-	admitUpdate: func(old, s *spec.Secret) []spec.FieldError {
+	admitUpdate: func(old, s *spec.Secret) []validation.FieldError {
 		if old.Unreadable != "" {
 			return checkOverwrite(old.Unreadable, len(s.Data))
 		}

@@ -6,6 +6,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -17,7 +18,7 @@ var StatefulSet = declare(declaration[*spec.StatefulSet, *musterv1.StatefulSet]{
 	},
 	toProto:   wire.StatefulSetToProto,
 	fromProto: wire.StatefulSetFromProto,
-	admit: func(s *spec.StatefulSet) []spec.FieldError {
+	admit: func(s *spec.StatefulSet) []validation.FieldError {
 		s.Status = spec.StatefulSetStatus{} // the leader stores the status in a separate record
 		return nil
 	},

@@ -6,14 +6,16 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/jsonassert"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // CheckForm converts checks. docs/checks.md describes the fields. Their names come from Kubernetes' probes, and otherwise from
 // blackbox_exporter.
-var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(spec.DefaultCheck, validateCheck))
+var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(check.Default, validateCheck))
 
-func mapCheck(m *Mapper, c *spec.Check) {
+func mapCheck(m *Mapper, c *check.Check) {
 	m.Ignore("status")
 	m = m.Object("spec")
 	s := &c.Spec
@@ -30,7 +32,7 @@ func mapCheck(m *Mapper, c *spec.Check) {
 	m.Field("receivers", &s.Receivers)
 }
 
-func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
+func mapCheckProbe(m *Mapper, p *check.Probe) {
 	m.seconds("periodSeconds", &p.Period)
 	m.seconds("timeoutSeconds", &p.Timeout)
 	m.Field("failureThreshold", &p.FailureThreshold)
@@ -42,7 +44,7 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 	m.Field("ipFamilyFallback", &p.IPFamilyFallback)
 	m.Field("addresses", &p.Addresses)
 	m.Object("dnsConfig").Field("nameservers", &p.Nameservers)
-	Optional(m, "tlsConfig", &p.TLS, func(m *Mapper, t *spec.CheckTLS) {
+	Optional(m, "tlsConfig", &p.TLS, func(m *Mapper, t *check.TLS) {
 		m.Field("secretName", &t.SecretName)
 		m.Field("serverName", &t.ServerName)
 		m.Field("insecureSkipVerify", &t.InsecureSkipVerify)
@@ -50,15 +52,15 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 		m.Field("certificateOnly", &t.CertificateOnly)
 	})
 	Optional(m, "http", &p.HTTP, mapHTTPCheck)
-	Optional(m, "websocket", &p.WebSocket, func(m *Mapper, w *spec.WebSocketCheck) {
+	Optional(m, "websocket", &p.WebSocket, func(m *Mapper, w *check.WebSocket) {
 		List(m, "httpHeaders", &w.Headers, mapCheckHeader)
-		List(m, "queryResponse", &w.QueryResponse, func(m *Mapper, step *spec.WebSocketStep) {
+		List(m, "queryResponse", &w.QueryResponse, func(m *Mapper, step *check.WebSocketStep) {
 			m.Field("expect", &step.Expect)
 			m.Field("send", &step.Send)
 		})
 	})
-	Optional(m, "tcp", &p.TCP, func(m *Mapper, t *spec.TCPCheck) {
-		List(m, "queryResponse", &t.QueryResponse, func(m *Mapper, step *spec.QueryResponse) {
+	Optional(m, "tcp", &p.TCP, func(m *Mapper, t *check.TCP) {
+		List(m, "queryResponse", &t.QueryResponse, func(m *Mapper, step *check.QueryResponse) {
 			m.Field("expect", &step.Expect)
 			m.Field("send", &step.Send)
 			m.Field("expectHex", &step.ExpectHex)
@@ -67,7 +69,7 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 			m.negated("newline", &step.NoNewline)
 		})
 	})
-	Optional(m, "dns", &p.DNS, func(m *Mapper, d *spec.DNSCheck) {
+	Optional(m, "dns", &p.DNS, func(m *Mapper, d *check.DNS) {
 		m.Field("queryName", &d.QueryName)
 		m.Field("queryType", &d.QueryType)
 		m.Field("validRcodes", &d.ValidRcodes)
@@ -76,10 +78,10 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 		m.Field("failIfNotMatchesRegexp", &d.FailIfNotMatchesRegexp)
 		m.Field("allowEmpty", &d.AllowEmpty)
 	})
-	Optional(m, "icmp", &p.ICMP, func(m *Mapper, i *spec.ICMPCheck) { m.Field("count", &i.Count) })
-	Optional(m, "grpc", &p.GRPC, func(m *Mapper, g *spec.GRPCCheck) { m.Field("service", &g.Service) })
+	Optional(m, "icmp", &p.ICMP, func(m *Mapper, i *check.ICMP) { m.Field("count", &i.Count) })
+	Optional(m, "grpc", &p.GRPC, func(m *Mapper, g *check.GRPC) { m.Field("service", &g.Service) })
 	Optional(m, "exec", &p.Exec, func(m *Mapper, e *spec.ExecAction) { m.Field("command", &e.Command) })
-	Optional(m, "push", &p.Push, func(m *Mapper, push *spec.PushCheck) {
+	Optional(m, "push", &p.Push, func(m *Mapper, push *check.Push) {
 		m.Field("schedule", &push.Schedule)
 		m.Field("timeZone", &push.TimeZone)
 		m.optionalSeconds("graceSeconds", &push.Grace)
@@ -87,7 +89,7 @@ func mapCheckProbe(m *Mapper, p *spec.CheckProbe) {
 	})
 }
 
-func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {
+func mapHTTPCheck(m *Mapper, h *check.HTTP) {
 	m.Field("method", &h.Method)
 	List(m, "httpHeaders", &h.Headers, mapCheckHeader)
 	m.Field("body", &h.Body)
@@ -102,22 +104,22 @@ func mapHTTPCheck(m *Mapper, h *spec.HTTPCheck) {
 	m.Field("version", &h.Version)
 }
 
-func mapHeaderMatch(m *Mapper, match *spec.HeaderMatch) {
+func mapHeaderMatch(m *Mapper, match *check.HeaderMatch) {
 	m.Field("header", &match.Header)
 	m.Field("regexp", &match.Regexp)
 	m.Field("allowMissing", &match.AllowMissing)
 }
 
-func mapCheckHeader(m *Mapper, header *spec.CheckHeader) {
+func mapCheckHeader(m *Mapper, header *check.Header) {
 	m.Field("name", &header.Name)
 	m.Field("value", &header.Value)
-	Optional(m, "valueFrom", &header.Secret, func(m *Mapper, ref *spec.SecretKeyRef) {
+	Optional(m, "valueFrom", &header.Secret, func(m *Mapper, ref *check.SecretKeyRef) {
 		m.Object("secretKeyRef").Field("name", &ref.Name)
 		m.Object("secretKeyRef").Field("key", &ref.Key)
 	})
 }
 
-func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {
+func mapJSONAssertion(m *Mapper, a *check.JSONAssertion) {
 	m.Field("path", &a.Path)
 	m.Field("absent", &a.Absent)
 	m.Field("allowMissing", &a.AllowMissing)
@@ -129,15 +131,15 @@ func mapJSONAssertion(m *Mapper, a *spec.JSONAssertion) {
 	mapComparisons(length, a)
 	if !m.encoding() {
 		a.OfLength = true
-		var ofValue spec.JSONAssertion
+		var ofValue check.JSONAssertion
 		mapComparisons(m, &ofValue)
 		if ofValue.Compares() {
-			m.fail("", spec.Forbidden, nil, "write one assertion for the length, and another for the value")
+			m.fail("", validation.Forbidden, nil, "write one assertion for the length, and another for the value")
 		}
 	}
 }
 
-func mapComparisons(m *Mapper, a *spec.JSONAssertion) {
+func mapComparisons(m *Mapper, a *check.JSONAssertion) {
 	m.operand("equals", &a.Equals)
 	m.operand("notEquals", &a.NotEquals)
 	m.operands("in", &a.In)
@@ -170,7 +172,7 @@ func (m *Mapper) operands(name string, texts *[]string) {
 			*texts = append(*texts, m.operandText(name, value))
 		}
 		if len(*texts) == 0 {
-			m.fail(name, spec.Required, nil, "at least one value")
+			m.fail(name, validation.Required, nil, "at least one value")
 		}
 	}
 }
@@ -180,10 +182,10 @@ func (m *Mapper) operandText(name string, value any) string {
 	case nil:
 		return "null"
 	case JSON, []any:
-		m.fail(name, spec.Invalid, nil, "must be a string, a number or a boolean; in and notIn take a list of those")
+		m.fail(name, validation.Invalid, nil, "must be a string, a number or a boolean; in and notIn take a list of those")
 	case float64:
 		if math.Abs(value) >= 1<<53 {
-			m.fail(name, spec.Invalid, nil, "put such a large number in quotes, or it is rounded")
+			m.fail(name, validation.Invalid, nil, "put such a large number in quotes, or it is rounded")
 		}
 	}
 	return fmt.Sprint(value)
@@ -208,14 +210,14 @@ func (m *Mapper) duration(name string, d *time.Duration) {
 	if m.Field(name, &text) {
 		var err error
 		if *d, err = time.ParseDuration(text); err != nil {
-			m.fail(name, spec.Invalid, text, "must be a duration such as 800ms")
+			m.fail(name, validation.Invalid, text, "must be a duration such as 800ms")
 		}
 	}
 }
 
-func validateCheck(c *spec.Check) []spec.FieldError {
-	errs := spec.ValidateCheck(c)
-	if _, bad := spec.SplitWarnings(errs); len(bad) > 0 || c.Spec.Probe.HTTP == nil {
+func validateCheck(c *check.Check) []validation.FieldError {
+	errs := check.Validate(c)
+	if _, bad := validation.SplitWarnings(errs); len(bad) > 0 || c.Spec.Probe.HTTP == nil {
 		return errs
 	}
 	for i, a := range c.Spec.Probe.HTTP.JSON {
@@ -226,7 +228,7 @@ func validateCheck(c *spec.Check) []spec.FieldError {
 }
 
 // EncodeCheck returns the manifest of a check with its status.
-func EncodeCheck(c *spec.Check, s *spec.CheckStatus) JSON {
+func EncodeCheck(c *check.Check, s *check.Status) JSON {
 	var downtime *float64
 	if s.Downtime != nil {
 		downtime = new(s.Downtime.Seconds())

@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestInvalidChecksNameTheField(t *testing.T) {
@@ -163,11 +165,11 @@ func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
   alertAfterSeconds: 0, certificateWarningDays: 0, http: {json: [{path: a, equals: 14}, {path: b, equals: false},
   {path: c, equals: ""}]}}}`),
 		"f", Options{})
-	c, ok := objects[0].Value.(*spec.Check)
+	c, ok := objects[0].Value.(*check.Check)
 	if !ok {
 		t.Fatal(objects[0].Errors)
 	}
-	spec.DefaultCheck(c)
+	check.Default(c)
 	values := c.Spec.Probe.HTTP.JSON
 	got := fmt.Sprintf("%v %d %q", *c.Spec.AlertAfter, *c.Spec.Probe.CertificateWarningDays,
 		[]string{*values[0].Equals, *values[1].Equals, *values[2].Equals})
@@ -177,13 +179,13 @@ func TestJSONAssertionsNeedNoQuotesAndZeroIsNotTheDefault(t *testing.T) {
 }
 
 func TestRiskyChecksGetAWarning(t *testing.T) {
-	for want, s := range map[string]spec.CheckSpec{
+	for want, s := range map[string]check.Spec{
 		"MariaDB": {Targets: []string{"tcp://db:3306"}},
-		"OpenSSH": {Targets: []string{"tcp://a:22", "tcp://a:80"}, Probe: spec.CheckProbe{Period: time.Second}},
+		"OpenSSH": {Targets: []string{"tcp://a:22", "tcp://a:80"}, Probe: check.Probe{Period: time.Second}},
 		"viewers": {Targets: []string{"http://a/"},
-			Probe: spec.CheckProbe{HTTP: &spec.HTTPCheck{Headers: []spec.CheckHeader{{Name: "Authorization", Value: "x"}}}}},
+			Probe: check.Probe{HTTP: &check.HTTP{Headers: []check.Header{{Name: "Authorization", Value: "x"}}}}},
 	} {
-		warnings, errs := spec.SplitWarnings(CheckForm.Check(&spec.Check{Meta: spec.Meta{Name: "a"}, Spec: s}, AnyHost))
+		warnings, errs := validation.SplitWarnings(CheckForm.Check(&check.Check{Meta: spec.Meta{Name: "a"}, Spec: s}, AnyHost))
 		if len(errs) > 0 || !strings.Contains(fmt.Sprint(warnings), want) {
 			t.Errorf("got %q and %v, want a warning about %s", warnings, errs, want)
 		}

@@ -10,6 +10,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func mapContainer(m *Mapper, c *spec.Container, isInit bool) {
@@ -89,9 +90,9 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 			codes.emit(JSON{"operator": "NotIn", "values": nil})
 		case isInit && c.RestartPolicy == "": // skip the checks below, because validation rejects any rule in such a container
 		case !m.has("exitCodes"):
-			codes.fail("", spec.Required, nil, "must be specified")
+			codes.fail("", validation.Required, nil, "must be specified")
 		case operator != "In" && operator != "NotIn":
-			codes.fail("operator", spec.NotSupported, operator, `supported values: "In", "NotIn"`)
+			codes.fail("operator", validation.NotSupported, operator, `supported values: "In", "NotIn"`)
 		}
 	})
 }
@@ -113,7 +114,7 @@ func mapResources(m *Mapper, r *spec.Resources) {
 			*request = 1 // the smallest request that does not default to the limit
 		}
 		if q, given := limits[name]; given && q.IsZero() && *request > 0 {
-			m.fail("requests", spec.Invalid, *request, "must be less than or equal to "+string(name)+" limit of 0")
+			m.fail("requests", validation.Invalid, *request, "must be less than or equal to "+string(name)+" limit of 0")
 		}
 	}
 	checkZero(corev1.ResourceCPU, &r.Requests.MilliCPU, r.Limits.MilliCPU)

@@ -1,6 +1,9 @@
 package manifest
 
-import "github.com/musterhq/muster/internal/model/spec"
+import (
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
+)
 
 func mapDeployment(m *Mapper, d *spec.Deployment) {
 	mapDeploymentSpec(m.Object("spec"), &d.Spec)
@@ -30,7 +33,7 @@ func mapDeploymentSpec(m *Mapper, s *spec.DeploymentSpec) {
 	m.Field("paused", &s.Paused)
 	// Reject an explicit zero here. Validation would not see the zero, because it is replaced with the default first.
 	if m.seconds("progressDeadlineSeconds", &s.ProgressDeadline) && s.ProgressDeadline == 0 {
-		m.fail("progressDeadlineSeconds", spec.Invalid, 0, "must be greater than minReadySeconds")
+		m.fail("progressDeadlineSeconds", validation.Invalid, 0, "must be greater than minReadySeconds")
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // mapEnv maps the environment variables of a container. If Options.IgnoreUnsupported is set, a variable with an unsupported
@@ -33,11 +34,11 @@ func mapEnvVar(m *Mapper, e *spec.EnvVar) {
 	from := m.Object("valueFrom")
 	switch sources := from.count(envSources...); {
 	case sources == 0 && m.has("valueFrom") && !from.has("fileKeyRef"):
-		from.fail("", spec.Invalid, nil, "must specify a source")
+		from.fail("", validation.Invalid, nil, "must specify a source")
 	case sources > 1:
-		from.fail("", spec.Invalid, nil, "may not have more than one field specified at a time")
+		from.fail("", validation.Invalid, nil, "may not have more than one field specified at a time")
 	case sources == 1 && e.Value != "":
-		from.fail("", spec.Invalid, nil, "may not be specified when `value` is not empty")
+		from.fail("", validation.Invalid, nil, "may not be specified when `value` is not empty")
 	default:
 		mapFieldRef(from, &e.FieldPath)
 		Optional(from, "resourceFieldRef", &e.Resource, mapResourceRef)
@@ -56,7 +57,7 @@ func mapEnvVar(m *Mapper, e *spec.EnvVar) {
 func mapEnvFrom(m *Mapper, e *spec.EnvFrom) {
 	m.Field("prefix", &e.Prefix)
 	if m.count("configMapRef", "secretRef") > 1 {
-		m.fail("", spec.Invalid, nil, "may not have more than one field specified at a time")
+		m.fail("", validation.Invalid, nil, "may not have more than one field specified at a time")
 	}
 	mapConfigRef(m, "Ref", &e.Kind, func(m *Mapper) {
 		m.Field("name", &e.Name)
@@ -87,11 +88,11 @@ func mapFieldRef(m *Mapper, fieldPath *string) {
 	ref.Field("fieldPath", fieldPath)
 	missing := *fieldPath == ""
 	if ref.Field("apiVersion", &version) && version != "v1" {
-		ref.fail("apiVersion", spec.NotSupported, version, `supported values: "v1"`)
+		ref.fail("apiVersion", validation.NotSupported, version, `supported values: "v1"`)
 		*fieldPath = "" // clear the path to skip its validation, which knows only the paths of v1
 	}
 	if missing {
-		ref.fail("fieldPath", spec.Required, nil, "")
+		ref.fail("fieldPath", validation.Required, nil, "")
 	}
 }
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // errorCounts counts the errors and warnings of one document.
@@ -21,19 +21,19 @@ func newDecoder(opts Options, o *Object) decoder {
 	return decoder{opts: opts, object: o, counts: &errorCounts{}}
 }
 
-func (d *decoder) add(path string, kind spec.ErrorKind, value any, message string) {
-	d.record(spec.FieldError{Path: path, Kind: kind, Value: value, Message: message})
+func (d *decoder) add(path string, kind validation.ErrorKind, value any, message string) {
+	d.record(validation.FieldError{Path: path, Kind: kind, Value: value, Message: message})
 }
 
 func (d *decoder) warn(path, message string) {
-	d.record(spec.FieldError{Path: path, Message: message, Warning: true})
+	d.record(validation.FieldError{Path: path, Message: message, Warning: true})
 }
 
 // full reports whether the document has reached MaxErrors.
 func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
 // record adds an error or warning to the object. Beyond the limit MaxErrors, errors and warnings are only counted.
-func (d *decoder) record(f spec.FieldError) {
+func (d *decoder) record(f validation.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
 	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
 		d.counts.omitted++
@@ -59,8 +59,8 @@ func (d *decoder) reportOmitted() {
 		return
 	}
 	d.object.failed = d.object.failed || d.counts.omittedErrors > 0
-	d.object.Errors = append(d.object.Errors, spec.FieldError{
-		Kind: spec.TooLong, Warning: d.counts.omittedErrors == 0,
+	d.object.Errors = append(d.object.Errors, validation.FieldError{
+		Kind: validation.TooLong, Warning: d.counts.omittedErrors == 0,
 		Message: fmt.Sprintf("%d more problems are not listed, %d of them errors", d.counts.omitted, d.counts.omittedErrors),
 	})
 }
@@ -70,13 +70,13 @@ func (d *decoder) notBuilt(path string) {
 	if d.opts.IgnoreUnsupported {
 		d.warn(path, "ignored: not built yet")
 	} else {
-		d.add(path, spec.NotBuilt, nil, "")
+		d.add(path, validation.NotBuilt, nil, "")
 	}
 }
 
 // addValidationErrors records the errors that validation found. It skips warnings. It also skips an error if its field was
 // already rejected during decoding.
-func (d *decoder) addValidationErrors(found []spec.FieldError) {
+func (d *decoder) addValidationErrors(found []validation.FieldError) {
 	own := len(d.object.Errors)
 	for _, f := range found {
 		f.Path = excerpt.Truncate(f.Path, maxText)

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // fieldSupport defines how Decode treats a Kubernetes field. The zero value means that the field is unsupported and is reported
@@ -108,7 +108,7 @@ func (d *decoder) walk(path, pattern string, v reflect.Value, table fieldTable) 
 				continue
 			}
 			if strings.Contains(key, "spec.volumes.") {
-				d.add(at, spec.NotBuilt, nil, "")
+				d.add(at, validation.NotBuilt, nil, "")
 			} else {
 				d.notBuilt(at)
 			}

@@ -14,13 +14,14 @@ import (
 	policyv1 "k8s.io/api/policy/v1"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Form converts the objects of one kind to and from Kubernetes manifests.
 type Form struct {
 	APIVersion, Kind string
 	// Check applies the kind's defaults to an object, validates it, and returns the errors and warnings.
-	Check func(spec.Object, spec.Options) []spec.FieldError
+	Check func(spec.Object, spec.Options) []validation.FieldError
 
 	schema   reflect.Type      // a struct with the known fields: the Kubernetes type, or one that the mapping defines
 	fields   func() fieldTable // computed on first use
@@ -40,10 +41,10 @@ var forms []*Form
 func Register[K, T any, P interface {
 	*T
 	spec.Object
-}](apiVersion string, mapping func(*Mapper, P), check func(P, spec.Options) []spec.FieldError) *Form {
+}](apiVersion string, mapping func(*Mapper, P), check func(P, spec.Options) []validation.FieldError) *Form {
 	form := &Form{APIVersion: apiVersion, Kind: reflect.TypeFor[K]().Name(), schema: reflect.TypeFor[K]()}
 	form.newValue = func() spec.Object { return P(new(T)) }
-	form.Check = func(o spec.Object, opts spec.Options) []spec.FieldError {
+	form.Check = func(o spec.Object, opts spec.Options) []validation.FieldError {
 		if m := o.ObjectMeta(); m.Name == "" && m.GenerateName != "" {
 			m.Name = m.GenerateName[:min(len(m.GenerateName), maxNamePrefix)] + NameSuffix()
 		}
@@ -63,7 +64,7 @@ func Register[K, T any, P interface {
 func RegisterOwn[T any, P interface {
 	*T
 	spec.Object
-}](kind string, mapping func(*Mapper, P), check func(P, spec.Options) []spec.FieldError) *Form {
+}](kind string, mapping func(*Mapper, P), check func(P, spec.Options) []validation.FieldError) *Form {
 	form := Register[struct{}]("muster.dev/v1", mapping, check)
 	form.Kind = kind
 	form.schema = form.list().schema("")
@@ -131,22 +132,22 @@ func supportedKinds() string {
 
 // Each Form converts one type of internal/model/spec to and from a manifest.
 var (
-	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod, opts spec.Options) []spec.FieldError {
+	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod, opts spec.Options) []validation.FieldError {
 		return append(spec.DefaultPod(p), spec.ValidatePod(p, opts)...)
 	})
-	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment, opts spec.Options) []spec.FieldError {
+	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment, opts spec.Options) []validation.FieldError {
 		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
 	})
-	StatefulSetForm = Register[appsv1.StatefulSet]("apps/v1", mapStatefulSet, func(s *spec.StatefulSet, opts spec.Options) []spec.FieldError {
+	StatefulSetForm = Register[appsv1.StatefulSet]("apps/v1", mapStatefulSet, func(s *spec.StatefulSet, opts spec.Options) []validation.FieldError {
 		return append(spec.DefaultStatefulSet(s), spec.ValidateStatefulSet(s, opts)...)
 	})
-	DaemonSetForm = Register[appsv1.DaemonSet]("apps/v1", mapDaemonSet, func(o *spec.DaemonSet, opts spec.Options) []spec.FieldError {
+	DaemonSetForm = Register[appsv1.DaemonSet]("apps/v1", mapDaemonSet, func(o *spec.DaemonSet, opts spec.Options) []validation.FieldError {
 		return append(spec.DefaultDaemonSet(o), spec.ValidateDaemonSet(o, opts)...)
 	})
-	JobForm = Register[batchv1.Job]("batch/v1", mapJob, func(o *spec.Job, opts spec.Options) []spec.FieldError {
+	JobForm = Register[batchv1.Job]("batch/v1", mapJob, func(o *spec.Job, opts spec.Options) []validation.FieldError {
 		return append(spec.DefaultJob(o), spec.ValidateJob(o, opts)...)
 	})
-	CronJobForm = Register[batchv1.CronJob]("batch/v1", mapCronJob, func(o *spec.CronJob, opts spec.Options) []spec.FieldError {
+	CronJobForm = Register[batchv1.CronJob]("batch/v1", mapCronJob, func(o *spec.CronJob, opts spec.Options) []validation.FieldError {
 		return append(spec.DefaultCronJob(o), spec.ValidateCronJob(o, opts)...)
 	})
 	ClaimForm     = Register[corev1.PersistentVolumeClaim]("v1", mapClaim, withDefaults(spec.DefaultClaim, spec.ValidateClaim))
@@ -158,11 +159,11 @@ var (
 	ServiceAccountForm = Register[corev1.ServiceAccount]("v1", mapServiceAccount,
 		withDefaults(spec.DefaultServiceAccount, spec.ValidateServiceAccount))
 	//nolint:staticcheck // deprecated, but manifests use it
-	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []spec.FieldError { return nil })
+	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []validation.FieldError { return nil })
 )
 
-func withDefaults[T any](setDefaults func(T), validate func(T) []spec.FieldError) func(T, spec.Options) []spec.FieldError {
-	return func(object T, _ spec.Options) []spec.FieldError {
+func withDefaults[T any](setDefaults func(T), validate func(T) []validation.FieldError) func(T, spec.Options) []validation.FieldError {
+	return func(object T, _ spec.Options) []validation.FieldError {
 		setDefaults(object)
 		return validate(object)
 	}

@@ -25,6 +25,7 @@ import (
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Size limits of Decode's input, in bytes.
@@ -72,7 +73,7 @@ type Object struct {
 	//
 	// A manifest of kind List reports at most MaxErrors errors in total. Errors may therefore be empty for an invalid item of a
 	// List. Decode reports the number of omitted errors in an extra Object of kind List.
-	Errors []spec.FieldError
+	Errors []validation.FieldError
 	// ServerFields contains the manifest's fields that only the server may set. It is nil unless Options.KeepServerFields is set.
 	ServerFields []ServerField
 
@@ -126,7 +127,7 @@ func Decode(data []byte, source string, opts Options) ([]Object, error) {
 }
 
 // unreadable returns the Object for a document that could not be parsed.
-func unreadable(source string, problems ...spec.FieldError) Object {
+func unreadable(source string, problems ...validation.FieldError) Object {
 	o := Object{Source: source}
 	d := newDecoder(Options{}, &o)
 	for _, f := range problems {
@@ -139,7 +140,7 @@ func unreadable(source string, problems ...spec.FieldError) Object {
 func decodeDocument(doc []byte, source string, opts Options) (objects []Object, empty bool) {
 	if len(doc) > maxSize(doc) {
 		message := fmt.Sprintf("%d bytes; a document has at most %d (2 MiB)", len(doc), MaxDocument)
-		return []Object{unreadable(source, spec.FieldError{Kind: spec.TooLong, Message: message})}, false
+		return []Object{unreadable(source, validation.FieldError{Kind: validation.TooLong, Message: message})}, false
 	}
 	j, v, bad := parse(doc)
 	if len(bad) > 0 {
@@ -152,7 +153,7 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 	d := newDecoder(opts, o)
 	fields, ok := v.(map[string]any)
 	if !ok {
-		d.add("", spec.Invalid, nil, "a manifest is an object with apiVersion, kind and metadata")
+		d.add("", validation.Invalid, nil, "a manifest is an object with apiVersion, kind and metadata")
 		return []Object{*o}, false
 	}
 	kind, _ := fields["kind"].(string)
@@ -179,14 +180,14 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 		item := &Object{Source: fmt.Sprintf("%s, item %d", source, i+1)}
 		d := decoder{opts: opts, object: item, counts: d.counts}
 		if fields, ok := items[i].(map[string]any); ok && len(raw.Raw) > MaxDocument {
-			d.add("", spec.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
+			d.add("", validation.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
 		} else if ok {
 			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // Kubernetes omits both fields in lists such as PodList
 				fields["kind"], fields["apiVersion"] = itemKind, list.APIVersion
 			}
 			d.decode(fields)
 		} else {
-			d.add("", spec.Invalid, nil, "an item is an object with apiVersion, kind and metadata")
+			d.add("", validation.Invalid, nil, "an item is an object with apiVersion, kind and metadata")
 		}
 		objects = append(objects, *item)
 	}
@@ -234,9 +235,9 @@ func (d *decoder) identify(fields map[string]any) bool {
 	text := func(name string) (string, bool) {
 		s, isString := fields[name].(string)
 		if value, _ := describe(fields[name]); !isString && fields[name] != nil {
-			d.add(name, spec.Invalid, value, "must be a string")
+			d.add(name, validation.Invalid, value, "must be a string")
 		} else if s == "" {
-			d.add(name, spec.Required, nil, "")
+			d.add(name, validation.Required, nil, "")
 		}
 		return s, s != ""
 	}
@@ -254,17 +255,17 @@ func (d *decoder) identify(fields map[string]any) bool {
 	}
 	switch {
 	case !ok && slices.Contains(unsupportedKinds, kind):
-		d.add("kind", spec.NotBuilt, kind, "")
+		d.add("kind", validation.NotBuilt, kind, "")
 	case !ok:
-		d.add("kind", spec.NotSupported, kind, supportedKinds())
+		d.add("kind", validation.NotSupported, kind, supportedKinds())
 	case version != want.version && (want.version != rbacV1 || version != rbacV1+"beta1"):
-		d.add("apiVersion", spec.NotSupported, version, fmt.Sprintf("supported values for a %s: %q", kind, want.version))
+		d.add("apiVersion", validation.NotSupported, version, fmt.Sprintf("supported values for a %s: %q", kind, want.version))
 		ok = false
 	case want.warning != "":
 		d.warn("kind", kind+" "+want.warning)
 		ok = false
 	case kind == "List":
-		d.add("kind", spec.NotBuilt, kind, "nested Lists")
+		d.add("kind", validation.NotBuilt, kind, "nested Lists")
 		ok = false
 	}
 	return ok
@@ -288,7 +289,7 @@ func (d *decoder) decode(fields map[string]any) {
 	d.dropAdmitted(fields)
 	j, err := json.Marshal(fields)
 	if err != nil {
-		d.add("", spec.Invalid, nil, err.Error())
+		d.add("", validation.Invalid, nil, err.Error())
 		return
 	}
 	form.decode(d, j, fields)

@@ -19,6 +19,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 const minimalPod = `
@@ -44,7 +45,7 @@ func decodeOne(t *testing.T, text string, opts Options) Object {
 	return objects[0]
 }
 
-func lines(problems []spec.FieldError) []string {
+func lines(problems []validation.FieldError) []string {
 	var out []string
 	for i := range problems {
 		out = append(out, problems[i].String())
@@ -355,7 +356,7 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 						return
 					}
 					seen++
-					convert := func(fill func(reflect.Value)) (any, []spec.FieldError) {
+					convert := func(fill func(reflect.Value)) (any, []validation.FieldError) {
 						v := reflect.New(c.schema)
 						fill(v.Elem())
 						e, ok := reflect.TypeAssert[*corev1.Endpoints](v) //nolint:staticcheck // deprecated, but manifests use it
@@ -393,7 +394,7 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 }
 
 // convertWithZeroLeaf converts an object whose tested field is zero. It calls fill first, so that the field's parent structs exist.
-func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []spec.FieldError), fill func(reflect.Value), root reflect.Type) any {
+func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []validation.FieldError), fill func(reflect.Value), root reflect.Type) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
 		zeroLeaves(v)
@@ -566,7 +567,7 @@ func TestValidationMatchesKubernetes(t *testing.T) {
 		for _, f := range kept.Findings {
 			want = append(want, f.Path+" "+f.Kind)
 		}
-		_, errs := spec.SplitWarnings(decodeOne(t, string(kept.Pod), Options{}).Errors)
+		_, errs := validation.SplitWarnings(decodeOne(t, string(kept.Pod), Options{}).Errors)
 		for _, f := range errs {
 			got = append(got, f.Path+" "+string(f.Kind))
 		}

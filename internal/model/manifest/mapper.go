@@ -7,7 +7,7 @@ import (
 	"maps"
 	"reflect"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // JSON is a JSON object. Its values are of any type that encoding/json can marshal.
@@ -63,7 +63,7 @@ func (m *Mapper) Field(name string, p any) (decoded bool) {
 			err = json.Unmarshal(text, p)
 		}
 		if err != nil {
-			m.fail(name, spec.Invalid, nil, err.Error())
+			m.fail(name, validation.Invalid, nil, err.Error())
 		}
 		return err == nil
 	}
@@ -172,7 +172,7 @@ func (m *Mapper) count(names ...string) (n int) {
 }
 
 // fail reports an error in a field, or in the whole object if name is empty. It does nothing when encoding.
-func (m *Mapper) fail(name string, kind spec.ErrorKind, value any, message string) {
+func (m *Mapper) fail(name string, kind validation.ErrorKind, value any, message string) {
 	if !m.encoding() {
 		m.decoder.add(join(m.path, name), kind, value, message)
 	}

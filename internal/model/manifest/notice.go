@@ -3,13 +3,14 @@ package manifest
 import (
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // NoticeForm converts notices. docs/maintenance.md describes the fields.
-var NoticeForm = RegisterOwn("Notice", mapNotice, withDefaults(spec.DefaultNotice, spec.ValidateNotice))
+var NoticeForm = RegisterOwn("Notice", mapNotice, withDefaults(check.DefaultNotice, check.ValidateNotice))
 
-func mapNotice(m *Mapper, n *spec.Notice) {
+func mapNotice(m *Mapper, n *check.Notice) {
 	m.Ignore("status")
 	m = m.Object("spec")
 	s := &n.Spec
@@ -30,14 +31,14 @@ func (m *Mapper) time(name string, t *time.Time) {
 	if m.Field(name, &text) {
 		parsed, err := time.Parse(time.RFC3339, text)
 		if err != nil {
-			m.fail(name, spec.Invalid, text, "must be a time such as 2030-01-31T22:00:00+01:00")
+			m.fail(name, validation.Invalid, text, "must be a time such as 2030-01-31T22:00:00+01:00")
 		}
 		*t = parsed.UTC()
 	}
 }
 
 // EncodeNotice returns the manifest of a notice with its status.
-func EncodeNotice(n *spec.Notice, s *spec.NoticeStatus) JSON {
+func EncodeNotice(n *check.Notice, s *check.NoticeStatus) JSON {
 	return WithOptional(NoticeForm.Encode(n), JSON{"status": WithOptional(
 		JSON{"active": s.Active, "checks": s.Checks}, JSON{"startTime": timestamp(s.StartTime), "endTime": timestamp(s.EndTime)},
 	)})

@@ -14,7 +14,7 @@ import (
 	goyaml "go.yaml.in/yaml/v2"
 	kjson "sigs.k8s.io/json"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // cutJSON splits off the first object of a stream of JSON objects. If the text is not such a stream, it returns the whole text as
@@ -69,9 +69,9 @@ func invalidUTF8Offset(data []byte) int {
 
 // parse returns a document both as normalized JSON text and as a parsed value. It tries JSON before YAML if the document starts
 // with a brace or bracket, because YAML rejects some JSON escapes.
-func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
-	invalid := func(message string) []spec.FieldError {
-		return []spec.FieldError{{Kind: spec.Invalid, Message: message}}
+func parse(doc []byte) (j []byte, v any, bad []validation.FieldError) {
+	invalid := func(message string) []validation.FieldError {
+		return []validation.FieldError{{Kind: validation.Invalid, Message: message}}
 	}
 	var notJSON string
 	if text := bytes.TrimSpace(withoutSeparator(doc)); len(text) > 0 && (text[0] == '{' || text[0] == '[') {
@@ -84,7 +84,7 @@ func parse(doc []byte) (j []byte, v any, bad []spec.FieldError) {
 			return nil, nil, invalid(`a string has one half of a surrogate pair, such as \ud83d without \ude00 after it`)
 		case len(duplicates) > 0:
 			for _, err := range duplicates {
-				bad = append(bad, spec.FieldError{Kind: spec.Invalid, Message: err.Error()})
+				bad = append(bad, validation.FieldError{Kind: validation.Invalid, Message: err.Error()})
 			}
 			return nil, nil, bad
 		default:

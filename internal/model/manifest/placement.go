@@ -4,6 +4,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 const (
@@ -80,6 +81,6 @@ func mapPodTerm(m *Mapper, t *spec.PodTerm) {
 	// muster supports only an empty namespaceSelector, because its namespaces have no labels. Any other selector is always an
 	// error: if it were ignored, the wrong pods would match.
 	if len(namespaces.MatchLabels)+len(namespaces.MatchExpressions) > 0 {
-		m.fail("namespaceSelector", spec.NotBuilt, nil, "only an empty selector, which selects all namespaces, is supported")
+		m.fail("namespaceSelector", validation.NotBuilt, nil, "only an empty selector, which selects all namespaces, is supported")
 	}
 }

@@ -1,6 +1,9 @@
 package manifest
 
-import "github.com/musterhq/muster/internal/model/spec"
+import (
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
+)
 
 func mapPod(m *Mapper, p *spec.Pod) {
 	if p.Spec == nil { // decoding begins with the zero value
@@ -28,7 +31,7 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("nodeName", &s.NodeName)
 	// Reject an explicit zero here, because validation takes zero for an unset field.
 	if m.seconds("activeDeadlineSeconds", &s.ActiveDeadline) && m.object["activeDeadlineSeconds"] == int64(0) {
-		m.fail("activeDeadlineSeconds", spec.Invalid, 0, spec.DeadlineRange)
+		m.fail("activeDeadlineSeconds", validation.Invalid, 0, spec.DeadlineRange)
 	}
 	m.Field("shareProcessNamespace", &s.ShareProcessNamespace)
 	m.Field("dnsPolicy", &s.DNSPolicy)
@@ -93,6 +96,6 @@ func mapPodSecurity(m *Mapper, s *spec.PodSecurity) {
 func mapSeccomp(m *Mapper, profileType *string) {
 	m.Object("seccompProfile").Field("type", profileType)
 	if m.has("seccompProfile") && *profileType == "" {
-		m.fail("seccompProfile.type", spec.Required, nil, "type is required when seccompProfile is set")
+		m.fail("seccompProfile.type", validation.Required, nil, "type is required when seccompProfile is set")
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func mapService(m *Mapper, s *spec.Service) {
@@ -27,7 +28,7 @@ func mapServiceSpec(m *Mapper, s *spec.ServiceSpec) {
 	m.Field("sessionAffinity", &s.Affinity)
 	affinity := m.Object("sessionAffinityConfig").Object("clientIP")
 	if affinity.Field("timeoutSeconds", &s.AffinitySeconds) && s.AffinitySeconds == 0 && s.Affinity == spec.AffinityClientIP {
-		affinity.fail("timeoutSeconds", spec.Invalid, 0, "must be greater than 0")
+		affinity.fail("timeoutSeconds", validation.Invalid, 0, "must be greater than 0")
 	}
 	m.Field("clusterIP", &s.ClusterIP)
 	var clusterIPs []string
@@ -35,7 +36,7 @@ func mapServiceSpec(m *Mapper, s *spec.ServiceSpec) {
 	for i, ip := range clusterIPs {
 		s.ClusterIP = cmp.Or(s.ClusterIP, ip)
 		if i > 0 || ip != s.ClusterIP {
-			m.fail(fmt.Sprintf("clusterIPs[%d]", i), spec.Invalid, ip, "must be the only address and equal clusterIP")
+			m.fail(fmt.Sprintf("clusterIPs[%d]", i), validation.Invalid, ip, "must be the only address and equal clusterIP")
 		}
 	}
 	if s.ClusterIP != "" {

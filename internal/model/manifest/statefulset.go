@@ -8,6 +8,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func mapStatefulSet(m *Mapper, set *spec.StatefulSet) {
@@ -67,7 +68,7 @@ func mapClaimSpec(m *Mapper, s *spec.PersistentVolumeClaimSpec) {
 		if name == "storage" {
 			s.StorageBytes = m.amount("requests.storage", requests[name], 0, spec.MaxStorageBytes)
 		} else {
-			m.fail("requests", spec.NotSupported, name, `supported values: "storage"`)
+			m.fail("requests", validation.NotSupported, name, `supported values: "storage"`)
 		}
 	}
 }

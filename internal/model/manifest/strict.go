@@ -15,7 +15,7 @@ import (
 
 	kjson "sigs.k8s.io/json"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // unmarshalStrict unmarshals the JSON text j into target. v must be the parsed form of j. Each unknown field or wrong type is
@@ -27,13 +27,13 @@ func (d *decoder) unmarshalStrict(j []byte, v map[string]any, target any) bool {
 	}
 	strict, err := kjson.UnmarshalStrict(j, target)
 	if err != nil {
-		d.add("", spec.Invalid, nil, err.Error())
+		d.add("", validation.Invalid, nil, err.Error())
 		return false
 	}
 	// The messages of checkType are clearer than those of the JSON decoder. Report the decoder's errors only if checkType found no error.
 	if *d.counts == before {
 		for _, err := range strict {
-			d.add("", spec.Invalid, nil, err.Error())
+			d.add("", validation.Invalid, nil, err.Error())
 		}
 	}
 	return true
@@ -62,7 +62,7 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 		if want == "a string" && value != nil {
 			message += ": put it in quotes"
 		}
-		d.add(path, spec.Invalid, value, message)
+		d.add(path, validation.Invalid, value, message)
 		return false
 	}
 	if reflect.PointerTo(t).Implements(unmarshaler) {
@@ -75,7 +75,7 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 		}
 		if err != nil {
 			value, _ := describe(v)
-			d.add(path, spec.Invalid, value, unmarshalError(t, err))
+			d.add(path, validation.Invalid, value, unmarshalError(t, err))
 		}
 		return err == nil
 	}
@@ -141,7 +141,7 @@ func (d *decoder) checkBase64(path string, v any) bool {
 		is = err == nil
 	}
 	if !is {
-		d.add(path, spec.Invalid, nil, "must be base64; plain text goes into stringData")
+		d.add(path, validation.Invalid, nil, "must be base64; plain text goes into stringData")
 	}
 	return is
 }
@@ -227,7 +227,7 @@ func (d *decoder) reportUnknown(path, name string, known map[string]reflect.Type
 	if near := closestName(name, slices.Sorted(maps.Keys(known))); near != "" {
 		message += fmt.Sprintf("; did you mean %s?", near)
 	}
-	d.add(path, spec.Invalid, nil, message)
+	d.add(path, validation.Invalid, nil, message)
 }
 
 // closestName returns the known name that the user probably meant, or "" if none is similar.

@@ -13,6 +13,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // This file maps the values that several kinds share: metadata, selectors, durations, ports and quantities.
@@ -72,7 +73,7 @@ func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 		return false
 	}
 	if n < math.MinInt32 || n > math.MaxInt32 {
-		m.fail(name, spec.Invalid, n, fmt.Sprintf("must be between 0 and %d", math.MaxInt32))
+		m.fail(name, validation.Invalid, n, fmt.Sprintf("must be between 0 and %d", math.MaxInt32))
 		n = 0
 	}
 	*d = time.Duration(n) * time.Second
@@ -93,7 +94,7 @@ func (m *Mapper) choice(name string, p *bool, yes, no string) {
 	if text := ""; m.Field(name, &text) {
 		*p = text == yes
 		if !*p && text != no {
-			m.fail(name, spec.NotSupported, text, fmt.Sprintf("supported values: %q, %q", no, yes))
+			m.fail(name, validation.NotSupported, text, fmt.Sprintf("supported values: %q, %q", no, yes))
 		}
 	} else if *p {
 		m.emit(JSON{name: yes})
@@ -124,7 +125,7 @@ func (m *Mapper) intOrPercent(name string, p **spec.IntOrPercent) {
 	if v.Type == intstr.String {
 		var err error
 		if **p, err = spec.ParsePercent(v.StrVal); err != nil {
-			m.fail(name, spec.Invalid, v.StrVal, err.Error())
+			m.fail(name, validation.Invalid, v.StrVal, err.Error())
 		}
 	}
 }
@@ -140,10 +141,10 @@ const (
 func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, limit int64) int64 {
 	switch {
 	case q.Sign() < 0:
-		m.fail(name, spec.Invalid, q.String(), "must be greater than or equal to 0")
+		m.fail(name, validation.Invalid, q.String(), "must be greater than or equal to 0")
 		return 0
 	case q.Cmp(*resource.NewScaledQuantity(limit, scale)) > 0:
-		m.fail(name, spec.Invalid, q.String(), "must be at most "+resource.NewScaledQuantity(limit, scale).String())
+		m.fail(name, validation.Invalid, q.String(), "must be at most "+resource.NewScaledQuantity(limit, scale).String())
 		return 0
 	}
 	n := q.ScaledValue(scale)

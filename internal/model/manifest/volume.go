@@ -7,6 +7,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func mapMount(m *Mapper, v *spec.Mount) {
@@ -22,7 +23,7 @@ func mapVolume(m *Mapper, v *spec.Volume) {
 	sources := []string{"emptyDir", "hostPath", "secret", "persistentVolumeClaim", "downwardAPI", "configMap", "projected"}
 	for i, source := range sources {
 		if m.has(source) && m.count(sources[:i]...) > 0 {
-			m.fail(source, spec.Forbidden, nil, "may not specify more than 1 volume type")
+			m.fail(source, validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
 	}
 	m.Object("hostPath").Field("path", &v.HostPath)
@@ -48,7 +49,7 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 	if medium := ""; m.Field("medium", &medium) {
 		e.Memory = medium == "Memory"
 		if !e.Memory {
-			m.fail("medium", spec.NotSupported, medium, `supported values: "", "Memory"`)
+			m.fail("medium", validation.NotSupported, medium, `supported values: "", "Memory"`)
 		}
 	}
 	if e.Memory {
@@ -59,7 +60,7 @@ func mapEmptyDir(m *Mapper, e *spec.EmptyDir) {
 	case !m.Field("sizeLimit", &limit):
 		m.emit(nonEmpty(JSON{"sizeLimit": m.quantity(e.SizeLimit, 0)}))
 	case limit.Sign() < 0:
-		m.fail("sizeLimit", spec.Forbidden, nil, "SizeLimit field must be a valid resource quantity")
+		m.fail("sizeLimit", validation.Forbidden, nil, "SizeLimit field must be a valid resource quantity")
 	default:
 		e.SizeLimit = m.amount("sizeLimit", limit, 0, maxMemory)
 	}
@@ -102,7 +103,7 @@ func mapProjection(m *Mapper, s *spec.FileSource) {
 		mapFileSource(m, s, "name")
 	}
 	if m.count(kinds...) > 1 {
-		m.fail("", spec.Forbidden, nil, "may not specify more than 1 volume type per source")
+		m.fail("", validation.Forbidden, nil, "may not specify more than 1 volume type per source")
 	}
 }
 

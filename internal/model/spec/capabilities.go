@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // capabilityNames lists the Linux capabilities without the CAP_ prefix, indexed by their numbers in linux/capability.h.
@@ -51,10 +53,10 @@ func EffectiveCapabilities(add, drop []string) CapabilitySet {
 }
 
 func (c *checker) capabilities(at string, names []string) {
-	c.atMost(at, len(names), 2*len(capabilityNames))
+	c.AtMost(at, len(names), 2*len(capabilityNames))
 	for i, name := range names {
 		if name != allCapabilities && !slices.Contains(capabilityNames, name) {
-			c.add(fmt.Sprintf("%s[%d]", at, i), NotSupported, name,
+			c.Add(fmt.Sprintf("%s[%d]", at, i), validation.NotSupported, name,
 				`must be "ALL" or the name of a capability without CAP_, such as "`+strings.Join(capabilityNames[10:14], `", "`)+`"`)
 		}
 	}

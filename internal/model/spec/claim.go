@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // PersistentVolumeClaim requests a directory that outlives pods.
@@ -139,45 +141,45 @@ func defaultClaimSpec(s *PersistentVolumeClaimSpec) {
 }
 
 // ValidateClaim validates a claim after defaulting.
-func ValidateClaim(claim *PersistentVolumeClaim) []FieldError {
+func ValidateClaim(claim *PersistentVolumeClaim) []validation.FieldError {
 	c := &checker{}
 	c.meta(&claim.Meta, true)
 	c.claimSpec("spec", &claim.Spec)
-	return c.errs
+	return c.List
 }
 
 func (c *checker) claimSpec(at string, s *PersistentVolumeClaimSpec) {
-	c.oneOf(at+".storageClassName", s.StorageClassName, StorageLocal, StorageShared)
+	c.OneOf(at+".storageClassName", s.StorageClassName, StorageLocal, StorageShared)
 	modes := slices.Compact(slices.Sorted(slices.Values(s.AccessModes)))
 	switch {
 	case len(modes) == 0:
-		c.add(at+".accessModes", Required, nil, "at least 1 access mode is required")
+		c.Add(at+".accessModes", validation.Required, nil, "at least 1 access mode is required")
 	case len(modes) > 1 && slices.Contains(modes, ReadWriteOncePod):
-		c.add(at+".accessModes", Forbidden, nil, "may not use ReadWriteOncePod with other access modes")
+		c.Add(at+".accessModes", validation.Forbidden, nil, "may not use ReadWriteOncePod with other access modes")
 	}
 	for _, mode := range modes {
-		c.oneOf(at+".accessModes", string(mode), string(ReadOnlyMany), string(ReadWriteMany), string(ReadWriteOnce), string(ReadWriteOncePod))
+		c.OneOf(at+".accessModes", string(mode), string(ReadOnlyMany), string(ReadWriteMany), string(ReadWriteOnce), string(ReadWriteOncePod))
 	}
 	if s.ManyNodes() && s.StorageClassName == StorageLocal {
-		c.add(at+".accessModes", Forbidden, nil, `the storage class "local" is on one node: use ReadWriteOnce, or the class "shared"`)
+		c.Add(at+".accessModes", validation.Forbidden, nil, `the storage class "local" is on one node: use ReadWriteOnce, or the class "shared"`)
 	}
 	if s.StorageBytes == 0 {
-		c.add(at+".resources[storage]", Required, nil, "")
+		c.Add(at+".resources[storage]", validation.Required, nil, "")
 	} else if s.StorageBytes < 0 || s.StorageBytes > MaxStorageBytes {
-		c.add(at+".resources[storage]", Invalid, s.StorageBytes, "must be greater than zero, and at most 1Pi")
+		c.Add(at+".resources[storage]", validation.Invalid, s.StorageBytes, "must be greater than zero, and at most 1Pi")
 	}
 }
 
 // ValidateClaimUpdate allows only a larger size. Its errors are not marked as Immutable, or "apply --replace" would delete the data.
-func ValidateClaimUpdate(old, claim *PersistentVolumeClaim) []FieldError {
+func ValidateClaimUpdate(old, claim *PersistentVolumeClaim) []validation.FieldError {
 	c := &checker{}
 	if !slices.Equal(old.Spec.AccessModes, claim.Spec.AccessModes) || old.Spec.StorageClassName != claim.Spec.StorageClassName {
-		c.add("spec", Forbidden, nil, "spec is immutable after creation except resources.requests")
+		c.Add("spec", validation.Forbidden, nil, "spec is immutable after creation except resources.requests")
 	}
 	if claim.Spec.StorageBytes < old.Spec.StorageBytes {
-		c.add("spec.resources.requests.storage", Forbidden, nil, "field can not be less than previous value")
+		c.Add("spec.resources.requests.storage", validation.Forbidden, nil, "field can not be less than previous value")
 	}
-	return c.errs
+	return c.List
 }
 
 // Quantity formats a number of bytes in the shortest exact form of a Kubernetes quantity, such as "8Gi" or "10G".

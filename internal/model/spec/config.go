@@ -8,6 +8,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // The kinds of objects that provide environment variables and files to pods.
@@ -82,7 +84,7 @@ func DefaultSecret(s *Secret) {
 }
 
 // ValidateConfigMap validates a ConfigMap after defaulting.
-func ValidateConfigMap(m *ConfigMap) []FieldError {
+func ValidateConfigMap(m *ConfigMap) []validation.FieldError {
 	c := &checker{}
 	c.meta(&m.Meta, true)
 	size := 0
@@ -90,21 +92,21 @@ func ValidateConfigMap(m *ConfigMap) []FieldError {
 		c.configKey("data", k)
 		size += len(k) + len(m.Data[k])
 		if _, twice := m.Binary[k]; twice {
-			c.add("binaryData["+k+"]", Invalid, k, "duplicate of key present in data")
+			c.Add("binaryData["+k+"]", validation.Invalid, k, "duplicate of key present in data")
 		}
 	}
 	size += c.configValues("binaryData", m.Binary)
 	c.configSize(size)
-	return c.errs
+	return c.List
 }
 
 // ValidateSecret validates a Secret after defaulting.
-func ValidateSecret(s *Secret) []FieldError {
+func ValidateSecret(s *Secret) []validation.FieldError {
 	c := &checker{}
 	c.meta(&s.Meta, true)
 	c.configSize(c.configValues("data", s.Data))
 	if len(s.Type) > 253 {
-		c.add("type", TooLong, len(s.Type), "at most 253 characters")
+		c.Add("type", validation.TooLong, len(s.Type), "at most 253 characters")
 	}
 	for kind, keys := range map[string][]string{
 		"kubernetes.io/dockerconfigjson": {".dockerconfigjson"}, "kubernetes.io/dockercfg": {".dockercfg"},
@@ -112,17 +114,17 @@ func ValidateSecret(s *Secret) []FieldError {
 	} {
 		for _, k := range keys {
 			if _, has := s.Data[k]; s.Type == kind && !has {
-				c.add("data["+k+"]", Required, nil, "")
+				c.Add("data["+k+"]", validation.Required, nil, "")
 			}
 		}
 	}
 	for _, format := range []string{"dockerconfigjson", "dockercfg"} {
 		data, has := s.Data["."+format]
 		if has && s.Type == "kubernetes.io/"+format && json.Unmarshal(data, new(map[string]json.RawMessage)) != nil {
-			c.add("data[."+format+"]", Invalid, nil, "must be a JSON object")
+			c.Add("data[."+format+"]", validation.Invalid, nil, "must be a JSON object")
 		}
 	}
-	return c.errs
+	return c.List
 }
 
 // configValues validates the keys of a map and returns the total size of its keys and values.
@@ -136,48 +138,48 @@ func (c *checker) configValues(at string, values map[string][]byte) (size int) {
 
 func (c *checker) configSize(size int) {
 	if size > maxConfigBytes {
-		c.add("", TooLong, size, fmt.Sprintf("at most %d bytes of keys and values", maxConfigBytes))
+		c.Add("", validation.TooLong, size, fmt.Sprintf("at most %d bytes of keys and values", maxConfigBytes))
 	}
 }
 
 func (c *checker) configKey(at, key string) {
-	c.syntax(at+"["+key+"]", key, checkConfigKey)
+	c.Syntax(at+"["+key+"]", key, CheckConfigKey)
 }
 
-// checkConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
-func checkConfigKey(s string) string {
+// CheckConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
+func CheckConfigKey(s string) string {
 	switch {
 	case len(s) > 253:
 		return "must be no more than 253 characters"
 	case s == "" || s == "." || strings.HasPrefix(s, ".."):
 		return "a key must not be empty, '.' or begin with '..'"
-	case !hasOnlyKeyCharacters(s):
+	case !validation.HasOnlyKeyCharacters(s):
 		return "a key must consist of alphanumeric characters, '-', '_' or '.'"
 	}
 	return ""
 }
 
 // ValidateConfigMapUpdate rejects changes to an immutable ConfigMap.
-func ValidateConfigMapUpdate(old, m *ConfigMap) []FieldError {
+func ValidateConfigMapUpdate(old, m *ConfigMap) []validation.FieldError {
 	return immutable(old.Immutable, m.Immutable, sameBytes(old.Values(), m.Values()))
 }
 
 // ValidateSecretUpdate rejects changes to a Secret's type and to an immutable Secret.
-func ValidateSecretUpdate(old, s *Secret) []FieldError {
+func ValidateSecretUpdate(old, s *Secret) []validation.FieldError {
 	found := immutable(old.Immutable, s.Immutable, sameBytes(old.Data, s.Data))
 	if old.Type != s.Type {
-		found = append(found, FieldError{Path: "type", Kind: Invalid, Value: s.Type, Message: "field is immutable", Immutable: true})
+		found = append(found, validation.FieldError{Path: "type", Kind: validation.Invalid, Value: s.Type, Message: "field is immutable", Immutable: true})
 	}
 	return found
 }
 
-func immutable(was, is, same bool) (found []FieldError) {
+func immutable(was, is, same bool) (found []validation.FieldError) {
 	const why = "field is immutable when `immutable` is set"
 	if was && !is {
-		found = append(found, FieldError{Path: "immutable", Kind: Forbidden, Message: why, Immutable: true})
+		found = append(found, validation.FieldError{Path: "immutable", Kind: validation.Forbidden, Message: why, Immutable: true})
 	}
 	if was && !same {
-		found = append(found, FieldError{Path: "data", Kind: Forbidden, Message: why, Immutable: true})
+		found = append(found, validation.FieldError{Path: "data", Kind: validation.Forbidden, Message: why, Immutable: true})
 	}
 	return found
 }
@@ -298,7 +300,7 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if checkSubdomain(name) == "" { // skip invalid names, which a pod may list here, as in Kubernetes
+		if validation.CheckSubdomain(name) == "" { // skip invalid names, which a pod may list here, as in Kubernetes
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}
@@ -333,14 +335,14 @@ func refName(kind string) string {
 }
 
 func (c *checker) envFrom(at string, e *EnvFrom) {
-	if why := checkEnvName(e.Prefix); e.Prefix != "" && why != "" {
-		c.add(at+".prefix", Invalid, e.Prefix, why)
+	if why := validation.CheckEnvName(e.Prefix); e.Prefix != "" && why != "" {
+		c.Add(at+".prefix", validation.Invalid, e.Prefix, why)
 	}
 	switch e.Kind {
 	case KindConfigMap, KindSecret:
-		c.requiredSyntax(at+"."+refName(e.Kind)+"Ref.name", e.Name, checkSubdomain)
+		c.RequiredSyntax(at+"."+refName(e.Kind)+"Ref.name", e.Name, validation.CheckSubdomain)
 	default:
-		c.add(at, Invalid, nil, "must specify one of: `configMapRef` or `secretRef`")
+		c.Add(at, validation.Invalid, nil, "must specify one of: `configMapRef` or `secretRef`")
 	}
 }
 
@@ -348,12 +350,12 @@ func (c *checker) keyRef(at string, r *KeyRef) {
 	switch r.Kind {
 	case KindConfigMap, KindSecret:
 	default:
-		c.add(at, Invalid, r.Kind, "must refer to a ConfigMap or a Secret")
+		c.Add(at, validation.Invalid, r.Kind, "must refer to a ConfigMap or a Secret")
 		return
 	}
 	at += "." + refName(r.Kind) + "KeyRef"
-	c.syntax(at+".name", r.Name, checkSubdomain)
-	c.requiredSyntax(at+".key", r.Key, checkConfigKey)
+	c.Syntax(at+".name", r.Name, validation.CheckSubdomain)
+	c.RequiredSyntax(at+".key", r.Key, CheckConfigKey)
 }
 
 // resourceRef validates a resourceFieldRef. The container name is optional in an environment variable, but required in a volume.
@@ -365,14 +367,14 @@ func (c *checker) resourceRef(at string, r *ResourceRef, inContainer bool) {
 	}
 	switch {
 	case r.Container == "" && !inContainer:
-		c.add(at+".containerName", Required, nil, "")
+		c.Add(at+".containerName", validation.Required, nil, "")
 	case r.Resource == "":
-		c.add(at+".resource", Required, nil, "")
+		c.Add(at+".resource", validation.Required, nil, "")
 	case validDivisors == nil:
-		c.add(at+".resource", NotSupported, r.Resource, `must be "limits." or "requests.", followed by cpu, memory or ephemeral-storage`)
+		c.Add(at+".resource", validation.NotSupported, r.Resource, `must be "limits." or "requests.", followed by cpu, memory or ephemeral-storage`)
 	}
 	if validDivisors != nil && r.DivisorMilli != 0 && !slices.Contains(validDivisors, r.DivisorMilli) {
-		c.add(at+".divisor", Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory and storage")
+		c.Add(at+".divisor", validation.Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory and storage")
 	}
 }
 
@@ -387,7 +389,7 @@ var divisors = func() map[string][]int64 {
 
 func (c *checker) mode(at string, mode int32) {
 	if mode < 0 || mode > 0o777 {
-		c.add(at, Invalid, mode, "must be a number between 0 and 0777 (octal), both inclusive")
+		c.Add(at, validation.Invalid, mode, "must be a number between 0 and 0777 (octal), both inclusive")
 	}
 }
 
@@ -396,14 +398,14 @@ func (c *checker) files(at string, f *Files) {
 	c.mode(at+".defaultMode", f.DefaultMode)
 	switch f.Kind {
 	case FilesProjected:
-		c.atMost(at+".sources", len(f.Sources), maxFileSources)
+		c.AtMost(at+".sources", len(f.Sources), maxFileSources)
 	case FilesConfigMap, FilesSecret, FilesDownwardAPI:
 		if len(f.Sources) != 1 || f.Sources[0].Kind != f.Kind {
-			c.add(at, Invalid, nil, "must have exactly one source, of the same kind as the volume")
+			c.Add(at, validation.Invalid, nil, "must have exactly one source, of the same kind as the volume")
 			return
 		}
 	default:
-		c.add(at, Invalid, f.Kind, "unknown volume kind")
+		c.Add(at, validation.Invalid, f.Kind, "unknown volume kind")
 		return
 	}
 	paths := map[string]bool{}
@@ -424,45 +426,45 @@ func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bo
 		if kind == FilesSecret {
 			name = ".secretName"
 		}
-		c.requiredSyntax(at+name, s.Name, checkSubdomain)
+		c.RequiredSyntax(at+name, s.Name, validation.CheckSubdomain)
 	case FilesConfigMap:
-		c.requiredSyntax(at+".name", s.Name, checkSubdomain)
+		c.RequiredSyntax(at+".name", s.Name, validation.CheckSubdomain)
 	case FilesDownwardAPI:
 	default:
-		c.add(at, Invalid, s.Kind, "unknown source kind")
+		c.Add(at, validation.Invalid, s.Kind, "unknown source kind")
 		return
 	}
-	c.atMost(at+".items", len(s.Items), maxFileItems)
+	c.AtMost(at+".items", len(s.Items), maxFileItems)
 	for i := range s.Items {
 		item := &s.Items[i]
 		at := fmt.Sprintf("%s.items[%d]", at, i)
 		switch {
 		case item.Path == "":
-			c.add(at+".path", Required, nil, "")
+			c.Add(at+".path", validation.Required, nil, "")
 		case path.IsAbs(item.Path):
-			c.add(at+".path", Invalid, item.Path, "must be a relative path")
+			c.Add(at+".path", validation.Invalid, item.Path, "must be a relative path")
 		case slices.Contains(strings.Split(item.Path, "/"), ".."):
-			c.add(at+".path", Invalid, item.Path, "must not contain '..'")
+			c.Add(at+".path", validation.Invalid, item.Path, "must not contain '..'")
 		case strings.HasPrefix(item.Path, ".."):
-			c.add(at+".path", Invalid, item.Path, "must not start with '..'")
+			c.Add(at+".path", validation.Invalid, item.Path, "must not start with '..'")
 		case paths[path.Clean(item.Path)]:
-			c.add(at+".path", Invalid, item.Path, "conflicting duplicate paths")
+			c.Add(at+".path", validation.Invalid, item.Path, "conflicting duplicate paths")
 		}
 		paths[path.Clean(item.Path)] = true
 		if item.Mode != nil {
 			c.mode(at+".mode", *item.Mode)
 		}
 		if s.Kind != FilesDownwardAPI {
-			c.requiredSyntax(at+".key", item.Key, checkConfigKey)
+			c.RequiredSyntax(at+".key", item.Key, CheckConfigKey)
 			continue
 		}
 		switch {
 		case item.FieldPath != "" && item.Resource != nil:
-			c.add(at, Invalid, nil, "fieldRef and resourceFieldRef can not be specified simultaneously")
+			c.Add(at, validation.Invalid, nil, "fieldRef and resourceFieldRef can not be specified simultaneously")
 		case item.Resource != nil:
 			c.resourceRef(at, item.Resource, false)
 		case item.FieldPath == "":
-			c.add(at, Required, nil, "one of fieldRef and resourceFieldRef is required")
+			c.Add(at, validation.Required, nil, "one of fieldRef and resourceFieldRef is required")
 		default:
 			c.fieldPath(at+".fieldRef", item.FieldPath, []string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels",
 				"metadata.annotations"},

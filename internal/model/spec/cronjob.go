@@ -2,16 +2,12 @@ package spec
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
-	"regexp"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
-	"github.com/robfig/cron/v3"
+	"github.com/musterhq/muster/internal/model/schedule"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // CronJob creates Jobs on a schedule.
@@ -99,115 +95,13 @@ func (j *CronJob) NewJob(name string) *Job {
 	return job
 }
 
-// Timetable returns a function that finds the first time of the schedule after t. That time is zero if there is none within five years,
-// or if the spec is invalid.
-//
-// A schedule with a fixed hour and minute is due when the clock first reaches or passes its time, so it runs once when the clocks change.
+// Timetable returns a function that finds the first time of the schedule after t; see schedule.Timetable.
 func (s *CronJobSpec) Timetable() func(t time.Time) time.Time {
-	schedule, err := s.parse()
-	zone, zoneErr := time.LoadLocation(s.TimeZone)
-	if err != nil || zoneErr != nil {
-		return func(time.Time) time.Time { return time.Time{} }
-	}
-	if strings.HasPrefix(s.Schedule, "@every") {
-		return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
-	}
-	if intervalSchedule.MatchString(s.Schedule) {
-		return func(t time.Time) time.Time { return nextReading(schedule, t.Add(time.Second).In(zone)) }
-	}
-	return func(t time.Time) time.Time {
-		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero(); clock = schedule.Next(clock) {
-			if at := firstReach(clock, zone); at.After(t) {
-				return at.In(zone)
-			}
-		}
-		return time.Time{}
-	}
-}
-
-// readClock returns what the clock of a zone shows at t. The reading is written as UTC, in which each one exists once.
-func readClock(t time.Time, zone *time.Location) time.Time {
-	_, east := t.In(zone).Zone()
-	return t.UTC().Add(time.Duration(east) * time.Second)
-}
-
-// firstReach returns when the clock of a zone first reaches or passes a reading.
-func firstReach(clock time.Time, zone *time.Location) time.Time {
-	offset := func(t time.Time) time.Duration { return readClock(t, zone).Sub(t) }
-	at := clock.Add(-max(offset(clock.Add(-Day)), offset(clock.Add(Day))))
-	for readClock(at, zone).Before(clock) {
-		at = at.Add(time.Minute)
-	}
-	return at
-}
-
-// nextReading returns the first time, from the second of t on, at which the clock of t's zone matches the schedule. It searches each
-// period between two changes of the clock on its own, because the library errs after a change that is not by one hour.
-func nextReading(schedule cron.Schedule, t time.Time) time.Time {
-	for {
-		next := schedule.Next(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
-		_, change := t.ZoneBounds()
-		if !change.IsZero() && !change.After(t) { // ZoneBounds does this on the last day of a leap year
-			change = t.Add(time.Hour)
-		}
-		if change.IsZero() || next.Before(change) { // also if next is zero
-			return next.In(t.Location())
-		}
-		t = change
-	}
-}
-
-var (
-	// intervalSchedule matches the schedules whose minute or hour is not fixed.
-	intervalSchedule = regexp.MustCompile(`^@hourly|^\s*(\S+\s+)?\S*[*?]`)
-	// untilSeven matches the weekday 7, or a range that ends with it. The groups are the first day and the step.
-	untilSeven = regexp.MustCompile(`^(?:0?(\w+)-)?0?7(?:/(\d\d?))?$`)
-)
-
-// replaceWeekdaySeven rewrites a schedule for the parser, which knows Sunday only as 0.
-func replaceWeekdaySeven(schedule string) string {
-	fields := strings.Fields(schedule)
-	if len(fields) != 5 {
-		return schedule
-	}
-	names := strings.Fields("0 1 2 3 4 5 6 7 sun mon tue wed thu fri sat")
-	parts := strings.Split(fields[4], ",")
-	for i, part := range parts {
-		match := untilSeven.FindStringSubmatch(strings.ToLower(part))
-		if match == nil {
-			continue
-		}
-		first := slices.Index(names, cmp.Or(match[1], "7")) % 8
-		step, _ := strconv.Atoi(cmp.Or(match[2], "1"))
-		if first < 0 || step == 0 {
-			continue // the parser refuses it
-		}
-		parts[i] = names[first%7]
-		for day := first + step; day <= 7; day += step {
-			parts[i] += "," + names[day%7]
-		}
-	}
-	fields[4] = strings.Join(parts, ",")
-	return strings.Join(fields, " ")
-}
-
-// parse uses the same library as Kubernetes.
-func (s *CronJobSpec) parse() (cron.Schedule, error) {
-	if strings.Contains(s.Schedule, "TZ") {
-		return nil, errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
-	}
-	schedule, err := cron.ParseStandard(replaceWeekdaySeven(s.Schedule))
-	if every, ok := schedule.(cron.ConstantDelaySchedule); ok && every.Delay < time.Minute {
-		return nil, errors.New("must not run more often than once a minute") // a Job is named after its minute
-	}
-	if f, ok := schedule.(*cron.SpecSchedule); ok && min(f.Minute, f.Hour, f.Dom, f.Month, f.Dow) == 0 {
-		return nil, errors.New("a field has no value")
-	}
-	return schedule, err
+	return schedule.Timetable(s.Schedule, s.TimeZone)
 }
 
 // DefaultCronJob is like DefaultPod, for a CronJob and its pod template.
-func DefaultCronJob(j *CronJob) []FieldError {
+func DefaultCronJob(j *CronJob) []validation.FieldError {
 	j.Namespace = cmp.Or(j.Namespace, "default")
 	s := &j.Spec
 	s.ConcurrencyPolicy = cmp.Or(s.ConcurrencyPolicy, AllowConcurrent)
@@ -217,56 +111,36 @@ func DefaultCronJob(j *CronJob) []FieldError {
 }
 
 // ValidateCronJob validates a CronJob after defaulting.
-func ValidateCronJob(j *CronJob, opts Options) []FieldError {
+func ValidateCronJob(j *CronJob, opts Options) []validation.FieldError {
 	c := jobChecker{&checker{opts: opts}}
 	s := &j.Spec
 	c.meta(&j.Meta, true)
 	if len(j.Name) > maxCronJobName {
-		c.add("metadata.name", Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
+		c.Add("metadata.name", validation.Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
 	}
 	c.jobSpec("spec.jobTemplate.spec", &j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)
 	c.labels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)
 	c.annotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)
-	validateSchedule(c.checker, s, "no Job will run")
-	c.oneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
+	schedule.Validate(&c.List, s.Schedule, s.TimeZone, "no Job will run")
+	c.OneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
 		string(AllowConcurrent), string(ForbidConcurrent), string(ReplaceConcurrent))
 	c.optionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)
 	c.optionalCount("spec.successfulJobsHistoryLimit", s.SuccessfulJobsHistoryLimit)
 	c.optionalCount("spec.failedJobsHistoryLimit", s.FailedJobsHistoryLimit)
 	if isZero(s.StartingDeadline) {
-		c.warn("spec.startingDeadlineSeconds", "with 0, each run is too late, so no Job will run")
+		c.Warn("spec.startingDeadlineSeconds", "with 0, each run is too late, so no Job will run")
 	}
 	job := &s.JobTemplate.Spec
 	if isZero(job.ActiveDeadline) {
-		c.warn("spec.jobTemplate.spec.activeDeadlineSeconds", "with 0, each Job fails before it starts a pod")
+		c.Warn("spec.jobTemplate.spec.activeDeadlineSeconds", "with 0, each Job fails before it starts a pod")
 	}
 	if isZero(job.Parallelism) {
-		c.warn("spec.jobTemplate.spec.parallelism", "with 0, no Job will start a pod")
+		c.Warn("spec.jobTemplate.spec.parallelism", "with 0, no Job will start a pod")
 	}
 	if job.Suspend {
-		c.warn("spec.jobTemplate.spec.suspend", "each Job is created suspended, and starts no pod. To pause the schedule, use spec.suspend")
+		c.Warn("spec.jobTemplate.spec.suspend", "each Job is created suspended, and starts no pod. To pause the schedule, use spec.suspend")
 	}
-	return c.errs
-}
-
-// validateSchedule validates a schedule and its time zone. never is the consequence of a date that does not exist.
-func validateSchedule(c *checker, s *CronJobSpec, never string) {
-	if schedule, err := s.parse(); s.Schedule == "" {
-		c.add("spec.schedule", Required, nil, "")
-	} else if err != nil {
-		c.add("spec.schedule", Invalid, s.Schedule, err.Error())
-	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
-		c.warn("spec.schedule", "this date does not exist, so "+never)
-	}
-	validateTimeZone(c, "spec.timeZone", s.TimeZone)
-}
-
-func validateTimeZone(c *checker, at, name string) (valid bool) {
-	if _, err := time.LoadLocation(name); err != nil || strings.EqualFold(name, "Local") {
-		c.add(at, Invalid, name, `must be a name from the tz database, such as "Europe/Berlin"`)
-		return false
-	}
-	return true
+	return c.List
 }
 
 func isZero[T int32 | time.Duration](n *T) bool { return n != nil && *n == 0 }

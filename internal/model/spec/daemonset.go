@@ -3,6 +3,8 @@ package spec
 import (
 	"cmp"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // DaemonSet keeps one pod on each node that its template selects.
@@ -60,7 +62,7 @@ type DaemonSetStatus struct {
 }
 
 // DefaultDaemonSet is like DefaultPod, for a DaemonSet and its template.
-func DefaultDaemonSet(d *DaemonSet) []FieldError {
+func DefaultDaemonSet(d *DaemonSet) []validation.FieldError {
 	d.Namespace = cmp.Or(d.Namespace, "default")
 	s := &d.Spec.UpdateStrategy
 	s.Type = cmp.Or(s.Type, RollingUpdate)
@@ -73,7 +75,7 @@ func DefaultDaemonSet(d *DaemonSet) []FieldError {
 }
 
 // ValidateDaemonSet validates a DaemonSet after defaulting.
-func ValidateDaemonSet(d *DaemonSet, opts Options) []FieldError {
+func ValidateDaemonSet(d *DaemonSet, opts Options) []validation.FieldError {
 	const at = "spec.updateStrategy.rollingUpdate"
 	c := &checker{opts: opts}
 	s := &d.Spec.UpdateStrategy
@@ -83,18 +85,18 @@ func ValidateDaemonSet(d *DaemonSet, opts Options) []FieldError {
 		c.intOrPercent(at+".maxUnavailable", s.MaxUnavailable, true)
 		c.intOrPercent(at+".maxSurge", s.MaxSurge, true)
 		if s.MaxUnavailable.Value == 0 && s.MaxSurge.Value == 0 {
-			c.add(at+".maxUnavailable", Required, nil, "cannot be 0 when maxSurge is 0")
+			c.Add(at+".maxUnavailable", validation.Required, nil, "cannot be 0 when maxSurge is 0")
 		} else if s.MaxUnavailable.Value != 0 && s.MaxSurge.Value != 0 {
-			c.add(at+".maxSurge", Invalid, s.MaxSurge.String(), "may not be set when maxUnavailable is non-zero")
+			c.Add(at+".maxSurge", validation.Invalid, s.MaxSurge.String(), "may not be set when maxUnavailable is non-zero")
 		}
 	}
-	c.oneOf("spec.updateStrategy", string(s.Type), string(RollingUpdate), string(OnDelete))
+	c.OneOf("spec.updateStrategy", string(s.Type), string(RollingUpdate), string(OnDelete))
 	c.minReadyAndHistory("spec", d.Spec.MinReady, d.Spec.RevisionHistoryLimit)
 	c.workload(KindDaemonSet, &d.Meta, 0, &d.Spec.Selector, &d.Spec.Template)
-	return c.errs
+	return c.List
 }
 
 // ValidateDaemonSetUpdate rejects a change to the selector of an existing DaemonSet.
-func ValidateDaemonSetUpdate(old, d *DaemonSet) []FieldError {
+func ValidateDaemonSetUpdate(old, d *DaemonSet) []validation.FieldError {
 	return immutableField("spec.selector", sameSelector(old.Spec.Selector, d.Spec.Selector))
 }

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // LabelTemplateHash is the label that identifies the template from which a Deployment's pod was created.
@@ -27,20 +29,20 @@ const (
 )
 
 // DefaultPod sets the defaults of unset fields and applies AnnotationProbeOverride. It returns the errors in that annotation.
-func DefaultPod(p *Pod) []FieldError {
+func DefaultPod(p *Pod) []validation.FieldError {
 	p.Namespace = cmp.Or(p.Namespace, "default")
 	defaultPodSpec(p.Spec)
 	return applyOverrides("metadata.annotations", p.Annotations, p.Spec)
 }
 
 // DefaultDeployment is like DefaultPod, for a Deployment and its template.
-func DefaultDeployment(d *Deployment) []FieldError {
+func DefaultDeployment(d *Deployment) []validation.FieldError {
 	d.Namespace = cmp.Or(d.Namespace, "default")
 	defaultRollout(&d.Spec)
 	return defaultTemplate("spec.template", &d.Spec.Template)
 }
 
-func defaultTemplate(at string, t *PodTemplate) []FieldError {
+func defaultTemplate(at string, t *PodTemplate) []validation.FieldError {
 	defaultPodSpec(&t.Spec)
 	return applyOverrides(at+".metadata.annotations", t.Annotations, &t.Spec)
 }
@@ -103,15 +105,15 @@ func defaultProbe(p *Probe) {
 
 // applyOverrides sets the probe timings from AnnotationProbeOverride. Unlike the probe fields of a manifest, this annotation
 // accepts fractions of a second, as in "web.liveness: period=200ms timeout=100ms; web.readiness: initialDelay=50ms".
-func applyOverrides(path string, annotations map[string]string, s *PodSpec) []FieldError {
+func applyOverrides(path string, annotations map[string]string, s *PodSpec) []validation.FieldError {
 	text, ok := annotations[AnnotationProbeOverride]
 	if !ok {
 		return nil
 	}
 	path += "[" + AnnotationProbeOverride + "]"
-	var errs []FieldError
+	var errs []validation.FieldError
 	bad := func(part, why string) {
-		errs = append(errs, FieldError{Path: path, Kind: Invalid, Value: part, Message: why})
+		errs = append(errs, validation.FieldError{Path: path, Kind: validation.Invalid, Value: part, Message: why})
 	}
 	for part := range strings.SplitSeq(text, ";") {
 		part = strings.TrimSpace(part)

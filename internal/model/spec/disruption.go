@@ -1,6 +1,10 @@
 package spec
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/musterhq/muster/internal/model/validation"
+)
 
 // PodDisruptionBudget limits how many pods of a group may be unavailable because of evictions.
 type PodDisruptionBudget struct {
@@ -54,15 +58,15 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 
 // ValidatePodDisruptionBudget validates a budget whose defaults have been applied. Either minAvailable or maxUnavailable must be
 // set. This differs from Kubernetes, which accepts a budget without these fields and then blocks every eviction.
-func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
+func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []validation.FieldError {
 	c := &checker{}
 	c.meta(&b.Meta, true)
 	minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable
 	switch {
 	case minAvailable != nil && maxUnavailable != nil:
-		c.add("spec", Invalid, nil, "minAvailable and maxUnavailable cannot be both set")
+		c.Add("spec", validation.Invalid, nil, "minAvailable and maxUnavailable cannot be both set")
 	case minAvailable == nil && maxUnavailable == nil:
-		c.add("spec.minAvailable", Required, nil, "minAvailable or maxUnavailable")
+		c.Add("spec.minAvailable", validation.Required, nil, "minAvailable or maxUnavailable")
 	}
 	c.intOrPercent("spec.minAvailable", minAvailable, true)
 	c.intOrPercent("spec.maxUnavailable", maxUnavailable, true)
@@ -70,7 +74,7 @@ func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []FieldError {
 		c.selector("spec.selector", s)
 	}
 	if p := b.Spec.UnhealthyPodPolicy; p != IfHealthyBudget && p != AlwaysAllow {
-		c.add("spec.unhealthyPodEvictionPolicy", NotSupported, string(p), `supported values: "AlwaysAllow", "IfHealthyBudget"`)
+		c.Add("spec.unhealthyPodEvictionPolicy", validation.NotSupported, string(p), `supported values: "AlwaysAllow", "IfHealthyBudget"`)
 	}
-	return c.errs
+	return c.List
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // ClusterDomain is the cluster's DNS domain.
@@ -30,16 +32,16 @@ func isPlainIP(s string) bool {
 
 func (c *checker) hosts(at string, s *PodSpec) {
 	if s.Subdomain != "" {
-		c.syntax(at+".subdomain", s.Subdomain, checkDNSLabel)
+		c.Syntax(at+".subdomain", s.Subdomain, validation.CheckDNSLabel)
 	}
-	c.atMost(at+".hostAliases", len(s.HostAliases), maxHostAliases)
+	c.AtMost(at+".hostAliases", len(s.HostAliases), maxHostAliases)
 	for i, a := range s.HostAliases {
 		at := fmt.Sprintf("%s.hostAliases[%d]", at, i)
 		if !isPlainIP(a.IP) {
-			c.add(at+".ip", Invalid, a.IP, "must be a valid IP address")
+			c.Add(at+".ip", validation.Invalid, a.IP, "must be a valid IP address")
 		}
 		for j, name := range a.Hostnames {
-			c.syntax(fmt.Sprintf("%s.hostnames[%d]", at, j), name, checkSubdomain)
+			c.Syntax(fmt.Sprintf("%s.hostnames[%d]", at, j), name, validation.CheckSubdomain)
 		}
 	}
 }
@@ -50,40 +52,40 @@ func (c *checker) dns(at string, s *PodSpec) {
 	case "", DNSClusterFirst, DNSClusterFirstWithHostNet, DNSDefault:
 	case DNSNone:
 		if s.DNS == nil || len(s.DNS.Nameservers) == 0 {
-			c.add(at+".dnsConfig.nameservers", Required, nil, `must provide at least one DNS nameserver when dnsPolicy is "None"`)
+			c.Add(at+".dnsConfig.nameservers", validation.Required, nil, `must provide at least one DNS nameserver when dnsPolicy is "None"`)
 		}
 	default:
-		c.add(at+".dnsPolicy", NotSupported, s.DNSPolicy, `supported values: "ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"`)
+		c.Add(at+".dnsPolicy", validation.NotSupported, s.DNSPolicy, `supported values: "ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"`)
 	}
 	if s.DNS == nil {
 		return
 	}
 	at += ".dnsConfig"
-	c.atMost(at+".nameservers", len(s.DNS.Nameservers), MaxNameservers)
+	c.AtMost(at+".nameservers", len(s.DNS.Nameservers), MaxNameservers)
 	for i, n := range s.DNS.Nameservers {
 		if !isPlainIP(n) {
-			c.add(fmt.Sprintf("%s.nameservers[%d]", at, i), Invalid, n, "must be a valid IP address")
+			c.Add(fmt.Sprintf("%s.nameservers[%d]", at, i), validation.Invalid, n, "must be a valid IP address")
 		}
 	}
-	c.atMost(at+".searches", len(s.DNS.Searches), MaxSearches)
+	c.AtMost(at+".searches", len(s.DNS.Searches), MaxSearches)
 	if n := len(strings.Join(s.DNS.Searches, " ")); n > MaxSearchBytes {
-		c.add(at+".searches", Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
+		c.Add(at+".searches", validation.Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
 	}
 	for i, n := range s.DNS.Searches {
 		// Kubernetes allows underscores inside a label, and one at its start.
 		plain := strings.NewReplacer("._", ".", "_", "-").Replace("." + strings.TrimSuffix(n, "."))[1:]
-		if why := checkSubdomain(plain); n != "." && why != "" {
-			c.add(fmt.Sprintf("%s.searches[%d]", at, i), Invalid, n, why)
+		if why := validation.CheckSubdomain(plain); n != "." && why != "" {
+			c.Add(fmt.Sprintf("%s.searches[%d]", at, i), validation.Invalid, n, why)
 		}
 	}
-	c.atMost(at+".options", len(s.DNS.Options), maxDNSOptions)
+	c.AtMost(at+".options", len(s.DNS.Options), maxDNSOptions)
 	for i, o := range s.DNS.Options {
 		at := fmt.Sprintf("%s.options[%d]", at, i)
 		if o.Name == "" {
-			c.add(at, Required, nil, "must not be empty")
+			c.Add(at, validation.Required, nil, "must not be empty")
 		}
 		if strings.ContainsAny(o.Name+o.Value, " \t\n\r\x00") || len(o.Name)+len(o.Value) > 255 {
-			c.add(at, Invalid, o.Name, "must be at most 255 characters and contain no whitespace")
+			c.Add(at, validation.Invalid, o.Name, "must be at most 255 characters and contain no whitespace")
 		}
 	}
 }

@@ -4,8 +4,8 @@
 // The Default functions fill in unset fields. The Validate functions then return a FieldError for each problem, with Kubernetes'
 // field paths and wording. For pods, see pod.go, default.go and validate.go. Most other topics have one file, such as service.go.
 //
-// The package does no I/O and imports only the standard library, so every package may use it. internal/model/manifest converts the
-// values to and from Kubernetes YAML, and internal/model/wire to and from protobuf. Run "make gen" after changing a struct.
+// The package does no I/O, so every package may use it. Checks and notices are in package check. Package manifest converts the values
+// to and from Kubernetes YAML, and package wire to and from protobuf. Run "make gen" after changing a struct.
 //
 // A value is immutable once it has been passed to another package. Call Clone before modifying it.
 package spec

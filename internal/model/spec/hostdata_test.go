@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestAWorkloadThatCanLeaveItsHostPathGetsAWarning(t *testing.T) {
@@ -27,9 +29,9 @@ func TestAWorkloadThatCanLeaveItsHostPathGetsAWarning(t *testing.T) {
 			defaultTemplate("template", template)
 			c := &checker{}
 			c.template(kind, "template", &Meta{}, template)
-			warnings, errs := SplitWarnings(c.errs)
+			warnings, errs := validation.SplitWarnings(c.List)
 			if want := tt.warns && kind != KindDaemonSet; len(errs) > 0 || strings.Contains(fmt.Sprint(warnings), "/srv/db") != want {
-				t.Errorf("%s, %s: got %v", kind, name, c.errs)
+				t.Errorf("%s, %s: got %v", kind, name, c.List)
 			}
 		}
 	}

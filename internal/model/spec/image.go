@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // PullPolicy defines when a node contacts the registry of a container's image.
@@ -102,24 +104,24 @@ func (c *Container) clearDefaults() {
 
 func (c *checker) image(at string, k *Container) {
 	if strings.TrimSpace(k.Image) != k.Image {
-		c.add(at+".image", Invalid, k.Image, "must not have leading or trailing whitespace")
+		c.Add(at+".image", validation.Invalid, k.Image, "must not have leading or trailing whitespace")
 	}
 	if len(k.Command) == 0 && k.Image == "" {
-		c.add(at+".command", Required, nil, "")
+		c.Add(at+".command", validation.Required, nil, "")
 	}
 	if !slices.Contains([]PullPolicy{PullAlways, PullIfNotPresent, PullNever}, k.PullPolicy()) {
-		c.add(at+".imagePullPolicy", NotSupported, string(k.ImagePullPolicy), `supported values: "Always", "IfNotPresent", "Never"`)
+		c.Add(at+".imagePullPolicy", validation.NotSupported, string(k.ImagePullPolicy), `supported values: "Always", "IfNotPresent", "Never"`)
 	}
 }
 
 func (c *checker) termination(at string, k *Container) {
 	if k.StopSignal != "" && signals[k.StopSignal] == 0 {
-		c.add(at+".lifecycle.stopSignal", NotSupported, k.StopSignal, `must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`)
+		c.Add(at+".lifecycle.stopSignal", validation.NotSupported, k.StopSignal, `must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`)
 	}
 	if p := k.TerminationMessagePath; p != "" && (path.Join("/", p) == "/" || strings.ContainsRune(p, 0)) {
-		c.add(at+".terminationMessagePath", Invalid, p, "must be the path of a file")
+		c.Add(at+".terminationMessagePath", validation.Invalid, p, "must be the path of a file")
 	}
-	c.oneOfIfSet(at+".terminationMessagePolicy", k.TerminationMessagePolicy, TerminationMessageFile, TerminationMessageFallbackToLogs)
+	c.OneOfIfSet(at+".terminationMessagePolicy", k.TerminationMessagePolicy, TerminationMessageFile, TerminationMessageFallbackToLogs)
 }
 
 // NormalizeImage returns the full form of an image reference by Docker's rules: "nginx" becomes "docker.io/library/nginx:latest".

@@ -7,6 +7,8 @@ import (
 	"reflect"
 	"slices"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Job runs pods until a number of them have succeeded.
@@ -108,7 +110,7 @@ const (
 const maxIndexes = 100_000
 
 // DefaultJob is like DefaultPod, for a Job and its template.
-func DefaultJob(j *Job) []FieldError {
+func DefaultJob(j *Job) []validation.FieldError {
 	j.Namespace = cmp.Or(j.Namespace, "default")
 	s := &j.Spec
 	if s.Completions == nil && s.Parallelism == nil {
@@ -120,14 +122,14 @@ func DefaultJob(j *Job) []FieldError {
 }
 
 // ValidateJob validates a Job after defaulting.
-func ValidateJob(j *Job, opts Options) []FieldError {
+func ValidateJob(j *Job, opts Options) []validation.FieldError {
 	c := jobChecker{&checker{opts: opts}}
 	c.meta(&j.Meta, true)
-	if why := CheckLabelValue(j.Name); len(c.errs) == 0 && why != "" {
-		c.add("metadata.name", Invalid, j.Name, "it is the value of the pods' label "+LabelJobName+": "+why)
+	if why := validation.CheckLabelValue(j.Name); len(c.List) == 0 && why != "" {
+		c.Add("metadata.name", validation.Invalid, j.Name, "it is the value of the pods' label "+LabelJobName+": "+why)
 	}
 	c.jobSpec("spec", &j.Meta, j.Name, &j.Spec)
-	return c.errs
+	return c.List
 }
 
 // jobChecker validates the parts of Jobs and CronJobs.
@@ -136,12 +138,12 @@ type jobChecker struct{ *checker }
 // jobSpec validates the spec of a Job with the given name. m is the metadata of the Job or its CronJob.
 func (c jobChecker) jobSpec(at string, m *Meta, name string, s *JobSpec) {
 	if s.Indexed && s.Completions == nil {
-		c.add(at+".completions", Required, nil, "when completion mode is Indexed")
+		c.Add(at+".completions", validation.Required, nil, "when completion mode is Indexed")
 	} else if s.Indexed && *s.Completions > maxIndexes {
-		c.add(at+".completions", Invalid, *s.Completions, fmt.Sprintf("must be at most %d when completion mode is Indexed", maxIndexes))
-	} else if s.Indexed && *s.Completions > 0 && len(c.errs) == 0 {
-		if host := fmt.Sprint(name, "-", *s.Completions-1); checkDNSLabel(host) != "" {
-			c.add("metadata.name", Invalid, m.Name, "the pod's host name "+host+" is invalid: "+checkDNSLabel(host))
+		c.Add(at+".completions", validation.Invalid, *s.Completions, fmt.Sprintf("must be at most %d when completion mode is Indexed", maxIndexes))
+	} else if s.Indexed && *s.Completions > 0 && len(c.List) == 0 {
+		if host := fmt.Sprint(name, "-", *s.Completions-1); validation.CheckDNSLabel(host) != "" {
+			c.Add("metadata.name", validation.Invalid, m.Name, "the pod's host name "+host+" is invalid: "+validation.CheckDNSLabel(host))
 		}
 	}
 	c.noRestartLimit("metadata.annotations", m.Annotations)
@@ -153,25 +155,25 @@ func (c jobChecker) jobSpec(at string, m *Meta, name string, s *JobSpec) {
 	c.optionalSeconds(at+".activeDeadlineSeconds", s.ActiveDeadline)
 	c.optionalSeconds(at+".ttlSecondsAfterFinished", s.TTLAfterFinished)
 	if s.Template.Spec.RestartPolicy == RestartAlways {
-		c.add(at+".template.spec.restartPolicy", Required, nil, `valid values: "OnFailure", "Never"`)
+		c.Add(at+".template.spec.restartPolicy", validation.Required, nil, `valid values: "OnFailure", "Never"`)
 	}
 	c.template(KindJob, at+".template", m, &s.Template)
 }
 
 func (c jobChecker) optionalCount(at string, n *int32) {
 	if n != nil {
-		c.nonNegative(at, int64(*n))
+		c.NonNegative(at, int64(*n))
 	}
 }
 
 func (c jobChecker) optionalSeconds(at string, d *time.Duration) {
 	if d != nil && (*d < 0 || *d > math.MaxInt32*time.Second) {
-		c.add(at, Invalid, seconds(*d), fmt.Sprint("must be between 0 and ", math.MaxInt32))
+		c.Add(at, validation.Invalid, seconds(*d), fmt.Sprint("must be between 0 and ", math.MaxInt32))
 	}
 }
 
 // ValidateJobUpdate rejects changes to the immutable fields of an existing Job.
-func ValidateJobUpdate(old, j *Job) []FieldError {
+func ValidateJobUpdate(old, j *Job) []validation.FieldError {
 	return slices.Concat(
 		immutableField("spec.completions", reflect.DeepEqual(old.Spec.Completions, j.Spec.Completions)),
 		immutableField("spec.completionMode", old.Spec.Indexed == j.Spec.Indexed),

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestWritableHostPathMakesABarePodStay(t *testing.T) {
@@ -32,7 +34,7 @@ func TestWritableHostPathMakesABarePodStay(t *testing.T) {
 		}}
 		tc.change(p)
 		DefaultPod(p)
-		warnings, _ := SplitWarnings(ValidatePod(p, Options{}))
+		warnings, _ := validation.SplitWarnings(ValidatePod(p, Options{}))
 		warns := slices.ContainsFunc(warnings, func(w string) bool { return strings.Contains(w, "muster.dev/failover: stay") })
 		if local := slices.Equal(p.LocalData(), []string{"/srv/db"}); p.FailoverClass() != tc.class || local != tc.local || warns != tc.warns {
 			t.Errorf("%s: class %s, local data %q, warnings %q", name, p.FailoverClass(), p.LocalData(), warnings)

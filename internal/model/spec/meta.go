@@ -89,3 +89,17 @@ const (
 	Exists       SelectorOperator = "Exists"
 	DoesNotExist SelectorOperator = "DoesNotExist"
 )
+
+// NameSuffix returns five characters for a generated name. As in Kubernetes, they have no vowels, so that they cannot form words.
+// Any 14 million consecutive numbers give different results.
+func NameSuffix(n uint64) string {
+	const letters = "bcdfghjklmnpqrstvwxz2456789"
+	const base, step = uint64(len(letters)), 8_868_103 // step is not divisible by 3, so it only shuffles the results
+	n = n % (base * base * base * base * base) * step
+	b := make([]byte, 5)
+	for i := range b {
+		b[i] = letters[n%base]
+		n = n / base
+	}
+	return string(b)
+}

@@ -1,8 +1,12 @@
 package spec
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"net/netip"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Node is a machine that runs an agent. It contains only the fields that users set. See also NodeInfo and NodeStatus.
@@ -313,4 +317,18 @@ type Leadership struct {
 // Blob is an opaque record whose format is defined by the package that writes it.
 type Blob struct {
 	Data []byte
+}
+
+// CheckHandler names the code that probes a target. Nodes report which handlers they have.
+type CheckHandler string
+
+// LabelHostname is the label that a node gets with the value of HostnameLabel.
+const LabelHostname = "kubernetes.io/hostname"
+
+// HostnameLabel returns a node's name as a label value. A name of over 63 characters is shortened, and ends in its hash.
+func HostnameLabel(node string) string {
+	if validation.IsQualifiedName(node) {
+		return node
+	}
+	return fmt.Sprintf("%.54s-%.4x", node, sha256.Sum256([]byte(node)))
 }

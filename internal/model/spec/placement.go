@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // TaintEffect defines how a taint affects pods that do not tolerate it.
@@ -265,20 +267,20 @@ var taintEffects = []string{"NoSchedule", "PreferNoSchedule", "NoExecute"}
 type placementChecker struct{ *checker }
 
 func (c placementChecker) taints(at string, taints []Taint) {
-	c.atMost(at, len(taints), maxTaints)
+	c.AtMost(at, len(taints), maxTaints)
 	seen := map[Taint]bool{}
 	for i, t := range taints {
 		p := fmt.Sprintf("%s[%d]", at, i)
-		c.syntax(p+".key", t.Key, CheckLabelKey)
-		c.syntax(p+".value", t.Value, CheckLabelValue)
+		c.Syntax(p+".key", t.Key, validation.CheckLabelKey)
+		c.Syntax(p+".value", t.Value, validation.CheckLabelValue)
 		if t.Effect == "" {
-			c.add(p+".effect", Required, nil, "")
+			c.Add(p+".effect", validation.Required, nil, "")
 		} else {
-			c.oneOf(p+".effect", string(t.Effect), taintEffects...)
+			c.OneOf(p+".effect", string(t.Effect), taintEffects...)
 		}
 		same := Taint{Key: t.Key, Effect: t.Effect}
 		if seen[same] {
-			c.add(p, Duplicate, t.String(), "taints must be unique by key and effect pair")
+			c.Add(p, validation.Duplicate, t.String(), "taints must be unique by key and effect pair")
 		}
 		seen[same] = true
 	}
@@ -286,21 +288,21 @@ func (c placementChecker) taints(at string, taints []Taint) {
 
 // placement validates a pod's tolerations, affinity and spread constraints.
 func (c placementChecker) placement(at string, s *PodSpec) {
-	c.atMost(at+".tolerations", len(s.Tolerations), maxTolerations)
+	c.AtMost(at+".tolerations", len(s.Tolerations), maxTolerations)
 	for i := range s.Tolerations {
 		c.toleration(fmt.Sprintf("%s.tolerations[%d]", at, i), &s.Tolerations[i])
 	}
 	c.nodeAffinity(at+".affinity.nodeAffinity", &s.Affinity.Node)
 	c.podAffinity(at+".affinity.podAffinity", &s.Affinity.Pod)
 	c.podAffinity(at+".affinity.podAntiAffinity", &s.Affinity.PodAnti)
-	c.atMost(at+".topologySpreadConstraints", len(s.TopologySpreadConstraints), maxSpread)
+	c.AtMost(at+".topologySpreadConstraints", len(s.TopologySpreadConstraints), maxSpread)
 	for i := range s.TopologySpreadConstraints {
 		p := fmt.Sprintf("%s.topologySpreadConstraints[%d]", at, i)
 		k := &s.TopologySpreadConstraints[i]
 		c.spread(p, k)
 		for j := range s.TopologySpreadConstraints[i+1:] {
 			if later := &s.TopologySpreadConstraints[i+1+j]; later.TopologyKey == k.TopologyKey && later.WhenUnsatisfiable == k.WhenUnsatisfiable {
-				c.add(p+".{topologyKey, whenUnsatisfiable}", Duplicate, fmt.Sprintf("{%s, %s}", k.TopologyKey, k.WhenUnsatisfiable), "")
+				c.Add(p+".{topologyKey, whenUnsatisfiable}", validation.Duplicate, fmt.Sprintf("{%s, %s}", k.TopologyKey, k.WhenUnsatisfiable), "")
 			}
 		}
 	}
@@ -308,26 +310,26 @@ func (c placementChecker) placement(at string, s *PodSpec) {
 
 func (c placementChecker) toleration(at string, t *Toleration) {
 	if t.Key != "" {
-		c.syntax(at+".key", t.Key, CheckLabelKey)
+		c.Syntax(at+".key", t.Key, validation.CheckLabelKey)
 	} else if t.Operator != TolerationExists {
-		c.add(at+".operator", Invalid, string(t.Operator),
+		c.Add(at+".operator", validation.Invalid, string(t.Operator),
 			"operator must be Exists when `key` is empty, which means \"match all values and all keys\"")
 	}
 	if t.Seconds != nil && t.Effect != NoExecute {
-		c.add(at+".effect", Invalid, string(t.Effect), "effect must be 'NoExecute' when `tolerationSeconds` is set")
+		c.Add(at+".effect", validation.Invalid, string(t.Effect), "effect must be 'NoExecute' when `tolerationSeconds` is set")
 	}
 	switch t.Operator {
 	case TolerationEqual:
-		c.syntax(at+".operator", t.Value, CheckLabelValue)
+		c.Syntax(at+".operator", t.Value, validation.CheckLabelValue)
 	case TolerationExists:
 		if t.Value != "" {
-			c.add(at+".operator", Invalid, t.Value, "value must be empty when `operator` is 'Exists'")
+			c.Add(at+".operator", validation.Invalid, t.Value, "value must be empty when `operator` is 'Exists'")
 		}
 	default:
-		c.add(at+".operator", NotSupported, string(t.Operator), `supported values: "Equal", "Exists"`)
+		c.Add(at+".operator", validation.NotSupported, string(t.Operator), `supported values: "Equal", "Exists"`)
 	}
 	if t.Effect != "" {
-		c.oneOf(at+".effect", string(t.Effect), taintEffects...)
+		c.OneOf(at+".effect", string(t.Effect), taintEffects...)
 	}
 }
 
@@ -340,14 +342,14 @@ func (c placementChecker) nodeAffinity(at string, a *NodeAffinity) {
 	if a.Required != nil {
 		p := at + required + ".nodeSelectorTerms"
 		if len(a.Required.Terms) == 0 {
-			c.add(p, Required, nil, "must have at least one node selector term")
+			c.Add(p, validation.Required, nil, "must have at least one node selector term")
 		}
-		c.atMost(p, len(a.Required.Terms), maxTerms)
+		c.AtMost(p, len(a.Required.Terms), maxTerms)
 		for i := range a.Required.Terms {
 			c.nodeTerm(fmt.Sprintf("%s[%d]", p, i), &a.Required.Terms[i])
 		}
 	}
-	c.atMost(at+preferred, len(a.Preferred), maxTerms)
+	c.AtMost(at+preferred, len(a.Preferred), maxTerms)
 	for i := range a.Preferred {
 		p := fmt.Sprintf("%s%s[%d]", at, preferred, i)
 		c.weight(p, a.Preferred[i].Weight)
@@ -357,71 +359,71 @@ func (c placementChecker) nodeAffinity(at string, a *NodeAffinity) {
 
 func (c placementChecker) weight(at string, weight int32) {
 	if weight < 1 || weight > 100 {
-		c.add(at+".weight", Invalid, weight, "must be in the range 1-100")
+		c.Add(at+".weight", validation.Invalid, weight, "must be in the range 1-100")
 	}
 }
 
 func (c placementChecker) nodeTerm(at string, t *NodeTerm) {
-	c.atMost(at+".matchExpressions", len(t.Labels), maxRequirements)
+	c.AtMost(at+".matchExpressions", len(t.Labels), maxRequirements)
 	for i := range t.Labels {
 		r := &t.Labels[i]
 		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
-		c.atMost(p+".values", len(r.Values), maxValues)
+		c.AtMost(p+".values", len(r.Values), maxValues)
 		switch r.Operator {
 		case NodeIn, NodeNotIn:
 			if len(r.Values) == 0 {
-				c.add(p+".values", Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
+				c.Add(p+".values", validation.Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
 			}
 		case NodeExists, NodeDoesNotExist:
 			if len(r.Values) > 0 {
-				c.add(p+".values", Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+				c.Add(p+".values", validation.Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
 			}
 		case NodeGt, NodeLt:
 			if len(r.Values) != 1 {
-				c.add(p+".values", Required, nil, "must be specified single value when `operator` is 'Lt' or 'Gt'")
+				c.Add(p+".values", validation.Required, nil, "must be specified single value when `operator` is 'Lt' or 'Gt'")
 			} else if _, err := strconv.ParseInt(r.Values[0], 10, 64); err != nil {
-				c.add(p+".values[0]", Invalid, r.Values[0], "for 'Gt', 'Lt' operators, the value must be an integer")
+				c.Add(p+".values[0]", validation.Invalid, r.Values[0], "for 'Gt', 'Lt' operators, the value must be an integer")
 			}
 		default:
-			c.add(p+".operator", Invalid, string(r.Operator), "not a valid selector operator")
+			c.Add(p+".operator", validation.Invalid, string(r.Operator), "not a valid selector operator")
 		}
-		c.syntax(p+".key", r.Key, CheckLabelKey)
+		c.Syntax(p+".key", r.Key, validation.CheckLabelKey)
 		if r.Operator == NodeIn || r.Operator == NodeNotIn {
-			c.values(p+".values", r.Values, CheckLabelValue)
+			c.values(p+".values", r.Values, validation.CheckLabelValue)
 		}
 	}
-	c.atMost(at+".matchFields", len(t.Fields), maxRequirements)
+	c.AtMost(at+".matchFields", len(t.Fields), maxRequirements)
 	for i := range t.Fields {
 		r := &t.Fields[i]
 		p := fmt.Sprintf("%s.matchFields[%d]", at, i)
 		switch r.Operator {
 		case NodeIn, NodeNotIn:
 			if len(r.Values) != 1 {
-				c.add(p+".values", Required, nil, "must be only one value when `operator` is 'In' or 'NotIn' for node field selector")
+				c.Add(p+".values", validation.Required, nil, "must be only one value when `operator` is 'In' or 'NotIn' for node field selector")
 			}
 		default:
-			c.add(p+".operator", Invalid, string(r.Operator), "not a valid selector operator")
+			c.Add(p+".operator", validation.Invalid, string(r.Operator), "not a valid selector operator")
 		}
 		if r.Key != FieldNodeName {
-			c.add(p+".key", Invalid, r.Key, "not a valid field selector key")
+			c.Add(p+".key", validation.Invalid, r.Key, "not a valid field selector key")
 		} else {
-			c.values(p+".values", r.Values, checkSubdomain)
+			c.values(p+".values", r.Values, validation.CheckSubdomain)
 		}
 	}
 }
 
 func (c placementChecker) values(at string, values []string, check func(string) string) {
 	for i, v := range values {
-		c.syntax(fmt.Sprintf("%s[%d]", at, i), v, check)
+		c.Syntax(fmt.Sprintf("%s[%d]", at, i), v, check)
 	}
 }
 
 func (c placementChecker) podAffinity(at string, a *PodAffinity) {
-	c.atMost(at+required, len(a.Required), maxTerms)
+	c.AtMost(at+required, len(a.Required), maxTerms)
 	for i := range a.Required {
 		c.podTerm(fmt.Sprintf("%s%s[%d]", at, required, i), &a.Required[i])
 	}
-	c.atMost(at+preferred, len(a.Preferred), maxTerms)
+	c.AtMost(at+preferred, len(a.Preferred), maxTerms)
 	for i := range a.Preferred {
 		p := fmt.Sprintf("%s%s[%d]", at, preferred, i)
 		c.weight(p, a.Preferred[i].Weight)
@@ -431,67 +433,67 @@ func (c placementChecker) podAffinity(at string, a *PodAffinity) {
 
 func (c placementChecker) podTerm(at string, t *PodTerm) {
 	c.optionalSelector(at+".labelSelector", t.Selector)
-	c.atMost(at+".namespaces", len(t.Namespaces), maxValues)
-	c.values(at+".namespaces", t.Namespaces, checkDNSLabel)
+	c.AtMost(at+".namespaces", len(t.Namespaces), maxValues)
+	c.values(at+".namespaces", t.Namespaces, validation.CheckDNSLabel)
 	if t.TopologyKey == "" {
-		c.add(at+".topologyKey", Required, nil, "can not be empty")
+		c.Add(at+".topologyKey", validation.Required, nil, "can not be empty")
 	}
-	c.syntax(at+".topologyKey", t.TopologyKey, CheckLabelKey)
+	c.Syntax(at+".topologyKey", t.TopologyKey, validation.CheckLabelKey)
 }
 
 func (c placementChecker) optionalSelector(at string, s *Selector) {
 	if s == nil {
 		return
 	}
-	c.atMost(at+".matchLabels", len(s.Labels), maxRequirements)
-	c.atMost(at+".matchExpressions", len(s.Expressions), maxRequirements)
+	c.AtMost(at+".matchLabels", len(s.Labels), maxRequirements)
+	c.AtMost(at+".matchExpressions", len(s.Expressions), maxRequirements)
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d].values", at, i)
-		c.atMost(p, len(e.Values), maxValues)
-		c.values(p, e.Values, CheckLabelValue)
+		c.AtMost(p, len(e.Values), maxValues)
+		c.values(p, e.Values, validation.CheckLabelValue)
 	}
 	c.selector(at, s)
 }
 
 func (c placementChecker) spread(at string, k *SpreadConstraint) {
 	if k.MaxSkew <= 0 {
-		c.add(at+".maxSkew", Invalid, k.MaxSkew, "must be greater than zero")
+		c.Add(at+".maxSkew", validation.Invalid, k.MaxSkew, "must be greater than zero")
 	}
 	if k.TopologyKey == "" {
-		c.add(at+".topologyKey", Required, nil, "can not be empty")
+		c.Add(at+".topologyKey", validation.Required, nil, "can not be empty")
 	}
-	c.oneOf(at+".whenUnsatisfiable", string(k.WhenUnsatisfiable), "DoNotSchedule", "ScheduleAnyway")
+	c.OneOf(at+".whenUnsatisfiable", string(k.WhenUnsatisfiable), "DoNotSchedule", "ScheduleAnyway")
 	c.optionalSelector(at+".labelSelector", k.Selector)
 	if n := k.MinDomains; n != nil {
 		if *n <= 0 {
-			c.add(at+".minDomains", Invalid, *n, "must be greater than zero")
+			c.Add(at+".minDomains", validation.Invalid, *n, "must be greater than zero")
 		}
 		if k.WhenUnsatisfiable != DoNotSchedule {
-			c.add(at+".minDomains", Invalid, *n,
+			c.Add(at+".minDomains", validation.Invalid, *n,
 				fmt.Sprintf("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not %s", k.WhenUnsatisfiable))
 		}
 	}
-	c.oneOfIfSet(at+".nodeAffinityPolicy", string(k.NodeAffinityPolicy), string(PolicyHonor), string(PolicyIgnore))
-	c.oneOfIfSet(at+".nodeTaintsPolicy", string(k.NodeTaintsPolicy), string(PolicyHonor), string(PolicyIgnore))
+	c.OneOfIfSet(at+".nodeAffinityPolicy", string(k.NodeAffinityPolicy), string(PolicyHonor), string(PolicyIgnore))
+	c.OneOfIfSet(at+".nodeTaintsPolicy", string(k.NodeTaintsPolicy), string(PolicyHonor), string(PolicyIgnore))
 	c.matchLabelKeys(at, k)
 }
 
 func (c placementChecker) matchLabelKeys(at string, k *SpreadConstraint) {
 	p := at + ".matchLabelKeys"
 	if len(k.MatchLabelKeys) > 0 && k.Selector == nil {
-		c.add(p, Forbidden, nil, "must not be specified when labelSelector is not set")
+		c.Add(p, validation.Forbidden, nil, "must not be specified when labelSelector is not set")
 		return
 	}
-	c.atMost(p, len(k.MatchLabelKeys), maxRequirements)
+	c.AtMost(p, len(k.MatchLabelKeys), maxRequirements)
 	for i, key := range k.MatchLabelKeys {
 		p := fmt.Sprintf("%s[%d]", p, i)
-		c.syntax(p, key, CheckLabelKey)
+		c.Syntax(p, key, validation.CheckLabelKey)
 		_, inLabels := k.Selector.Labels[key]
 		if inLabels || slices.ContainsFunc(k.Selector.Expressions, func(e SelectorExpression) bool { return e.Key == key }) {
-			c.add(p, Invalid, key, "exists in both matchLabelKeys and labelSelector")
+			c.Add(p, validation.Invalid, key, "exists in both matchLabelKeys and labelSelector")
 		}
 		if slices.Contains(k.MatchLabelKeys[:i], key) {
-			c.add(p, Duplicate, key, "")
+			c.Add(p, validation.Duplicate, key, "")
 		}
 	}
 }

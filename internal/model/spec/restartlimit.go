@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // AnnotationRestartLimit configures the restart limiter of a Deployment. Its value is "off" or a list of settings. Each setting
@@ -127,7 +129,7 @@ type RestartReport struct {
 func (c *checker) restartLimit(at string, annotations map[string]string) {
 	if v, ok := annotations[AnnotationRestartLimit]; ok {
 		if _, err := ParseRestartLimit(v); err != nil {
-			c.add(at+"["+AnnotationRestartLimit+"]", Invalid, v, err.Error())
+			c.Add(at+"["+AnnotationRestartLimit+"]", validation.Invalid, v, err.Error())
 		}
 	}
 }
@@ -135,6 +137,6 @@ func (c *checker) restartLimit(at string, annotations map[string]string) {
 // noRestartLimit rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
 func (c *checker) noRestartLimit(at string, annotations map[string]string) {
 	if _, ok := annotations[AnnotationRestartLimit]; ok {
-		c.add(at+"["+AnnotationRestartLimit+"]", Forbidden, nil, "has no effect here; set it in the Deployment's metadata.annotations")
+		c.Add(at+"["+AnnotationRestartLimit+"]", validation.Forbidden, nil, "has no effect here; set it in the Deployment's metadata.annotations")
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/excerpt"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // The defaults of a Deployment, as in Kubernetes.
@@ -140,33 +142,33 @@ func (c *checker) rollout(at string, s *DeploymentSpec) {
 	switch s.Strategy.Type {
 	case Recreate:
 		if s.Strategy.MaxSurge != nil || s.Strategy.MaxUnavailable != nil {
-			c.add(r, Forbidden, nil, "may not be specified when strategy `type` is 'Recreate'")
+			c.Add(r, validation.Forbidden, nil, "may not be specified when strategy `type` is 'Recreate'")
 		}
 	case RollingUpdate:
 		c.intOrPercent(r+".maxUnavailable", s.Strategy.MaxUnavailable, true)
 		c.intOrPercent(r+".maxSurge", s.Strategy.MaxSurge, false)
 		maxSurge, maxUnavailable := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable
 		if maxSurge != nil && maxUnavailable != nil && maxSurge.Value == 0 && maxUnavailable.Value == 0 {
-			c.add(r+".maxUnavailable", Invalid, maxUnavailable.String(), "may not be 0 when `maxSurge` is 0")
+			c.Add(r+".maxUnavailable", validation.Invalid, maxUnavailable.String(), "may not be 0 when `maxSurge` is 0")
 		}
 	default:
-		c.add(at+".strategy.type", NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
+		c.Add(at+".strategy.type", validation.NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
 	}
 	c.minReadyAndHistory(at, s.MinReady, s.RevisionHistoryLimit)
 	if s.ProgressDeadline < 0 || s.ProgressDeadline > math.MaxInt32*time.Second {
-		c.add(at+".progressDeadlineSeconds", Invalid, seconds(s.ProgressDeadline), "must be greater than or equal to 0")
+		c.Add(at+".progressDeadlineSeconds", validation.Invalid, seconds(s.ProgressDeadline), "must be greater than or equal to 0")
 	} else if s.ProgressDeadline <= s.MinReady {
-		c.add(at+".progressDeadlineSeconds", Invalid, seconds(s.ProgressDeadline), "must be greater than minReadySeconds")
+		c.Add(at+".progressDeadlineSeconds", validation.Invalid, seconds(s.ProgressDeadline), "must be greater than minReadySeconds")
 	}
 }
 
 // minReadyAndHistory validates a workload's minReadySeconds and revisionHistoryLimit.
 func (c *checker) minReadyAndHistory(at string, minReady time.Duration, limit *int32) {
 	if minReady < 0 || minReady > math.MaxInt32*time.Second {
-		c.add(at+".minReadySeconds", Invalid, seconds(minReady), "must be greater than or equal to 0")
+		c.Add(at+".minReadySeconds", validation.Invalid, seconds(minReady), "must be greater than or equal to 0")
 	}
 	if limit != nil && (*limit < 0 || *limit > maxRevisions) {
-		c.add(at+".revisionHistoryLimit", Invalid, *limit, fmt.Sprintf("must be between 0 and %d", maxRevisions))
+		c.Add(at+".revisionHistoryLimit", validation.Invalid, *limit, fmt.Sprintf("must be between 0 and %d", maxRevisions))
 	}
 }
 
@@ -175,8 +177,8 @@ func (c *checker) intOrPercent(at string, v *IntOrPercent, max100 bool) {
 	switch {
 	case v == nil:
 	case v.Value < 0:
-		c.add(at, Invalid, v.String(), "must be greater than or equal to 0")
+		c.Add(at, validation.Invalid, v.String(), "must be greater than or equal to 0")
 	case max100 && v.Percent && v.Value > 100:
-		c.add(at, Invalid, v.String(), "must not be greater than 100%")
+		c.Add(at, validation.Invalid, v.String(), "must not be greater than 100%")
 	}
 }

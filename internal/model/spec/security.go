@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math"
 	"slices"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // maxGroups limits the supplemental groups of a pod.
@@ -14,7 +16,7 @@ func (c *checker) podSecurity(at string, s *PodSecurity) {
 	c.id(at+".runAsGroup", s.RunAsGroup)
 	c.id(at+".fsGroup", s.FSGroup)
 	c.seccomp(at+".seccompProfile", s.Seccomp)
-	c.atMost(at+".supplementalGroups", len(s.SupplementalGroups), maxGroups)
+	c.AtMost(at+".supplementalGroups", len(s.SupplementalGroups), maxGroups)
 	for i := range s.SupplementalGroups {
 		c.id(fmt.Sprintf("%s.supplementalGroups[%d]", at, i), &s.SupplementalGroups[i])
 	}
@@ -25,11 +27,11 @@ func (c *checker) podSecurity(at string, s *PodSecurity) {
 func (c *checker) hostUsers(at string, s *PodSpec) {
 	for i, shared := range []bool{s.HostNetwork, s.HostPID, s.HostIPC} {
 		if shared && s.OwnUsers() {
-			c.add(at+[]string{".hostNetwork", ".hostPID", ".hostIPC"}[i], Forbidden, nil, "when `hostUsers` is false")
+			c.Add(at+[]string{".hostNetwork", ".hostPID", ".hostIPC"}[i], validation.Forbidden, nil, "when `hostUsers` is false")
 		}
 	}
 	if s.OwnUsers() && slices.ContainsFunc(s.AllContainers(), func(k *Container) bool { return k.Image == "" }) {
-		c.add(at+".hostUsers", Forbidden, nil, "may be false only if every container has an image")
+		c.Add(at+".hostUsers", validation.Forbidden, nil, "may be false only if every container has an image")
 	}
 }
 
@@ -55,12 +57,12 @@ const (
 
 // seccomp validates the type of a seccomp profile. Localhost profiles are not supported.
 func (c *checker) seccomp(at, name string) {
-	c.oneOfIfSet(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
+	c.OneOfIfSet(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
 }
 
 // id validates an optional user or group ID.
 func (c *checker) id(at string, id *int64) {
 	if id != nil && (*id < 0 || *id > math.MaxInt32) {
-		c.add(at, Invalid, *id, fmt.Sprintf("must be between 0 and %d, inclusive", math.MaxInt32))
+		c.Add(at, validation.Invalid, *id, fmt.Sprintf("must be between 0 and %d, inclusive", math.MaxInt32))
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Matches reports whether labels meet every requirement.
@@ -99,11 +101,11 @@ func parseTerm(term string) (SelectorExpression, error) {
 	} else {
 		e = SelectorExpression{Key: term, Operator: Exists}
 	}
-	if why := CheckLabelKey(e.Key); why != "" {
+	if why := validation.CheckLabelKey(e.Key); why != "" {
 		return e, fmt.Errorf("key %q: %s", e.Key, why)
 	}
 	for _, v := range e.Values {
-		if why := CheckLabelValue(v); why != "" {
+		if why := validation.CheckLabelValue(v); why != "" {
 			return e, fmt.Errorf("value %q: %s", v, why)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // The values of ServiceSpec's fields, as in Kubernetes.
@@ -151,22 +153,22 @@ func DefaultService(s *Service) {
 }
 
 // ValidateService validates a Service after defaulting.
-func ValidateService(s *Service) []FieldError {
+func ValidateService(s *Service) []validation.FieldError {
 	c := &checker{}
 	c.meta(&s.Meta, true)
-	if why := checkDNSLabel(s.Name); s.Name != "" && why != "" {
-		c.add("metadata.name", Invalid, s.Name, why)
+	if why := validation.CheckDNSLabel(s.Name); s.Name != "" && why != "" {
+		c.Add("metadata.name", validation.Invalid, s.Name, why)
 	} else if s.Name != "" && s.Name[0] >= '0' && s.Name[0] <= '9' {
-		c.add("metadata.name", Invalid, s.Name, "the name of a Service must start with a letter, as it is a name in DNS")
+		c.Add("metadata.name", validation.Invalid, s.Name, "the name of a Service must start with a letter, as it is a name in DNS")
 	}
 	c.labels("spec.selector", s.Spec.Selector)
 	c.serviceType(&s.Spec)
 	c.serviceCheck(s)
 	c.serviceTraffic(&s.Spec)
 	if len(s.Spec.Ports) == 0 && s.Spec.NeedsAddress() {
-		c.add("spec.ports", Required, nil, "")
+		c.Add("spec.ports", validation.Required, nil, "")
 	}
-	c.atMost("spec.ports", len(s.Spec.Ports), maxPorts)
+	c.AtMost("spec.ports", len(s.Spec.Ports), maxPorts)
 	type number struct {
 		protocol string
 		port     int32
@@ -183,28 +185,28 @@ func ValidateService(s *Service) []FieldError {
 		c.protocol(at+".protocol", p.Protocol)
 		c.portRef(at+".targetPort", p.Target)
 		if n := (number{p.Protocol, p.Port}); numbers[n] {
-			c.add(at, Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.Port), "")
+			c.Add(at, validation.Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.Port), "")
 		} else {
 			numbers[n] = true
 		}
 		switch n := (number{p.Protocol, p.NodePort}); {
 		case p.NodePort == 0:
 		case !s.Spec.HasNodePorts():
-			c.add(at+".nodePort", Forbidden, nil, "may not be used when `type` is '"+s.Spec.Type+"'")
+			c.Add(at+".nodePort", validation.Forbidden, nil, "may not be used when `type` is '"+s.Spec.Type+"'")
 		case p.NodePort < MinNodePort || p.NodePort > MaxNodePort:
-			c.add(at+".nodePort", Invalid, p.NodePort, fmt.Sprintf("must be between %d and %d, inclusive", MinNodePort, MaxNodePort))
+			c.Add(at+".nodePort", validation.Invalid, p.NodePort, fmt.Sprintf("must be between %d and %d, inclusive", MinNodePort, MaxNodePort))
 		case nodePorts[n]:
-			c.add(at+".nodePort", Duplicate, p.NodePort, "")
+			c.Add(at+".nodePort", validation.Duplicate, p.NodePort, "")
 		default:
 			nodePorts[n] = true
 		}
 		// Only the pods know the number of a named port, and it usually equals the Service's port.
 		if s.Spec.ClusterIP == ClusterIPNone && p.Target.Name == "" && p.Target.Number != p.Port {
-			c.warn(at+".targetPort",
+			c.Warn(at+".targetPort",
 				fmt.Sprintf("clients have to dial port %d: a headless Service does not translate port %d", p.Target.Number, p.Port))
 		}
 	}
-	return c.errs
+	return c.List
 }
 
 func (c *checker) serviceCheck(s *Service) {
@@ -213,56 +215,56 @@ func (c *checker) serviceCheck(s *Service) {
 	if !ok {
 		return
 	}
-	c.requiredSyntax(at, check, checkSubdomain)
+	c.RequiredSyntax(at, check, validation.CheckSubdomain)
 	if len(s.Spec.Selector) > 0 || s.Spec.Type == ServiceExternalName {
-		c.add(at, Forbidden, nil, "the Service must have neither a selector nor the type ExternalName")
+		c.Add(at, validation.Forbidden, nil, "the Service must have neither a selector nor the type ExternalName")
 	}
 	if i := slices.IndexFunc(s.Spec.Ports, func(p ServicePort) bool { return p.Target.Name != "" }); i >= 0 {
-		c.add(fmt.Sprintf("spec.ports[%d].targetPort", i), Invalid, s.Spec.Ports[i].Target.Name, "must be a number for the targets of a check")
+		c.Add(fmt.Sprintf("spec.ports[%d].targetPort", i), validation.Invalid, s.Spec.Ports[i].Target.Name, "must be a number for the targets of a check")
 	}
 }
 
 func (c *checker) serviceType(s *ServiceSpec) {
-	c.oneOfIfSet("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
+	c.OneOfIfSet("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
 	switch {
 	case s.ClusterIP == "":
 	case s.Type == ServiceExternalName:
-		c.add("spec.clusterIP", Forbidden, nil, "may not be set for ExternalName services")
+		c.Add("spec.clusterIP", validation.Forbidden, nil, "may not be set for ExternalName services")
 	case s.ClusterIP == ClusterIPNone && s.HasNodePorts():
-		c.add("spec.clusterIP", Invalid, s.ClusterIP, "may not be set to 'None' for "+s.Type+" services")
+		c.Add("spec.clusterIP", validation.Invalid, s.ClusterIP, "may not be set to 'None' for "+s.Type+" services")
 	case s.ClusterIP != ClusterIPNone && !s.Address().Is4():
-		c.add("spec.clusterIP", Invalid, s.ClusterIP, `must be empty, "None" or an IPv4 address`)
+		c.Add("spec.clusterIP", validation.Invalid, s.ClusterIP, `must be empty, "None" or an IPv4 address`)
 	}
-	switch why := checkSubdomain(strings.TrimSuffix(s.ExternalName, ".")); {
+	switch why := validation.CheckSubdomain(strings.TrimSuffix(s.ExternalName, ".")); {
 	case s.Type == ServiceLoadBalancer:
-		c.warn("spec.type", "LoadBalancer is treated as NodePort: point your own load balancer at the node ports")
+		c.Warn("spec.type", "LoadBalancer is treated as NodePort: point your own load balancer at the node ports")
 	case s.Type != ServiceExternalName:
 	case s.ExternalName == "":
-		c.add("spec.externalName", Required, nil, "")
+		c.Add("spec.externalName", validation.Required, nil, "")
 	case why != "":
-		c.add("spec.externalName", Invalid, s.ExternalName, why)
+		c.Add("spec.externalName", validation.Invalid, s.ExternalName, why)
 	}
 }
 
 func (c *checker) serviceTraffic(s *ServiceSpec) {
-	c.oneOfIfSet("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
+	c.OneOfIfSet("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
 	if n := s.AffinitySeconds; n < 0 || n > maxAffinitySeconds {
-		c.add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", Invalid, n, "must be between 1 and 86400, inclusive")
+		c.Add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", validation.Invalid, n, "must be between 1 and 86400, inclusive")
 	}
-	c.oneOfIfSet("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
-	c.oneOfIfSet("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
+	c.OneOfIfSet("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
+	c.OneOfIfSet("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
 	if s.ExternalPolicy == TrafficLocal && !s.HasNodePorts() {
-		c.add("spec.externalTrafficPolicy", Invalid, s.ExternalPolicy, "may only be set for NodePort and LoadBalancer services")
+		c.Add("spec.externalTrafficPolicy", validation.Invalid, s.ExternalPolicy, "may only be set for NodePort and LoadBalancer services")
 	}
 }
 
 // InheritAllocations prepares the update of a Service. If the new version s omits the cluster IP or a node port, the value is
 // copied from the old version. Ports are matched by name, as in Kubernetes. Changing the cluster IP is an error.
-func InheritAllocations(old, s *Service) []FieldError {
+func InheritAllocations(old, s *Service) []validation.FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
 		if s.Spec.ClusterIP != old.Spec.ClusterIP || s.Spec.HasNodePorts() && !s.Spec.NeedsAddress() {
-			return []FieldError{{Path: "spec.clusterIP", Kind: Invalid, Value: s.Spec.ClusterIP, Message: "field is immutable", Immutable: true}}
+			return []validation.FieldError{{Path: "spec.clusterIP", Kind: validation.Invalid, Value: s.Spec.ClusterIP, Message: "field is immutable", Immutable: true}}
 		}
 	}
 	for _, was := range old.Spec.Ports {
@@ -277,26 +279,26 @@ func InheritAllocations(old, s *Service) []FieldError {
 
 // ValidateEndpoints validates an Endpoints object that a user wrote. paths(i) must return the manifest's field paths for the
 // address and the ports of e.Endpoints[i].
-func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []FieldError {
+func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []validation.FieldError {
 	c := &checker{}
 	c.meta(&e.Meta, true)
-	c.atMost("subsets", len(e.Endpoints), maxEndpoints)
+	c.AtMost("subsets", len(e.Endpoints), maxEndpoints)
 	previous := ""
 	for i, x := range e.Endpoints[:min(len(e.Endpoints), maxEndpoints)] {
 		at, ports := paths(i)
-		c.syntax(at+".ip", x.IP, CheckEndpointIP)
-		if why := checkDNSLabel(x.Hostname); x.Hostname != "" && why != "" {
-			c.add(at+".hostname", Invalid, x.Hostname, why)
+		c.Syntax(at+".ip", x.IP, CheckEndpointIP)
+		if why := validation.CheckDNSLabel(x.Hostname); x.Hostname != "" && why != "" {
+			c.Add(at+".hostname", validation.Invalid, x.Hostname, why)
 		}
-		if why := checkSubdomain(x.Node); x.Node != "" && why != "" {
-			c.add(at+".nodeName", Invalid, x.Node, why)
+		if why := validation.CheckSubdomain(x.Node); x.Node != "" && why != "" {
+			c.Add(at+".nodeName", validation.Invalid, x.Node, why)
 		}
 		if ports != previous { // check the ports once per EndpointSubset, because its addresses share them
 			c.endpointPorts(ports, x.Ports)
 		}
 		previous = ports
 	}
-	return c.errs
+	return c.List
 }
 
 // CheckEndpointIP returns why a Service must not route to an address, or "".
@@ -319,7 +321,7 @@ func (s *ServiceSpec) Accepts(host netip.Addr) bool {
 }
 
 func (c *checker) endpointPorts(at string, ports []EndpointPort) {
-	c.atMost(at, len(ports), maxPorts)
+	c.AtMost(at, len(ports), maxPorts)
 	names := map[string]bool{}
 	for i, p := range ports {
 		at := fmt.Sprintf("%s[%d]", at, i)
@@ -335,9 +337,9 @@ func (c *checker) protocol(at, protocol string) {
 	switch protocol {
 	case "TCP", "UDP":
 	case "SCTP":
-		c.add(at, NotBuilt, protocol, "")
+		c.Add(at, validation.NotBuilt, protocol, "")
 	default:
-		c.add(at, NotSupported, protocol, `supported values: "TCP", "UDP"`)
+		c.Add(at, validation.NotSupported, protocol, `supported values: "TCP", "UDP"`)
 	}
 }
 

@@ -1,6 +1,10 @@
 package spec
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/musterhq/muster/internal/model/validation"
+)
 
 // ServiceAccount gives image pull secrets to pods. Unlike in Kubernetes, it is no identity: pods get no token.
 type ServiceAccount struct {
@@ -16,10 +20,10 @@ func (s *PodSpec) ServiceAccount() string { return cmp.Or(s.ServiceAccountName, 
 func DefaultServiceAccount(a *ServiceAccount) { a.Namespace = cmp.Or(a.Namespace, "default") }
 
 // ValidateServiceAccount validates an account after defaulting. It always warns that pods get no API access.
-func ValidateServiceAccount(a *ServiceAccount) []FieldError {
+func ValidateServiceAccount(a *ServiceAccount) []validation.FieldError {
 	c := &checker{}
 	c.meta(&a.Meta, true)
-	c.atMost("imagePullSecrets", len(a.ImagePullSecrets), maxPullSecrets)
-	c.warn("kind", "ServiceAccount has no effect except for its imagePullSecrets: pods get no token and no access to a Kubernetes API")
-	return c.errs
+	c.AtMost("imagePullSecrets", len(a.ImagePullSecrets), maxPullSecrets)
+	c.Warn("kind", "ServiceAccount has no effect except for its imagePullSecrets: pods get no token and no access to a Kubernetes API")
+	return c.List
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // StatefulSet keeps numbered pods running. Each has a stable name and its own claims.
@@ -121,7 +123,7 @@ func (s *StatefulSetSpec) Volumes(pod string, given []Volume) []Volume {
 }
 
 // DefaultStatefulSet is like DefaultPod, for a StatefulSet and its templates.
-func DefaultStatefulSet(set *StatefulSet) []FieldError {
+func DefaultStatefulSet(set *StatefulSet) []validation.FieldError {
 	set.Namespace = cmp.Or(set.Namespace, "default")
 	s := &set.Spec
 	s.PodManagementPolicy = cmp.Or(s.PodManagementPolicy, OrderedReady)
@@ -137,23 +139,23 @@ func DefaultStatefulSet(set *StatefulSet) []FieldError {
 }
 
 // ValidateStatefulSet validates a StatefulSet after defaulting.
-func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
+func ValidateStatefulSet(set *StatefulSet, opts Options) []validation.FieldError {
 	c := &checker{opts: opts}
 	s := &set.Spec
 	c.meta(&set.Meta, true)
 	c.noRestartLimit("metadata.annotations", set.Annotations)
 	// Kubernetes accepts a longer name, and then fails to create the pods.
-	if last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1); len(c.errs) == 0 && checkDNSLabel(last) != "" {
-		c.add("metadata.name", Invalid, set.Name, "the pod's host name "+last+" is invalid: "+checkDNSLabel(last))
+	if last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1); len(c.List) == 0 && validation.CheckDNSLabel(last) != "" {
+		c.Add("metadata.name", validation.Invalid, set.Name, "the pod's host name "+last+" is invalid: "+validation.CheckDNSLabel(last))
 	}
 	if s.ServiceName != "" {
-		c.syntax("spec.serviceName", s.ServiceName, checkDNSLabel)
+		c.Syntax("spec.serviceName", s.ServiceName, validation.CheckDNSLabel)
 	}
-	c.oneOf("spec.podManagementPolicy", string(s.PodManagementPolicy), string(OrderedReady), string(Parallel))
+	c.OneOf("spec.podManagementPolicy", string(s.PodManagementPolicy), string(OrderedReady), string(Parallel))
 	c.updateStrategy("spec.updateStrategy", &s.UpdateStrategy)
 	c.minReadyAndHistory("spec", s.MinReady, s.RevisionHistoryLimit)
 	if s.OrdinalsStart < 0 || s.OrdinalsStart > math.MaxInt32-maxReplicas {
-		c.add("spec.ordinals.start", Invalid, s.OrdinalsStart, fmt.Sprint("must be between 0 and ", math.MaxInt32-maxReplicas))
+		c.Add("spec.ordinals.start", validation.Invalid, s.OrdinalsStart, fmt.Sprint("must be between 0 and ", math.MaxInt32-maxReplicas))
 	}
 	names := map[string]bool{}
 	for i := range s.VolumeClaimTemplates {
@@ -165,31 +167,31 @@ func ValidateStatefulSet(set *StatefulSet, opts Options) []FieldError {
 		c.claimSpec(at+".spec", &t.Spec)
 	}
 	if claims := int(s.Replicas) * len(s.VolumeClaimTemplates); claims > maxReplicas {
-		c.add("spec.volumeClaimTemplates", TooMany, claims, fmt.Sprintf("at most %d claims for all replicas together", maxReplicas))
+		c.Add("spec.volumeClaimTemplates", validation.TooMany, claims, fmt.Sprintf("at most %d claims for all replicas together", maxReplicas))
 	}
 	template := s.Template
-	c.atMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes)
+	c.AtMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes)
 	if len(s.VolumeClaimTemplates) <= maxVolumes {
 		template.Spec.Volumes = s.Volumes("pod", template.Spec.Volumes)
 	}
 	c.workload(KindStatefulSet, &set.Meta, s.Replicas, &s.Selector, &template)
-	return c.errs
+	return c.List
 }
 
 func (c *checker) updateStrategy(at string, s *UpdateStrategy) {
-	c.oneOf(at+".type", string(s.Type), string(OnDelete), string(RollingUpdate))
+	c.OneOf(at+".type", string(s.Type), string(OnDelete), string(RollingUpdate))
 	if s.Type == OnDelete && (s.Partition != 0 || s.MaxUnavailable != nil) {
-		c.add(at+".rollingUpdate", Invalid, nil, "only allowed for updateStrategy 'RollingUpdate'")
+		c.Add(at+".rollingUpdate", validation.Invalid, nil, "only allowed for updateStrategy 'RollingUpdate'")
 	}
-	c.nonNegative(at+".rollingUpdate.partition", int64(s.Partition))
+	c.NonNegative(at+".rollingUpdate.partition", int64(s.Partition))
 	c.intOrPercent(at+".rollingUpdate.maxUnavailable", s.MaxUnavailable, true)
 	if s.MaxUnavailable != nil && s.MaxUnavailable.Value == 0 {
-		c.add(at+".rollingUpdate.maxUnavailable", Invalid, s.MaxUnavailable.String(), "cannot be 0")
+		c.Add(at+".rollingUpdate.maxUnavailable", validation.Invalid, s.MaxUnavailable.String(), "cannot be 0")
 	}
 }
 
 // ValidateStatefulSetUpdate rejects changes to the immutable fields of an existing StatefulSet.
-func ValidateStatefulSetUpdate(old, set *StatefulSet) []FieldError {
+func ValidateStatefulSetUpdate(old, set *StatefulSet) []validation.FieldError {
 	was, is := &old.Spec, &set.Spec
 	sameClaim := func(a, b ClaimTemplate) bool {
 		return a.Name == b.Name && maps.Equal(a.Labels, b.Labels) && maps.Equal(a.Annotations, b.Annotations) &&

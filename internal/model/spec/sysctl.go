@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Sysctl is a kernel parameter of a pod.
@@ -41,23 +43,23 @@ func (c *checker) sysctls(at string, pod *PodSpec) {
 		item := fmt.Sprintf("%s[%d]", at, i)
 		switch {
 		case s.Name == "":
-			c.add(item+".name", Required, nil, "")
+			c.Add(item+".name", validation.Required, nil, "")
 		case len(s.Name) > 253 || !sysctlName.MatchString(s.Name):
-			c.add(item+".name", Invalid, s.Name, "must have at most 253 characters and match regex "+sysctlName.String())
+			c.Add(item+".name", validation.Invalid, s.Name, "must have at most 253 characters and match regex "+sysctlName.String())
 		case seen[s.Dotted()]:
-			c.add(item+".name", Duplicate, s.Name, "")
+			c.Add(item+".name", validation.Duplicate, s.Name, "")
 		case !s.Safe():
-			c.add(item+".name", NotSupported, s.Name, "only the safe sysctls are supported: "+strings.Join(safeSysctls, ", "))
+			c.Add(item+".name", validation.NotSupported, s.Name, "only the safe sysctls are supported: "+strings.Join(safeSysctls, ", "))
 		}
 		seen[s.Dotted()] = true
 		switch {
 		case pod.HostNetwork && s.OfNetwork():
-			c.add(item+".name", Invalid, s.Name, "may not be specified when 'hostNetwork' is true")
+			c.Add(item+".name", validation.Invalid, s.Name, "may not be specified when 'hostNetwork' is true")
 		case pod.HostIPC && s.Safe() && !s.OfNetwork():
-			c.add(item+".name", Invalid, s.Name, "may not be specified when 'hostIPC' is true")
+			c.Add(item+".name", validation.Invalid, s.Name, "may not be specified when 'hostIPC' is true")
 		}
 		if len(s.Value) > maxSysctlValue {
-			c.add(item+".value", TooLong, nil, fmt.Sprintf("may not be more than %d bytes", maxSysctlValue))
+			c.Add(item+".value", validation.TooLong, nil, fmt.Sprintf("may not be more than %d bytes", maxSysctlValue))
 		}
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // maxUpdateErrors limits the errors that ValidatePodUpdate returns.
@@ -14,7 +16,7 @@ const maxUpdateErrors = 10
 
 // ValidatePodUpdate rejects changes to the spec of an existing pod and reports the first ten fields that differ. Lists are
 // compared by position, and an empty list equals a nil list. As in Kubernetes, an update may set or shorten ActiveDeadline.
-func ValidatePodUpdate(old, pod *Pod) []FieldError {
+func ValidatePodUpdate(old, pod *Pod) []validation.FieldError {
 	was := *old.Spec
 	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
 		was.ActiveDeadline = limit
@@ -25,13 +27,13 @@ func ValidatePodUpdate(old, pod *Pod) []FieldError {
 	}
 	var d changes
 	d.compare("spec", reflect.ValueOf(was), reflect.ValueOf(*pod.Spec))
-	var errs []FieldError
+	var errs []validation.FieldError
 	for _, path := range d.paths {
 		why := "a pod's spec cannot change while it exists"
 		if path == "spec.activeDeadlineSeconds" {
 			why = fmt.Sprintf("may be lowered from %d, but not raised or removed", was.ActiveDeadline/time.Second)
 		}
-		errs = append(errs, FieldError{Path: path, Kind: Forbidden, Message: why, Immutable: true})
+		errs = append(errs, validation.FieldError{Path: path, Kind: validation.Forbidden, Message: why, Immutable: true})
 	}
 	return errs
 }

@@ -10,93 +10,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/validation"
 )
-
-// ErrorKind classifies a FieldError. The kinds match Kubernetes' field error types, except for NotBuilt.
-type ErrorKind string
-
-// The kinds of field errors.
-const (
-	Required     ErrorKind = "Required"
-	Invalid      ErrorKind = "Invalid"
-	NotSupported ErrorKind = "NotSupported"
-	Forbidden    ErrorKind = "Forbidden"
-	Duplicate    ErrorKind = "Duplicate"
-	TooLong      ErrorKind = "TooLong"
-	TooMany      ErrorKind = "TooMany"
-	NotFound     ErrorKind = "NotFound"
-	// NotBuilt marks a valid Kubernetes feature that muster does not implement yet.
-	NotBuilt ErrorKind = "NotBuilt"
-)
-
-// FieldError is a problem with a field of an object. If Warning is set, the object is still accepted.
-type FieldError struct {
-	// Path is the field's Kubernetes path, such as spec.containers[0].livenessProbe.periodSeconds.
-	Path    string
-	Kind    ErrorKind
-	Value   any
-	Message string
-	Warning bool
-	// Immutable means that an update changes a field that can't change. A new object could have the value.
-	Immutable bool
-}
-
-// ReasonImmutable is the reason of an error about an immutable field.
-const ReasonImmutable = "Immutable"
-
-// Reason returns the machine-readable cause of the error, as the API reports it: ReasonImmutable, or else the error's kind.
-func (f *FieldError) Reason() string {
-	if f.Immutable {
-		return ReasonImmutable
-	}
-	return string(f.Kind)
-}
-
-// Detail formats the error without its path.
-func (f *FieldError) Detail() string {
-	words := map[ErrorKind]string{
-		Required: "Required value", Invalid: "Invalid value", NotSupported: "Unsupported value", Forbidden: "Forbidden",
-		Duplicate: "Duplicate value", TooLong: "Too long", TooMany: "Too many", NotFound: "Not found", NotBuilt: "Not built yet",
-	}[f.Kind]
-	if f.Warning {
-		words = "Warning"
-	}
-	if f.Value != nil {
-		switch v := f.Value.(type) {
-		case string:
-			words += fmt.Sprintf(": %q", v)
-		default:
-			words += fmt.Sprintf(": %v", v)
-		}
-	}
-	if f.Message != "" {
-		words += ": " + f.Message
-	}
-	if hasRemedy := strings.Contains(f.Message, "--replace"); f.Immutable && !hasRemedy {
-		words += "; delete it first, or apply with --replace"
-	}
-	return words
-}
-
-// String formats the path and the detail on one line.
-func (f *FieldError) String() string {
-	if f.Path == "" {
-		return f.Detail()
-	}
-	return f.Path + ": " + f.Detail()
-}
-
-// SplitWarnings separates warnings from errors and formats the warnings as text.
-func SplitWarnings(all []FieldError) (warnings []string, errs []FieldError) {
-	for i := range all {
-		if all[i].Warning {
-			warnings = append(warnings, all[i].Path+": "+all[i].Message)
-		} else {
-			errs = append(errs, all[i])
-		}
-	}
-	return warnings, errs
-}
 
 // Options contains the validation settings that come from the coordinator's flags.
 type Options struct {
@@ -129,60 +45,11 @@ const DeadlineRange = "must be between 1 and 2147483647, inclusive"
 // checker collects field errors. Each method validates one part of an object. The parameter "at" is that part's Kubernetes field path.
 type checker struct {
 	opts Options
-	errs []FieldError
-}
-
-func (c *checker) add(path string, kind ErrorKind, value any, message string) {
-	c.errs = append(c.errs, FieldError{Path: path, Kind: kind, Value: value, Message: message})
-}
-
-func (c *checker) warn(path, message string) {
-	c.errs = append(c.errs, FieldError{Path: path, Message: message, Warning: true})
-}
-
-// syntax records an error if the given function, such as checkDNSLabel, rejects the value.
-func (c *checker) syntax(at, value string, check func(string) string) {
-	if why := check(value); why != "" {
-		c.add(at, Invalid, value, why)
-	}
-}
-
-// requiredSyntax records an error if the value is empty, or if the given function rejects the value.
-func (c *checker) requiredSyntax(at, value string, check func(string) string) {
-	if value == "" {
-		c.add(at, Required, nil, "")
-		return
-	}
-	c.syntax(at, value, check)
-}
-
-func (c *checker) oneOf(at, value string, supported ...string) {
-	if !slices.Contains(supported, value) {
-		c.add(at, NotSupported, value, `supported values: "`+strings.Join(supported, `", "`)+`"`)
-	}
-}
-
-func (c *checker) oneOfIfSet(at, value string, supported ...string) {
-	if value != "" {
-		c.oneOf(at, value, supported...)
-	}
-}
-
-func (c *checker) nonNegative(at string, n int64) {
-	if n < 0 {
-		c.add(at, Invalid, n, "must be greater than or equal to 0")
-	}
-}
-
-// atMost rejects a list whose length n exceeds the limit.
-func (c *checker) atMost(path string, n, limit int) {
-	if n > limit {
-		c.add(path, TooMany, n, fmt.Sprintf("at most %d", limit))
-	}
+	validation.List
 }
 
 // ValidatePod validates a pod after defaulting.
-func ValidatePod(p *Pod, opts Options) []FieldError {
+func ValidatePod(p *Pod, opts Options) []validation.FieldError {
 	c := &checker{opts: opts}
 	c.meta(&p.Meta, true)
 	c.failover("metadata.annotations", p.Annotations)
@@ -190,28 +57,28 @@ func ValidatePod(p *Pod, opts Options) []FieldError {
 		c.noRestartLimit("metadata.annotations", p.Annotations)
 	}
 	c.podSpec("spec", p.Spec)
-	if _, bad := SplitWarnings(c.errs); len(bad) > 0 {
-		return c.errs // the failover class depends on the volumes and mounts, which may be invalid or too many
+	if _, bad := validation.SplitWarnings(c.List); len(bad) > 0 {
+		return c.List // the failover class depends on the volumes and mounts, which may be invalid or too many
 	}
 	if paths := p.Spec.WritableHostPaths(); len(p.LocalData()) > 0 && p.Annotations[AnnotationFailover] == "" {
-		c.warn("spec.volumes", "the pod writes to the hostPath "+strings.Join(paths, ", ")+", so its failover class is stay: it waits "+
+		c.Warn("spec.volumes", "the pod writes to the hostPath "+strings.Join(paths, ", ")+", so its failover class is stay: it waits "+
 			"if its node is lost. Confirm this with the annotation \""+AnnotationFailover+": stay\", or use \"fenced\" if all nodes share the data")
 	}
 	if p.Spec.HostPID && p.FailoverClass() == Fenced {
-		c.warn("spec.hostPID", "the fence is best-effort: when the node's lease expires, "+
+		c.Warn("spec.hostPID", "the fence is best-effort: when the node's lease expires, "+
 			"the kernel kills the containers' main processes, but detached processes are killed slightly later")
 	}
-	return c.errs
+	return c.List
 }
 
 // ValidateDeployment validates a Deployment after defaulting.
-func ValidateDeployment(d *Deployment, opts Options) []FieldError {
+func ValidateDeployment(d *Deployment, opts Options) []validation.FieldError {
 	c := &checker{opts: opts}
 	c.meta(&d.Meta, true)
 	c.restartLimit("metadata.annotations", d.Annotations)
 	c.rollout("spec", &d.Spec)
 	c.workload(KindDeployment, &d.Meta, d.Spec.Replicas, &d.Spec.Selector, &d.Spec.Template)
-	return c.errs
+	return c.List
 }
 
 // workload validates the fields that all workloads with long-running pods have.
@@ -219,21 +86,21 @@ func (c *checker) workload(kind string, m *Meta, replicas int32, selector *Selec
 	c.podCount("spec.replicas", replicas)
 	c.selector("spec.selector", selector)
 	if selector.Empty() {
-		c.add("spec.selector", Required, nil, "")
+		c.Add("spec.selector", validation.Required, nil, "")
 	} else if !selector.Matches(t.Labels) {
-		c.add("spec.template.metadata.labels", Invalid, nil, "`selector` does not match template `labels`")
+		c.Add("spec.template.metadata.labels", validation.Invalid, nil, "`selector` does not match template `labels`")
 	}
-	c.oneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
+	c.OneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
 	if t.Spec.ActiveDeadline != 0 {
-		c.add("spec.template.spec.activeDeadlineSeconds", Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
+		c.Add("spec.template.spec.activeDeadlineSeconds", validation.Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
 	}
 	c.template(kind, "spec.template", m, t)
 }
 
 func (c *checker) podCount(at string, n int32) {
-	c.nonNegative(at, int64(n))
+	c.NonNegative(at, int64(n))
 	if n > maxReplicas {
-		c.add(at, Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
+		c.Add(at, validation.Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
 	}
 }
 
@@ -241,7 +108,7 @@ func (c *checker) podCount(at string, n int32) {
 func (c *checker) template(kind, at string, m *Meta, t *PodTemplate) {
 	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
 		if m.Annotations[key] != "" && m.Annotations[key] != t.Annotations[key] {
-			c.warn("metadata.annotations["+key+"]", "has no effect here; set it in "+at+".metadata.annotations")
+			c.Warn("metadata.annotations["+key+"]", "has no effect here; set it in "+at+".metadata.annotations")
 		}
 	}
 	c.labels(at+".metadata.labels", t.Labels)
@@ -254,29 +121,29 @@ func (c *checker) template(kind, at string, m *Meta, t *PodTemplate) {
 
 // warnAboutHostData warns if a workload's next pod may start on another node than the one with its data.
 func warnAboutHostData(c *checker, kind, at string, t *PodTemplate) {
-	_, bad := SplitWarnings(c.errs) // the volumes and mounts may be invalid or too many
+	_, bad := validation.SplitWarnings(c.List) // the volumes and mounts may be invalid or too many
 	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])
 	if len(bad) > 0 || pinned || class == Fenced || class == Fast {
 		return
 	}
 	if paths := t.Spec.WritableHostPaths(); len(paths) > 0 {
-		c.warn(at+".spec.volumes", "the pods write to the hostPath "+strings.Join(paths, ", ")+", and a later pod may start on another node "+
+		c.Warn(at+".spec.volumes", "the pods write to the hostPath "+strings.Join(paths, ", ")+", and a later pod may start on another node "+
 			`without that data. Use a volume claim or nodeName. If all nodes share the data or it does not matter, set the annotation "`+
 			AnnotationFailover+": "+string(ownerRules[kind].Class)+`" in the template`)
 	}
 }
 
 // ValidateNode validates a node's metadata and taints.
-func ValidateNode(n *Node) []FieldError {
+func ValidateNode(n *Node) []validation.FieldError {
 	c := &checker{}
 	c.meta(&n.Meta, false)
 	placementChecker{c}.taints("spec.taints", n.Taints)
-	return c.errs
+	return c.List
 }
 
 // ValidateDeploymentUpdate rejects a change to the selector of an existing Deployment.
-func ValidateDeploymentUpdate(old, d *Deployment) []FieldError {
+func ValidateDeploymentUpdate(old, d *Deployment) []validation.FieldError {
 	return immutableField("spec.selector", sameSelector(old.Spec.Selector, d.Spec.Selector))
 }
 
@@ -285,27 +152,48 @@ func sameSelector(a, b Selector) bool {
 }
 
 // immutableField returns an error if the field has changed.
-func immutableField(path string, unchanged bool) []FieldError {
+func immutableField(path string, unchanged bool) []validation.FieldError {
 	if unchanged {
 		return nil
 	}
-	return []FieldError{{Path: path, Kind: Invalid, Message: "field is immutable", Immutable: true}}
+	return []validation.FieldError{{Path: path, Kind: validation.Invalid, Message: "field is immutable", Immutable: true}}
+}
+
+// ValidateMeta validates the metadata of an object in a namespace.
+func ValidateMeta(m *Meta) []validation.FieldError {
+	c := &checker{}
+	c.meta(m, true)
+	return c.List
+}
+
+// ValidateLabels validates the labels in the field with the path at.
+func ValidateLabels(at string, labels map[string]string) []validation.FieldError {
+	c := &checker{}
+	c.labels(at, labels)
+	return c.List
+}
+
+// ValidateSelector validates the label selector in the field with the path at.
+func ValidateSelector(at string, s *Selector) []validation.FieldError {
+	c := &checker{}
+	c.selector(at, s)
+	return c.List
 }
 
 func (c *checker) meta(m *Meta, namespaced bool) {
 	if m.Name == "" {
-		c.add("metadata.name", Required, nil, "name or generateName is required")
-	} else if why := checkSubdomain(m.Name); why != "" {
-		c.add("metadata.name", Invalid, m.Name, why)
+		c.Add("metadata.name", validation.Required, nil, "name or generateName is required")
+	} else if why := validation.CheckSubdomain(m.Name); why != "" {
+		c.Add("metadata.name", validation.Invalid, m.Name, why)
 	}
 	if namespaced {
-		c.syntax("metadata.namespace", m.Namespace, checkDNSLabel)
+		c.Syntax("metadata.namespace", m.Namespace, validation.CheckDNSLabel)
 	}
-	if m.GenerateName != "" && checkSubdomain(m.GenerateName+"x") != "" {
-		c.add("metadata.generateName", Invalid, m.GenerateName, checkSubdomain(m.GenerateName+"x"))
+	if m.GenerateName != "" && validation.CheckSubdomain(m.GenerateName+"x") != "" {
+		c.Add("metadata.generateName", validation.Invalid, m.GenerateName, validation.CheckSubdomain(m.GenerateName+"x"))
 	}
 	if size := len(strings.Join(m.Quantities, " ")); size > maxAnnotations {
-		c.add("metadata.quantities", TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
+		c.Add("metadata.quantities", validation.TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
 	}
 	c.labels("metadata.labels", m.Labels)
 	c.annotations("metadata.annotations", m.Annotations)
@@ -313,8 +201,8 @@ func (c *checker) meta(m *Meta, namespaced bool) {
 
 func (c *checker) labels(at string, labels map[string]string) {
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
-		c.syntax(at, k, CheckLabelKey)
-		c.syntax(at, labels[k], CheckLabelValue)
+		c.Syntax(at, k, validation.CheckLabelKey)
+		c.Syntax(at, labels[k], validation.CheckLabelValue)
 	}
 }
 
@@ -327,44 +215,46 @@ var knownAnnotations = []string{
 // meantForMuster matches the keys in muster's domain, also if its ending is wrong or missing.
 var meantForMuster = regexp.MustCompile(`(?i)^(.*\.)?muster(\.\w+)?/`)
 
-// annotatedTime returns the time in an annotation. It is zero if the annotation is absent or invalid.
-func (m *Meta) annotatedTime(key string) (t time.Time) {
+// AnnotatedTime returns the time in an annotation. It is zero if the annotation is absent or invalid.
+func (m *Meta) AnnotatedTime(key string) (t time.Time) {
 	if text, ok := m.Annotations[key]; ok {
 		t, _ = time.Parse(time.RFC3339, text)
 	}
 	return t
 }
 
-func validateTimeAnnotation(c *checker, m *Meta, key string) {
-	if text, ok := m.Annotations[key]; ok && m.annotatedTime(key).IsZero() {
-		c.add("metadata.annotations["+key+"]", Invalid, text, "must be a time such as 2006-01-02T15:04:05Z")
+// ValidateTimeAnnotation validates an optional annotation with a time in RFC 3339 format.
+func ValidateTimeAnnotation(m *Meta, key string) (errs validation.List) {
+	if text, ok := m.Annotations[key]; ok && m.AnnotatedTime(key).IsZero() {
+		errs.Add("metadata.annotations["+key+"]", validation.Invalid, text, "must be a time such as 2006-01-02T15:04:05Z")
 	}
+	return errs
 }
 
 func (c *checker) annotations(at string, annotations map[string]string) {
 	size := 0
 	for _, k := range slices.Sorted(maps.Keys(annotations)) {
 		size += len(k) + len(annotations[k])
-		if why := CheckLabelKey(strings.ToLower(k)); why != "" {
-			c.add(at, Invalid, k, why)
+		if why := validation.CheckLabelKey(strings.ToLower(k)); why != "" {
+			c.Add(at, validation.Invalid, k, why)
 		} else if meantForMuster.MatchString(k) && !slices.Contains(knownAnnotations, k) {
-			c.warn(at+"["+k+"]", "has no effect, because muster knows only "+strings.Join(knownAnnotations, ", "))
+			c.Warn(at+"["+k+"]", "has no effect, because muster knows only "+strings.Join(knownAnnotations, ", "))
 		}
 	}
 	if v, ok := annotations[AnnotationAlert]; ok {
-		c.oneOf(at+"["+AnnotationAlert+"]", v, "true", "false")
+		c.OneOf(at+"["+AnnotationAlert+"]", v, "true", "false")
 	}
 	if len(annotations[AnnotationDisplayName]) > MaxDisplayName {
-		c.add(at+"["+AnnotationDisplayName+"]", TooLong, nil, fmt.Sprintf("at most %d bytes", MaxDisplayName))
+		c.Add(at+"["+AnnotationDisplayName+"]", validation.TooLong, nil, fmt.Sprintf("at most %d bytes", MaxDisplayName))
 	}
 	if size > maxAnnotations {
-		c.add(at, TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
+		c.Add(at, validation.TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
 	}
 }
 
 func (c *checker) failover(at string, annotations map[string]string) {
 	if v, ok := annotations[AnnotationFailover]; ok {
-		c.oneOf(at+"["+AnnotationFailover+"]", v, string(Fast), string(Fenced), string(Stay))
+		c.OneOf(at+"["+AnnotationFailover+"]", v, string(Fast), string(Fenced), string(Stay))
 	}
 }
 
@@ -372,72 +262,72 @@ func (c *checker) selector(at string, s *Selector) {
 	c.labels(at+".matchLabels", s.Labels)
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
-		c.syntax(p+".key", e.Key, CheckLabelKey)
+		c.Syntax(p+".key", e.Key, validation.CheckLabelKey)
 		switch e.Operator {
 		case In, NotIn:
 			if len(e.Values) == 0 {
-				c.add(p+".values", Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
+				c.Add(p+".values", validation.Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
 			}
 		case Exists, DoesNotExist:
 			if len(e.Values) > 0 {
-				c.add(p+".values", Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+				c.Add(p+".values", validation.Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
 			}
 		default:
-			c.add(p+".operator", Invalid, string(e.Operator), "not a valid selector operator")
+			c.Add(p+".operator", validation.Invalid, string(e.Operator), "not a valid selector operator")
 		}
 	}
 }
 
 func (c *checker) podSpec(at string, s *PodSpec) {
-	c.oneOf(at+".restartPolicy", string(s.RestartPolicy), "Always", "OnFailure", "Never")
+	c.OneOf(at+".restartPolicy", string(s.RestartPolicy), "Always", "OnFailure", "Never")
 	if s.TerminationGrace < 0 {
-		c.add(at+".terminationGracePeriodSeconds", Invalid, int64(s.TerminationGrace/time.Second), "must be greater than or equal to 0")
+		c.Add(at+".terminationGracePeriodSeconds", validation.Invalid, int64(s.TerminationGrace/time.Second), "must be greater than or equal to 0")
 	}
 	if s.ShareProcessNamespace && s.HostPID {
-		c.add(at+".shareProcessNamespace", Invalid, true, "must not be set together with hostPID")
+		c.Add(at+".shareProcessNamespace", validation.Invalid, true, "must not be set together with hostPID")
 	}
 	if d := s.ActiveDeadline; d != 0 && (d < time.Second || d > math.MaxInt32*time.Second) {
-		c.add(at+".activeDeadlineSeconds", Invalid, seconds(d), DeadlineRange)
+		c.Add(at+".activeDeadlineSeconds", validation.Invalid, seconds(d), DeadlineRange)
 	}
 	if s.NodeName != "" {
-		c.syntax(at+".nodeName", s.NodeName, CheckNodeName)
+		c.Syntax(at+".nodeName", s.NodeName, validation.CheckNodeName)
 	}
 	c.hostUsers(at, s)
 	c.sysctls(at+".securityContext.sysctls", s)
 	c.labels(at+".nodeSelector", s.NodeSelector)
 	placementChecker{c}.placement(at, s)
 	if s.Hostname != "" {
-		c.syntax(at+".hostname", s.Hostname, checkDNSLabel)
+		c.Syntax(at+".hostname", s.Hostname, validation.CheckDNSLabel)
 	}
 	if s.HostnameOverride != "" {
-		c.syntax(at+".hostnameOverride", s.HostnameOverride, checkSubdomain)
+		c.Syntax(at+".hostnameOverride", s.HostnameOverride, validation.CheckSubdomain)
 		if len(s.HostnameOverride) > 64 { // HOST_NAME_MAX on Linux
-			c.add(at+".hostnameOverride", TooLong, nil, "may not be more than 64 bytes")
+			c.Add(at+".hostnameOverride", validation.TooLong, nil, "may not be more than 64 bytes")
 		}
 		if s.HostNetwork || s.SetHostnameAsFQDN {
-			c.add(at+".hostnameOverride", Forbidden, nil, "may not be specified when hostNetwork or setHostnameAsFQDN is true")
+			c.Add(at+".hostnameOverride", validation.Forbidden, nil, "may not be specified when hostNetwork or setHostnameAsFQDN is true")
 		}
 	}
 	for i, g := range s.ReadinessGates {
-		if why := CheckLabelKey(strings.ToLower(g)); why != "" {
-			c.add(fmt.Sprintf("%s.readinessGates[%d].conditionType", at, i), Invalid, g, why)
+		if why := validation.CheckLabelKey(strings.ToLower(g)); why != "" {
+			c.Add(fmt.Sprintf("%s.readinessGates[%d].conditionType", at, i), validation.Invalid, g, why)
 		}
 	}
 	if len(s.ReadinessGates) > 0 {
-		c.warn(at+".readinessGates", "custom pod conditions cannot be set yet, so the pod will never be Ready")
+		c.Warn(at+".readinessGates", "custom pod conditions cannot be set yet, so the pod will never be Ready")
 	}
 	c.podSecurity(at+".securityContext", &s.Security)
 	volumes := map[string]bool{}
-	c.atMost(at+".volumes", len(s.Volumes), maxVolumes)
+	c.AtMost(at+".volumes", len(s.Volumes), maxVolumes)
 	for i := range s.Volumes {
 		c.volume(fmt.Sprintf("%s.volumes[%d]", at, i), &s.Volumes[i], volumes)
 	}
 	if len(s.Containers) == 0 {
-		c.add(at+".containers", Required, nil, "")
+		c.Add(at+".containers", validation.Required, nil, "")
 	}
-	c.atMost(at+".containers", len(s.Containers), MaxContainers)
+	c.AtMost(at+".containers", len(s.Containers), MaxContainers)
 	if len(s.Containers) <= MaxContainers {
-		c.atMost(at+".initContainers", len(s.InitContainers), MaxContainers-len(s.Containers))
+		c.AtMost(at+".initContainers", len(s.InitContainers), MaxContainers-len(s.Containers))
 	}
 	names := map[string]bool{}
 	for i := range s.Containers {
@@ -453,7 +343,7 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		c.name(p+".name", k.Name, names)
 		c.container(p, k, volumes)
 		if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
-			c.add(p+".restartPolicy", Required, nil, "must specify restartPolicy when restart rules are used")
+			c.Add(p+".restartPolicy", validation.Required, nil, "must specify restartPolicy when restart rules are used")
 		} else {
 			c.restart(p, k)
 		}
@@ -464,28 +354,28 @@ func (c *checker) podSpec(at string, s *PodSpec) {
 		// Of the init containers, only sidecars may have probes and hooks. Reject them here without checking their content.
 		for _, kind := range ProbeKinds {
 			if k.Probe(kind) != nil {
-				c.add(p+"."+kind.String()+"Probe", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
+				c.Add(p+"."+kind.String()+"Probe", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
 			}
 		}
 		if k.PostStart != nil || k.PreStop != nil || k.StopSignal != "" {
-			c.add(p+".lifecycle", Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
+			c.Add(p+".lifecycle", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
 		}
 	}
 	c.hostPorts(at, s)
 	c.dns(at, s)
-	c.atMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
-	c.syntax(at+".serviceAccountName", s.ServiceAccount(), checkSubdomain)
+	c.AtMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
+	c.Syntax(at+".serviceAccountName", s.ServiceAccount(), validation.CheckSubdomain)
 }
 
 // name checks that a name is a DNS-1123 label and is not yet in the given set. It then adds the name to the set.
 func (c *checker) name(at, name string, seen map[string]bool) {
-	switch why := checkDNSLabel(name); {
+	switch why := validation.CheckDNSLabel(name); {
 	case name == "":
-		c.add(at, Required, nil, "")
+		c.Add(at, validation.Required, nil, "")
 	case why != "":
-		c.add(at, Invalid, name, why)
+		c.Add(at, validation.Invalid, name, why)
 	case seen[name]:
-		c.add(at, Duplicate, name, "")
+		c.Add(at, validation.Duplicate, name, "")
 	}
 	seen[name] = true
 }
@@ -495,30 +385,30 @@ func (c *checker) volume(at string, v *Volume, seen map[string]bool) {
 	switch {
 	case v.Claim != nil:
 		if v.HostPath != "" || v.EmptyDir != nil || v.Files != nil {
-			c.add(at+".persistentVolumeClaim", Forbidden, nil, "may not specify more than 1 volume type")
+			c.Add(at+".persistentVolumeClaim", validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
-		c.requiredSyntax(at+".persistentVolumeClaim.claimName", v.Claim.ClaimName, checkSubdomain)
+		c.RequiredSyntax(at+".persistentVolumeClaim.claimName", v.Claim.ClaimName, validation.CheckSubdomain)
 	case v.Files != nil:
 		if v.HostPath != "" || v.EmptyDir != nil {
-			c.add(at+"."+v.Files.Kind, Forbidden, nil, "may not specify more than 1 volume type")
+			c.Add(at+"."+v.Files.Kind, validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
 		c.files(at, v.Files)
 	case v.EmptyDir != nil:
 		if v.HostPath != "" {
-			c.add(at+".hostPath", Forbidden, nil, "may not specify more than 1 volume type")
+			c.Add(at+".hostPath", validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
-		c.nonNegative(at+".emptyDir.sizeLimit", v.EmptyDir.SizeLimit)
+		c.NonNegative(at+".emptyDir.sizeLimit", v.EmptyDir.SizeLimit)
 	case v.HostPath == "":
-		c.add(at+".hostPath.path", Required, nil, "")
+		c.Add(at+".hostPath.path", validation.Required, nil, "")
 	case !path.IsAbs(v.HostPath):
-		c.add(at+".hostPath.path", Invalid, v.HostPath, "must be an absolute path")
+		c.Add(at+".hostPath.path", validation.Invalid, v.HostPath, "must be an absolute path")
 	case slices.Contains(strings.Split(v.HostPath, "/"), ".."):
-		c.add(at+".hostPath.path", Invalid, v.HostPath, "must not contain '..'")
+		c.Add(at+".hostPath.path", validation.Invalid, v.HostPath, "must not contain '..'")
 	}
 	if v.HostPath == "" {
 		return
 	}
-	c.oneOf(at+".hostPath.type", v.HostPathType,
+	c.OneOf(at+".hostPath.type", v.HostPathType,
 		"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice")
 }
 
@@ -526,23 +416,23 @@ func (c *checker) container(at string, k *Container, volumes map[string]bool) {
 	c.image(at, k)
 	c.termination(at, k)
 	if k.WorkingDir != "" && !path.IsAbs(k.WorkingDir) {
-		c.add(at+".workingDir", Invalid, k.WorkingDir, "must be an absolute path")
+		c.Add(at+".workingDir", validation.Invalid, k.WorkingDir, "must be an absolute path")
 	}
-	c.atMost(at+".envFrom", len(k.EnvFrom), maxEnvFrom)
+	c.AtMost(at+".envFrom", len(k.EnvFrom), maxEnvFrom)
 	for i := range k.EnvFrom {
 		c.envFrom(fmt.Sprintf("%s.envFrom[%d]", at, i), &k.EnvFrom[i])
 	}
-	c.atMost(at+".env", len(k.Env), maxEnv)
+	c.AtMost(at+".env", len(k.Env), maxEnv)
 	for i, e := range k.Env {
 		c.env(fmt.Sprintf("%s.env[%d]", at, i), &e)
 	}
-	c.atMost(at+".ports", len(k.Ports), maxPorts)
+	c.AtMost(at+".ports", len(k.Ports), maxPorts)
 	ports := map[string]bool{}
 	for i := range k.Ports {
 		c.port(fmt.Sprintf("%s.ports[%d]", at, i), &k.Ports[i], ports)
 	}
 	c.resources(at+".resources", &k.Resources)
-	c.atMost(at+".volumeMounts", len(k.Mounts), maxMounts)
+	c.AtMost(at+".volumeMounts", len(k.Mounts), maxMounts)
 	paths := map[string]bool{}
 	for i := range k.Mounts {
 		c.mount(fmt.Sprintf("%s.volumeMounts[%d]", at, i), &k.Mounts[i], volumes, paths)
@@ -551,7 +441,7 @@ func (c *checker) container(at string, k *Container, volumes map[string]bool) {
 }
 
 func (c *checker) env(at string, e *EnvVar) {
-	c.requiredSyntax(at+".name", e.Name, checkEnvName)
+	c.RequiredSyntax(at+".name", e.Name, validation.CheckEnvName)
 	sources := 0
 	for _, set := range []bool{e.FieldPath != "", e.Key != nil, e.Resource != nil} {
 		if set {
@@ -562,9 +452,9 @@ func (c *checker) env(at string, e *EnvVar) {
 	case sources == 0:
 		return
 	case sources > 1:
-		c.add(at+".valueFrom", Invalid, "", "may not have more than one field specified at a time")
+		c.Add(at+".valueFrom", validation.Invalid, "", "may not have more than one field specified at a time")
 	case e.Value != "":
-		c.add(at+".valueFrom", Invalid, "", "may not be specified when `value` is not empty")
+		c.Add(at+".valueFrom", validation.Invalid, "", "may not be specified when `value` is not empty")
 	}
 	if e.Key != nil {
 		c.keyRef(at+".valueFrom", e.Key)
@@ -591,35 +481,35 @@ func (c *checker) fieldPath(at, p string, supported, others []string) {
 			if prefix == "metadata.annotations['" {
 				key = strings.ToLower(key)
 			}
-			c.syntax(at, key, CheckLabelKey)
+			c.Syntax(at, key, validation.CheckLabelKey)
 			return
 		}
 	}
-	kind := Invalid
+	kind := validation.Invalid
 	if slices.Contains(others, p) {
-		kind = NotSupported
+		kind = validation.NotSupported
 	}
-	c.add(at+".fieldPath", kind, p,
+	c.Add(at+".fieldPath", kind, p,
 		`supported values: "`+strings.Join(supported, `", "`)+`", "metadata.labels['KEY']", "metadata.annotations['KEY']"`)
 }
 
 func (c *checker) port(at string, p *Port, names map[string]bool) {
 	if p.Name != "" {
-		if why := checkPortName(p.Name); why != "" {
-			c.add(at+".name", Invalid, p.Name, why)
+		if why := validation.CheckPortName(p.Name); why != "" {
+			c.Add(at+".name", validation.Invalid, p.Name, why)
 		} else if names[p.Name] {
-			c.add(at+".name", Duplicate, p.Name, "")
+			c.Add(at+".name", validation.Duplicate, p.Name, "")
 		}
 		names[p.Name] = true
 	}
 	if p.Number == 0 {
-		c.add(at+".containerPort", Required, nil, "")
+		c.Add(at+".containerPort", validation.Required, nil, "")
 	} else if p.Number < 1 || p.Number > 65535 {
-		c.add(at+".containerPort", Invalid, p.Number, "must be between 1 and 65535, inclusive")
+		c.Add(at+".containerPort", validation.Invalid, p.Number, "must be between 1 and 65535, inclusive")
 	}
 	c.protocol(at+".protocol", p.Protocol)
 	if p.HostPort != 0 && (p.HostPort < 1 || p.HostPort > 65535) {
-		c.add(at+".hostPort", Invalid, p.HostPort, "must be between 1 and 65535, inclusive")
+		c.Add(at+".hostPort", validation.Invalid, p.HostPort, "must be between 1 and 65535, inclusive")
 	}
 }
 
@@ -639,30 +529,30 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 			}
 			port := HostPort{Protocol: p.Protocol, Number: p.HostPort}
 			if used[port] {
-				c.add(path+".hostPort", Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.HostPort), "")
+				c.Add(path+".hostPort", validation.Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.HostPort), "")
 			}
 			used[port] = true
 			all[port] = true
 			if s.HostNetwork && !isInit && p.HostPort != p.Number {
-				c.add(path+".hostPort", Invalid, p.HostPort, "must match `containerPort` when `hostNetwork` is true")
+				c.Add(path+".hostPort", validation.Invalid, p.HostPort, "must match `containerPort` when `hostNetwork` is true")
 			}
 		}
 	})
 	if len(all) > maxHostPorts {
-		c.add(at+".containers", TooLong, len(all), fmt.Sprintf("at most %d host ports per pod", maxHostPorts))
+		c.Add(at+".containers", validation.TooLong, len(all), fmt.Sprintf("at most %d host ports per pod", maxHostPorts))
 	}
 }
 
 func (c *checker) resources(at string, r *Resources) {
-	c.nonNegative(at+".limits[ephemeral-storage]", r.EphemeralStorageLimit)
+	c.NonNegative(at+".limits[ephemeral-storage]", r.EphemeralStorageLimit)
 	for _, x := range []struct {
 		name           string
 		request, limit int64
 	}{{"cpu", r.Requests.MilliCPU, r.Limits.MilliCPU}, {"memory", r.Requests.MemoryBytes, r.Limits.MemoryBytes}} {
-		c.nonNegative(at+".requests["+x.name+"]", x.request)
-		c.nonNegative(at+".limits["+x.name+"]", x.limit)
+		c.NonNegative(at+".requests["+x.name+"]", x.request)
+		c.NonNegative(at+".limits["+x.name+"]", x.limit)
 		if x.limit > 0 && x.request > x.limit {
-			c.add(at+".requests", Invalid, x.request, "must be less than or equal to "+x.name+" limit")
+			c.Add(at+".requests", validation.Invalid, x.request, "must be less than or equal to "+x.name+" limit")
 		}
 	}
 }
@@ -670,39 +560,39 @@ func (c *checker) resources(at string, r *Resources) {
 func (c *checker) mount(at string, m *Mount, volumes map[string]bool, paths map[string]bool) {
 	switch {
 	case m.Volume == "":
-		c.add(at+".name", Required, nil, "")
+		c.Add(at+".name", validation.Required, nil, "")
 		fallthrough
 	case !volumes[m.Volume]:
-		c.add(at+".name", NotFound, m.Volume, "")
+		c.Add(at+".name", validation.NotFound, m.Volume, "")
 	}
 	if paths[m.Path] {
-		c.add(at+".mountPath", Invalid, m.Path, "must be unique")
+		c.Add(at+".mountPath", validation.Invalid, m.Path, "must be unique")
 	}
 	switch {
 	case m.Path == "":
-		c.add(at+".mountPath", Required, nil, "")
+		c.Add(at+".mountPath", validation.Required, nil, "")
 	case path.Clean(m.Path) == "/":
-		c.add(at+".mountPath", Invalid, m.Path, "must be below /")
+		c.Add(at+".mountPath", validation.Invalid, m.Path, "must be below /")
 	}
 	paths[m.Path] = true
 	switch {
 	case path.IsAbs(m.SubPath):
-		c.add(at+".subPath", Invalid, m.SubPath, "must be a relative path")
+		c.Add(at+".subPath", validation.Invalid, m.SubPath, "must be a relative path")
 	case slices.Contains(strings.Split(m.SubPath, "/"), ".."):
-		c.add(at+".subPath", Invalid, m.SubPath, "must not contain '..'")
+		c.Add(at+".subPath", validation.Invalid, m.SubPath, "must not contain '..'")
 	}
 }
 
 func (c *checker) restart(at string, k *Container) {
-	c.oneOfIfSet(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
+	c.OneOfIfSet(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
 	if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
-		c.add(at+".restartPolicy", Required, nil, "must specify restartPolicy when restart rules are used")
+		c.Add(at+".restartPolicy", validation.Required, nil, "must specify restartPolicy when restart rules are used")
 	}
-	c.atMost(at+".restartPolicyRules", len(k.RestartRules), maxRestartRules)
+	c.AtMost(at+".restartPolicyRules", len(k.RestartRules), maxRestartRules)
 	for i, r := range k.RestartRules {
 		p := fmt.Sprintf("%s.restartPolicyRules[%d]", at, i)
-		c.oneOf(p+".action", r.Action, "Restart", "RestartAllContainers")
-		c.atMost(p+".exitCodes.values", len(r.ExitCodes), maxExitCodes)
+		c.OneOf(p+".action", r.Action, "Restart", "RestartAllContainers")
+		c.AtMost(p+".exitCodes.values", len(r.ExitCodes), maxExitCodes)
 	}
 }
 
@@ -728,25 +618,25 @@ func (c probeChecker) probe(at string, kind ProbeKind, p *Probe) {
 	}{{"initialDelaySeconds", p.InitialDelay, 0}, {"timeoutSeconds", p.Timeout, minTimeout}, {"periodSeconds", p.Period, minPeriod}} {
 		switch {
 		case x.value < 0:
-			c.add(at+"."+x.name, Invalid, seconds(x.value), "must be greater than or equal to 0")
+			c.Add(at+"."+x.name, validation.Invalid, seconds(x.value), "must be greater than or equal to 0")
 		case x.value < x.least:
-			c.add(at+"."+x.name, Invalid, x.value.String(), "must be at least "+x.least.String())
+			c.Add(at+"."+x.name, validation.Invalid, x.value.String(), "must be at least "+x.least.String())
 		}
 	}
 	if n := p.SuccessThreshold; n < 0 {
-		c.add(at+".successThreshold", Invalid, n, "must be greater than or equal to 0")
+		c.Add(at+".successThreshold", validation.Invalid, n, "must be greater than or equal to 0")
 	}
 	if n := p.SuccessThreshold; kind != Readiness && n != 1 {
-		c.add(at+".successThreshold", Invalid, n, "must be 1")
+		c.Add(at+".successThreshold", validation.Invalid, n, "must be 1")
 	}
 	if n := p.FailureThreshold; n < 0 {
-		c.add(at+".failureThreshold", Invalid, n, "must be greater than or equal to 0")
+		c.Add(at+".failureThreshold", validation.Invalid, n, "must be greater than or equal to 0")
 	}
 	if g := p.TerminationGrace; g != nil {
 		if kind == Readiness {
-			c.add(at+".terminationGracePeriodSeconds", Invalid, seconds(*g), "must not be set for readinessProbes")
+			c.Add(at+".terminationGracePeriodSeconds", validation.Invalid, seconds(*g), "must not be set for readinessProbes")
 		} else if *g <= 0 {
-			c.add(at+".terminationGracePeriodSeconds", Invalid, seconds(*g), "must be greater than 0")
+			c.Add(at+".terminationGracePeriodSeconds", validation.Invalid, seconds(*g), "must be greater than 0")
 		}
 	}
 }
@@ -772,17 +662,17 @@ func (c probeChecker) hooks(at string, k *Container, grace time.Duration) {
 		n := 0
 		next := c.handlerCounter(p, &n)
 		if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
-			c.add(p+".exec.command", Required, nil, "")
+			c.Add(p+".exec.command", validation.Required, nil, "")
 		}
 		if h.HTTP != nil && next("httpGet") {
 			c.httpAction(p+".httpGet", h.HTTP)
 		}
 		if a := h.Sleep; a != nil && next("sleep") && (a.Duration < 0 || a.Duration > grace) {
-			c.add(p+".sleep", Invalid, seconds(a.Duration),
+			c.Add(p+".sleep", validation.Invalid, seconds(a.Duration),
 				fmt.Sprintf("must be non-negative and less than terminationGracePeriodSeconds (%v)", seconds(grace)))
 		}
 		if n == 0 {
-			c.add(p, Required, nil, "must specify a handler type")
+			c.Add(p, validation.Required, nil, "must specify a handler type")
 		}
 	}
 }
@@ -793,7 +683,7 @@ func (c probeChecker) handlerCounter(at string, n *int) func(name string) bool {
 	return func(name string) bool {
 		*n++
 		if *n > 1 {
-			c.add(at+"."+name, Forbidden, nil, "may not specify more than 1 handler type")
+			c.Add(at+"."+name, validation.Forbidden, nil, "may not specify more than 1 handler type")
 		}
 		return *n == 1
 	}
@@ -803,22 +693,22 @@ func (c probeChecker) httpAction(at string, a *HTTPAction) {
 	c.portRef(at+".port", a.Port)
 	c.host(at+".host", a.Host)
 	if a.Path == "" {
-		c.add(at+".path", Required, nil, "")
+		c.Add(at+".path", validation.Required, nil, "")
 	}
-	c.oneOf(at+".scheme", a.Scheme, "HTTP", "HTTPS")
+	c.OneOf(at+".scheme", a.Scheme, "HTTP", "HTTPS")
 	switch {
 	case a.Protocol == "":
 	case a.Protocol != ProtocolHTTP2:
-		c.add(at+".protocol", NotSupported, a.Protocol, `supported values: "HTTP1", "HTTP2"`)
+		c.Add(at+".protocol", validation.NotSupported, a.Protocol, `supported values: "HTTP1", "HTTP2"`)
 	case a.Scheme != "HTTP":
-		c.add(at+".protocol", Invalid, a.Protocol, "is only supported with HTTP (H2C)")
+		c.Add(at+".protocol", validation.Invalid, a.Protocol, "is only supported with HTTP (H2C)")
 	case a.Host != "":
-		c.add(at+".host", Invalid, a.Host, "must be empty when `protocol` is \"HTTP2\"")
+		c.Add(at+".host", validation.Invalid, a.Host, "must be empty when `protocol` is \"HTTP2\"")
 	}
-	c.atMost(at+".httpHeaders", len(a.Headers), maxHeaders)
+	c.AtMost(at+".httpHeaders", len(a.Headers), maxHeaders)
 	for _, header := range a.Headers {
-		if !isHeaderName(header.Name) {
-			c.add(at+".httpHeaders", Invalid, header.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
+		if !validation.IsHeaderName(header.Name) {
+			c.Add(at+".httpHeaders", validation.Invalid, header.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
 		}
 	}
 }
@@ -827,7 +717,7 @@ func (c probeChecker) handler(at string, h *Handler) {
 	n := 0
 	next := c.handlerCounter(at, &n)
 	if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
-		c.add(at+".exec.command", Required, nil, "")
+		c.Add(at+".exec.command", validation.Required, nil, "")
 	}
 	if h.HTTP != nil && next("httpGet") {
 		c.httpAction(at+".httpGet", h.HTTP)
@@ -838,24 +728,24 @@ func (c probeChecker) handler(at string, h *Handler) {
 	}
 	if a := h.GRPC; a != nil && next("grpc") {
 		if a.Port < 1 || a.Port > 65535 {
-			c.add(at+".grpc.port", Invalid, a.Port, "must be between 1 and 65535, inclusive")
+			c.Add(at+".grpc.port", validation.Invalid, a.Port, "must be between 1 and 65535, inclusive")
 		}
 		if a.Mode != "" && a.Mode != ModeTLS {
-			c.add(at+".grpc.mode", NotSupported, a.Mode, `supported values: "Plaintext", "TLS"`)
+			c.Add(at+".grpc.mode", validation.NotSupported, a.Mode, `supported values: "Plaintext", "TLS"`)
 		}
 	}
 	if n == 0 {
-		c.add(at, Required, nil, "must specify a handler type")
+		c.Add(at, validation.Required, nil, "must specify a handler type")
 	}
 }
 
 func (c *checker) portRef(at string, p PortRef) {
 	if p.Name == "" {
 		if p.Number < 1 || p.Number > 65535 {
-			c.add(at, Invalid, p.Number, "must be between 1 and 65535, inclusive")
+			c.Add(at, validation.Invalid, p.Number, "must be between 1 and 65535, inclusive")
 		}
-	} else if why := checkPortName(p.Name); why != "" {
-		c.add(at, Invalid, p.Name, why)
+	} else if why := validation.CheckPortName(p.Name); why != "" {
+		c.Add(at, validation.Invalid, p.Name, why)
 	}
 }
 
@@ -869,5 +759,5 @@ func (c probeChecker) host(at, host string) {
 	if err == nil && (addr.IsLoopback() || slices.ContainsFunc(c.opts.AllowProbeHosts, contains)) {
 		return
 	}
-	c.add(at, Forbidden, host, "must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host")
+	c.Add(at, validation.Forbidden, host, "must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host")
 }

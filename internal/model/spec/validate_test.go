@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Error messages that many cases expect.
@@ -53,7 +54,7 @@ func container(change func(*spec.Container)) func(*spec.Pod) {
 	return func(p *spec.Pod) { change(&p.Spec.Containers[0]) }
 }
 
-func check(t *testing.T, errs []spec.FieldError, want ...string) {
+func check(t *testing.T, errs []validation.FieldError, want ...string) {
 	t.Helper()
 	var got []string
 	for i := range errs {
@@ -536,7 +537,7 @@ func TestMisspelledAnnotationsOfMusterAreWarnedAbout(t *testing.T) {
 		p.Annotations, d.Spec.Template.Annotations = map[string]string{key: "stay"}, map[string]string{key: "stay"}
 		errs := slices.Concat(spec.DefaultPod(p), spec.ValidatePod(p, spec.Options{}),
 			spec.DefaultDeployment(d), spec.ValidateDeployment(d, spec.Options{}))
-		if warnings, bad := spec.SplitWarnings(errs); len(bad) > 0 || warned && len(warnings) != 2 || !warned && len(warnings) > 0 {
+		if warnings, bad := validation.SplitWarnings(errs); len(bad) > 0 || warned && len(warnings) != 2 || !warned && len(warnings) > 0 {
 			t.Errorf("%s: got the warnings %q and the errors %v", key, warnings, bad)
 		}
 	}
@@ -545,7 +546,7 @@ func TestMisspelledAnnotationsOfMusterAreWarnedAbout(t *testing.T) {
 func TestFailoverClassOutsideTheTemplateIsWarnedAbout(t *testing.T) {
 	d := deployment()
 	d.Annotations = map[string]string{spec.AnnotationFailover: "fenced"}
-	warnings, bad := spec.SplitWarnings(append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, spec.Options{})...))
+	warnings, bad := validation.SplitWarnings(append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, spec.Options{})...))
 	if len(bad) > 0 || len(warnings) != 1 || !strings.Contains(warnings[0], "set it in spec.template.metadata.annotations") {
 		t.Errorf("got the warnings %q and the errors %v", warnings, bad)
 	}
@@ -642,7 +643,7 @@ func TestANodeHasNoNamespace(t *testing.T) {
 }
 
 func TestSplitWarningsSeparatesWarningsFromErrors(t *testing.T) {
-	warnings, errs := spec.SplitWarnings([]spec.FieldError{{Path: "a", Kind: spec.Required}, {Path: "b", Message: "mind", Warning: true}})
+	warnings, errs := validation.SplitWarnings([]validation.FieldError{{Path: "a", Kind: validation.Required}, {Path: "b", Message: "mind", Warning: true}})
 	if len(warnings) != 1 || warnings[0] != "b: mind" || len(errs) != 1 || errs[0].Path != "a" {
 		t.Errorf("%v, %v", warnings, errs)
 	}

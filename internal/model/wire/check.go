@@ -15,6 +15,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -22,25 +23,25 @@ import (
 const MaxVoteReports = 1000
 
 // CheckToProto converts a check with its status, which may be nil.
-func CheckToProto(c *spec.Check, status *spec.CheckStatus) *musterv1.Check {
+func CheckToProto(c *check.Check, status *check.Status) *musterv1.Check {
 	pb := enc.check(c)
 	pb.Status = enc.checkStatus(status)
 	return pb
 }
 
 // CheckProbeToProto converts the part of a check that nodes get.
-func CheckProbeToProto(p *spec.CheckProbe) *musterv1.CheckProbe { return enc.checkProbe(*p) }
+func CheckProbeToProto(p *check.Probe) *musterv1.CheckProbe { return enc.checkProbe(*p) }
 
 // CheckVerdictFromProto converts a verdict. UNSPECIFIED becomes "".
-func CheckVerdictFromProto(v musterv1.CheckVerdict) (spec.CheckVerdict, error) {
+func CheckVerdictFromProto(v musterv1.CheckVerdict) (check.Verdict, error) {
 	return parseEnum(v, decodeCheckVerdict)
 }
 
 // PathFromProto converts a path from the coordinator, which has validated it. It may be nil.
-func PathFromProto(pb *musterv1.Path) *spec.Path { return dec.path(&parser{}, pb) }
+func PathFromProto(pb *musterv1.Path) *check.Path { return dec.path(&parser{}, pb) }
 
 // TargetRecordSize returns the size of a record in the store, in bytes.
-func TargetRecordSize(r *spec.TargetRecord) int { return proto.Size(enc.targetRecord(r)) }
+func TargetRecordSize(r *check.TargetRecord) int { return proto.Size(enc.targetRecord(r)) }
 
 func encodeCheckHandler(h spec.CheckHandler) musterv1.CheckHandler {
 	return Enum[musterv1.CheckHandler](h)
@@ -57,19 +58,19 @@ func decodeCheckHandlers(pbs []musterv1.CheckHandler) (handlers []spec.CheckHand
 }
 
 // VoteRequestToProto converts an agent's reports and trial results, with at most MaxVoteReports of each. now is the agent's clock.
-func VoteRequestToProto(reports, trials []spec.VoteReport, now time.Time) *agentv1.VoteRequest {
+func VoteRequestToProto(reports, trials []check.VoteReport, now time.Time) *agentv1.VoteRequest {
 	return &agentv1.VoteRequest{SendTime: timestamppb.New(now), Reports: enc.voteReports(reports), Trials: enc.voteReports(trials)}
 }
 
 // VoteRequestFromProto is the inverse of VoteRequestToProto. now is the coordinator's clock. The times of attempts and votes are shifted
 // to it, and are never after it, so a node's wrong clock can't distort a verdict or an uptime. It refuses a report that contradicts itself.
-func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, trials []spec.VoteReport, err error) {
+func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, trials []check.VoteReport, err error) {
 	shift := func(t time.Time) time.Time { return now.Add(min(0, t.Sub(pb.GetSendTime().AsTime()))) }
-	convert := func(field string, pbs []*agentv1.VoteReport) ([]spec.VoteReport, error) {
+	convert := func(field string, pbs []*agentv1.VoteReport) ([]check.VoteReport, error) {
 		if len(pbs) > MaxVoteReports {
 			return nil, fmt.Errorf("%s: %d, at most %d", field, len(pbs), MaxVoteReports)
 		}
-		out := make([]spec.VoteReport, len(pbs))
+		out := make([]check.VoteReport, len(pbs))
 		for i, pb := range pbs {
 			r, err := parse(pb, dec.voteReport)
 			if err := cmp.Or(err, validateReport(r, field == "trials")); err != nil {
@@ -92,15 +93,15 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 }
 
 // validateReport refuses what no agent sends. Any vote may come with any outcome, because a vote changes only at a threshold.
-func validateReport(r spec.VoteReport, isTrial bool) error {
+func validateReport(r check.VoteReport, isTrial bool) error {
 	a := r.Attempt
 	switch {
 	case r.Path != nil && (a != nil || !isTrial):
 		return errors.New("path: allowed only in the response to a trial, without an attempt")
 	case r.Path != nil:
 		return validatePath(r.Path)
-	case a == nil || len(a.Message) > spec.MaxCheckMessage:
-		return fmt.Errorf("attempt: required, with a message of at most %d bytes", spec.MaxCheckMessage)
+	case a == nil || len(a.Message) > check.MaxMessage:
+		return fmt.Errorf("attempt: required, with a message of at most %d bytes", check.MaxMessage)
 	case a.Address != "" && !isAddress(a.Address):
 		return errors.New("attempt.address: must be an IP address")
 	case strings.ContainsFunc(a.Message, unicode.IsControl):
@@ -113,23 +114,23 @@ func validateReport(r spec.VoteReport, isTrial bool) error {
 		return errors.New("attempt.failure_ratio: must be between 0 and 1")
 	case a.Duration < 0:
 		return errors.New("attempt.duration: must not be negative")
-	case r.Vote != spec.VoteMissing && r.Since.IsZero():
+	case r.Vote != check.VoteMissing && r.Since.IsZero():
 		return errors.New("since: required with a vote")
 	}
 	return nil
 }
 
 // validatePath refuses a path that no trace yields.
-func validatePath(p *spec.Path) error {
+func validatePath(p *check.Path) error {
 	switch {
 	case p.Time.IsZero():
 		return errors.New("path.time: required")
-	case len(p.Message) > spec.MaxCheckMessage || strings.ContainsFunc(p.Message, unicode.IsControl):
-		return fmt.Errorf("path.message: must be one line of at most %d bytes", spec.MaxCheckMessage)
+	case len(p.Message) > check.MaxMessage || strings.ContainsFunc(p.Message, unicode.IsControl):
+		return fmt.Errorf("path.message: must be one line of at most %d bytes", check.MaxMessage)
 	case (p.Address != "" || p.Message == "") && !isAddress(p.Address):
 		return errors.New("path.address: must be an IP address")
-	case len(p.Hops) > spec.MaxPathHops || (len(p.Hops) == 0) == (p.Message == ""):
-		return fmt.Errorf("path.hops: must be 1 to %d without a message, and none with one", spec.MaxPathHops)
+	case len(p.Hops) > check.MaxPathHops || (len(p.Hops) == 0) == (p.Message == ""):
+		return fmt.Errorf("path.hops: must be 1 to %d without a message, and none with one", check.MaxPathHops)
 	}
 	for i, hop := range p.Hops {
 		if int(hop.TTL) != i+1 || hop.Address != "" && !isAddress(hop.Address) || hop.RTT < 0 || hop.RTT > time.Minute {
@@ -146,14 +147,14 @@ func isAddress(text string) bool {
 }
 
 // explains reports whether an attempt with this outcome can have the reason.
-func explains(reason spec.CheckReason, outcome spec.Outcome) bool {
+func explains(reason check.Reason, outcome spec.Outcome) bool {
 	switch reason {
 	case "":
 		return outcome == spec.OutcomeSuccess || outcome == spec.OutcomeErrored
-	case spec.CheckDenied:
+	case check.ReasonDenied:
 		return outcome == spec.OutcomeErrored
-	case spec.CheckPartial, spec.CheckDependency, spec.CheckErrored, spec.CheckNoNodes, spec.CheckUnconfirmed,
-		spec.CheckLate, spec.CheckNoPing, spec.CheckGap:
+	case check.ReasonPartial, check.ReasonDependency, check.ReasonErrored, check.ReasonNoNodes, check.ReasonUnconfirmed,
+		check.ReasonLate, check.ReasonNoPing, check.ReasonGap:
 		return false // only a verdict has these reasons
 	}
 	return outcome == spec.OutcomeWarning || outcome == spec.OutcomeFailure

@@ -6,6 +6,7 @@ package wire
 import (
 	v1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	v11 "github.com/musterhq/muster/gen/muster/v1"
+	check "github.com/musterhq/muster/internal/model/check"
 	spec "github.com/musterhq/muster/internal/model/spec"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
@@ -95,67 +96,67 @@ func (c *decoding) budgetState(context *parser, source *v11.BudgetState) *spec.B
 	}
 	return pSpecBudgetState
 }
-func (c *decoding) check(context *parser, source *v11.Check) *spec.Check {
-	var pSpecCheck *spec.Check
+func (c *decoding) check(context *parser, source *v11.Check) *check.Check {
+	var pCheckCheck *check.Check
 	if source != nil {
-		var specCheck spec.Check
-		specCheck.Meta = c.meta(context, (*source).Meta)
-		specCheck.Spec = c.pMusterv1CheckSpecToSpecCheckSpec((*source).Spec, context)
-		pSpecCheck = &specCheck
+		var checkCheck check.Check
+		checkCheck.Meta = c.meta(context, (*source).Meta)
+		checkCheck.Spec = c.pMusterv1CheckSpecToCheckSpec((*source).Spec, context)
+		pCheckCheck = &checkCheck
 	}
-	return pSpecCheck
+	return pCheckCheck
 }
-func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) spec.CheckProbe {
-	var specCheckProbe spec.CheckProbe
+func (c *decoding) checkProbe(context *parser, source *v11.CheckProbe) check.Probe {
+	var checkProbe check.Probe
 	if source != nil {
-		specCheckProbe.Period = decodeDuration(context, (*source).Period)
-		specCheckProbe.Timeout = decodeDuration(context, (*source).Timeout)
-		specCheckProbe.FailureThreshold = (*source).FailureThreshold
-		specCheckProbe.SuccessThreshold = (*source).SuccessThreshold
-		specCheckProbe.WarnAfter = decodeDuration(context, (*source).WarnAfter)
-		specCheckProbe.CertificateWarningDays = (*source).CertificateWarningDays
-		specCheckProbe.WarnFailurePercent = (*source).WarnFailurePercent
-		specCheckProbe.IPFamily = decodeIPFamily(context, (*source).IpFamily)
-		specCheckProbe.IPFamilyFallback = (*source).IpFamilyFallback
-		specCheckProbe.Addresses = decodeAddresses(context, (*source).Addresses)
-		specCheckProbe.Nameservers = (*source).Nameservers
-		specCheckProbe.TLS = c.pMusterv1CheckTlsToPSpecCheckTLS((*source).Tls)
-		specCheckProbe.HTTP = c.pMusterv1HttpCheckToPSpecHTTPCheck((*source).Http)
-		specCheckProbe.WebSocket = c.pMusterv1WebSocketCheckToPSpecWebSocketCheck((*source).Websocket)
-		specCheckProbe.TCP = c.pMusterv1TcpCheckToPSpecTCPCheck((*source).Tcp)
-		specCheckProbe.DNS = c.pMusterv1DnsCheckToPSpecDNSCheck((*source).Dns)
-		specCheckProbe.GRPC = c.pMusterv1GrpcCheckToPSpecGRPCCheck((*source).Grpc)
-		specCheckProbe.ICMP = c.pMusterv1IcmpCheckToPSpecICMPCheck((*source).Icmp)
-		specCheckProbe.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).Exec)
-		specCheckProbe.Push = c.pMusterv1PushCheckToPSpecPushCheck((*source).Push, context)
+		checkProbe.Period = decodeDuration(context, (*source).Period)
+		checkProbe.Timeout = decodeDuration(context, (*source).Timeout)
+		checkProbe.FailureThreshold = (*source).FailureThreshold
+		checkProbe.SuccessThreshold = (*source).SuccessThreshold
+		checkProbe.WarnAfter = decodeDuration(context, (*source).WarnAfter)
+		checkProbe.CertificateWarningDays = (*source).CertificateWarningDays
+		checkProbe.WarnFailurePercent = (*source).WarnFailurePercent
+		checkProbe.IPFamily = decodeIPFamily(context, (*source).IpFamily)
+		checkProbe.IPFamilyFallback = (*source).IpFamilyFallback
+		checkProbe.Addresses = decodeAddresses(context, (*source).Addresses)
+		checkProbe.Nameservers = (*source).Nameservers
+		checkProbe.TLS = c.pMusterv1CheckTlsToPCheckTLS((*source).Tls)
+		checkProbe.HTTP = c.pMusterv1HttpCheckToPCheckHTTP((*source).Http)
+		checkProbe.WebSocket = c.pMusterv1WebSocketCheckToPCheckWebSocket((*source).Websocket)
+		checkProbe.TCP = c.pMusterv1TcpCheckToPCheckTCP((*source).Tcp)
+		checkProbe.DNS = c.pMusterv1DnsCheckToPCheckDNS((*source).Dns)
+		checkProbe.GRPC = c.pMusterv1GrpcCheckToPCheckGRPC((*source).Grpc)
+		checkProbe.ICMP = c.pMusterv1IcmpCheckToPCheckICMP((*source).Icmp)
+		checkProbe.Exec = c.pMusterv1ExecActionToPSpecExecAction((*source).Exec)
+		checkProbe.Push = c.pMusterv1PushCheckToPCheckPush((*source).Push, context)
 	}
-	return specCheckProbe
+	return checkProbe
 }
-func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *spec.CheckStatus {
-	var pSpecCheckStatus *spec.CheckStatus
+func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *check.Status {
+	var pCheckStatus *check.Status
 	if source != nil {
-		var specCheckStatus spec.CheckStatus
-		specCheckStatus.Verdict = decodeCheckVerdict(context, (*source).Verdict)
-		specCheckStatus.Reason = decodeCheckReason(context, (*source).Reason)
-		specCheckStatus.Message = (*source).Message
-		specCheckStatus.Target = (*source).Target
-		specCheckStatus.Since = decodeTime(context, (*source).Since)
-		specCheckStatus.Up = (*source).Up
-		specCheckStatus.Warning = (*source).Warning
-		specCheckStatus.Down = (*source).Down
-		specCheckStatus.Unknown = (*source).Unknown
-		specCheckStatus.PassingVotes = (*source).PassingVotes
-		specCheckStatus.Votes = (*source).Votes
-		specCheckStatus.Duration = decodeDuration(context, (*source).Duration)
-		specCheckStatus.Uptime = (*source).Uptime
-		specCheckStatus.Downtime = decodeOptionalDuration(context, (*source).Downtime)
-		specCheckStatus.FailureRatio = (*source).FailureRatio
-		specCheckStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
-		specCheckStatus.PausedUntil = decodeTime(context, (*source).PausedUntil)
-		specCheckStatus.PausedBy = (*source).PausedBy
-		pSpecCheckStatus = &specCheckStatus
+		var checkStatus check.Status
+		checkStatus.Verdict = decodeCheckVerdict(context, (*source).Verdict)
+		checkStatus.Reason = decodeCheckReason(context, (*source).Reason)
+		checkStatus.Message = (*source).Message
+		checkStatus.Target = (*source).Target
+		checkStatus.Since = decodeTime(context, (*source).Since)
+		checkStatus.Up = (*source).Up
+		checkStatus.Warning = (*source).Warning
+		checkStatus.Down = (*source).Down
+		checkStatus.Unknown = (*source).Unknown
+		checkStatus.PassingVotes = (*source).PassingVotes
+		checkStatus.Votes = (*source).Votes
+		checkStatus.Duration = decodeDuration(context, (*source).Duration)
+		checkStatus.Uptime = (*source).Uptime
+		checkStatus.Downtime = decodeOptionalDuration(context, (*source).Downtime)
+		checkStatus.FailureRatio = (*source).FailureRatio
+		checkStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
+		checkStatus.PausedUntil = decodeTime(context, (*source).PausedUntil)
+		checkStatus.PausedBy = (*source).PausedBy
+		pCheckStatus = &checkStatus
 	}
-	return pSpecCheckStatus
+	return pCheckStatus
 }
 func (c *decoding) claim(context *parser, source *v11.PersistentVolumeClaim) *spec.PersistentVolumeClaim {
 	var pSpecPersistentVolumeClaim *spec.PersistentVolumeClaim
@@ -671,27 +672,27 @@ func (c *decoding) nodeTerm(context *parser, source *v11.NodeTerm) spec.NodeTerm
 	}
 	return specNodeTerm
 }
-func (c *decoding) notice(context *parser, source *v11.Notice) *spec.Notice {
-	var pSpecNotice *spec.Notice
+func (c *decoding) notice(context *parser, source *v11.Notice) *check.Notice {
+	var pCheckNotice *check.Notice
 	if source != nil {
-		var specNotice spec.Notice
-		specNotice.Meta = c.meta(context, (*source).Meta)
-		specNotice.Spec = c.pMusterv1NoticeSpecToSpecNoticeSpec((*source).Spec, context)
-		pSpecNotice = &specNotice
+		var checkNotice check.Notice
+		checkNotice.Meta = c.meta(context, (*source).Meta)
+		checkNotice.Spec = c.pMusterv1NoticeSpecToCheckNoticeSpec((*source).Spec, context)
+		pCheckNotice = &checkNotice
 	}
-	return pSpecNotice
+	return pCheckNotice
 }
-func (c *decoding) noticeStatus(context *parser, source *v11.NoticeStatus) *spec.NoticeStatus {
-	var pSpecNoticeStatus *spec.NoticeStatus
+func (c *decoding) noticeStatus(context *parser, source *v11.NoticeStatus) *check.NoticeStatus {
+	var pCheckNoticeStatus *check.NoticeStatus
 	if source != nil {
-		var specNoticeStatus spec.NoticeStatus
-		specNoticeStatus.Active = (*source).Active
-		specNoticeStatus.StartTime = decodeTime(context, (*source).StartTime)
-		specNoticeStatus.EndTime = decodeTime(context, (*source).EndTime)
-		specNoticeStatus.Checks = (*source).Checks
-		pSpecNoticeStatus = &specNoticeStatus
+		var checkNoticeStatus check.NoticeStatus
+		checkNoticeStatus.Active = (*source).Active
+		checkNoticeStatus.StartTime = decodeTime(context, (*source).StartTime)
+		checkNoticeStatus.EndTime = decodeTime(context, (*source).EndTime)
+		checkNoticeStatus.Checks = (*source).Checks
+		pCheckNoticeStatus = &checkNoticeStatus
 	}
-	return pSpecNoticeStatus
+	return pCheckNoticeStatus
 }
 func (c *decoding) pAgentv1AssignedVolumeToSpecAssignedVolume(source *v1.AssignedVolume) spec.AssignedVolume {
 	var specAssignedVolume spec.AssignedVolume
@@ -723,111 +724,111 @@ func (c *decoding) pMusterv1BlockedPathToSpecBlockedPath(source *v11.BlockedPath
 	}
 	return specBlockedPath
 }
-func (c *decoding) pMusterv1CheckAttemptToPSpecCheckAttempt(source *v11.CheckAttempt, context *parser) *spec.CheckAttempt {
-	var pSpecCheckAttempt *spec.CheckAttempt
+func (c *decoding) pMusterv1CheckAttemptToPCheckAttempt(source *v11.CheckAttempt, context *parser) *check.Attempt {
+	var pCheckAttempt *check.Attempt
 	if source != nil {
-		var specCheckAttempt spec.CheckAttempt
-		specCheckAttempt.Time = decodeTime(context, (*source).Time)
-		specCheckAttempt.Duration = decodeDuration(context, (*source).Duration)
-		specCheckAttempt.Outcome = decodeOutcome(context, (*source).Outcome)
-		specCheckAttempt.Reason = decodeCheckReason(context, (*source).Reason)
-		specCheckAttempt.Message = (*source).Message
-		specCheckAttempt.Address = (*source).Address
-		specCheckAttempt.StatusCode = (*source).StatusCode
-		specCheckAttempt.HTTPVersion = (*source).HttpVersion
-		specCheckAttempt.TLS = (*source).Tls
-		specCheckAttempt.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
-		specCheckAttempt.Phases = c.pMusterv1CheckPhasesToSpecCheckPhases((*source).Phases, context)
-		specCheckAttempt.FailureRatio = (*source).FailureRatio
-		specCheckAttempt.Requests = (*source).Requests
-		specCheckAttempt.LostRequests = (*source).LostRequests
-		pSpecCheckAttempt = &specCheckAttempt
+		var checkAttempt check.Attempt
+		checkAttempt.Time = decodeTime(context, (*source).Time)
+		checkAttempt.Duration = decodeDuration(context, (*source).Duration)
+		checkAttempt.Outcome = decodeOutcome(context, (*source).Outcome)
+		checkAttempt.Reason = decodeCheckReason(context, (*source).Reason)
+		checkAttempt.Message = (*source).Message
+		checkAttempt.Address = (*source).Address
+		checkAttempt.StatusCode = (*source).StatusCode
+		checkAttempt.HTTPVersion = (*source).HttpVersion
+		checkAttempt.TLS = (*source).Tls
+		checkAttempt.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
+		checkAttempt.Phases = c.pMusterv1CheckPhasesToCheckPhases((*source).Phases, context)
+		checkAttempt.FailureRatio = (*source).FailureRatio
+		checkAttempt.Requests = (*source).Requests
+		checkAttempt.LostRequests = (*source).LostRequests
+		pCheckAttempt = &checkAttempt
 	}
-	return pSpecCheckAttempt
+	return pCheckAttempt
 }
-func (c *decoding) pMusterv1CheckDayToSpecCheckDay(source *v11.CheckDay, context *parser) spec.CheckDay {
-	var specCheckDay spec.CheckDay
+func (c *decoding) pMusterv1CheckDayToCheckDaySummary(source *v11.CheckDay, context *parser) check.DaySummary {
+	var checkDaySummary check.DaySummary
 	if source != nil {
-		specCheckDay.Day = (*source).Day
-		specCheckDay.Down = decodeDuration(context, (*source).Down)
-		specCheckDay.NotMeasured = decodeDuration(context, (*source).NotMeasured)
+		checkDaySummary.Day = (*source).Day
+		checkDaySummary.Down = decodeDuration(context, (*source).Down)
+		checkDaySummary.NotMeasured = decodeDuration(context, (*source).NotMeasured)
 	}
-	return specCheckDay
+	return checkDaySummary
 }
-func (c *decoding) pMusterv1CheckFromToSpecCheckFrom(source *v11.CheckFrom) spec.CheckFrom {
-	var specCheckFrom spec.CheckFrom
+func (c *decoding) pMusterv1CheckFromToCheckFrom(source *v11.CheckFrom) check.From {
+	var checkFrom check.From
 	if source != nil {
-		specCheckFrom.Nodes = (*source).Nodes
-		specCheckFrom.Quorum = (*source).Quorum
-		specCheckFrom.NodeSelector = (*source).NodeSelector
-		specCheckFrom.SecretsOnOutposts = (*source).SecretsOnOutposts
+		checkFrom.Nodes = (*source).Nodes
+		checkFrom.Quorum = (*source).Quorum
+		checkFrom.NodeSelector = (*source).NodeSelector
+		checkFrom.SecretsOnOutposts = (*source).SecretsOnOutposts
 	}
-	return specCheckFrom
+	return checkFrom
 }
-func (c *decoding) pMusterv1CheckHeaderToSpecCheckHeader(source *v11.CheckHeader) spec.CheckHeader {
-	var specCheckHeader spec.CheckHeader
+func (c *decoding) pMusterv1CheckHeaderToCheckHeader(source *v11.CheckHeader) check.Header {
+	var checkHeader check.Header
 	if source != nil {
-		specCheckHeader.Name = (*source).Name
-		specCheckHeader.Value = (*source).Value
-		specCheckHeader.Secret = c.pMusterv1SecretKeyRefToPSpecSecretKeyRef((*source).Secret)
+		checkHeader.Name = (*source).Name
+		checkHeader.Value = (*source).Value
+		checkHeader.Secret = c.pMusterv1SecretKeyRefToPCheckSecretKeyRef((*source).Secret)
 	}
-	return specCheckHeader
+	return checkHeader
 }
-func (c *decoding) pMusterv1CheckPhasesToSpecCheckPhases(source *v11.CheckPhases, context *parser) spec.CheckPhases {
-	var specCheckPhases spec.CheckPhases
+func (c *decoding) pMusterv1CheckPhasesToCheckPhases(source *v11.CheckPhases, context *parser) check.Phases {
+	var checkPhases check.Phases
 	if source != nil {
-		specCheckPhases.Resolve = decodeDuration(context, (*source).Resolve)
-		specCheckPhases.Connect = decodeDuration(context, (*source).Connect)
-		specCheckPhases.TLS = decodeDuration(context, (*source).Tls)
-		specCheckPhases.Processing = decodeDuration(context, (*source).Processing)
-		specCheckPhases.Transfer = decodeDuration(context, (*source).Transfer)
+		checkPhases.Resolve = decodeDuration(context, (*source).Resolve)
+		checkPhases.Connect = decodeDuration(context, (*source).Connect)
+		checkPhases.TLS = decodeDuration(context, (*source).Tls)
+		checkPhases.Processing = decodeDuration(context, (*source).Processing)
+		checkPhases.Transfer = decodeDuration(context, (*source).Transfer)
 	}
-	return specCheckPhases
+	return checkPhases
 }
-func (c *decoding) pMusterv1CheckSpecToSpecCheckSpec(source *v11.CheckSpec, context *parser) spec.CheckSpec {
-	var specCheckSpec spec.CheckSpec
+func (c *decoding) pMusterv1CheckSpecToCheckSpec(source *v11.CheckSpec, context *parser) check.Spec {
+	var checkSpec check.Spec
 	if source != nil {
-		specCheckSpec.Targets = (*source).Targets
-		specCheckSpec.Probe = c.checkProbe(context, (*source).Probe)
-		specCheckSpec.From = c.pMusterv1CheckFromToSpecCheckFrom((*source).From)
-		specCheckSpec.DependsOn = (*source).DependsOn
-		specCheckSpec.NoAlert = (*source).NoAlert
-		specCheckSpec.AlertAfter = decodeOptionalDuration(context, (*source).AlertAfter)
-		specCheckSpec.Receivers = (*source).Receivers
+		checkSpec.Targets = (*source).Targets
+		checkSpec.Probe = c.checkProbe(context, (*source).Probe)
+		checkSpec.From = c.pMusterv1CheckFromToCheckFrom((*source).From)
+		checkSpec.DependsOn = (*source).DependsOn
+		checkSpec.NoAlert = (*source).NoAlert
+		checkSpec.AlertAfter = decodeOptionalDuration(context, (*source).AlertAfter)
+		checkSpec.Receivers = (*source).Receivers
 	}
-	return specCheckSpec
+	return checkSpec
 }
-func (c *decoding) pMusterv1CheckTlsToPSpecCheckTLS(source *v11.CheckTls) *spec.CheckTLS {
-	var pSpecCheckTLS *spec.CheckTLS
+func (c *decoding) pMusterv1CheckTlsToPCheckTLS(source *v11.CheckTls) *check.TLS {
+	var pCheckTLS *check.TLS
 	if source != nil {
-		var specCheckTLS spec.CheckTLS
-		specCheckTLS.SecretName = (*source).SecretName
-		specCheckTLS.ServerName = (*source).ServerName
-		specCheckTLS.InsecureSkipVerify = (*source).InsecureSkipVerify
-		specCheckTLS.AllowLegacy = (*source).AllowLegacy
-		specCheckTLS.CertificateOnly = (*source).CertificateOnly
-		pSpecCheckTLS = &specCheckTLS
+		var checkTLS check.TLS
+		checkTLS.SecretName = (*source).SecretName
+		checkTLS.ServerName = (*source).ServerName
+		checkTLS.InsecureSkipVerify = (*source).InsecureSkipVerify
+		checkTLS.AllowLegacy = (*source).AllowLegacy
+		checkTLS.CertificateOnly = (*source).CertificateOnly
+		pCheckTLS = &checkTLS
 	}
-	return pSpecCheckTLS
+	return pCheckTLS
 }
-func (c *decoding) pMusterv1CheckTransitionToSpecCheckTransition(source *v11.CheckTransition, context *parser) spec.CheckTransition {
-	var specCheckTransition spec.CheckTransition
+func (c *decoding) pMusterv1CheckTransitionToCheckTransition(source *v11.CheckTransition, context *parser) check.Transition {
+	var checkTransition check.Transition
 	if source != nil {
-		specCheckTransition.Time = decodeTime(context, (*source).Time)
-		specCheckTransition.Verdict = decodeCheckVerdict(context, (*source).Verdict)
-		specCheckTransition.Reason = decodeCheckReason(context, (*source).Reason)
-		specCheckTransition.Message = (*source).Message
-		specCheckTransition.Paused = (*source).Paused
+		checkTransition.Time = decodeTime(context, (*source).Time)
+		checkTransition.Verdict = decodeCheckVerdict(context, (*source).Verdict)
+		checkTransition.Reason = decodeCheckReason(context, (*source).Reason)
+		checkTransition.Message = (*source).Message
+		checkTransition.Paused = (*source).Paused
 		if (*source).Votes != nil {
-			specCheckTransition.Votes = make([]spec.NodeVote, len((*source).Votes))
+			checkTransition.Votes = make([]check.NodeVote, len((*source).Votes))
 			for i := 0; i < len((*source).Votes); i++ {
-				specCheckTransition.Votes[i] = c.pMusterv1NodeVoteToSpecNodeVote((*source).Votes[i], context)
+				checkTransition.Votes[i] = c.pMusterv1NodeVoteToCheckNodeVote((*source).Votes[i], context)
 			}
 		}
-		specCheckTransition.NotifyTime = decodeTime(context, (*source).NotifyTime)
-		specCheckTransition.URLChanged = (*source).UrlChanged
+		checkTransition.NotifyTime = decodeTime(context, (*source).NotifyTime)
+		checkTransition.URLChanged = (*source).UrlChanged
 	}
-	return specCheckTransition
+	return checkTransition
 }
 func (c *decoding) pMusterv1ClaimTemplateToSpecClaimTemplate(source *v11.ClaimTemplate, context *parser) spec.ClaimTemplate {
 	var specClaimTemplate spec.ClaimTemplate
@@ -1018,20 +1019,20 @@ func (c *decoding) pMusterv1DeploymentStrategyToSpecStrategy(source *v11.Deploym
 	}
 	return specStrategy
 }
-func (c *decoding) pMusterv1DnsCheckToPSpecDNSCheck(source *v11.DnsCheck) *spec.DNSCheck {
-	var pSpecDNSCheck *spec.DNSCheck
+func (c *decoding) pMusterv1DnsCheckToPCheckDNS(source *v11.DnsCheck) *check.DNS {
+	var pCheckDNS *check.DNS
 	if source != nil {
-		var specDNSCheck spec.DNSCheck
-		specDNSCheck.QueryName = (*source).QueryName
-		specDNSCheck.QueryType = (*source).QueryType
-		specDNSCheck.ValidRcodes = (*source).ValidRcodes
-		specDNSCheck.FailIfNoneMatchesRegexp = (*source).FailIfNoneMatchesRegexp
-		specDNSCheck.FailIfMatchesRegexp = (*source).FailIfMatchesRegexp
-		specDNSCheck.FailIfNotMatchesRegexp = (*source).FailIfNotMatchesRegexp
-		specDNSCheck.AllowEmpty = (*source).AllowEmpty
-		pSpecDNSCheck = &specDNSCheck
+		var checkDNS check.DNS
+		checkDNS.QueryName = (*source).QueryName
+		checkDNS.QueryType = (*source).QueryType
+		checkDNS.ValidRcodes = (*source).ValidRcodes
+		checkDNS.FailIfNoneMatchesRegexp = (*source).FailIfNoneMatchesRegexp
+		checkDNS.FailIfMatchesRegexp = (*source).FailIfMatchesRegexp
+		checkDNS.FailIfNotMatchesRegexp = (*source).FailIfNotMatchesRegexp
+		checkDNS.AllowEmpty = (*source).AllowEmpty
+		pCheckDNS = &checkDNS
 	}
-	return pSpecDNSCheck
+	return pCheckDNS
 }
 func (c *decoding) pMusterv1DnsConfigToPSpecDNSConfig(source *v11.DnsConfig) *spec.DNSConfig {
 	var pSpecDNSConfig *spec.DNSConfig
@@ -1169,23 +1170,23 @@ func (c *decoding) pMusterv1GrpcActionToPSpecGRPCAction(source *v11.GrpcAction, 
 	}
 	return pSpecGRPCAction
 }
-func (c *decoding) pMusterv1GrpcCheckToPSpecGRPCCheck(source *v11.GrpcCheck) *spec.GRPCCheck {
-	var pSpecGRPCCheck *spec.GRPCCheck
+func (c *decoding) pMusterv1GrpcCheckToPCheckGRPC(source *v11.GrpcCheck) *check.GRPC {
+	var pCheckGRPC *check.GRPC
 	if source != nil {
-		var specGRPCCheck spec.GRPCCheck
-		specGRPCCheck.Service = (*source).Service
-		pSpecGRPCCheck = &specGRPCCheck
+		var checkGRPC check.GRPC
+		checkGRPC.Service = (*source).Service
+		pCheckGRPC = &checkGRPC
 	}
-	return pSpecGRPCCheck
+	return pCheckGRPC
 }
-func (c *decoding) pMusterv1HeaderMatchToSpecHeaderMatch(source *v11.HeaderMatch) spec.HeaderMatch {
-	var specHeaderMatch spec.HeaderMatch
+func (c *decoding) pMusterv1HeaderMatchToCheckHeaderMatch(source *v11.HeaderMatch) check.HeaderMatch {
+	var checkHeaderMatch check.HeaderMatch
 	if source != nil {
-		specHeaderMatch.Header = (*source).Header
-		specHeaderMatch.Regexp = (*source).Regexp
-		specHeaderMatch.AllowMissing = (*source).AllowMissing
+		checkHeaderMatch.Header = (*source).Header
+		checkHeaderMatch.Regexp = (*source).Regexp
+		checkHeaderMatch.AllowMissing = (*source).AllowMissing
 	}
-	return specHeaderMatch
+	return checkHeaderMatch
 }
 func (c *decoding) pMusterv1HostAliasToSpecHostAlias(source *v11.HostAlias) spec.HostAlias {
 	var specHostAlias spec.HostAlias
@@ -1204,45 +1205,45 @@ func (c *decoding) pMusterv1HostPolicyToSpecHostPolicy(source *v11.HostPolicy) s
 	}
 	return specHostPolicy
 }
-func (c *decoding) pMusterv1HttpCheckToPSpecHTTPCheck(source *v11.HttpCheck) *spec.HTTPCheck {
-	var pSpecHTTPCheck *spec.HTTPCheck
+func (c *decoding) pMusterv1HttpCheckToPCheckHTTP(source *v11.HttpCheck) *check.HTTP {
+	var pCheckHTTP *check.HTTP
 	if source != nil {
-		var specHTTPCheck spec.HTTPCheck
-		specHTTPCheck.Method = (*source).Method
+		var checkHTTP check.HTTP
+		checkHTTP.Method = (*source).Method
 		if (*source).Headers != nil {
-			specHTTPCheck.Headers = make([]spec.CheckHeader, len((*source).Headers))
+			checkHTTP.Headers = make([]check.Header, len((*source).Headers))
 			for i := 0; i < len((*source).Headers); i++ {
-				specHTTPCheck.Headers[i] = c.pMusterv1CheckHeaderToSpecCheckHeader((*source).Headers[i])
+				checkHTTP.Headers[i] = c.pMusterv1CheckHeaderToCheckHeader((*source).Headers[i])
 			}
 		}
-		specHTTPCheck.Body = (*source).Body
-		specHTTPCheck.NoRedirects = (*source).NoRedirects
-		specHTTPCheck.ValidStatusCodes = (*source).ValidStatusCodes
-		specHTTPCheck.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
-		specHTTPCheck.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
+		checkHTTP.Body = (*source).Body
+		checkHTTP.NoRedirects = (*source).NoRedirects
+		checkHTTP.ValidStatusCodes = (*source).ValidStatusCodes
+		checkHTTP.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
+		checkHTTP.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
 		if (*source).Json != nil {
-			specHTTPCheck.JSON = make([]spec.JSONAssertion, len((*source).Json))
+			checkHTTP.JSON = make([]check.JSONAssertion, len((*source).Json))
 			for j := 0; j < len((*source).Json); j++ {
-				specHTTPCheck.JSON[j] = c.pMusterv1JsonAssertionToSpecJSONAssertion((*source).Json[j])
+				checkHTTP.JSON[j] = c.pMusterv1JsonAssertionToCheckJSONAssertion((*source).Json[j])
 			}
 		}
 		if (*source).FailIfHeaderMatches != nil {
-			specHTTPCheck.FailIfHeaderMatches = make([]spec.HeaderMatch, len((*source).FailIfHeaderMatches))
+			checkHTTP.FailIfHeaderMatches = make([]check.HeaderMatch, len((*source).FailIfHeaderMatches))
 			for k := 0; k < len((*source).FailIfHeaderMatches); k++ {
-				specHTTPCheck.FailIfHeaderMatches[k] = c.pMusterv1HeaderMatchToSpecHeaderMatch((*source).FailIfHeaderMatches[k])
+				checkHTTP.FailIfHeaderMatches[k] = c.pMusterv1HeaderMatchToCheckHeaderMatch((*source).FailIfHeaderMatches[k])
 			}
 		}
 		if (*source).FailIfHeaderNotMatches != nil {
-			specHTTPCheck.FailIfHeaderNotMatches = make([]spec.HeaderMatch, len((*source).FailIfHeaderNotMatches))
+			checkHTTP.FailIfHeaderNotMatches = make([]check.HeaderMatch, len((*source).FailIfHeaderNotMatches))
 			for l := 0; l < len((*source).FailIfHeaderNotMatches); l++ {
-				specHTTPCheck.FailIfHeaderNotMatches[l] = c.pMusterv1HeaderMatchToSpecHeaderMatch((*source).FailIfHeaderNotMatches[l])
+				checkHTTP.FailIfHeaderNotMatches[l] = c.pMusterv1HeaderMatchToCheckHeaderMatch((*source).FailIfHeaderNotMatches[l])
 			}
 		}
-		specHTTPCheck.FailIfNotSSL = (*source).FailIfNotSsl
-		specHTTPCheck.Version = (*source).Version
-		pSpecHTTPCheck = &specHTTPCheck
+		checkHTTP.FailIfNotSSL = (*source).FailIfNotSsl
+		checkHTTP.Version = (*source).Version
+		pCheckHTTP = &checkHTTP
 	}
-	return pSpecHTTPCheck
+	return pCheckHTTP
 }
 func (c *decoding) pMusterv1HttpGetActionToPSpecHTTPAction(source *v11.HttpGetAction, context *parser) *spec.HTTPAction {
 	var pSpecHTTPAction *spec.HTTPAction
@@ -1271,14 +1272,14 @@ func (c *decoding) pMusterv1HttpHeaderToSpecHeader(source *v11.HttpHeader) spec.
 	}
 	return specHeader
 }
-func (c *decoding) pMusterv1IcmpCheckToPSpecICMPCheck(source *v11.IcmpCheck) *spec.ICMPCheck {
-	var pSpecICMPCheck *spec.ICMPCheck
+func (c *decoding) pMusterv1IcmpCheckToPCheckICMP(source *v11.IcmpCheck) *check.ICMP {
+	var pCheckICMP *check.ICMP
 	if source != nil {
-		var specICMPCheck spec.ICMPCheck
-		specICMPCheck.Count = (*source).Count
-		pSpecICMPCheck = &specICMPCheck
+		var checkICMP check.ICMP
+		checkICMP.Count = (*source).Count
+		pCheckICMP = &checkICMP
 	}
-	return pSpecICMPCheck
+	return pCheckICMP
 }
 func (c *decoding) pMusterv1JobSpecToSpecJobSpec(source *v11.JobSpec, context *parser) spec.JobSpec {
 	var specJobSpec spec.JobSpec
@@ -1331,25 +1332,25 @@ func (c *decoding) pMusterv1JobTemplateToSpecJobTemplate(source *v11.JobTemplate
 	}
 	return specJobTemplate
 }
-func (c *decoding) pMusterv1JsonAssertionToSpecJSONAssertion(source *v11.JsonAssertion) spec.JSONAssertion {
-	var specJSONAssertion spec.JSONAssertion
+func (c *decoding) pMusterv1JsonAssertionToCheckJSONAssertion(source *v11.JsonAssertion) check.JSONAssertion {
+	var checkJSONAssertion check.JSONAssertion
 	if source != nil {
-		specJSONAssertion.Path = (*source).Path
-		specJSONAssertion.Equals = (*source).Equals
-		specJSONAssertion.NotEquals = (*source).NotEquals
-		specJSONAssertion.In = (*source).In
-		specJSONAssertion.NotIn = (*source).NotIn
-		specJSONAssertion.Matches = (*source).Matches
-		specJSONAssertion.NotMatches = (*source).NotMatches
-		specJSONAssertion.LessThan = (*source).LessThan
-		specJSONAssertion.AtMost = (*source).AtMost
-		specJSONAssertion.GreaterThan = (*source).GreaterThan
-		specJSONAssertion.AtLeast = (*source).AtLeast
-		specJSONAssertion.OfLength = (*source).OfLength
-		specJSONAssertion.Absent = (*source).Absent
-		specJSONAssertion.AllowMissing = (*source).AllowMissing
+		checkJSONAssertion.Path = (*source).Path
+		checkJSONAssertion.Equals = (*source).Equals
+		checkJSONAssertion.NotEquals = (*source).NotEquals
+		checkJSONAssertion.In = (*source).In
+		checkJSONAssertion.NotIn = (*source).NotIn
+		checkJSONAssertion.Matches = (*source).Matches
+		checkJSONAssertion.NotMatches = (*source).NotMatches
+		checkJSONAssertion.LessThan = (*source).LessThan
+		checkJSONAssertion.AtMost = (*source).AtMost
+		checkJSONAssertion.GreaterThan = (*source).GreaterThan
+		checkJSONAssertion.AtLeast = (*source).AtLeast
+		checkJSONAssertion.OfLength = (*source).OfLength
+		checkJSONAssertion.Absent = (*source).Absent
+		checkJSONAssertion.AllowMissing = (*source).AllowMissing
 	}
-	return specJSONAssertion
+	return checkJSONAssertion
 }
 func (c *decoding) pMusterv1KeyReferenceToPSpecKeyRef(source *v11.KeyReference, context *parser) *spec.KeyRef {
 	var pSpecKeyRef *spec.KeyRef
@@ -1433,33 +1434,33 @@ func (c *decoding) pMusterv1NodeSelectorToPSpecNodeSelector(source *v11.NodeSele
 	}
 	return pSpecNodeSelector
 }
-func (c *decoding) pMusterv1NodeVoteToSpecNodeVote(source *v11.NodeVote, context *parser) spec.NodeVote {
-	var specNodeVote spec.NodeVote
+func (c *decoding) pMusterv1NodeVoteToCheckNodeVote(source *v11.NodeVote, context *parser) check.NodeVote {
+	var checkNodeVote check.NodeVote
 	if source != nil {
-		specNodeVote.Node = (*source).Node
-		specNodeVote.Zone = (*source).Zone
-		specNodeVote.Vote = decodeVote(context, (*source).Vote)
-		specNodeVote.Since = decodeTime(context, (*source).Since)
-		specNodeVote.Cause = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Cause, context)
-		specNodeVote.Missing = (*source).Missing
-		specNodeVote.Path = c.path(context, (*source).Path)
+		checkNodeVote.Node = (*source).Node
+		checkNodeVote.Zone = (*source).Zone
+		checkNodeVote.Vote = decodeVote(context, (*source).Vote)
+		checkNodeVote.Since = decodeTime(context, (*source).Since)
+		checkNodeVote.Cause = c.pMusterv1CheckAttemptToPCheckAttempt((*source).Cause, context)
+		checkNodeVote.Missing = (*source).Missing
+		checkNodeVote.Path = c.path(context, (*source).Path)
 	}
-	return specNodeVote
+	return checkNodeVote
 }
-func (c *decoding) pMusterv1NoticeSpecToSpecNoticeSpec(source *v11.NoticeSpec, context *parser) spec.NoticeSpec {
-	var specNoticeSpec spec.NoticeSpec
+func (c *decoding) pMusterv1NoticeSpecToCheckNoticeSpec(source *v11.NoticeSpec, context *parser) check.NoticeSpec {
+	var checkNoticeSpec check.NoticeSpec
 	if source != nil {
-		specNoticeSpec.Type = decodeNoticeType(context, (*source).Type)
-		specNoticeSpec.Selector = c.selector(context, (*source).Selector)
-		specNoticeSpec.Message = (*source).Message
-		specNoticeSpec.Public = (*source).Public
-		specNoticeSpec.Schedule = (*source).Schedule
-		specNoticeSpec.TimeZone = (*source).TimeZone
-		specNoticeSpec.Duration = decodeDuration(context, (*source).Duration)
-		specNoticeSpec.StartTime = decodeTime(context, (*source).StartTime)
-		specNoticeSpec.EndTime = decodeTime(context, (*source).EndTime)
+		checkNoticeSpec.Type = decodeNoticeType(context, (*source).Type)
+		checkNoticeSpec.Selector = c.selector(context, (*source).Selector)
+		checkNoticeSpec.Message = (*source).Message
+		checkNoticeSpec.Public = (*source).Public
+		checkNoticeSpec.Schedule = (*source).Schedule
+		checkNoticeSpec.TimeZone = (*source).TimeZone
+		checkNoticeSpec.Duration = decodeDuration(context, (*source).Duration)
+		checkNoticeSpec.StartTime = decodeTime(context, (*source).StartTime)
+		checkNoticeSpec.EndTime = decodeTime(context, (*source).EndTime)
 	}
-	return specNoticeSpec
+	return checkNoticeSpec
 }
 func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v11.ObjectReference) spec.ObjectRef {
 	var specObjectRef spec.ObjectRef
@@ -1472,18 +1473,18 @@ func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v11.ObjectRef
 	}
 	return specObjectRef
 }
-func (c *decoding) pMusterv1OutageToSpecOutage(source *v11.Outage, context *parser) spec.Outage {
-	var specOutage spec.Outage
+func (c *decoding) pMusterv1OutageToCheckOutage(source *v11.Outage, context *parser) check.Outage {
+	var checkOutage check.Outage
 	if source != nil {
-		specOutage.StartTime = decodeTime(context, (*source).StartTime)
-		specOutage.EndTime = decodeTime(context, (*source).EndTime)
-		specOutage.Duration = decodeDuration(context, (*source).Duration)
-		specOutage.Reason = decodeCheckReason(context, (*source).Reason)
-		specOutage.Message = (*source).Message
-		specOutage.Count = (*source).Count
-		specOutage.PreviousTarget = (*source).PreviousTarget
+		checkOutage.StartTime = decodeTime(context, (*source).StartTime)
+		checkOutage.EndTime = decodeTime(context, (*source).EndTime)
+		checkOutage.Duration = decodeDuration(context, (*source).Duration)
+		checkOutage.Reason = decodeCheckReason(context, (*source).Reason)
+		checkOutage.Message = (*source).Message
+		checkOutage.Count = (*source).Count
+		checkOutage.PreviousTarget = (*source).PreviousTarget
 	}
-	return specOutage
+	return checkOutage
 }
 func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v11.OwnerReference) *spec.OwnerRef {
 	var pSpecOwnerRef *spec.OwnerRef
@@ -1496,14 +1497,14 @@ func (c *decoding) pMusterv1OwnerReferenceToPSpecOwnerRef(source *v11.OwnerRefer
 	}
 	return pSpecOwnerRef
 }
-func (c *decoding) pMusterv1PathHopToSpecPathHop(source *v11.PathHop, context *parser) spec.PathHop {
-	var specPathHop spec.PathHop
+func (c *decoding) pMusterv1PathHopToCheckPathHop(source *v11.PathHop, context *parser) check.PathHop {
+	var checkPathHop check.PathHop
 	if source != nil {
-		specPathHop.TTL = (*source).Ttl
-		specPathHop.Address = (*source).Address
-		specPathHop.RTT = decodeDuration(context, (*source).Rtt)
+		checkPathHop.TTL = (*source).Ttl
+		checkPathHop.Address = (*source).Address
+		checkPathHop.RTT = decodeDuration(context, (*source).Rtt)
 	}
-	return specPathHop
+	return checkPathHop
 }
 func (c *decoding) pMusterv1PersistentVolumeClaimSpecToSpecPersistentVolumeClaimSpec(source *v11.PersistentVolumeClaimSpec, context *parser) spec.PersistentVolumeClaimSpec {
 	var specPersistentVolumeClaimSpec spec.PersistentVolumeClaimSpec
@@ -1528,19 +1529,19 @@ func (c *decoding) pMusterv1PersistentVolumeClaimStatusToSpecPersistentVolumeCla
 	}
 	return specPersistentVolumeClaimStatus
 }
-func (c *decoding) pMusterv1PingRecordToPSpecPingRecord(source *v11.PingRecord, context *parser) *spec.PingRecord {
-	var pSpecPingRecord *spec.PingRecord
+func (c *decoding) pMusterv1PingRecordToPCheckPingRecord(source *v11.PingRecord, context *parser) *check.PingRecord {
+	var pCheckPingRecord *check.PingRecord
 	if source != nil {
-		var specPingRecord spec.PingRecord
-		specPingRecord.Since = decodeTime(context, (*source).Since)
-		specPingRecord.Attempt = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Attempt, context)
-		specPingRecord.StartTime = decodeTime(context, (*source).StartTime)
-		specPingRecord.Missed = (*source).Missed
-		specPingRecord.GapTime = decodeTime(context, (*source).GapTime)
-		specPingRecord.Gaps = (*source).Gaps
-		pSpecPingRecord = &specPingRecord
+		var checkPingRecord check.PingRecord
+		checkPingRecord.Since = decodeTime(context, (*source).Since)
+		checkPingRecord.Attempt = c.pMusterv1CheckAttemptToPCheckAttempt((*source).Attempt, context)
+		checkPingRecord.StartTime = decodeTime(context, (*source).StartTime)
+		checkPingRecord.Missed = (*source).Missed
+		checkPingRecord.GapTime = decodeTime(context, (*source).GapTime)
+		checkPingRecord.Gaps = (*source).Gaps
+		pCheckPingRecord = &checkPingRecord
 	}
-	return pSpecPingRecord
+	return pCheckPingRecord
 }
 func (c *decoding) pMusterv1PodAffinityToSpecPodAffinity(source *v11.PodAffinity, context *parser) spec.PodAffinity {
 	var specPodAffinity spec.PodAffinity
@@ -1618,29 +1619,29 @@ func (c *decoding) pMusterv1PreferredNodeTermToSpecPreferredNodeTerm(source *v11
 	}
 	return specPreferredNodeTerm
 }
-func (c *decoding) pMusterv1PushCheckToPSpecPushCheck(source *v11.PushCheck, context *parser) *spec.PushCheck {
-	var pSpecPushCheck *spec.PushCheck
+func (c *decoding) pMusterv1PushCheckToPCheckPush(source *v11.PushCheck, context *parser) *check.Push {
+	var pCheckPush *check.Push
 	if source != nil {
-		var specPushCheck spec.PushCheck
-		specPushCheck.Schedule = (*source).Schedule
-		specPushCheck.TimeZone = (*source).TimeZone
-		specPushCheck.Grace = decodeOptionalDuration(context, (*source).Grace)
-		specPushCheck.SecretName = (*source).SecretName
-		pSpecPushCheck = &specPushCheck
+		var checkPush check.Push
+		checkPush.Schedule = (*source).Schedule
+		checkPush.TimeZone = (*source).TimeZone
+		checkPush.Grace = decodeOptionalDuration(context, (*source).Grace)
+		checkPush.SecretName = (*source).SecretName
+		pCheckPush = &checkPush
 	}
-	return pSpecPushCheck
+	return pCheckPush
 }
-func (c *decoding) pMusterv1QueryResponseToSpecQueryResponse(source *v11.QueryResponse) spec.QueryResponse {
-	var specQueryResponse spec.QueryResponse
+func (c *decoding) pMusterv1QueryResponseToCheckQueryResponse(source *v11.QueryResponse) check.QueryResponse {
+	var checkQueryResponse check.QueryResponse
 	if source != nil {
-		specQueryResponse.Expect = (*source).Expect
-		specQueryResponse.ExpectHex = (*source).ExpectHex
-		specQueryResponse.Send = (*source).Send
-		specQueryResponse.SendHex = (*source).SendHex
-		specQueryResponse.StartTLS = (*source).StartTls
-		specQueryResponse.NoNewline = (*source).NoNewline
+		checkQueryResponse.Expect = (*source).Expect
+		checkQueryResponse.ExpectHex = (*source).ExpectHex
+		checkQueryResponse.Send = (*source).Send
+		checkQueryResponse.SendHex = (*source).SendHex
+		checkQueryResponse.StartTLS = (*source).StartTls
+		checkQueryResponse.NoNewline = (*source).NoNewline
 	}
-	return specQueryResponse
+	return checkQueryResponse
 }
 func (c *decoding) pMusterv1ReservedPortsToSpecReservedPorts(source *v11.ReservedPorts) spec.ReservedPorts {
 	var specReservedPorts spec.ReservedPorts
@@ -1679,15 +1680,15 @@ func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v11.RestartRule
 	}
 	return specRestartRule
 }
-func (c *decoding) pMusterv1SecretKeyRefToPSpecSecretKeyRef(source *v11.SecretKeyRef) *spec.SecretKeyRef {
-	var pSpecSecretKeyRef *spec.SecretKeyRef
+func (c *decoding) pMusterv1SecretKeyRefToPCheckSecretKeyRef(source *v11.SecretKeyRef) *check.SecretKeyRef {
+	var pCheckSecretKeyRef *check.SecretKeyRef
 	if source != nil {
-		var specSecretKeyRef spec.SecretKeyRef
-		specSecretKeyRef.Name = (*source).Name
-		specSecretKeyRef.Key = (*source).Key
-		pSpecSecretKeyRef = &specSecretKeyRef
+		var checkSecretKeyRef check.SecretKeyRef
+		checkSecretKeyRef.Name = (*source).Name
+		checkSecretKeyRef.Key = (*source).Key
+		pCheckSecretKeyRef = &checkSecretKeyRef
 	}
-	return pSpecSecretKeyRef
+	return pCheckSecretKeyRef
 }
 func (c *decoding) pMusterv1SharedStorageToSpecSharedStorage(source *v11.SharedStorage) spec.SharedStorage {
 	var specSharedStorage spec.SharedStorage
@@ -1751,19 +1752,19 @@ func (c *decoding) pMusterv1TaintToSpecTaint(source *v11.Taint, context *parser)
 	}
 	return specTaint
 }
-func (c *decoding) pMusterv1TcpCheckToPSpecTCPCheck(source *v11.TcpCheck) *spec.TCPCheck {
-	var pSpecTCPCheck *spec.TCPCheck
+func (c *decoding) pMusterv1TcpCheckToPCheckTCP(source *v11.TcpCheck) *check.TCP {
+	var pCheckTCP *check.TCP
 	if source != nil {
-		var specTCPCheck spec.TCPCheck
+		var checkTCP check.TCP
 		if (*source).QueryResponse != nil {
-			specTCPCheck.QueryResponse = make([]spec.QueryResponse, len((*source).QueryResponse))
+			checkTCP.QueryResponse = make([]check.QueryResponse, len((*source).QueryResponse))
 			for i := 0; i < len((*source).QueryResponse); i++ {
-				specTCPCheck.QueryResponse[i] = c.pMusterv1QueryResponseToSpecQueryResponse((*source).QueryResponse[i])
+				checkTCP.QueryResponse[i] = c.pMusterv1QueryResponseToCheckQueryResponse((*source).QueryResponse[i])
 			}
 		}
-		pSpecTCPCheck = &specTCPCheck
+		pCheckTCP = &checkTCP
 	}
-	return pSpecTCPCheck
+	return pCheckTCP
 }
 func (c *decoding) pMusterv1TcpSocketActionToPSpecTCPAction(source *v11.TcpSocketAction) *spec.TCPAction {
 	var pSpecTCPAction *spec.TCPAction
@@ -1811,33 +1812,33 @@ func (c *decoding) pMusterv1VolumeToSpecVolume(source *v11.Volume, context *pars
 	}
 	return specVolume
 }
-func (c *decoding) pMusterv1WebSocketCheckToPSpecWebSocketCheck(source *v11.WebSocketCheck) *spec.WebSocketCheck {
-	var pSpecWebSocketCheck *spec.WebSocketCheck
+func (c *decoding) pMusterv1WebSocketCheckToPCheckWebSocket(source *v11.WebSocketCheck) *check.WebSocket {
+	var pCheckWebSocket *check.WebSocket
 	if source != nil {
-		var specWebSocketCheck spec.WebSocketCheck
+		var checkWebSocket check.WebSocket
 		if (*source).Headers != nil {
-			specWebSocketCheck.Headers = make([]spec.CheckHeader, len((*source).Headers))
+			checkWebSocket.Headers = make([]check.Header, len((*source).Headers))
 			for i := 0; i < len((*source).Headers); i++ {
-				specWebSocketCheck.Headers[i] = c.pMusterv1CheckHeaderToSpecCheckHeader((*source).Headers[i])
+				checkWebSocket.Headers[i] = c.pMusterv1CheckHeaderToCheckHeader((*source).Headers[i])
 			}
 		}
 		if (*source).QueryResponse != nil {
-			specWebSocketCheck.QueryResponse = make([]spec.WebSocketStep, len((*source).QueryResponse))
+			checkWebSocket.QueryResponse = make([]check.WebSocketStep, len((*source).QueryResponse))
 			for j := 0; j < len((*source).QueryResponse); j++ {
-				specWebSocketCheck.QueryResponse[j] = c.pMusterv1WebSocketStepToSpecWebSocketStep((*source).QueryResponse[j])
+				checkWebSocket.QueryResponse[j] = c.pMusterv1WebSocketStepToCheckWebSocketStep((*source).QueryResponse[j])
 			}
 		}
-		pSpecWebSocketCheck = &specWebSocketCheck
+		pCheckWebSocket = &checkWebSocket
 	}
-	return pSpecWebSocketCheck
+	return pCheckWebSocket
 }
-func (c *decoding) pMusterv1WebSocketStepToSpecWebSocketStep(source *v11.WebSocketStep) spec.WebSocketStep {
-	var specWebSocketStep spec.WebSocketStep
+func (c *decoding) pMusterv1WebSocketStepToCheckWebSocketStep(source *v11.WebSocketStep) check.WebSocketStep {
+	var checkWebSocketStep check.WebSocketStep
 	if source != nil {
-		specWebSocketStep.Expect = (*source).Expect
-		specWebSocketStep.Send = (*source).Send
+		checkWebSocketStep.Expect = (*source).Expect
+		checkWebSocketStep.Send = (*source).Send
 	}
-	return specWebSocketStep
+	return checkWebSocketStep
 }
 func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v11.WeightedPodTerm, context *parser) spec.WeightedPodTerm {
 	var specWeightedPodTerm spec.WeightedPodTerm
@@ -1847,23 +1848,23 @@ func (c *decoding) pMusterv1WeightedPodTermToSpecWeightedPodTerm(source *v11.Wei
 	}
 	return specWeightedPodTerm
 }
-func (c *decoding) path(context *parser, source *v11.Path) *spec.Path {
-	var pSpecPath *spec.Path
+func (c *decoding) path(context *parser, source *v11.Path) *check.Path {
+	var pCheckPath *check.Path
 	if source != nil {
-		var specPath spec.Path
-		specPath.Time = decodeTime(context, (*source).Time)
-		specPath.Address = (*source).Address
-		specPath.Reached = (*source).Reached
+		var checkPath check.Path
+		checkPath.Time = decodeTime(context, (*source).Time)
+		checkPath.Address = (*source).Address
+		checkPath.Reached = (*source).Reached
 		if (*source).Hops != nil {
-			specPath.Hops = make([]spec.PathHop, len((*source).Hops))
+			checkPath.Hops = make([]check.PathHop, len((*source).Hops))
 			for i := 0; i < len((*source).Hops); i++ {
-				specPath.Hops[i] = c.pMusterv1PathHopToSpecPathHop((*source).Hops[i], context)
+				checkPath.Hops[i] = c.pMusterv1PathHopToCheckPathHop((*source).Hops[i], context)
 			}
 		}
-		specPath.Message = (*source).Message
-		pSpecPath = &specPath
+		checkPath.Message = (*source).Message
+		pCheckPath = &checkPath
 	}
-	return pSpecPath
+	return pCheckPath
 }
 func (c *decoding) pathReport(context *parser, source *v1.PathReport) *spec.PathReport {
 	var pSpecPathReport *spec.PathReport
@@ -2223,40 +2224,40 @@ func (c *decoding) stop(context *parser, source *v11.Stop) *spec.Stop {
 	}
 	return pSpecStop
 }
-func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *spec.TargetRecord {
-	var pSpecTargetRecord *spec.TargetRecord
+func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *check.TargetRecord {
+	var pCheckTargetRecord *check.TargetRecord
 	if source != nil {
-		var specTargetRecord spec.TargetRecord
-		specTargetRecord.CheckUID = (*source).CheckUid
-		specTargetRecord.Target = (*source).Target
-		specTargetRecord.CreateTime = decodeTime(context, (*source).CreateTime)
+		var checkTargetRecord check.TargetRecord
+		checkTargetRecord.CheckUID = (*source).CheckUid
+		checkTargetRecord.Target = (*source).Target
+		checkTargetRecord.CreateTime = decodeTime(context, (*source).CreateTime)
 		if (*source).Transitions != nil {
-			specTargetRecord.Transitions = make([]spec.CheckTransition, len((*source).Transitions))
+			checkTargetRecord.Transitions = make([]check.Transition, len((*source).Transitions))
 			for i := 0; i < len((*source).Transitions); i++ {
-				specTargetRecord.Transitions[i] = c.pMusterv1CheckTransitionToSpecCheckTransition((*source).Transitions[i], context)
+				checkTargetRecord.Transitions[i] = c.pMusterv1CheckTransitionToCheckTransition((*source).Transitions[i], context)
 			}
 		}
 		if (*source).Days != nil {
-			specTargetRecord.Days = make([]spec.CheckDay, len((*source).Days))
+			checkTargetRecord.Days = make([]check.DaySummary, len((*source).Days))
 			for j := 0; j < len((*source).Days); j++ {
-				specTargetRecord.Days[j] = c.pMusterv1CheckDayToSpecCheckDay((*source).Days[j], context)
+				checkTargetRecord.Days[j] = c.pMusterv1CheckDayToCheckDaySummary((*source).Days[j], context)
 			}
 		}
-		specTargetRecord.UnsteadySince = decodeTime(context, (*source).UnsteadySince)
+		checkTargetRecord.UnsteadySince = decodeTime(context, (*source).UnsteadySince)
 		if (*source).Outages != nil {
-			specTargetRecord.Outages = make([]spec.Outage, len((*source).Outages))
+			checkTargetRecord.Outages = make([]check.Outage, len((*source).Outages))
 			for k := 0; k < len((*source).Outages); k++ {
-				specTargetRecord.Outages[k] = c.pMusterv1OutageToSpecOutage((*source).Outages[k], context)
+				checkTargetRecord.Outages[k] = c.pMusterv1OutageToCheckOutage((*source).Outages[k], context)
 			}
 		}
-		specTargetRecord.OutagesSince = decodeTime(context, (*source).OutagesSince)
-		specTargetRecord.TransitionsSince = decodeTime(context, (*source).TransitionsSince)
-		specTargetRecord.Slot = (*source).Slot
-		specTargetRecord.SlotTime = decodeTime(context, (*source).SlotTime)
-		specTargetRecord.LastPing = c.pMusterv1PingRecordToPSpecPingRecord((*source).LastPing, context)
-		pSpecTargetRecord = &specTargetRecord
+		checkTargetRecord.OutagesSince = decodeTime(context, (*source).OutagesSince)
+		checkTargetRecord.TransitionsSince = decodeTime(context, (*source).TransitionsSince)
+		checkTargetRecord.Slot = (*source).Slot
+		checkTargetRecord.SlotTime = decodeTime(context, (*source).SlotTime)
+		checkTargetRecord.LastPing = c.pMusterv1PingRecordToPCheckPingRecord((*source).LastPing, context)
+		pCheckTargetRecord = &checkTargetRecord
 	}
-	return pSpecTargetRecord
+	return pCheckTargetRecord
 }
 func (c *decoding) template(context *parser, source *v11.PodTemplate) spec.PodTemplate {
 	specPodTemplate := unsetTemplate()
@@ -2300,17 +2301,17 @@ func (c *decoding) toleration(context *parser, source *v11.Toleration) spec.Tole
 	}
 	return specToleration
 }
-func (c *decoding) voteReport(context *parser, source *v1.VoteReport) spec.VoteReport {
-	var specVoteReport spec.VoteReport
+func (c *decoding) voteReport(context *parser, source *v1.VoteReport) check.VoteReport {
+	var checkVoteReport check.VoteReport
 	if source != nil {
-		specVoteReport.Handle = (*source).Handle
-		specVoteReport.Vote = decodeVote(context, (*source).Vote)
-		specVoteReport.Since = decodeTime(context, (*source).Since)
-		specVoteReport.Attempt = c.pMusterv1CheckAttemptToPSpecCheckAttempt((*source).Attempt, context)
-		specVoteReport.Resent = (*source).Resent
-		specVoteReport.Path = c.path(context, (*source).Path)
+		checkVoteReport.Handle = (*source).Handle
+		checkVoteReport.Vote = decodeVote(context, (*source).Vote)
+		checkVoteReport.Since = decodeTime(context, (*source).Since)
+		checkVoteReport.Attempt = c.pMusterv1CheckAttemptToPCheckAttempt((*source).Attempt, context)
+		checkVoteReport.Resent = (*source).Resent
+		checkVoteReport.Path = c.path(context, (*source).Path)
 	}
-	return specVoteReport
+	return checkVoteReport
 }
 
 var enc = &encoding{}
@@ -2404,17 +2405,17 @@ func (c *encoding) budgetStatus(source *spec.PodDisruptionBudgetStatus) *v11.Pod
 	}
 	return pMusterv1PodDisruptionBudgetStatus
 }
-func (c *encoding) check(source *spec.Check) *v11.Check {
+func (c *encoding) check(source *check.Check) *v11.Check {
 	var pMusterv1Check *v11.Check
 	if source != nil {
 		var musterv1Check v11.Check
 		musterv1Check.Meta = c.meta((*source).Meta)
-		musterv1Check.Spec = c.specCheckSpecToPMusterv1CheckSpec((*source).Spec)
+		musterv1Check.Spec = c.checkSpecToPMusterv1CheckSpec((*source).Spec)
 		pMusterv1Check = &musterv1Check
 	}
 	return pMusterv1Check
 }
-func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v11.CheckAttempt {
+func (c *encoding) checkAttempt(source *check.Attempt) *v11.CheckAttempt {
 	var pMusterv1CheckAttempt *v11.CheckAttempt
 	if source != nil {
 		var musterv1CheckAttempt v11.CheckAttempt
@@ -2436,7 +2437,65 @@ func (c *encoding) checkAttempt(source *spec.CheckAttempt) *v11.CheckAttempt {
 	}
 	return pMusterv1CheckAttempt
 }
-func (c *encoding) checkPhases(source spec.CheckPhases) *v11.CheckPhases {
+func (c *encoding) checkDaySummaryToPMusterv1CheckDay(source check.DaySummary) *v11.CheckDay {
+	var musterv1CheckDay v11.CheckDay
+	musterv1CheckDay.Day = source.Day
+	musterv1CheckDay.Down = durationpb.New(source.Down)
+	musterv1CheckDay.NotMeasured = durationpb.New(source.NotMeasured)
+	return &musterv1CheckDay
+}
+func (c *encoding) checkFromToPMusterv1CheckFrom(source check.From) *v11.CheckFrom {
+	var musterv1CheckFrom v11.CheckFrom
+	musterv1CheckFrom.Nodes = source.Nodes
+	musterv1CheckFrom.Quorum = source.Quorum
+	musterv1CheckFrom.NodeSelector = source.NodeSelector
+	musterv1CheckFrom.SecretsOnOutposts = source.SecretsOnOutposts
+	return &musterv1CheckFrom
+}
+func (c *encoding) checkHeaderMatchToPMusterv1HeaderMatch(source check.HeaderMatch) *v11.HeaderMatch {
+	var musterv1HeaderMatch v11.HeaderMatch
+	musterv1HeaderMatch.Header = source.Header
+	musterv1HeaderMatch.Regexp = source.Regexp
+	musterv1HeaderMatch.AllowMissing = source.AllowMissing
+	return &musterv1HeaderMatch
+}
+func (c *encoding) checkHeaderToPMusterv1CheckHeader(source check.Header) *v11.CheckHeader {
+	var musterv1CheckHeader v11.CheckHeader
+	musterv1CheckHeader.Name = source.Name
+	musterv1CheckHeader.Value = source.Value
+	musterv1CheckHeader.Secret = c.pCheckSecretKeyRefToPMusterv1SecretKeyRef(source.Secret)
+	return &musterv1CheckHeader
+}
+func (c *encoding) checkJSONAssertionToPMusterv1JsonAssertion(source check.JSONAssertion) *v11.JsonAssertion {
+	var musterv1JsonAssertion v11.JsonAssertion
+	musterv1JsonAssertion.Path = source.Path
+	musterv1JsonAssertion.Equals = source.Equals
+	musterv1JsonAssertion.NotEquals = source.NotEquals
+	musterv1JsonAssertion.In = source.In
+	musterv1JsonAssertion.NotIn = source.NotIn
+	musterv1JsonAssertion.Matches = source.Matches
+	musterv1JsonAssertion.NotMatches = source.NotMatches
+	musterv1JsonAssertion.LessThan = source.LessThan
+	musterv1JsonAssertion.AtMost = source.AtMost
+	musterv1JsonAssertion.GreaterThan = source.GreaterThan
+	musterv1JsonAssertion.AtLeast = source.AtLeast
+	musterv1JsonAssertion.OfLength = source.OfLength
+	musterv1JsonAssertion.Absent = source.Absent
+	musterv1JsonAssertion.AllowMissing = source.AllowMissing
+	return &musterv1JsonAssertion
+}
+func (c *encoding) checkNodeVoteToPMusterv1NodeVote(source check.NodeVote) *v11.NodeVote {
+	var musterv1NodeVote v11.NodeVote
+	musterv1NodeVote.Node = source.Node
+	musterv1NodeVote.Zone = source.Zone
+	musterv1NodeVote.Vote = encodeVote(source.Vote)
+	musterv1NodeVote.Since = encodeTime(source.Since)
+	musterv1NodeVote.Cause = c.checkAttempt(source.Cause)
+	musterv1NodeVote.Missing = source.Missing
+	musterv1NodeVote.Path = c.pCheckPathToPMusterv1Path(source.Path)
+	return &musterv1NodeVote
+}
+func (c *encoding) checkPhases(source check.Phases) *v11.CheckPhases {
 	var musterv1CheckPhases v11.CheckPhases
 	musterv1CheckPhases.Resolve = unsetIfZero(source.Resolve)
 	musterv1CheckPhases.Connect = unsetIfZero(source.Connect)
@@ -2445,7 +2504,7 @@ func (c *encoding) checkPhases(source spec.CheckPhases) *v11.CheckPhases {
 	musterv1CheckPhases.Transfer = unsetIfZero(source.Transfer)
 	return &musterv1CheckPhases
 }
-func (c *encoding) checkPoint(source spec.CheckPoint) *v11.CheckPoint {
+func (c *encoding) checkPoint(source check.Point) *v11.CheckPoint {
 	var musterv1CheckPoint v11.CheckPoint
 	musterv1CheckPoint.Time = encodeTime(source.Time)
 	musterv1CheckPoint.Step = durationpb.New(source.Step)
@@ -2455,7 +2514,7 @@ func (c *encoding) checkPoint(source spec.CheckPoint) *v11.CheckPoint {
 	musterv1CheckPoint.Max = unsetIfZero(source.Max)
 	return &musterv1CheckPoint
 }
-func (c *encoding) checkPoints(source []spec.CheckPoint) []*v11.CheckPoint {
+func (c *encoding) checkPoints(source []check.Point) []*v11.CheckPoint {
 	var pMusterv1CheckPointList []*v11.CheckPoint
 	if source != nil {
 		pMusterv1CheckPointList = make([]*v11.CheckPoint, len(source))
@@ -2465,7 +2524,7 @@ func (c *encoding) checkPoints(source []spec.CheckPoint) []*v11.CheckPoint {
 	}
 	return pMusterv1CheckPointList
 }
-func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
+func (c *encoding) checkProbe(source check.Probe) *v11.CheckProbe {
 	var musterv1CheckProbe v11.CheckProbe
 	musterv1CheckProbe.Period = durationpb.New(source.Period)
 	musterv1CheckProbe.Timeout = durationpb.New(source.Timeout)
@@ -2474,32 +2533,61 @@ func (c *encoding) checkProbe(source spec.CheckProbe) *v11.CheckProbe {
 	musterv1CheckProbe.WarnAfter = unsetIfZero(source.WarnAfter)
 	musterv1CheckProbe.CertificateWarningDays = source.CertificateWarningDays
 	musterv1CheckProbe.IpFamily = encodeIPFamily(source.IPFamily)
-	musterv1CheckProbe.Tls = c.pSpecCheckTLSToPMusterv1CheckTls(source.TLS)
-	musterv1CheckProbe.Http = c.pSpecHTTPCheckToPMusterv1HttpCheck(source.HTTP)
-	musterv1CheckProbe.Tcp = c.pSpecTCPCheckToPMusterv1TcpCheck(source.TCP)
-	musterv1CheckProbe.Dns = c.pSpecDNSCheckToPMusterv1DnsCheck(source.DNS)
-	musterv1CheckProbe.Grpc = c.pSpecGRPCCheckToPMusterv1GrpcCheck(source.GRPC)
+	musterv1CheckProbe.Tls = c.pCheckTLSToPMusterv1CheckTls(source.TLS)
+	musterv1CheckProbe.Http = c.pCheckHTTPToPMusterv1HttpCheck(source.HTTP)
+	musterv1CheckProbe.Tcp = c.pCheckTCPToPMusterv1TcpCheck(source.TCP)
+	musterv1CheckProbe.Dns = c.pCheckDNSToPMusterv1DnsCheck(source.DNS)
+	musterv1CheckProbe.Grpc = c.pCheckGRPCToPMusterv1GrpcCheck(source.GRPC)
 	musterv1CheckProbe.Exec = c.exec(source.Exec)
-	musterv1CheckProbe.Websocket = c.pSpecWebSocketCheckToPMusterv1WebSocketCheck(source.WebSocket)
-	musterv1CheckProbe.Icmp = c.pSpecICMPCheckToPMusterv1IcmpCheck(source.ICMP)
+	musterv1CheckProbe.Websocket = c.pCheckWebSocketToPMusterv1WebSocketCheck(source.WebSocket)
+	musterv1CheckProbe.Icmp = c.pCheckICMPToPMusterv1IcmpCheck(source.ICMP)
 	musterv1CheckProbe.WarnFailurePercent = source.WarnFailurePercent
 	musterv1CheckProbe.Addresses = encodeAddresses(source.Addresses)
 	musterv1CheckProbe.Nameservers = source.Nameservers
 	musterv1CheckProbe.IpFamilyFallback = source.IPFamilyFallback
-	musterv1CheckProbe.Push = c.pSpecPushCheckToPMusterv1PushCheck(source.Push)
+	musterv1CheckProbe.Push = c.pCheckPushToPMusterv1PushCheck(source.Push)
 	return &musterv1CheckProbe
 }
-func (c *encoding) checkResults(source []spec.CheckResult) []*v11.CheckResult {
+func (c *encoding) checkQueryResponseToPMusterv1QueryResponse(source check.QueryResponse) *v11.QueryResponse {
+	var musterv1QueryResponse v11.QueryResponse
+	musterv1QueryResponse.Expect = source.Expect
+	musterv1QueryResponse.Send = source.Send
+	musterv1QueryResponse.StartTls = source.StartTLS
+	musterv1QueryResponse.ExpectHex = source.ExpectHex
+	musterv1QueryResponse.SendHex = source.SendHex
+	musterv1QueryResponse.NoNewline = source.NoNewline
+	return &musterv1QueryResponse
+}
+func (c *encoding) checkResultToPMusterv1CheckResult(source check.Result) *v11.CheckResult {
+	var musterv1CheckResult v11.CheckResult
+	musterv1CheckResult.Target = source.Target
+	musterv1CheckResult.Node = source.Node
+	musterv1CheckResult.Attempt = c.checkAttempt(source.Attempt)
+	musterv1CheckResult.Path = c.pCheckPathToPMusterv1Path(source.Path)
+	return &musterv1CheckResult
+}
+func (c *encoding) checkResults(source []check.Result) []*v11.CheckResult {
 	var pMusterv1CheckResultList []*v11.CheckResult
 	if source != nil {
 		pMusterv1CheckResultList = make([]*v11.CheckResult, len(source))
 		for i := 0; i < len(source); i++ {
-			pMusterv1CheckResultList[i] = c.specCheckResultToPMusterv1CheckResult(source[i])
+			pMusterv1CheckResultList[i] = c.checkResultToPMusterv1CheckResult(source[i])
 		}
 	}
 	return pMusterv1CheckResultList
 }
-func (c *encoding) checkStatus(source *spec.CheckStatus) *v11.CheckStatus {
+func (c *encoding) checkSpecToPMusterv1CheckSpec(source check.Spec) *v11.CheckSpec {
+	var musterv1CheckSpec v11.CheckSpec
+	musterv1CheckSpec.Targets = source.Targets
+	musterv1CheckSpec.Probe = c.checkProbe(source.Probe)
+	musterv1CheckSpec.From = c.checkFromToPMusterv1CheckFrom(source.From)
+	musterv1CheckSpec.DependsOn = source.DependsOn
+	musterv1CheckSpec.NoAlert = source.NoAlert
+	musterv1CheckSpec.AlertAfter = encodeOptionalDuration(source.AlertAfter)
+	musterv1CheckSpec.Receivers = source.Receivers
+	return &musterv1CheckSpec
+}
+func (c *encoding) checkStatus(source *check.Status) *v11.CheckStatus {
 	var pMusterv1CheckStatus *v11.CheckStatus
 	if source != nil {
 		var musterv1CheckStatus v11.CheckStatus
@@ -2525,7 +2613,7 @@ func (c *encoding) checkStatus(source *spec.CheckStatus) *v11.CheckStatus {
 	}
 	return pMusterv1CheckStatus
 }
-func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
+func (c *encoding) checkTarget(source *check.TargetStatus) *v11.CheckTarget {
 	var pMusterv1CheckTarget *v11.CheckTarget
 	if source != nil {
 		var musterv1CheckTarget v11.CheckTarget
@@ -2542,7 +2630,7 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		if (*source).Votes != nil {
 			musterv1CheckTarget.Votes = make([]*v11.NodeVote, len((*source).Votes))
 			for i := 0; i < len((*source).Votes); i++ {
-				musterv1CheckTarget.Votes[i] = c.specNodeVoteToPMusterv1NodeVote((*source).Votes[i])
+				musterv1CheckTarget.Votes[i] = c.checkNodeVoteToPMusterv1NodeVote((*source).Votes[i])
 			}
 		}
 		musterv1CheckTarget.Last = c.checkAttempt((*source).Last)
@@ -2556,6 +2644,39 @@ func (c *encoding) checkTarget(source *spec.CheckTarget) *v11.CheckTarget {
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
+}
+func (c *encoding) checkTransitionToPMusterv1CheckTransition(source check.Transition) *v11.CheckTransition {
+	var musterv1CheckTransition v11.CheckTransition
+	musterv1CheckTransition.Time = encodeTime(source.Time)
+	musterv1CheckTransition.Verdict = encodeCheckVerdict(source.Verdict)
+	musterv1CheckTransition.Reason = encodeCheckReason(source.Reason)
+	musterv1CheckTransition.Message = source.Message
+	musterv1CheckTransition.Paused = source.Paused
+	if source.Votes != nil {
+		musterv1CheckTransition.Votes = make([]*v11.NodeVote, len(source.Votes))
+		for i := 0; i < len(source.Votes); i++ {
+			musterv1CheckTransition.Votes[i] = c.checkNodeVoteToPMusterv1NodeVote(source.Votes[i])
+		}
+	}
+	musterv1CheckTransition.NotifyTime = encodeTime(source.NotifyTime)
+	musterv1CheckTransition.UrlChanged = source.URLChanged
+	return &musterv1CheckTransition
+}
+func (c *encoding) checkVoteReportToPAgentv1VoteReport(source check.VoteReport) *v1.VoteReport {
+	var agentv1VoteReport v1.VoteReport
+	agentv1VoteReport.Handle = source.Handle
+	agentv1VoteReport.Vote = encodeVote(source.Vote)
+	agentv1VoteReport.Since = encodeTime(source.Since)
+	agentv1VoteReport.Attempt = c.checkAttempt(source.Attempt)
+	agentv1VoteReport.Resent = source.Resent
+	agentv1VoteReport.Path = c.pCheckPathToPMusterv1Path(source.Path)
+	return &agentv1VoteReport
+}
+func (c *encoding) checkWebSocketStepToPMusterv1WebSocketStep(source check.WebSocketStep) *v11.WebSocketStep {
+	var musterv1WebSocketStep v11.WebSocketStep
+	musterv1WebSocketStep.Expect = source.Expect
+	musterv1WebSocketStep.Send = source.Send
+	return &musterv1WebSocketStep
 }
 func (c *encoding) claim(source *spec.PersistentVolumeClaim) *v11.PersistentVolumeClaim {
 	var pMusterv1PersistentVolumeClaim *v11.PersistentVolumeClaim
@@ -3124,7 +3245,7 @@ func (c *encoding) nodeTerm(source spec.NodeTerm) *v11.NodeTerm {
 	}
 	return &musterv1NodeTerm
 }
-func (c *encoding) notice(source *spec.Notice) *v11.Notice {
+func (c *encoding) notice(source *check.Notice) *v11.Notice {
 	var pMusterv1Notice *v11.Notice
 	if source != nil {
 		var musterv1Notice v11.Notice
@@ -3134,7 +3255,7 @@ func (c *encoding) notice(source *spec.Notice) *v11.Notice {
 	}
 	return pMusterv1Notice
 }
-func (c *encoding) noticeSpec(source spec.NoticeSpec) *v11.NoticeSpec {
+func (c *encoding) noticeSpec(source check.NoticeSpec) *v11.NoticeSpec {
 	var musterv1NoticeSpec v11.NoticeSpec
 	musterv1NoticeSpec.Type = encodeNoticeType(source.Type)
 	musterv1NoticeSpec.Selector = encodeSelector(source.Selector)
@@ -3147,7 +3268,7 @@ func (c *encoding) noticeSpec(source spec.NoticeSpec) *v11.NoticeSpec {
 	musterv1NoticeSpec.EndTime = encodeTime(source.EndTime)
 	return &musterv1NoticeSpec
 }
-func (c *encoding) noticeStatus(source *spec.NoticeStatus) *v11.NoticeStatus {
+func (c *encoding) noticeStatus(source *check.NoticeStatus) *v11.NoticeStatus {
 	var pMusterv1NoticeStatus *v11.NoticeStatus
 	if source != nil {
 		var musterv1NoticeStatus v11.NoticeStatus
@@ -3159,7 +3280,7 @@ func (c *encoding) noticeStatus(source *spec.NoticeStatus) *v11.NoticeStatus {
 	}
 	return pMusterv1NoticeStatus
 }
-func (c *encoding) outage(source spec.Outage) *v11.Outage {
+func (c *encoding) outage(source check.Outage) *v11.Outage {
 	var musterv1Outage v11.Outage
 	musterv1Outage.StartTime = encodeTime(source.StartTime)
 	musterv1Outage.EndTime = encodeTime(source.EndTime)
@@ -3170,30 +3291,7 @@ func (c *encoding) outage(source spec.Outage) *v11.Outage {
 	musterv1Outage.PreviousTarget = source.PreviousTarget
 	return &musterv1Outage
 }
-func (c *encoding) pSpecCheckTLSToPMusterv1CheckTls(source *spec.CheckTLS) *v11.CheckTls {
-	var pMusterv1CheckTls *v11.CheckTls
-	if source != nil {
-		var musterv1CheckTls v11.CheckTls
-		musterv1CheckTls.SecretName = (*source).SecretName
-		musterv1CheckTls.ServerName = (*source).ServerName
-		musterv1CheckTls.InsecureSkipVerify = (*source).InsecureSkipVerify
-		musterv1CheckTls.AllowLegacy = (*source).AllowLegacy
-		musterv1CheckTls.CertificateOnly = (*source).CertificateOnly
-		pMusterv1CheckTls = &musterv1CheckTls
-	}
-	return pMusterv1CheckTls
-}
-func (c *encoding) pSpecClaimVolumeToPMusterv1ClaimVolume(source *spec.ClaimVolume) *v11.ClaimVolume {
-	var pMusterv1ClaimVolume *v11.ClaimVolume
-	if source != nil {
-		var musterv1ClaimVolume v11.ClaimVolume
-		musterv1ClaimVolume.ClaimName = (*source).ClaimName
-		musterv1ClaimVolume.ReadOnly = (*source).ReadOnly
-		pMusterv1ClaimVolume = &musterv1ClaimVolume
-	}
-	return pMusterv1ClaimVolume
-}
-func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v11.DnsCheck {
+func (c *encoding) pCheckDNSToPMusterv1DnsCheck(source *check.DNS) *v11.DnsCheck {
 	var pMusterv1DnsCheck *v11.DnsCheck
 	if source != nil {
 		var musterv1DnsCheck v11.DnsCheck
@@ -3207,6 +3305,175 @@ func (c *encoding) pSpecDNSCheckToPMusterv1DnsCheck(source *spec.DNSCheck) *v11.
 		pMusterv1DnsCheck = &musterv1DnsCheck
 	}
 	return pMusterv1DnsCheck
+}
+func (c *encoding) pCheckGRPCToPMusterv1GrpcCheck(source *check.GRPC) *v11.GrpcCheck {
+	var pMusterv1GrpcCheck *v11.GrpcCheck
+	if source != nil {
+		var musterv1GrpcCheck v11.GrpcCheck
+		musterv1GrpcCheck.Service = (*source).Service
+		pMusterv1GrpcCheck = &musterv1GrpcCheck
+	}
+	return pMusterv1GrpcCheck
+}
+func (c *encoding) pCheckHTTPToPMusterv1HttpCheck(source *check.HTTP) *v11.HttpCheck {
+	var pMusterv1HttpCheck *v11.HttpCheck
+	if source != nil {
+		var musterv1HttpCheck v11.HttpCheck
+		musterv1HttpCheck.Method = (*source).Method
+		if (*source).Headers != nil {
+			musterv1HttpCheck.Headers = make([]*v11.CheckHeader, len((*source).Headers))
+			for i := 0; i < len((*source).Headers); i++ {
+				musterv1HttpCheck.Headers[i] = c.checkHeaderToPMusterv1CheckHeader((*source).Headers[i])
+			}
+		}
+		musterv1HttpCheck.Body = (*source).Body
+		musterv1HttpCheck.NoRedirects = (*source).NoRedirects
+		musterv1HttpCheck.ValidStatusCodes = (*source).ValidStatusCodes
+		musterv1HttpCheck.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
+		musterv1HttpCheck.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
+		if (*source).JSON != nil {
+			musterv1HttpCheck.Json = make([]*v11.JsonAssertion, len((*source).JSON))
+			for j := 0; j < len((*source).JSON); j++ {
+				musterv1HttpCheck.Json[j] = c.checkJSONAssertionToPMusterv1JsonAssertion((*source).JSON[j])
+			}
+		}
+		musterv1HttpCheck.Version = (*source).Version
+		if (*source).FailIfHeaderMatches != nil {
+			musterv1HttpCheck.FailIfHeaderMatches = make([]*v11.HeaderMatch, len((*source).FailIfHeaderMatches))
+			for k := 0; k < len((*source).FailIfHeaderMatches); k++ {
+				musterv1HttpCheck.FailIfHeaderMatches[k] = c.checkHeaderMatchToPMusterv1HeaderMatch((*source).FailIfHeaderMatches[k])
+			}
+		}
+		if (*source).FailIfHeaderNotMatches != nil {
+			musterv1HttpCheck.FailIfHeaderNotMatches = make([]*v11.HeaderMatch, len((*source).FailIfHeaderNotMatches))
+			for l := 0; l < len((*source).FailIfHeaderNotMatches); l++ {
+				musterv1HttpCheck.FailIfHeaderNotMatches[l] = c.checkHeaderMatchToPMusterv1HeaderMatch((*source).FailIfHeaderNotMatches[l])
+			}
+		}
+		musterv1HttpCheck.FailIfNotSsl = (*source).FailIfNotSSL
+		pMusterv1HttpCheck = &musterv1HttpCheck
+	}
+	return pMusterv1HttpCheck
+}
+func (c *encoding) pCheckICMPToPMusterv1IcmpCheck(source *check.ICMP) *v11.IcmpCheck {
+	var pMusterv1IcmpCheck *v11.IcmpCheck
+	if source != nil {
+		var musterv1IcmpCheck v11.IcmpCheck
+		musterv1IcmpCheck.Count = (*source).Count
+		pMusterv1IcmpCheck = &musterv1IcmpCheck
+	}
+	return pMusterv1IcmpCheck
+}
+func (c *encoding) pCheckPathToPMusterv1Path(source *check.Path) *v11.Path {
+	var pMusterv1Path *v11.Path
+	if source != nil {
+		var musterv1Path v11.Path
+		musterv1Path.Time = encodeTime((*source).Time)
+		musterv1Path.Address = (*source).Address
+		musterv1Path.Reached = (*source).Reached
+		if (*source).Hops != nil {
+			musterv1Path.Hops = make([]*v11.PathHop, len((*source).Hops))
+			for i := 0; i < len((*source).Hops); i++ {
+				musterv1Path.Hops[i] = c.pathHop((*source).Hops[i])
+			}
+		}
+		musterv1Path.Message = (*source).Message
+		pMusterv1Path = &musterv1Path
+	}
+	return pMusterv1Path
+}
+func (c *encoding) pCheckPingRecordToPMusterv1PingRecord(source *check.PingRecord) *v11.PingRecord {
+	var pMusterv1PingRecord *v11.PingRecord
+	if source != nil {
+		var musterv1PingRecord v11.PingRecord
+		musterv1PingRecord.Since = encodeTime((*source).Since)
+		musterv1PingRecord.Attempt = c.checkAttempt((*source).Attempt)
+		musterv1PingRecord.StartTime = encodeTime((*source).StartTime)
+		musterv1PingRecord.Missed = (*source).Missed
+		musterv1PingRecord.GapTime = encodeTime((*source).GapTime)
+		musterv1PingRecord.Gaps = (*source).Gaps
+		pMusterv1PingRecord = &musterv1PingRecord
+	}
+	return pMusterv1PingRecord
+}
+func (c *encoding) pCheckPushToPMusterv1PushCheck(source *check.Push) *v11.PushCheck {
+	var pMusterv1PushCheck *v11.PushCheck
+	if source != nil {
+		var musterv1PushCheck v11.PushCheck
+		musterv1PushCheck.Schedule = (*source).Schedule
+		musterv1PushCheck.TimeZone = (*source).TimeZone
+		musterv1PushCheck.Grace = encodeOptionalDuration((*source).Grace)
+		musterv1PushCheck.SecretName = (*source).SecretName
+		pMusterv1PushCheck = &musterv1PushCheck
+	}
+	return pMusterv1PushCheck
+}
+func (c *encoding) pCheckSecretKeyRefToPMusterv1SecretKeyRef(source *check.SecretKeyRef) *v11.SecretKeyRef {
+	var pMusterv1SecretKeyRef *v11.SecretKeyRef
+	if source != nil {
+		var musterv1SecretKeyRef v11.SecretKeyRef
+		musterv1SecretKeyRef.Name = (*source).Name
+		musterv1SecretKeyRef.Key = (*source).Key
+		pMusterv1SecretKeyRef = &musterv1SecretKeyRef
+	}
+	return pMusterv1SecretKeyRef
+}
+func (c *encoding) pCheckTCPToPMusterv1TcpCheck(source *check.TCP) *v11.TcpCheck {
+	var pMusterv1TcpCheck *v11.TcpCheck
+	if source != nil {
+		var musterv1TcpCheck v11.TcpCheck
+		if (*source).QueryResponse != nil {
+			musterv1TcpCheck.QueryResponse = make([]*v11.QueryResponse, len((*source).QueryResponse))
+			for i := 0; i < len((*source).QueryResponse); i++ {
+				musterv1TcpCheck.QueryResponse[i] = c.checkQueryResponseToPMusterv1QueryResponse((*source).QueryResponse[i])
+			}
+		}
+		pMusterv1TcpCheck = &musterv1TcpCheck
+	}
+	return pMusterv1TcpCheck
+}
+func (c *encoding) pCheckTLSToPMusterv1CheckTls(source *check.TLS) *v11.CheckTls {
+	var pMusterv1CheckTls *v11.CheckTls
+	if source != nil {
+		var musterv1CheckTls v11.CheckTls
+		musterv1CheckTls.SecretName = (*source).SecretName
+		musterv1CheckTls.ServerName = (*source).ServerName
+		musterv1CheckTls.InsecureSkipVerify = (*source).InsecureSkipVerify
+		musterv1CheckTls.AllowLegacy = (*source).AllowLegacy
+		musterv1CheckTls.CertificateOnly = (*source).CertificateOnly
+		pMusterv1CheckTls = &musterv1CheckTls
+	}
+	return pMusterv1CheckTls
+}
+func (c *encoding) pCheckWebSocketToPMusterv1WebSocketCheck(source *check.WebSocket) *v11.WebSocketCheck {
+	var pMusterv1WebSocketCheck *v11.WebSocketCheck
+	if source != nil {
+		var musterv1WebSocketCheck v11.WebSocketCheck
+		if (*source).Headers != nil {
+			musterv1WebSocketCheck.Headers = make([]*v11.CheckHeader, len((*source).Headers))
+			for i := 0; i < len((*source).Headers); i++ {
+				musterv1WebSocketCheck.Headers[i] = c.checkHeaderToPMusterv1CheckHeader((*source).Headers[i])
+			}
+		}
+		if (*source).QueryResponse != nil {
+			musterv1WebSocketCheck.QueryResponse = make([]*v11.WebSocketStep, len((*source).QueryResponse))
+			for j := 0; j < len((*source).QueryResponse); j++ {
+				musterv1WebSocketCheck.QueryResponse[j] = c.checkWebSocketStepToPMusterv1WebSocketStep((*source).QueryResponse[j])
+			}
+		}
+		pMusterv1WebSocketCheck = &musterv1WebSocketCheck
+	}
+	return pMusterv1WebSocketCheck
+}
+func (c *encoding) pSpecClaimVolumeToPMusterv1ClaimVolume(source *spec.ClaimVolume) *v11.ClaimVolume {
+	var pMusterv1ClaimVolume *v11.ClaimVolume
+	if source != nil {
+		var musterv1ClaimVolume v11.ClaimVolume
+		musterv1ClaimVolume.ClaimName = (*source).ClaimName
+		musterv1ClaimVolume.ReadOnly = (*source).ReadOnly
+		pMusterv1ClaimVolume = &musterv1ClaimVolume
+	}
+	return pMusterv1ClaimVolume
 }
 func (c *encoding) pSpecDNSConfigToPMusterv1DnsConfig(source *spec.DNSConfig) *v11.DnsConfig {
 	var pMusterv1DnsConfig *v11.DnsConfig
@@ -3240,64 +3507,6 @@ func (c *encoding) pSpecFilesToPMusterv1FilesVolume(source *spec.Files) *v11.Fil
 		pMusterv1FilesVolume = &musterv1FilesVolume
 	}
 	return pMusterv1FilesVolume
-}
-func (c *encoding) pSpecGRPCCheckToPMusterv1GrpcCheck(source *spec.GRPCCheck) *v11.GrpcCheck {
-	var pMusterv1GrpcCheck *v11.GrpcCheck
-	if source != nil {
-		var musterv1GrpcCheck v11.GrpcCheck
-		musterv1GrpcCheck.Service = (*source).Service
-		pMusterv1GrpcCheck = &musterv1GrpcCheck
-	}
-	return pMusterv1GrpcCheck
-}
-func (c *encoding) pSpecHTTPCheckToPMusterv1HttpCheck(source *spec.HTTPCheck) *v11.HttpCheck {
-	var pMusterv1HttpCheck *v11.HttpCheck
-	if source != nil {
-		var musterv1HttpCheck v11.HttpCheck
-		musterv1HttpCheck.Method = (*source).Method
-		if (*source).Headers != nil {
-			musterv1HttpCheck.Headers = make([]*v11.CheckHeader, len((*source).Headers))
-			for i := 0; i < len((*source).Headers); i++ {
-				musterv1HttpCheck.Headers[i] = c.specCheckHeaderToPMusterv1CheckHeader((*source).Headers[i])
-			}
-		}
-		musterv1HttpCheck.Body = (*source).Body
-		musterv1HttpCheck.NoRedirects = (*source).NoRedirects
-		musterv1HttpCheck.ValidStatusCodes = (*source).ValidStatusCodes
-		musterv1HttpCheck.FailIfBodyMatchesRegexp = (*source).FailIfBodyMatchesRegexp
-		musterv1HttpCheck.FailIfBodyNotMatchesRegexp = (*source).FailIfBodyNotMatchesRegexp
-		if (*source).JSON != nil {
-			musterv1HttpCheck.Json = make([]*v11.JsonAssertion, len((*source).JSON))
-			for j := 0; j < len((*source).JSON); j++ {
-				musterv1HttpCheck.Json[j] = c.specJSONAssertionToPMusterv1JsonAssertion((*source).JSON[j])
-			}
-		}
-		musterv1HttpCheck.Version = (*source).Version
-		if (*source).FailIfHeaderMatches != nil {
-			musterv1HttpCheck.FailIfHeaderMatches = make([]*v11.HeaderMatch, len((*source).FailIfHeaderMatches))
-			for k := 0; k < len((*source).FailIfHeaderMatches); k++ {
-				musterv1HttpCheck.FailIfHeaderMatches[k] = c.specHeaderMatchToPMusterv1HeaderMatch((*source).FailIfHeaderMatches[k])
-			}
-		}
-		if (*source).FailIfHeaderNotMatches != nil {
-			musterv1HttpCheck.FailIfHeaderNotMatches = make([]*v11.HeaderMatch, len((*source).FailIfHeaderNotMatches))
-			for l := 0; l < len((*source).FailIfHeaderNotMatches); l++ {
-				musterv1HttpCheck.FailIfHeaderNotMatches[l] = c.specHeaderMatchToPMusterv1HeaderMatch((*source).FailIfHeaderNotMatches[l])
-			}
-		}
-		musterv1HttpCheck.FailIfNotSsl = (*source).FailIfNotSSL
-		pMusterv1HttpCheck = &musterv1HttpCheck
-	}
-	return pMusterv1HttpCheck
-}
-func (c *encoding) pSpecICMPCheckToPMusterv1IcmpCheck(source *spec.ICMPCheck) *v11.IcmpCheck {
-	var pMusterv1IcmpCheck *v11.IcmpCheck
-	if source != nil {
-		var musterv1IcmpCheck v11.IcmpCheck
-		musterv1IcmpCheck.Count = (*source).Count
-		pMusterv1IcmpCheck = &musterv1IcmpCheck
-	}
-	return pMusterv1IcmpCheck
 }
 func (c *encoding) pSpecKeyRefToPMusterv1KeyReference(source *spec.KeyRef) *v11.KeyReference {
 	var pMusterv1KeyReference *v11.KeyReference
@@ -3353,50 +3562,6 @@ func (c *encoding) pSpecOwnerRefToPMusterv1OwnerReference(source *spec.OwnerRef)
 	}
 	return pMusterv1OwnerReference
 }
-func (c *encoding) pSpecPathToPMusterv1Path(source *spec.Path) *v11.Path {
-	var pMusterv1Path *v11.Path
-	if source != nil {
-		var musterv1Path v11.Path
-		musterv1Path.Time = encodeTime((*source).Time)
-		musterv1Path.Address = (*source).Address
-		musterv1Path.Reached = (*source).Reached
-		if (*source).Hops != nil {
-			musterv1Path.Hops = make([]*v11.PathHop, len((*source).Hops))
-			for i := 0; i < len((*source).Hops); i++ {
-				musterv1Path.Hops[i] = c.pathHop((*source).Hops[i])
-			}
-		}
-		musterv1Path.Message = (*source).Message
-		pMusterv1Path = &musterv1Path
-	}
-	return pMusterv1Path
-}
-func (c *encoding) pSpecPingRecordToPMusterv1PingRecord(source *spec.PingRecord) *v11.PingRecord {
-	var pMusterv1PingRecord *v11.PingRecord
-	if source != nil {
-		var musterv1PingRecord v11.PingRecord
-		musterv1PingRecord.Since = encodeTime((*source).Since)
-		musterv1PingRecord.Attempt = c.checkAttempt((*source).Attempt)
-		musterv1PingRecord.StartTime = encodeTime((*source).StartTime)
-		musterv1PingRecord.Missed = (*source).Missed
-		musterv1PingRecord.GapTime = encodeTime((*source).GapTime)
-		musterv1PingRecord.Gaps = (*source).Gaps
-		pMusterv1PingRecord = &musterv1PingRecord
-	}
-	return pMusterv1PingRecord
-}
-func (c *encoding) pSpecPushCheckToPMusterv1PushCheck(source *spec.PushCheck) *v11.PushCheck {
-	var pMusterv1PushCheck *v11.PushCheck
-	if source != nil {
-		var musterv1PushCheck v11.PushCheck
-		musterv1PushCheck.Schedule = (*source).Schedule
-		musterv1PushCheck.TimeZone = (*source).TimeZone
-		musterv1PushCheck.Grace = encodeOptionalDuration((*source).Grace)
-		musterv1PushCheck.SecretName = (*source).SecretName
-		pMusterv1PushCheck = &musterv1PushCheck
-	}
-	return pMusterv1PushCheck
-}
 func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.ResourceRef) *v11.ResourceReference {
 	var pMusterv1ResourceReference *v11.ResourceReference
 	if source != nil {
@@ -3408,51 +3573,7 @@ func (c *encoding) pSpecResourceRefToPMusterv1ResourceReference(source *spec.Res
 	}
 	return pMusterv1ResourceReference
 }
-func (c *encoding) pSpecSecretKeyRefToPMusterv1SecretKeyRef(source *spec.SecretKeyRef) *v11.SecretKeyRef {
-	var pMusterv1SecretKeyRef *v11.SecretKeyRef
-	if source != nil {
-		var musterv1SecretKeyRef v11.SecretKeyRef
-		musterv1SecretKeyRef.Name = (*source).Name
-		musterv1SecretKeyRef.Key = (*source).Key
-		pMusterv1SecretKeyRef = &musterv1SecretKeyRef
-	}
-	return pMusterv1SecretKeyRef
-}
-func (c *encoding) pSpecTCPCheckToPMusterv1TcpCheck(source *spec.TCPCheck) *v11.TcpCheck {
-	var pMusterv1TcpCheck *v11.TcpCheck
-	if source != nil {
-		var musterv1TcpCheck v11.TcpCheck
-		if (*source).QueryResponse != nil {
-			musterv1TcpCheck.QueryResponse = make([]*v11.QueryResponse, len((*source).QueryResponse))
-			for i := 0; i < len((*source).QueryResponse); i++ {
-				musterv1TcpCheck.QueryResponse[i] = c.specQueryResponseToPMusterv1QueryResponse((*source).QueryResponse[i])
-			}
-		}
-		pMusterv1TcpCheck = &musterv1TcpCheck
-	}
-	return pMusterv1TcpCheck
-}
-func (c *encoding) pSpecWebSocketCheckToPMusterv1WebSocketCheck(source *spec.WebSocketCheck) *v11.WebSocketCheck {
-	var pMusterv1WebSocketCheck *v11.WebSocketCheck
-	if source != nil {
-		var musterv1WebSocketCheck v11.WebSocketCheck
-		if (*source).Headers != nil {
-			musterv1WebSocketCheck.Headers = make([]*v11.CheckHeader, len((*source).Headers))
-			for i := 0; i < len((*source).Headers); i++ {
-				musterv1WebSocketCheck.Headers[i] = c.specCheckHeaderToPMusterv1CheckHeader((*source).Headers[i])
-			}
-		}
-		if (*source).QueryResponse != nil {
-			musterv1WebSocketCheck.QueryResponse = make([]*v11.WebSocketStep, len((*source).QueryResponse))
-			for j := 0; j < len((*source).QueryResponse); j++ {
-				musterv1WebSocketCheck.QueryResponse[j] = c.specWebSocketStepToPMusterv1WebSocketStep((*source).QueryResponse[j])
-			}
-		}
-		pMusterv1WebSocketCheck = &musterv1WebSocketCheck
-	}
-	return pMusterv1WebSocketCheck
-}
-func (c *encoding) pathHop(source spec.PathHop) *v11.PathHop {
+func (c *encoding) pathHop(source check.PathHop) *v11.PathHop {
 	var musterv1PathHop v11.PathHop
 	musterv1PathHop.Ttl = source.TTL
 	musterv1PathHop.Address = source.Address
@@ -3865,64 +3986,6 @@ func (c *encoding) specBlockedPathToPMusterv1BlockedPath(source spec.BlockedPath
 	musterv1BlockedPath.Witnesses = source.Witnesses
 	return &musterv1BlockedPath
 }
-func (c *encoding) specCheckDayToPMusterv1CheckDay(source spec.CheckDay) *v11.CheckDay {
-	var musterv1CheckDay v11.CheckDay
-	musterv1CheckDay.Day = source.Day
-	musterv1CheckDay.Down = durationpb.New(source.Down)
-	musterv1CheckDay.NotMeasured = durationpb.New(source.NotMeasured)
-	return &musterv1CheckDay
-}
-func (c *encoding) specCheckFromToPMusterv1CheckFrom(source spec.CheckFrom) *v11.CheckFrom {
-	var musterv1CheckFrom v11.CheckFrom
-	musterv1CheckFrom.Nodes = source.Nodes
-	musterv1CheckFrom.Quorum = source.Quorum
-	musterv1CheckFrom.NodeSelector = source.NodeSelector
-	musterv1CheckFrom.SecretsOnOutposts = source.SecretsOnOutposts
-	return &musterv1CheckFrom
-}
-func (c *encoding) specCheckHeaderToPMusterv1CheckHeader(source spec.CheckHeader) *v11.CheckHeader {
-	var musterv1CheckHeader v11.CheckHeader
-	musterv1CheckHeader.Name = source.Name
-	musterv1CheckHeader.Value = source.Value
-	musterv1CheckHeader.Secret = c.pSpecSecretKeyRefToPMusterv1SecretKeyRef(source.Secret)
-	return &musterv1CheckHeader
-}
-func (c *encoding) specCheckResultToPMusterv1CheckResult(source spec.CheckResult) *v11.CheckResult {
-	var musterv1CheckResult v11.CheckResult
-	musterv1CheckResult.Target = source.Target
-	musterv1CheckResult.Node = source.Node
-	musterv1CheckResult.Attempt = c.checkAttempt(source.Attempt)
-	musterv1CheckResult.Path = c.pSpecPathToPMusterv1Path(source.Path)
-	return &musterv1CheckResult
-}
-func (c *encoding) specCheckSpecToPMusterv1CheckSpec(source spec.CheckSpec) *v11.CheckSpec {
-	var musterv1CheckSpec v11.CheckSpec
-	musterv1CheckSpec.Targets = source.Targets
-	musterv1CheckSpec.Probe = c.checkProbe(source.Probe)
-	musterv1CheckSpec.From = c.specCheckFromToPMusterv1CheckFrom(source.From)
-	musterv1CheckSpec.DependsOn = source.DependsOn
-	musterv1CheckSpec.NoAlert = source.NoAlert
-	musterv1CheckSpec.AlertAfter = encodeOptionalDuration(source.AlertAfter)
-	musterv1CheckSpec.Receivers = source.Receivers
-	return &musterv1CheckSpec
-}
-func (c *encoding) specCheckTransitionToPMusterv1CheckTransition(source spec.CheckTransition) *v11.CheckTransition {
-	var musterv1CheckTransition v11.CheckTransition
-	musterv1CheckTransition.Time = encodeTime(source.Time)
-	musterv1CheckTransition.Verdict = encodeCheckVerdict(source.Verdict)
-	musterv1CheckTransition.Reason = encodeCheckReason(source.Reason)
-	musterv1CheckTransition.Message = source.Message
-	musterv1CheckTransition.Paused = source.Paused
-	if source.Votes != nil {
-		musterv1CheckTransition.Votes = make([]*v11.NodeVote, len(source.Votes))
-		for i := 0; i < len(source.Votes); i++ {
-			musterv1CheckTransition.Votes[i] = c.specNodeVoteToPMusterv1NodeVote(source.Votes[i])
-		}
-	}
-	musterv1CheckTransition.NotifyTime = encodeTime(source.NotifyTime)
-	musterv1CheckTransition.UrlChanged = source.URLChanged
-	return &musterv1CheckTransition
-}
 func (c *encoding) specClaimTemplateToPMusterv1ClaimTemplate(source spec.ClaimTemplate) *v11.ClaimTemplate {
 	var musterv1ClaimTemplate v11.ClaimTemplate
 	musterv1ClaimTemplate.Name = source.Name
@@ -4066,13 +4129,6 @@ func (c *encoding) specFileSourceToPMusterv1FileSource(source spec.FileSource) *
 	}
 	return &musterv1FileSource
 }
-func (c *encoding) specHeaderMatchToPMusterv1HeaderMatch(source spec.HeaderMatch) *v11.HeaderMatch {
-	var musterv1HeaderMatch v11.HeaderMatch
-	musterv1HeaderMatch.Header = source.Header
-	musterv1HeaderMatch.Regexp = source.Regexp
-	musterv1HeaderMatch.AllowMissing = source.AllowMissing
-	return &musterv1HeaderMatch
-}
 func (c *encoding) specHeaderToPMusterv1HttpHeader(source spec.Header) *v11.HttpHeader {
 	var musterv1HttpHeader v11.HttpHeader
 	musterv1HttpHeader.Name = source.Name
@@ -4091,24 +4147,6 @@ func (c *encoding) specHostPolicyToPMusterv1HostPolicy(source spec.HostPolicy) *
 	musterv1HostPolicy.Users = source.Users
 	musterv1HostPolicy.Groups = source.Groups
 	return &musterv1HostPolicy
-}
-func (c *encoding) specJSONAssertionToPMusterv1JsonAssertion(source spec.JSONAssertion) *v11.JsonAssertion {
-	var musterv1JsonAssertion v11.JsonAssertion
-	musterv1JsonAssertion.Path = source.Path
-	musterv1JsonAssertion.Equals = source.Equals
-	musterv1JsonAssertion.NotEquals = source.NotEquals
-	musterv1JsonAssertion.In = source.In
-	musterv1JsonAssertion.NotIn = source.NotIn
-	musterv1JsonAssertion.Matches = source.Matches
-	musterv1JsonAssertion.NotMatches = source.NotMatches
-	musterv1JsonAssertion.LessThan = source.LessThan
-	musterv1JsonAssertion.AtMost = source.AtMost
-	musterv1JsonAssertion.GreaterThan = source.GreaterThan
-	musterv1JsonAssertion.AtLeast = source.AtLeast
-	musterv1JsonAssertion.OfLength = source.OfLength
-	musterv1JsonAssertion.Absent = source.Absent
-	musterv1JsonAssertion.AllowMissing = source.AllowMissing
-	return &musterv1JsonAssertion
 }
 func (c *encoding) specJobSpecToPMusterv1JobSpec(source spec.JobSpec) *v11.JobSpec {
 	var musterv1JobSpec v11.JobSpec
@@ -4176,17 +4214,6 @@ func (c *encoding) specNodeRequirementToPMusterv1NodeRequirement(source spec.Nod
 	musterv1NodeRequirement.Values = source.Values
 	return &musterv1NodeRequirement
 }
-func (c *encoding) specNodeVoteToPMusterv1NodeVote(source spec.NodeVote) *v11.NodeVote {
-	var musterv1NodeVote v11.NodeVote
-	musterv1NodeVote.Node = source.Node
-	musterv1NodeVote.Zone = source.Zone
-	musterv1NodeVote.Vote = encodeVote(source.Vote)
-	musterv1NodeVote.Since = encodeTime(source.Since)
-	musterv1NodeVote.Cause = c.checkAttempt(source.Cause)
-	musterv1NodeVote.Missing = source.Missing
-	musterv1NodeVote.Path = c.pSpecPathToPMusterv1Path(source.Path)
-	return &musterv1NodeVote
-}
 func (c *encoding) specObjectRefToPMusterv1ObjectReference(source spec.ObjectRef) *v11.ObjectReference {
 	var musterv1ObjectReference v11.ObjectReference
 	musterv1ObjectReference.Kind = source.Kind
@@ -4235,16 +4262,6 @@ func (c *encoding) specPreferredNodeTermToPMusterv1PreferredNodeTerm(source spec
 	musterv1PreferredNodeTerm.Weight = source.Weight
 	musterv1PreferredNodeTerm.Term = c.nodeTerm(source.Term)
 	return &musterv1PreferredNodeTerm
-}
-func (c *encoding) specQueryResponseToPMusterv1QueryResponse(source spec.QueryResponse) *v11.QueryResponse {
-	var musterv1QueryResponse v11.QueryResponse
-	musterv1QueryResponse.Expect = source.Expect
-	musterv1QueryResponse.Send = source.Send
-	musterv1QueryResponse.StartTls = source.StartTLS
-	musterv1QueryResponse.ExpectHex = source.ExpectHex
-	musterv1QueryResponse.SendHex = source.SendHex
-	musterv1QueryResponse.NoNewline = source.NoNewline
-	return &musterv1QueryResponse
 }
 func (c *encoding) specReservedPortsToPMusterv1ReservedPorts(source spec.ReservedPorts) *v11.ReservedPorts {
 	var musterv1ReservedPorts v11.ReservedPorts
@@ -4329,22 +4346,6 @@ func (c *encoding) specVolumeToPMusterv1Volume(source spec.Volume) *v11.Volume {
 	musterv1Volume.Files = c.pSpecFilesToPMusterv1FilesVolume(source.Files)
 	musterv1Volume.Claim = c.pSpecClaimVolumeToPMusterv1ClaimVolume(source.Claim)
 	return &musterv1Volume
-}
-func (c *encoding) specVoteReportToPAgentv1VoteReport(source spec.VoteReport) *v1.VoteReport {
-	var agentv1VoteReport v1.VoteReport
-	agentv1VoteReport.Handle = source.Handle
-	agentv1VoteReport.Vote = encodeVote(source.Vote)
-	agentv1VoteReport.Since = encodeTime(source.Since)
-	agentv1VoteReport.Attempt = c.checkAttempt(source.Attempt)
-	agentv1VoteReport.Resent = source.Resent
-	agentv1VoteReport.Path = c.pSpecPathToPMusterv1Path(source.Path)
-	return &agentv1VoteReport
-}
-func (c *encoding) specWebSocketStepToPMusterv1WebSocketStep(source spec.WebSocketStep) *v11.WebSocketStep {
-	var musterv1WebSocketStep v11.WebSocketStep
-	musterv1WebSocketStep.Expect = source.Expect
-	musterv1WebSocketStep.Send = source.Send
-	return &musterv1WebSocketStep
 }
 func (c *encoding) specWeightedPodTermToPMusterv1WeightedPodTerm(source spec.WeightedPodTerm) *v11.WeightedPodTerm {
 	var musterv1WeightedPodTerm v11.WeightedPodTerm
@@ -4434,7 +4435,7 @@ func (c *encoding) taints(source []spec.Taint) []*v11.Taint {
 	}
 	return pMusterv1TaintList
 }
-func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
+func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 	var pMusterv1TargetRecord *v11.TargetRecord
 	if source != nil {
 		var musterv1TargetRecord v11.TargetRecord
@@ -4444,13 +4445,13 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
 		if (*source).Transitions != nil {
 			musterv1TargetRecord.Transitions = make([]*v11.CheckTransition, len((*source).Transitions))
 			for i := 0; i < len((*source).Transitions); i++ {
-				musterv1TargetRecord.Transitions[i] = c.specCheckTransitionToPMusterv1CheckTransition((*source).Transitions[i])
+				musterv1TargetRecord.Transitions[i] = c.checkTransitionToPMusterv1CheckTransition((*source).Transitions[i])
 			}
 		}
 		if (*source).Days != nil {
 			musterv1TargetRecord.Days = make([]*v11.CheckDay, len((*source).Days))
 			for j := 0; j < len((*source).Days); j++ {
-				musterv1TargetRecord.Days[j] = c.specCheckDayToPMusterv1CheckDay((*source).Days[j])
+				musterv1TargetRecord.Days[j] = c.checkDaySummaryToPMusterv1CheckDay((*source).Days[j])
 			}
 		}
 		musterv1TargetRecord.UnsteadySince = encodeTime((*source).UnsteadySince)
@@ -4464,7 +4465,7 @@ func (c *encoding) targetRecord(source *spec.TargetRecord) *v11.TargetRecord {
 		musterv1TargetRecord.TransitionsSince = encodeTime((*source).TransitionsSince)
 		musterv1TargetRecord.Slot = (*source).Slot
 		musterv1TargetRecord.SlotTime = encodeTime((*source).SlotTime)
-		musterv1TargetRecord.LastPing = c.pSpecPingRecordToPMusterv1PingRecord((*source).LastPing)
+		musterv1TargetRecord.LastPing = c.pCheckPingRecordToPMusterv1PingRecord((*source).LastPing)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord
@@ -4529,12 +4530,12 @@ func (c *encoding) verdictChange(source spec.VerdictChange) *v11.VerdictChange {
 	musterv1VerdictChange.Epoch = source.Epoch
 	return &musterv1VerdictChange
 }
-func (c *encoding) voteReports(source []spec.VoteReport) []*v1.VoteReport {
+func (c *encoding) voteReports(source []check.VoteReport) []*v1.VoteReport {
 	var pAgentv1VoteReportList []*v1.VoteReport
 	if source != nil {
 		pAgentv1VoteReportList = make([]*v1.VoteReport, len(source))
 		for i := 0; i < len(source); i++ {
-			pAgentv1VoteReportList[i] = c.specVoteReportToPAgentv1VoteReport(source[i])
+			pAgentv1VoteReportList[i] = c.checkVoteReportToPAgentv1VoteReport(source[i])
 		}
 	}
 	return pAgentv1VoteReportList

@@ -10,6 +10,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -147,7 +148,7 @@ type decoder interface {
 	// goverter:map Cpu CPU | negativeIfUnset
 	// goverter:map Lag | negativeIfUnset
 	attempt(p *parser, pb *musterv1.ProbeAttempt) spec.Attempt
-	path(p *parser, pb *musterv1.Path) *spec.Path
+	path(p *parser, pb *musterv1.Path) *check.Path
 	// goverter:ignore ID Pod Handler Period
 	probeChange(p *parser, pb *agentv1.ProbeChange) spec.ProbeState
 	probeRecord(p *parser, pb *musterv1.ProbeRecord) *spec.ProbeRecord
@@ -156,14 +157,14 @@ type decoder interface {
 	// goverter:map Probe | optionalProbeKind
 	terminationRecord(p *parser, pb *agentv1.TerminationRecord) spec.TerminationRecord
 
-	check(p *parser, pb *musterv1.Check) *spec.Check
-	checkStatus(p *parser, pb *musterv1.CheckStatus) *spec.CheckStatus
-	checkProbe(p *parser, pb *musterv1.CheckProbe) spec.CheckProbe
-	targetRecord(p *parser, pb *musterv1.TargetRecord) *spec.TargetRecord
-	voteReport(p *parser, pb *agentv1.VoteReport) spec.VoteReport
+	check(p *parser, pb *musterv1.Check) *check.Check
+	checkStatus(p *parser, pb *musterv1.CheckStatus) *check.Status
+	checkProbe(p *parser, pb *musterv1.CheckProbe) check.Probe
+	targetRecord(p *parser, pb *musterv1.TargetRecord) *check.TargetRecord
+	voteReport(p *parser, pb *agentv1.VoteReport) check.VoteReport
 
-	notice(p *parser, pb *musterv1.Notice) *spec.Notice
-	noticeStatus(p *parser, pb *musterv1.NoticeStatus) *spec.NoticeStatus
+	notice(p *parser, pb *musterv1.Notice) *check.Notice
+	noticeStatus(p *parser, pb *musterv1.NoticeStatus) *check.NoticeStatus
 }
 
 var _ decoder = dec

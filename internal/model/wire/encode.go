@@ -9,6 +9,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -172,39 +173,39 @@ type encoder interface {
 	restartPermit(spec.RestartPermit) *agentv1.RestartPermit
 
 	// goverter:ignore Status
-	check(*spec.Check) *musterv1.Check
+	check(*check.Check) *musterv1.Check
 	// goverter:map WarnAfter | unsetIfZero
-	checkProbe(spec.CheckProbe) *musterv1.CheckProbe
+	checkProbe(check.Probe) *musterv1.CheckProbe
 	// goverter:map Duration | unsetIfZero
-	checkStatus(*spec.CheckStatus) *musterv1.CheckStatus
+	checkStatus(*check.Status) *musterv1.CheckStatus
 	// goverter:map RTT Rtt | unsetIfZero
-	pathHop(spec.PathHop) *musterv1.PathHop
+	pathHop(check.PathHop) *musterv1.PathHop
 	// goverter:map Resolve | unsetIfZero
 	// goverter:map Connect | unsetIfZero
 	// goverter:map TLS Tls | unsetIfZero
 	// goverter:map Processing | unsetIfZero
 	// goverter:map Transfer | unsetIfZero
-	checkPhases(spec.CheckPhases) *musterv1.CheckPhases
+	checkPhases(check.Phases) *musterv1.CheckPhases
 	// goverter:map Check.Namespace Namespace
 	// goverter:map Check.Name Check
 	// goverter:ignore History HistoryTime RecentOutcomes RecentSince
-	checkTarget(*spec.CheckTarget) *musterv1.CheckTarget
-	targetRecord(*spec.TargetRecord) *musterv1.TargetRecord
+	checkTarget(*check.TargetStatus) *musterv1.CheckTarget
+	targetRecord(*check.TargetRecord) *musterv1.TargetRecord
 	// goverter:ignore Namespace Check Target
-	outage(spec.Outage) *musterv1.Outage
-	checkPoints([]spec.CheckPoint) []*musterv1.CheckPoint
+	outage(check.Outage) *musterv1.Outage
+	checkPoints([]check.Point) []*musterv1.CheckPoint
 	// goverter:map Mean | unsetIfZero
 	// goverter:map Max | unsetIfZero
-	checkPoint(spec.CheckPoint) *musterv1.CheckPoint
-	checkResults([]spec.CheckResult) []*musterv1.CheckResult
-	checkAttempt(*spec.CheckAttempt) *musterv1.CheckAttempt
-	voteReports([]spec.VoteReport) []*agentv1.VoteReport
+	checkPoint(check.Point) *musterv1.CheckPoint
+	checkResults([]check.Result) []*musterv1.CheckResult
+	checkAttempt(*check.Attempt) *musterv1.CheckAttempt
+	voteReports([]check.VoteReport) []*agentv1.VoteReport
 
 	// goverter:ignore Status
-	notice(*spec.Notice) *musterv1.Notice
+	notice(*check.Notice) *musterv1.Notice
 	// goverter:map Duration | unsetIfZero
-	noticeSpec(spec.NoticeSpec) *musterv1.NoticeSpec
-	noticeStatus(*spec.NoticeStatus) *musterv1.NoticeStatus
+	noticeSpec(check.NoticeSpec) *musterv1.NoticeSpec
+	noticeStatus(*check.NoticeStatus) *musterv1.NoticeStatus
 }
 
 var _ encoder = enc

@@ -12,6 +12,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -72,12 +73,12 @@ var (
 	encodeTaintEffect, decodeTaintEffect               = byText[musterv1.TaintEffect, spec.TaintEffect](optional)
 	encodeNodePolicy, decodeNodePolicy                 = byText[musterv1.NodePolicy, spec.NodePolicy](optional)
 
-	encodeCheckVerdict, decodeCheckVerdict = byText[musterv1.CheckVerdict, spec.CheckVerdict](optional)
-	encodeCheckReason, decodeCheckReason   = byText[musterv1.CheckReason, spec.CheckReason](optional)
-	encodeVote, decodeVote                 = byText[musterv1.Vote, spec.Vote](required)
-	encodeAddresses, decodeAddresses       = byText[musterv1.CheckAddresses, spec.CheckAddresses](optional)
-	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, spec.IPFamily](optional)
-	encodeNoticeType, decodeNoticeType     = byText[musterv1.NoticeType, spec.NoticeType](optional)
+	encodeCheckVerdict, decodeCheckVerdict = byText[musterv1.CheckVerdict, check.Verdict](optional)
+	encodeCheckReason, decodeCheckReason   = byText[musterv1.CheckReason, check.Reason](optional)
+	encodeVote, decodeVote                 = byText[musterv1.Vote, check.Vote](required)
+	encodeAddresses, decodeAddresses       = byText[musterv1.CheckAddresses, check.Addresses](optional)
+	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, check.IPFamily](optional)
+	encodeNoticeType, decodeNoticeType     = byText[musterv1.NoticeType, check.NoticeType](optional)
 
 	encodeUnsatisfiable, decodeUnsatisfiable = byText[musterv1.TopologySpreadConstraint_WhenUnsatisfiable, spec.WhenUnsatisfiable](optional)
 )

@@ -18,6 +18,7 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/spec/spectest"
 )
@@ -34,7 +35,7 @@ var kinds = []Record{
 	NewRecord("budgets", func(b *spec.PodDisruptionBudget) *musterv1.PodDisruptionBudget {
 		return PodDisruptionBudgetToProto(b, nil)
 	}, PodDisruptionBudgetFromProto),
-	NewRecord("checks", func(c *spec.Check) *musterv1.Check { return CheckToProto(c, nil) }, CheckFromProto),
+	NewRecord("checks", func(c *check.Check) *musterv1.Check { return CheckToProto(c, nil) }, CheckFromProto),
 }
 
 // records has a generator of random values for each type of stored record.
@@ -67,8 +68,8 @@ var records = map[string]func(*rapid.T) any{
 	"budgetstate":     func(t *rapid.T) any { return drawRecord[spec.BudgetState](t) },
 	"events":          func(t *rapid.T) any { return drawRecord[spec.Event](t) },
 	"failovers":       func(t *rapid.T) any { return drawRecord[spec.Failover](t) },
-	"checks":          func(t *rapid.T) any { return drawRecord[spec.Check](t) },
-	"checkstate":      func(t *rapid.T) any { return drawRecord[spec.TargetRecord](t) },
+	"checks":          func(t *rapid.T) any { return drawRecord[check.Check](t) },
+	"checkstate":      func(t *rapid.T) any { return drawRecord[check.TargetRecord](t) },
 	"leader":          func(t *rapid.T) any { return drawRecord[spec.Leadership](t) },
 	"alerts":          func(t *rapid.T) any { return drawRecord[spec.Blob](t) },
 	"config":          func(t *rapid.T) any { return drawRecord[spec.Blob](t) },

@@ -25,9 +25,10 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
 )
@@ -171,12 +172,12 @@ func (c *coordinator) Vote(stream agentv1.VoterService_VoteServer) error {
 
 // checks returns the job's targets as checks with default settings.
 func (c *coordinator) checks() (all []*agentv1.CheckAssignment) {
-	var check spec.Check
-	check.Spec.Probe = spec.CheckProbe{Period: c.job.Period, Timeout: harness.ProbeTimeout}
+	var chk check.Check
+	chk.Spec.Probe = check.Probe{Period: c.job.Period, Timeout: harness.ProbeTimeout}
 	if c.job.Kind == probes.KindHTTPS {
-		check.Spec.Probe.TLS = &spec.CheckTLS{ServerName: "localhost"}
+		chk.Spec.Probe.TLS = &check.TLS{ServerName: "localhost"}
 	}
-	spec.DefaultCheck(&check)
+	check.Default(&chk)
 	var targets []*agentv1.AssignedTarget
 	for i, target := range c.job.targets() {
 		if c.job.Kind == probes.KindTCP {
@@ -184,7 +185,7 @@ func (c *coordinator) checks() (all []*agentv1.CheckAssignment) {
 		}
 		targets = append(targets, &agentv1.AssignedTarget{Handle: uint64(i + 1), Url: target})
 	}
-	probe := wire.CheckProbeToProto(&check.Spec.Probe)
+	probe := wire.CheckProbeToProto(&chk.Spec.Probe)
 	for part := range slices.Chunk(targets, targetsPerCheck) {
 		all = append(all, &agentv1.CheckAssignment{Uid: fmt.Sprint("check-", len(all)), Probe: probe, Targets: part})
 	}

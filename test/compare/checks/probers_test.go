@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -119,11 +120,11 @@ func (w *world) startExporters() func(*testCase) result {
 type cluster struct {
 	*world
 	api    *client.Client
-	checks map[string]*spec.Check
+	checks map[string]*check.Check
 }
 
 func (w *world) startMuster() func(*testCase) result {
-	m := &cluster{world: w, checks: map[string]*spec.Check{}}
+	m := &cluster{world: w, checks: map[string]*check.Check{}}
 	binary := os.Getenv("MUSTER_BIN")
 	allow := "--check-allow=" + strings.Join([]string{live4, closed4, live6, closed6}, ",")
 	await := w.start("", binary, "dev", "--nodes=1", "--no-context", "--images=ignore", "--data-dir=dev", allow)
@@ -181,7 +182,7 @@ func (w *world) manifests() string {
 func (m *cluster) load(manifests string) {
 	for _, o := range must(manifest.Decode([]byte(manifests), "manifests", manifest.Options{})) {
 		switch value := o.Value.(type) {
-		case *spec.Check:
+		case *check.Check:
 			m.checks[o.Name] = value
 		case *spec.Secret:
 			_, err := m.api.Secrets.CreateSecret(m.Context(), &musterv1.CreateSecretRequest{Secret: wire.SecretToProto(value)})
@@ -193,10 +194,10 @@ func (m *cluster) load(manifests string) {
 }
 
 func (m *cluster) canProbe(resolver string) func() error {
-	check := &spec.Check{Spec: spec.CheckSpec{Targets: []string{"tcp://" + closed4 + ":1"}}}
-	check.Name = "ready"
+	c := &check.Check{Spec: check.Spec{Targets: []string{"tcp://" + closed4 + ":1"}}}
+	c.Name = "ready"
 	return func() error {
-		if r := m.try(check, resolver); r.verdict != down {
+		if r := m.try(c, resolver); r.verdict != down {
 			return errors.New(r.message)
 		}
 		return nil
@@ -210,7 +211,7 @@ func (m *cluster) probe(c *testCase) result {
 	return result{verdict: leftOut}
 }
 
-func (m *cluster) try(check *spec.Check, resolver string) result {
+func (m *cluster) try(check *check.Check, resolver string) result {
 	check.Spec.From.NodeSelector = map[string]string{"kubernetes.io/hostname": cmp.Or(resolver, "node-1")}
 	response, err := m.api.Checks.RunCheck(m.Context(), &musterv1.RunCheckRequest{Check: wire.CheckToProto(check, nil)})
 	if len(response.GetResults()) != 1 {

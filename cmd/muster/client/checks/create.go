@@ -18,10 +18,12 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -40,8 +42,8 @@ var flagNames = strings.NewReplacer(
 )
 
 type createFlags struct {
-	check         spec.Check
-	push          spec.PushCheck
+	check         check.Check
+	push          check.Push
 	grace         time.Duration
 	statusCodes   []int32
 	keywords      []string
@@ -59,7 +61,7 @@ func CreateCommand(o *command.Options) *cobra.Command {
 		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
 		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
 
-A target is a URL with ` + spec.SchemesWithoutSettings() + `.
+A target is a URL with ` + check.SchemesWithoutSettings() + `.
 For headers, more assertions, dialogues, DNS queries and monitoring plugins, apply a manifest.
 
 With the target push://NAME, a job reports to muster, and its silence is an outage. The command then also creates the Secret NAME-push
@@ -119,7 +121,7 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		return cli.Usagef("--schedule and --period cannot be used together")
 	case r.push.Schedule == "" && (f.Changed("schedule") || f.Changed("time-zone")):
 		return cli.Usagef("--schedule is empty, or --time-zone is used without it")
-	case !slices.Contains([]spec.CheckAddresses{"", spec.AnyAddress, spec.AllAddresses}, s.Probe.Addresses):
+	case !slices.Contains([]check.Addresses{"", check.AnyAddress, check.AllAddresses}, s.Probe.Addresses):
 		return cli.Usagef("--addresses must be Any or All")
 	case r.dryRun != "none" && r.dryRun != "client":
 		return cli.Usagef("--dry-run=%s: want none or client; --try asks the cluster", r.dryRun)
@@ -133,8 +135,8 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 	if r.grace > 0 {
 		r.push.Grace = &r.grace
 	}
-	isPush := r.check.Handler() == spec.HandlerPush
-	if isPush || r.push != (spec.PushCheck{}) {
+	isPush := r.check.Handler() == check.HandlerPush
+	if isPush || r.push != (check.Push{}) {
 		r.push.SecretName = r.check.Name + "-push"
 		s.Probe.Push = &r.push
 	}
@@ -144,7 +146,7 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		s.From.Nodes = 0
 	}
 	if len(r.statusCodes)+len(r.keywords) > 0 {
-		s.Probe.HTTP = &spec.HTTPCheck{
+		s.Probe.HTTP = &check.HTTP{
 			ValidStatusCodes: r.statusCodes, FailIfBodyNotMatchesRegexp: output.Map(r.keywords, regexp.QuoteMeta),
 			NoRedirects: slices.ContainsFunc(r.statusCodes, func(code int32) bool { return code/100 == 3 }),
 		}
@@ -153,7 +155,7 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		r.check.Annotations = map[string]string{spec.AnnotationDisplayName: r.displayName}
 	}
 	if r.insecure {
-		s.Probe.TLS = &spec.CheckTLS{InsecureSkipVerify: true}
+		s.Probe.TLS = &check.TLS{InsecureSkipVerify: true}
 	}
 	return nil
 }
@@ -161,7 +163,7 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 // validate implements --dry-run=client.
 func (r *createFlags) validate(o *command.Options) (err error) {
 	check := kind.Check.ToProto(&r.check) // without the defaults, which Admit adds
-	warnings, wrong := spec.SplitWarnings(kind.Check.Admit(&r.check, manifest.AnyHost))
+	warnings, wrong := validation.SplitWarnings(kind.Check.Admit(&r.check, manifest.AnyHost))
 	for _, field := range wrong {
 		err = errors.Join(err, errors.New(flagNames.Replace(field.String())))
 	}

@@ -12,13 +12,14 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // CreateNoticeCommand returns "muster create notice".
 func CreateNoticeCommand(o *command.Options) *cobra.Command {
-	var notice spec.Notice
+	var notice check.Notice
 	var length time.Duration
 	var dryRun bool
 	s := &notice.Spec
@@ -37,13 +38,13 @@ For one window in the future, apply a manifest with spec.startTime and spec.endT
 				return cli.Usagef("-l: %v", err)
 			case s.Selector.Empty():
 				return cli.Usagef("-l: want a selector for the checks, such as team=shop")
-			case s.Type != spec.NoticeMaintenance && s.Type != spec.NoticeIncident:
+			case s.Type != check.NoticeMaintenance && s.Type != check.NoticeIncident:
 				return cli.Usagef("--type must be Maintenance or Incident")
 			case s.Schedule != "" && length > 0:
 				s.Duration = length
 			case length >= time.Second:
 				s.EndTime = time.Now().Add(length).Truncate(time.Second)
-			case s.Type == spec.NoticeMaintenance || s.Schedule != "" || cmd.Flags().Changed("for"):
+			case s.Type == check.NoticeMaintenance || s.Schedule != "" || cmd.Flags().Changed("for"):
 				return cli.Usagef("--for: want the length of the notice, such as 2h")
 			}
 			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
@@ -63,7 +64,7 @@ For one window in the future, apply a manifest with spec.startTime and spec.endT
 	}
 	f := cmd.Flags()
 	f.StringVar(&s.Message, "message", "", "plain `text` of at most 4 KiB")
-	f.StringVar((*string)(&s.Type), "type", string(spec.NoticeMaintenance), "Maintenance or Incident")
+	f.StringVar((*string)(&s.Type), "type", string(check.NoticeMaintenance), "Maintenance or Incident")
 	f.BoolVar(&s.Public, "public", false, "also show the notice on the public page")
 	cli.DurationFlag(f, &length, "for", "`duration` of the notice or of each window, such as 2h or 1d (required for a Maintenance)")
 	f.StringVar(&s.Schedule, "schedule", "", "when the windows open, in cron format")

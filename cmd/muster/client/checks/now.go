@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // NowCommand returns "muster probe now".
@@ -29,7 +29,7 @@ With --trace, also print each node's path. That allows at most 20 targets, and c
 			if isURL := len(args) == 1 && strings.Contains(args[0], "://"); !isURL && checkName(args) == "" {
 				return cli.Usagef("want one check/NAME, or one URL such as https://example.com/")
 			}
-			if spec.HandlerOf(args[0]) == spec.HandlerPush {
+			if check.HandlerOf(args[0]) == check.HandlerPush {
 				return cli.Usagef("no node probes a push:// target")
 			}
 			return nil
@@ -43,7 +43,7 @@ With --trace, also print each node's path. That allows at most 20 targets, and c
 			}
 			err := Try(ctx, o, c, req)
 			if len(cli.FieldViolations(err)) > 0 {
-				return fmt.Errorf("%s\nA URL alone works with %s. For others, apply a check", cli.Explain(err), spec.SchemesWithoutSettings())
+				return fmt.Errorf("%s\nA URL alone works with %s. For others, apply a check", cli.Explain(err), check.SchemesWithoutSettings())
 			}
 			return o.Ref(kind.Check, req.Name).WrapNotFound(err)
 		}),

@@ -12,23 +12,24 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // ensureToken returns the token for a new push check, and creates its Secret if that is missing. An existing one is kept, so that a
 // job's URL survives the deletion of its check.
-func ensureToken(ctx context.Context, c *object.Client, check *spec.Check) (string, error) {
+func ensureToken(ctx context.Context, c *object.Client, chk *check.Check) (string, error) {
 	// A check that is refused must leave no Secret behind. The caller's request reports a name that is taken.
-	if _, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: check.Namespace, Name: check.Name}); err == nil {
+	if _, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: chk.Namespace, Name: chk.Name}); err == nil {
 		return "", nil
 	}
-	if _, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: kind.Check.ToProto(check), ValidateOnly: true}); err != nil {
+	if _, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: kind.Check.ToProto(chk), ValidateOnly: true}); err != nil {
 		return "", err
 	}
-	push := check.Spec.Probe.Push
+	push := chk.Spec.Probe.Push
 	secret := &spec.Secret{
-		Meta: spec.Meta{Namespace: check.Namespace, Name: push.SecretName}, Data: map[string][]byte{spec.SecretKeyToken: []byte(rand.Text())},
+		Meta: spec.Meta{Namespace: chk.Namespace, Name: push.SecretName}, Data: map[string][]byte{check.SecretKeyToken: []byte(rand.Text())},
 	}
 	stored, err := kind.Secret.Call(ctx, c, kind.Get, kind.Request{Namespace: secret.Namespace, Name: secret.Name})
 	if status.Code(err) == codes.NotFound {
@@ -37,8 +38,8 @@ func ensureToken(ctx context.Context, c *object.Client, check *spec.Check) (stri
 	if err != nil {
 		return "", err
 	}
-	token := string(stored.Object.(*musterv1.Secret).GetData()[spec.SecretKeyToken])
-	if spec.HashToken(token) == "" {
+	token := string(stored.Object.(*musterv1.Secret).GetData()[check.SecretKeyToken])
+	if check.HashToken(token) == "" {
 		return "", errors.New(push.WhyNoToken())
 	}
 	return token, nil

@@ -12,7 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const probers = "http tcp dns icmp grpc websocket"
@@ -35,8 +35,8 @@ type module struct {
 	path, prober, family, service         string
 	familyFallback, follow, useTLS, http2 bool
 	httpVersions                          []string
-	tcp                                   spec.TCPCheck
-	dns                                   spec.DNSCheck
+	tcp                                   check.TCP
+	dns                                   check.DNS
 }
 
 // section describes the settings of all probers. blackbox_exporter itself refuses a key in the wrong section.
@@ -75,9 +75,9 @@ func (m *module) readMinVersion(n node) {
 }
 
 // headerMatch returns the destination of a list of assertions on headers.
-func (m *module) headerMatch(list *[]spec.HeaderMatch) func(node) {
+func (m *module) headerMatch(list *[]check.HeaderMatch) func(node) {
 	return func(n node) {
-		var match spec.HeaderMatch
+		var match check.HeaderMatch
 		m.read(n, fields{"header": &match.Header, "regexp": &match.Regexp, "allow_missing": &match.AllowMissing})
 		*list = append(*list, match)
 	}
@@ -127,7 +127,7 @@ func (m *module) translate(n node) {
 	m.Period = cmp.Or(m.Period, time.Minute)
 	m.Timeout = shorter(timeout, min(cmp.Or(m.Timeout, 10*time.Second), m.Period))
 	m.http.NoRedirects = m.http.NoRedirects || !m.follow
-	m.TCP, m.GRPC = nilIfZero(m.tcp), nilIfZero(spec.GRPCCheck{Service: m.service})
+	m.TCP, m.GRPC = nilIfZero(m.tcp), nilIfZero(check.GRPC{Service: m.service})
 	if !m.allows("HTTP/1.1") {
 		m.http.Version = "2"
 	}
@@ -149,9 +149,9 @@ func (m *module) allows(version string) bool {
 // setFamily follows the exporter, which prefers IPv6 by default, and reads every other text as "ip4".
 func (m *module) setFamily() {
 	m.IPFamilyFallback = m.familyFallback
-	m.IPFamily = spec.IPv4
+	m.IPFamily = check.IPv4
 	if m.family == "" || m.family == "ip6" {
-		m.IPFamily = spec.IPv6
+		m.IPFamily = check.IPv6
 	}
 }
 
@@ -173,20 +173,20 @@ func (m *module) setHostname(name string) {
 		m.tls.ServerName = cmp.Or(m.tls.ServerName, name)
 	case m.prober == "http" && name != "" && name != m.header("Host"):
 		m.refuseIf(m.header("Host") != "", m.path, "the header Host differs from the parameter hostname")
-		m.http.Headers = []spec.CheckHeader{{Name: "Host", Value: name}}
+		m.http.Headers = []check.Header{{Name: "Host", Value: name}}
 	}
 }
 
 // addStep reads one item of query_response.
 func (m *module) addStep(n node) {
-	var step spec.QueryResponse
+	var step check.QueryResponse
 	var expected string
 	m.read(n, fields{"expect": &step.Expect, "expect_bytes": &expected, "send": &step.Send, "starttls": &step.StartTLS}.ignoring("labels"))
 	m.refuseIf(step.Expect != "" && matchReference.MatchString(step.Send), n.path, "a check can't send a part of a match")
 	isBinary := !utf8.ValidString(step.Send)
 	if m.prober == "websocket" {
 		m.refuseIf(isBinary || step.StartTLS || expected != "", n.path, untranslated)
-		m.webSocket.QueryResponse = append(m.webSocket.QueryResponse, spec.WebSocketStep{Expect: step.Expect, Send: step.Send})
+		m.webSocket.QueryResponse = append(m.webSocket.QueryResponse, check.WebSocketStep{Expect: step.Expect, Send: step.Send})
 		return
 	}
 	step.ExpectHex = hex.EncodeToString([]byte(expected))
@@ -203,7 +203,7 @@ func (m *module) addStep(n node) {
 // target returns the URL for an address of Prometheus.
 func (m *module) target(address string) string {
 	takesURL := m.prober == "http" || m.prober == "websocket"
-	if takesURL && string(spec.HandlerOf(address)) == m.prober && strings.Contains(address, "://") {
+	if takesURL && string(check.HandlerOf(address)) == m.prober && strings.Contains(address, "://") {
 		return address
 	}
 	if m.useTLS {
@@ -230,13 +230,13 @@ func (m *module) emitChecks(path string, addresses []address) {
 			m.reportIf(true, a.path, "left out: the prober websocket needs ws:// or wss://")
 		} else if !m.keepsVersions(target) {
 			m.reportIf(true, a.path, "left out: "+m.path+".http.valid_http_versions "+untranslated+" unless it has HTTP/1.1 and HTTP/2.0")
-		} else if _, err := spec.ParseTarget(target); err != nil { // it has a password, or emit reports the error
+		} else if _, err := check.ParseTarget(target); err != nil { // it has a password, or emit reports the error
 			m.emit(a.path, m.name, target)
 		} else if !slices.Contains(valid, target) {
 			valid = append(valid, target)
 		}
 	}
-	for targets := range slices.Chunk(valid, spec.MaxCheckTargets) {
+	for targets := range slices.Chunk(valid, check.MaxTargets) {
 		m.emit(path, m.name, targets...)
 	}
 }

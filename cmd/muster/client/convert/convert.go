@@ -23,6 +23,7 @@ import (
 	kyaml "sigs.k8s.io/yaml"
 
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -56,10 +57,10 @@ type shared struct {
 // starts with a copy of its parent's draft, and so inherits the parent's settings.
 type draft struct {
 	*shared
-	spec.CheckProbe
-	http      spec.HTTPCheck
-	webSocket spec.WebSocketCheck
-	tls       spec.CheckTLS
+	check.Probe
+	http      check.HTTP
+	webSocket check.WebSocket
+	tls       check.TLS
 	headers   map[string]string
 	labels    map[string]string
 	// displayName is the name for the page, or "".
@@ -229,21 +230,21 @@ func (d draft) emit(path, title string, targets ...string) {
 	name := d.freeName(title)
 	// The suffix keeps "muster apply" from replacing the Secret of an application.
 	secret := spec.Secret{Meta: spec.Meta{Name: name + "-check"}, Data: map[string][]byte{}}
-	handler := spec.HandlerOf(targets[0])
+	handler := check.HandlerOf(targets[0])
 	switch handler {
-	case spec.HandlerHTTP:
+	case check.HandlerHTTP:
 		targets[0] = d.addHeaders(&d.http.Headers, targets[0], &secret)
 		d.HTTP = nilIfZero(d.http)
-	case spec.HandlerWebSocket:
+	case check.HandlerWebSocket:
 		targets[0] = d.addHeaders(&d.webSocket.Headers, targets[0], &secret)
 		d.WebSocket = nilIfZero(d.webSocket)
-	case spec.HandlerPush:
+	case check.HandlerPush:
 		targets[0] = "push://" + name
 		secret.Name = name + "-push"
 		d.Push.SecretName = secret.Name
-		secret.Data[spec.SecretKeyToken] = []byte(d.token)
+		secret.Data[check.SecretKeyToken] = []byte(d.token)
 	}
-	if handler.UsesTLS() {
+	if check.UsesTLS(handler) {
 		d.setTLS(&secret)
 	}
 	public := append([]string{d.http.Body}, targets...)
@@ -254,13 +255,13 @@ func (d draft) emit(path, title string, targets ...string) {
 	if d.Push == nil {
 		d.fitTimes(path)
 	}
-	check := spec.Check{Meta: d.meta(name), Spec: spec.CheckSpec{Targets: targets, Probe: d.CheckProbe}}
+	c := check.Check{Meta: d.meta(name), Spec: check.Spec{Targets: targets, Probe: d.Probe}}
 	// Validation adds the defaults, so it gets copies.
-	errs := manifest.CheckForm.Check(new(check), manifest.AnyHost)
+	errs := manifest.CheckForm.Check(new(c), manifest.AnyHost)
 	for _, e := range append(errs, manifest.SecretForm.Check(new(secret), manifest.AnyHost)...) {
 		d.refuseIf(!e.Warning, path, "left out: "+e.String())
 	}
-	text := CheckYAML(&check)
+	text := CheckYAML(&c)
 	if len(secret.Data) > 0 {
 		text = secretYAML(&secret) + text
 	}
@@ -302,7 +303,7 @@ func (d *draft) meta(name string) spec.Meta {
 
 // addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user
 // and password.
-func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec.Secret) string {
+func (d *draft) addHeaders(list *[]check.Header, target string, secret *spec.Secret) string {
 	if u, err := url.Parse(target); err == nil && u.User != nil {
 		d.password, _ = u.User.Password()
 		d.user = u.User.Username()
@@ -317,10 +318,10 @@ func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec
 	}
 	maps.Copy(headers, d.headers)
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
-		header := spec.CheckHeader{Name: name, Value: headers[name]}
+		header := check.Header{Name: name, Value: headers[name]}
 		if credentialName.MatchString(name) || slices.Contains(d.secretHeaders, name) {
 			secret.Data[name] = []byte(header.Value)
-			header = spec.CheckHeader{Name: name, Secret: &spec.SecretKeyRef{Name: secret.Name, Key: name}}
+			header = check.Header{Name: name, Secret: &check.SecretKeyRef{Name: secret.Name, Key: name}}
 		}
 		*list = append(*list, header)
 	}
@@ -329,7 +330,7 @@ func (d *draft) addHeaders(list *[]spec.CheckHeader, target string, secret *spec
 
 // setTLS completes the TLS settings. The files go into the Secret, with the final newline that trimming has removed.
 func (d *draft) setTLS(secret *spec.Secret) {
-	for key, content := range map[string]string{spec.SecretKeyCA: d.ca, spec.SecretKeyCert: d.cert, spec.SecretKeyKey: d.key} {
+	for key, content := range map[string]string{check.SecretKeyCA: d.ca, check.SecretKeyCert: d.cert, check.SecretKeyKey: d.key} {
 		if content != "" {
 			secret.Data[key] = []byte(content + "\n")
 			d.tls.SecretName = secret.Name
@@ -351,11 +352,11 @@ func (d *draft) fitTimes(path string) {
 }
 
 // CheckYAML returns a short manifest: it has no defaults, and up to 400 status codes share one line.
-func CheckYAML(check *spec.Check) string {
-	empty := spec.Check{Spec: spec.CheckSpec{Targets: []string{string(check.Handler()) + ":"}}} // the defaults depend on the handler
-	spec.DefaultCheck(&empty)
+func CheckYAML(c *check.Check) string {
+	empty := check.Check{Spec: check.Spec{Targets: []string{string(c.Handler()) + ":"}}} // the defaults depend on the handler
+	check.Default(&empty)
 	defaults := manifest.CheckForm.Encode(&empty)["spec"].(manifest.JSON)
-	document := manifest.CheckForm.Encode(check)
+	document := manifest.CheckForm.Encode(c)
 	settings := document["spec"].(manifest.JSON)
 	maps.DeleteFunc(settings, func(key string, value any) bool { return reflect.DeepEqual(value, defaults[key]) })
 	var codes yaml.Node

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	kyaml "sigs.k8s.io/yaml"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -20,8 +21,8 @@ import (
 // result is a translation, decoded as "muster apply" would.
 type result struct {
 	text, problems string
-	checks         []*spec.Check
-	notices        []*spec.Notice
+	checks         []*check.Check
+	notices        []*check.Notice
 	// secrets has the values of Secrets by "NAME/KEY".
 	secrets map[string][]byte
 }
@@ -54,9 +55,9 @@ func translate(t *testing.T, tool string, texts ...string) result {
 	}
 	for _, o := range objects {
 		switch v := o.Value.(type) {
-		case *spec.Check:
+		case *check.Check:
 			r.checks = append(r.checks, v)
-		case *spec.Notice:
+		case *check.Notice:
 			r.notices = append(r.notices, v)
 		case *spec.Secret:
 			for key, value := range v.Data {
@@ -232,7 +233,7 @@ func TestGatusBodyPatterns(t *testing.T) {
 		`pat(\[\*\]\\\a\.*)`:    {[]string{`[*]\a.x`}, []string{`[x]\a.x`, `[*]\axx`}},
 		`pat(*)`:                {[]string{"", "x"}, nil},
 	} {
-		with := func(op string) *spec.HTTPCheck {
+		with := func(op string) *check.HTTP {
 			r := translate(t, "gatus", `endpoints: [{url: "http://a.test", conditions: ['[BODY] `+op+` `+right+`']}]`)
 			return r.checks[0].Spec.Probe.HTTP
 		}
@@ -492,7 +493,7 @@ func TestJobsDoNotShareSettings(t *testing.T) {
 	if !slices.Equal(names(r), []string{"a", "b"}) || len(r.secrets) != 2 || strings.Count(r.problems, "\n") != 2 {
 		t.Fatalf("got the problems %q and:\n%s", r.problems, r.text)
 	}
-	want := spec.CheckProbe{Period: time.Minute, Timeout: 10 * time.Second, IPFamily: spec.IPv6, IPFamilyFallback: true}
+	want := check.Probe{Period: time.Minute, Timeout: 10 * time.Second, IPFamily: check.IPv6, IPFamilyFallback: true}
 	if diff := cmp.Diff(want, r.checks[1].Spec.Probe); diff != "" {
 		t.Errorf("the second job (-want +got):\n%s", diff)
 	}
@@ -562,8 +563,8 @@ func TestFilesOfTargetsAreTranslatedWithAHint(t *testing.T) {
 	objects, _ := manifest.Decode([]byte(text), "output", manifest.Options{})
 	var got string
 	for _, o := range objects {
-		check := o.Value.(*spec.Check)
-		got += fmt.Sprintln(check.Name, check.Labels, check.Spec.Targets)
+		c := o.Value.(*check.Check)
+		got += fmt.Sprintln(c.Name, c.Labels, c.Spec.Targets)
 	}
 	want := "j map[team:shop] [http://a.test http://b.test]\nj-2 map[] [icmp://c.test]\n"
 	if got != want || problems != "" || !strings.Contains(hint, "muster discover file") {
@@ -573,7 +574,7 @@ func TestFilesOfTargetsAreTranslatedWithAHint(t *testing.T) {
 
 func TestManyTargetsAreSplit(t *testing.T) {
 	var targets []string
-	for i := range spec.MaxCheckTargets + 1 {
+	for i := range check.MaxTargets + 1 {
 		targets = append(targets, fmt.Sprintf("h%d.test", i))
 	}
 	r := translate(t, "blackbox", "modules: {m: {prober: icmp}}", probeJob(strings.Join(targets, ",")))

@@ -16,7 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // unsetVariable matches the text that stands in for an environment variable without a value.
@@ -47,7 +47,7 @@ type endpoint struct {
 	conditions        []string
 	// reply is the pattern for the response to a WebSocket's message, or "".
 	reply string
-	query spec.DNSCheck
+	query check.DNS
 }
 
 // newEndpoint reads the names of an endpoint, and adds them to the node's path. It returns nil for a disabled one.
@@ -57,7 +57,7 @@ func (d *draft) newEndpoint(n *node) (e *endpoint, title string) {
 		return nil, ""
 	}
 	e = &endpoint{draft: *d}
-	e.labels = map[string]string{spec.LabelGroup: head["group"]}
+	e.labels = map[string]string{check.LabelGroup: head["group"]}
 	e.displayName = head["name"]
 	title = strings.TrimPrefix(head["group"]+"/"+head["name"], "/")
 	n.path += "(" + title + ")"
@@ -76,13 +76,13 @@ func (d *draft) externalEndpoint(n node) {
 	e.refuseUnset(n.path, title, e.token)
 	e.refuseIf(e.token == "", n.path+".token", "required")
 	// In Gatus, endpoints may share a token, because the URL has the name. The derived one is the same in each conversion.
-	if spec.HashToken(e.token) == "" || d.names["token/"+e.token] > 0 {
+	if check.HashToken(e.token) == "" || d.names["token/"+e.token] > 0 {
 		e.token = fmt.Sprintf("%.16x", sha256.Sum256([]byte(title+" "+e.token)))
 	}
 	d.names["token/"+e.token]++
 	// Gatus looks once in each interval whether a result has arrived in the last one. So it may wait for a second interval.
-	e.Period = min(cmp.Or(e.Period.Round(time.Second), spec.MaxPushPeriod), spec.MaxPushPeriod)
-	e.Push = &spec.PushCheck{Grace: new(min(e.Period, time.Hour))}
+	e.Period = min(cmp.Or(e.Period.Round(time.Second), check.MaxPushPeriod), check.MaxPushPeriod)
+	e.Push = &check.Push{Grace: new(min(e.Period, time.Hour))}
 	e.hint = "Gatus' push URL changes: make each job request /ping/TOKEN or /ping/TOKEN/fail, with the token in its check's Secret\n"
 	e.emit(n.path, title, "push:")
 }
@@ -126,7 +126,7 @@ func (e *endpoint) setProtocol() (target string) {
 	e.Timeout = cmp.Or(e.Timeout, 10*time.Second)
 	if e.query.QueryName != "" {
 		e.DNS = &e.query
-		e.query.ValidRcodes = spec.DNSRcodes
+		e.query.ValidRcodes = check.DNSRcodes
 		e.query.AllowEmpty = true
 		if reversed, err := dns.ReverseAddr(e.query.QueryName); err == nil && e.query.QueryType == "PTR" {
 			e.query.QueryName = reversed
@@ -145,7 +145,7 @@ func (e *endpoint) setProtocol() (target string) {
 		e.CertificateWarningDays = new(int32(0))
 	case "starttls":
 		e.CertificateWarningDays = new(int32(0))
-		e.TCP = &spec.TCPCheck{QueryResponse: []spec.QueryResponse{
+		e.TCP = &check.TCP{QueryResponse: []check.QueryResponse{
 			{Expect: "^220 ", Send: "EHLO localhost\r"}, {Expect: "^250 ", Send: "STARTTLS\r"}, {Expect: "^220", StartTLS: true}}}
 		return targetlist.URL("tcp", target)
 	}
@@ -156,7 +156,7 @@ func (e *endpoint) setProtocol() (target string) {
 func (e *endpoint) setClient() {
 	switch e.scheme {
 	case "icmp":
-		e.IPFamily = map[string]spec.IPFamily{"ip4": spec.IPv4, "ip6": spec.IPv6}[e.network]
+		e.IPFamily = map[string]check.IPFamily{"ip4": check.IPv4, "ip6": check.IPv6}[e.network]
 	case "http", "https", "starttls", "grpc", "grpcs":
 		if _, server, found := strings.Cut(e.resolver, "://"); found {
 			e.Nameservers = []string{server}
@@ -175,13 +175,13 @@ func (e *endpoint) isWebSocket() bool { return e.scheme == "ws" || e.scheme == "
 // setWebSocket follows Gatus, which has a default Origin, sends the body, and counts as connected only after a message has come back.
 func (e *endpoint) setWebSocket() {
 	if e.header("Origin") == "" {
-		e.webSocket.Headers = []spec.CheckHeader{{Name: "Origin", Value: "http://localhost/"}}
+		e.webSocket.Headers = []check.Header{{Name: "Origin", Value: "http://localhost/"}}
 	}
 	switch {
 	case e.http.Body != "":
-		e.webSocket.QueryResponse = []spec.WebSocketStep{{Send: e.http.Body}, {Expect: cmp.Or(e.reply, "^")}}
+		e.webSocket.QueryResponse = []check.WebSocketStep{{Send: e.http.Body}, {Expect: cmp.Or(e.reply, "^")}}
 	case e.reply != "":
-		e.webSocket.QueryResponse = []spec.WebSocketStep{{Expect: e.reply}}
+		e.webSocket.QueryResponse = []check.WebSocketStep{{Expect: e.reply}}
 	}
 }
 
@@ -192,13 +192,13 @@ func (e *endpoint) setBody(path string) {
 	hasPlaceholder := bodyPlaceholder.MatchString(e.http.Body) || !e.isHTTP() && strings.Contains(e.http.Body, "[LOCAL_ADDRESS]")
 	e.refuseIf(hasPlaceholder || hasBody && e.scheme == "tls", path, untranslated)
 	if hasBody && e.scheme == "tcp" {
-		e.TCP = &spec.TCPCheck{QueryResponse: []spec.QueryResponse{{Send: e.http.Body, NoNewline: true}, {Expect: "^", NoNewline: true}}}
+		e.TCP = &check.TCP{QueryResponse: []check.QueryResponse{{Send: e.http.Body, NoNewline: true}, {Expect: "^", NoNewline: true}}}
 	}
 	if e.graphQL && e.isHTTP() {
 		body, _ := json.Marshal(map[string]string{"query": e.http.Body}) // a string can always be encoded
 		e.http.Body = string(body)
 		if e.header("Content-Type") == "" {
-			e.http.Headers = []spec.CheckHeader{{Name: "Content-Type", Value: "application/json"}}
+			e.http.Headers = []check.Header{{Name: "Content-Type", Value: "application/json"}}
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // comparison splits a condition into the fields of a [condition].
@@ -74,9 +74,9 @@ func (e *endpoint) add(c condition) bool {
 	case e.isHTTP() && field != nil && field[1] == "has": // for Gatus, null is absent
 		switch {
 		case c.wants("true", "false"):
-			h.JSON = append(h.JSON, spec.JSONAssertion{Path: field[2], NotEquals: new("null")})
+			h.JSON = append(h.JSON, check.JSONAssertion{Path: field[2], NotEquals: new("null")})
 		case c.wants("false", "true"):
-			h.JSON = append(h.JSON, spec.JSONAssertion{Path: field[2], Equals: new("null"), AllowMissing: true})
+			h.JSON = append(h.JSON, check.JSONAssertion{Path: field[2], Equals: new("null"), AllowMissing: true})
 		default:
 			return false
 		}
@@ -105,8 +105,8 @@ func (c condition) wants(value, opposite string) bool {
 }
 
 // assertion translates a condition on a JSON value or its length. Validation refuses a bound that is not a number.
-func (c condition) assertion(path string, ofLength bool) spec.JSONAssertion {
-	a := spec.JSONAssertion{Path: path, OfLength: ofLength, AllowMissing: c.op == "!="}
+func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
+	a := check.JSONAssertion{Path: path, OfLength: ofLength, AllowMissing: c.op == "!="}
 	equals, in, matches := &a.Equals, &a.In, &a.Matches
 	if c.op == "!=" {
 		equals, in, matches = &a.NotEquals, &a.NotIn, &a.NotMatches

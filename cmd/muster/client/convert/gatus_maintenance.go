@@ -9,6 +9,7 @@ import (
 
 	kyaml "sigs.k8s.io/yaml"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -21,7 +22,7 @@ func (d *draft) maintenance(labels map[string]string) func(node) {
 		enabled := true
 		var start string
 		var days []string
-		var notice spec.Notice
+		var notice check.Notice
 		s := &notice.Spec
 		window.read(n, fields{"enabled": &enabled, "start": &start, "duration": &s.Duration, "timezone": &s.TimeZone, "every": &days})
 		if !enabled || len(n.Content) == 0 && n.Alias == nil {

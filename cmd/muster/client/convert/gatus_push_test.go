@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -24,12 +25,12 @@ func TestExternalEndpointsBecomePushChecksWithTokensOfTheirOwn(t *testing.T) {
 	}{
 		{"core-backup", 48 * time.Hour, time.Hour}, {"core-backup-2", 30 * time.Second, 30 * time.Second}, {"deploy", 366 * spec.Day, time.Hour},
 	} {
-		check := r.checks[i]
-		p := check.Spec.Probe
+		c := r.checks[i]
+		p := c.Spec.Probe
 		token := string(r.secrets[p.Push.SecretName+"/token"])
 		tokens[token] = true
-		if check.Name != want.name || check.Spec.Targets[0] != "push://"+want.name || p.Period != want.period || *p.Push.Grace != want.grace ||
-			spec.HashToken(token) == "" || (token == uuid) != (i == 0) {
+		if c.Name != want.name || c.Spec.Targets[0] != "push://"+want.name || p.Period != want.period || *p.Push.Grace != want.grace ||
+			check.HashToken(token) == "" || (token == uuid) != (i == 0) {
 			t.Errorf("%s is wrong in:\n%s", want.name, r.text)
 		}
 	}

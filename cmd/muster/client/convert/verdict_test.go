@@ -27,6 +27,7 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/musterhq/muster/agent/checks/handler"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -135,7 +136,7 @@ func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
 var outcomes = map[bool]spec.Outcome{true: spec.OutcomeSuccess, false: spec.OutcomeFailure}
 
 // attempt probes the first target of a complete translation.
-func attempt(t *testing.T, r result) *spec.CheckAttempt {
+func attempt(t *testing.T, r result) *check.Attempt {
 	t.Helper()
 	if r.problems != "" {
 		t.Fatal(r.problems)
@@ -144,10 +145,10 @@ func attempt(t *testing.T, r result) *spec.CheckAttempt {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check := r.checks[0]
-	spec.DefaultCheck(check)
-	target, _ := spec.ParseTarget(check.Spec.Targets[0])
-	return handlers.Compile(target.Handler, &check.Spec.Probe, r.secrets).Attempt(t.Context(), &target)
+	c := r.checks[0]
+	check.Default(c)
+	target, _ := check.ParseTarget(c.Spec.Targets[0])
+	return handlers.Compile(target.Handler, &c.Spec.Probe, r.secrets).Attempt(t.Context(), &target)
 }
 
 // bodyRow has the bodies with which the check of a Gatus condition passes and fails.

@@ -21,8 +21,9 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/server/config"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -40,7 +41,7 @@ type discovery struct {
 	once, dryRun, allowEmpty      bool
 
 	source   source
-	template spec.Check
+	template check.Check
 	log      *slog.Logger
 	// absent has the time since which every round has missed a check or a target. A restart only delays their removal.
 	absent map[string]time.Time
@@ -101,7 +102,7 @@ func withSource(env cli.Env, cmd *cobra.Command, open func(args []string) (sourc
 // checkFlags validates the flags, and gives the host suffixes the form of canonicalHost.
 func (d *discovery) checkFlags() error {
 	for i, suffix := range d.hostSuffixes {
-		t, err := spec.ParseTarget("icmp://" + strings.TrimLeft(suffix, "*."))
+		t, err := check.ParseTarget("icmp://" + strings.TrimLeft(suffix, "*."))
 		if err != nil {
 			return fmt.Errorf("--host-suffix %q: want a domain, such as example.com", suffix)
 		}
@@ -123,12 +124,12 @@ func (d *discovery) checkFlags() error {
 }
 
 func isDNSLabel(text string) bool {
-	return len(text) <= 63 && !strings.Contains(text, ".") && spec.CheckNodeName(text) == ""
+	return len(text) <= 63 && !strings.Contains(text, ".") && validation.CheckNodeName(text) == ""
 }
 
 func isWebURL(text string) bool {
 	u, err := url.Parse(text)
-	return err == nil && u.Host != "" && spec.HandlerOf(text) == spec.HandlerHTTP
+	return err == nil && u.Host != "" && check.HandlerOf(text) == check.HandlerHTTP
 }
 
 func (d *discovery) readTemplate() error {
@@ -141,18 +142,18 @@ func (d *discovery) readTemplate() error {
 		return fmt.Errorf("--template: %w", err)
 	}
 	problems := objects[0].Errors
-	check, isCheck := objects[0].Value.(*spec.Check)
+	c, isCheck := objects[0].Value.(*check.Check)
 	if isCheck {
-		d.template = *check
-		problems = spec.ValidateCheckTemplate(*check)
+		d.template = *c
+		problems = check.ValidateTemplate(*c)
 	}
 	d.Namespace = cmp.Or(d.Namespace, d.template.Namespace)
-	switch _, wrong := spec.SplitWarnings(problems); {
+	switch _, wrong := validation.SplitWarnings(problems); {
 	case wrong != nil:
 		return fmt.Errorf("--template %s: %s", d.templateFile, &wrong[0])
 	case !isCheck || len(objects) > 1:
 		return fmt.Errorf("--template %s: want one Check", d.templateFile)
-	case d.Namespace != cmp.Or(check.Namespace, d.Namespace):
+	case d.Namespace != cmp.Or(c.Namespace, d.Namespace):
 		return fmt.Errorf("--template %s: metadata.namespace does not match -n", d.templateFile)
 	}
 	return nil

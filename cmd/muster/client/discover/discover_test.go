@@ -14,15 +14,16 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/manifest"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // preview is the result of a dry run.
 type preview struct {
 	status int
 	log    string
-	checks map[string]*spec.Check
+	checks map[string]*check.Check
 }
 
 // dryRun runs "muster discover ARGS --dry-run" without a cluster and without HOME. The name of the source is "s".
@@ -31,13 +32,13 @@ func dryRun(t *testing.T, args ...string) preview {
 	var stdout, stderr bytes.Buffer
 	env := cli.Env{Stdout: &stdout, Stderr: &stderr, Getenv: func(string) string { return "" }, Environ: func() []string { return nil }}
 	args = slices.Concat([]string{"discover", args[0], "--name", "s", "--dry-run"}, args[1:])
-	p := preview{status: cli.Run(t.Context(), cli.NewRoot(Command(env)), args, env), log: stderr.String(), checks: map[string]*spec.Check{}}
+	p := preview{status: cli.Run(t.Context(), cli.NewRoot(Command(env)), args, env), log: stderr.String(), checks: map[string]*check.Check{}}
 	objects, _ := manifest.Decode(stdout.Bytes(), "stdout", manifest.Options{})
 	for _, o := range objects {
 		if len(o.Errors) > 0 {
 			t.Fatalf("apply reports %v for:\n%s", o.Errors, &stdout)
 		}
-		p.checks[o.Name] = o.Value.(*spec.Check)
+		p.checks[o.Name] = o.Value.(*check.Check)
 	}
 	return p
 }
@@ -60,7 +61,7 @@ func (p preview) want(t *testing.T, status int, targets []string, logged ...stri
 	}
 }
 
-func (p preview) only(t *testing.T) *spec.Check {
+func (p preview) only(t *testing.T) *check.Check {
 	t.Helper()
 	if len(p.checks) != 1 {
 		t.Fatalf("got the checks %v:\n%s", p.checks, p.log)
@@ -145,7 +146,7 @@ func TestNamesAreValidAndDistinct(t *testing.T) {
 		end := rapid.StringMatching(`[ab]([.-]?[ab]){0,4}`)
 		namespace, a, b := rapid.StringMatching(`n{1,4}`).Draw(t, "namespace"), end.Draw(t, "a"), end.Draw(t, "b")
 		first, second := d.checkName("ingress", namespace, start+a), d.checkName("ingress", namespace, start+b)
-		if why := spec.CheckNodeName(first); why != "" || (first == second) != (a == b) {
+		if why := validation.CheckNodeName(first); why != "" || (first == second) != (a == b) {
 			t.Errorf("got %s and %s: %s", first, second, why)
 		}
 	})

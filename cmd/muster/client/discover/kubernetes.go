@@ -16,7 +16,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/kube"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 const gatewayGroup = "gateway.networking.k8s.io"
@@ -225,11 +225,11 @@ func (r *round) addSites(o origin, object kubeObject, sites []listener) {
 var defaultPorts = map[string]int{"HTTP": 80, "HTTPS": 443}
 
 // setStatusCodes reads a list such as "200,404". As in "muster create check", a 3xx code turns off redirects.
-func setStatusCodes(probe *spec.CheckProbe, list string) error {
+func setStatusCodes(probe *check.Probe, list string) error {
 	if list == "" {
 		return nil
 	}
-	settings := *cmp.Or(probe.HTTP, &spec.HTTPCheck{})
+	settings := *cmp.Or(probe.HTTP, &check.HTTP{})
 	settings.ValidStatusCodes = nil
 	for text := range strings.SplitSeq(list, ",") {
 		code, _ := strconv.Atoi(strings.TrimSpace(text))

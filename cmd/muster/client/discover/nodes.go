@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func nodesCommand(env cli.Env) *cobra.Command {
@@ -28,7 +28,7 @@ func readNodes(ctx context.Context, r *round) error {
 		r.listed("nodes", len(nodes))
 		mesh := r.template.Spec
 		mesh.From.Nodes = cmp.Or(mesh.From.Nodes, 5)
-		mesh.Probe.ICMP = cmp.Or(mesh.Probe.ICMP, &spec.ICMPCheck{Count: 5})
+		mesh.Probe.ICMP = cmp.Or(mesh.Probe.ICMP, &check.ICMP{Count: 5})
 		for _, node := range nodes {
 			address := node.GetInfo().GetAddress()
 			o := origin{r.checkName(node.Meta.Name), "node/" + node.Meta.Name, node.Meta.Labels, []string{targetlist.URL("icmp", address)}, mesh}

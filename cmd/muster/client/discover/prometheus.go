@@ -15,6 +15,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -46,7 +47,7 @@ func httpCommand(env cli.Env) *cobra.Command {
 func withLists(env cli.Env, cmd *cobra.Command, read func(context.Context, *round, []string) ([]targetlist.List, error)) *cobra.Command {
 	scheme := cmd.Flags().String("scheme", "tcp", "scheme for targets without one, such as https or icmp")
 	return withSource(env, cmd, func(args []string) (source, error) {
-		if spec.HandlerOf(*scheme) == "" || strings.Contains(*scheme, ":") {
+		if check.HandlerOf(*scheme) == "" || strings.Contains(*scheme, ":") {
 			return nil, fmt.Errorf("--scheme %q: want a scheme of checks, such as tcp, https or icmp", *scheme)
 		}
 		return func(ctx context.Context, r *round) error {
@@ -97,8 +98,8 @@ func (r *round) groupTargets(lists []targetlist.List, scheme string) map[string]
 				if !hasScheme.MatchString(target) {
 					target = targetlist.URL(scheme, target)
 				}
-				name := r.checkName(hash(labels + string(spec.HandlerOf(target))))
-				if _, err := spec.ParseTarget(target); err != nil {
+				name := r.checkName(hash(labels + string(check.HandlerOf(target))))
+				if _, err := check.ParseTarget(target); err != nil {
 					r.reject(origin{name: name, title: list.Name}, fmt.Sprintf("the target %.200q %v", credentials.ReplaceAllString(target, "…"), err))
 					continue
 				}
@@ -137,7 +138,7 @@ func (r *round) addSets(sets map[string]targetSet) {
 	for first, set := range sets {
 		name, n := first, 1
 		for _, target := range slices.Sorted(maps.Keys(set.targets)) {
-			for len(checks[name]) == spec.MaxCheckTargets {
+			for len(checks[name]) == check.MaxTargets {
 				n++
 				name = fmt.Sprint(first, "-", n)
 			}

@@ -19,10 +19,12 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 const (
@@ -45,7 +47,7 @@ type round struct {
 	// stored has the source's checks in the cluster, by name.
 	stored map[string]*musterv1.Check
 	// wanted has the checks that should exist, with their defaults. nil keeps a stored check as it is.
-	wanted map[string]*spec.Check
+	wanted map[string]*check.Check
 	// doubt, if set, is why the source may be incomplete. The round then removes nothing.
 	doubt note
 	// rejected is true if an object had an error.
@@ -54,7 +56,7 @@ type round struct {
 
 func (d *discovery) newRound() *round {
 	r := &round{
-		discovery: d, start: time.Now(), wasAbsent: d.absent, stored: map[string]*musterv1.Check{}, wanted: map[string]*spec.Check{},
+		discovery: d, start: time.Now(), wasAbsent: d.absent, stored: map[string]*musterv1.Check{}, wanted: map[string]*check.Check{},
 	}
 	d.absent = map[string]time.Time{}
 	return r
@@ -114,7 +116,7 @@ type origin struct {
 	labels      map[string]string
 	targets     []string
 	// spec starts as a copy of the template's. Its pointers are shared, so replace their values instead of changing them.
-	spec spec.CheckSpec
+	spec check.Spec
 }
 
 // checkName returns the name of the check for an object. The parts before the last must have no dots.
@@ -130,48 +132,48 @@ func hash(text string) string { return fmt.Sprintf("%.*x", hashDigits/2, sha256.
 
 // add makes the round want the check of an origin. If that check is invalid, the stored one stays.
 func (r *round) add(o origin) {
-	check := &spec.Check{Spec: o.spec, Meta: spec.Meta{
+	c := &check.Check{Spec: o.spec, Meta: spec.Meta{
 		Namespace: r.Namespace, Name: o.name, Labels: map[string]string{}, Annotations: map[string]string{},
 	}}
 	slices.Sort(o.targets)
 	for _, target := range slices.Compact(o.targets) {
-		if t, err := spec.ParseTarget(target); err == nil && !r.allowsHost(canonicalHost(t)) {
+		if t, err := check.ParseTarget(target); err == nil && !r.allowsHost(canonicalHost(t)) {
 			r.warn(o.title, "skipped the host "+t.Host+": it is outside --host-suffix")
 		} else {
-			check.Spec.Targets = append(check.Spec.Targets, target)
+			c.Spec.Targets = append(c.Spec.Targets, target)
 		}
 	}
-	if check.Spec.Targets == nil {
+	if c.Spec.Targets == nil {
 		r.warn(o.title, "skipped: it has no host to probe")
 		return
 	}
-	check.Spec.Probe.KeepOnly(check.Handler())
+	c.Spec.Probe.KeepOnly(c.Handler())
 	for key, value := range o.labels {
-		if problem := cmp.Or(spec.CheckLabelKey(key), spec.CheckLabelValue(value)); problem != "" {
+		if problem := cmp.Or(validation.CheckLabelKey(key), validation.CheckLabelValue(value)); problem != "" {
 			r.warn("labels", fmt.Sprintf("skipped the label %.100q: %s", key, problem))
 		} else if !strings.HasPrefix(key, "muster.dev/") {
-			check.Labels[key] = value
+			c.Labels[key] = value
 		}
 	}
-	maps.Copy(check.Labels, r.template.Labels)
-	check.Labels[labelSource] = r.name
-	maps.Copy(check.Annotations, r.template.Annotations)
+	maps.Copy(c.Labels, r.template.Labels)
+	c.Labels[labelSource] = r.name
+	maps.Copy(c.Annotations, r.template.Annotations)
 	for key, value := range r.stored[o.name].GetMeta().GetAnnotations() {
 		if key == spec.AnnotationPauseUntil || key == spec.AnnotationPauseReason {
-			check.Annotations[key] = value
+			c.Annotations[key] = value
 		}
 	}
-	switch _, wrong := spec.SplitWarnings(kind.Check.Admit(check, manifest.AnyHost)); {
+	switch _, wrong := validation.SplitWarnings(kind.Check.Admit(c, manifest.AnyHost)); {
 	case wrong != nil:
 		r.reject(o, wrong[0].String())
 	case r.wanted[o.name] != nil:
 		r.reject(o, "another object has the check "+o.name)
 	default:
-		r.wanted[o.name] = check
+		r.wanted[o.name] = c
 	}
 }
 
-func canonicalHost(t spec.Target) string { return strings.ToLower(strings.TrimSuffix(t.Host, ".")) }
+func canonicalHost(t check.Target) string { return strings.ToLower(strings.TrimSuffix(t.Host, ".")) }
 
 func (d *discovery) allowsHost(host string) bool {
 	inDomain := func(suffix string) bool { return strings.HasSuffix("."+host, "."+suffix) }

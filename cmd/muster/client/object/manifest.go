@@ -11,6 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Manifest is a decoded object of a manifest.
@@ -39,7 +40,7 @@ func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 		return nil, err
 	}
 	// Hosts are restricted to protect agents. That is not needed here, because these probes run on the user's machine.
-	_, wrong := spec.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
+	_, wrong := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
 	for _, f := range wrong {
 		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -70,7 +71,7 @@ func parseProbeHost(address string) (host string, loopback bool, err error) {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return host, ip.IsLoopback(), nil
 	}
-	if host != address || spec.CheckNodeName(strings.ToLower(host)) != "" {
+	if host != address || validation.CheckNodeName(strings.ToLower(host)) != "" {
 		return "", false, cli.Usagef("--address %q: want a host name or an IP address, without a port", address)
 	}
 	return host, strings.EqualFold(host, "localhost"), nil

@@ -14,7 +14,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
@@ -78,7 +78,7 @@ func DaysLeft(expiry *timestamppb.Timestamp) string {
 
 // TargetSummary returns the evidence for a verdict, such as "3 of 3 nodes fail: connection refused".
 func TargetSummary(t *musterv1.CheckTarget) string {
-	if spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
+	if check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 		return cmp.Or(CheckReason(t.GetReason(), t.GetMessage()), "the last run has succeeded")
 	}
 	switch t.GetVerdict() {
@@ -122,7 +122,7 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		notes = append(notes, "A node traces each network once a minute. So a path may lead to another target, or be older than the failure.")
 	}
 	const withZone = time.DateTime + " MST" // the page's reader may be in another zone
-	if last := t.GetLast(); last != nil && spec.HandlerOf(t.GetTarget()) == spec.HandlerPush {
+	if last := t.GetLast(); last != nil && check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
 		if took := Latency(last.GetDuration()); took != "-" {
 			note += ", after " + took
@@ -145,13 +145,13 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 
 // LastHopNote returns a sentence about the router after which the paths of the failing nodes end, if there is one.
 func LastHopNote(votes []*musterv1.NodeVote) []string {
-	var paths []*spec.Path
+	var paths []*check.Path
 	for _, vote := range votes {
 		if vote.GetVote() != musterv1.Vote_VOTE_PASS && vote.GetVote() != musterv1.Vote_VOTE_WARN {
 			paths = append(paths, wire.PathFromProto(vote.GetPath()))
 		}
 	}
-	if router, count := spec.LastHop(paths); router != "" {
+	if router, count := check.LastHop(paths); router != "" {
 		return []string{fmt.Sprintf("The paths of %d nodes end after %s.", count, router)}
 	}
 	return nil

@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -51,12 +52,12 @@ func init() {
 	allow(spec.ReadWriteOnce, spec.ReadWriteOncePod, spec.ReadOnlyMany, spec.ReadWriteMany)
 	allow(spec.ClaimBound, spec.ClaimLost)
 	allow(spec.IfHealthyBudget, spec.AlwaysAllow)
-	allow("", spec.IPv4, spec.IPv6)
-	allow("", spec.AnyAddress, spec.AllAddresses)
-	allow(spec.CheckHandlers()...)
-	allow(spec.VoteMissing, spec.VotePass, spec.VoteWarn, spec.VoteFail)
-	allow(spec.CheckUp, spec.CheckWarning, spec.CheckDown, spec.CheckUnknown)
-	allow("", spec.CheckDNS, spec.CheckStatusCode, spec.CheckSlow, spec.CheckUnconfirmed)
+	allow("", check.IPv4, check.IPv6)
+	allow("", check.AnyAddress, check.AllAddresses)
+	allow(check.Handlers()...)
+	allow(check.VoteMissing, check.VotePass, check.VoteWarn, check.VoteFail)
+	allow(check.Up, check.Warning, check.Down, check.Unknown)
+	allow("", check.ReasonDNS, check.ReasonStatus, check.ReasonSlow, check.ReasonUnconfirmed)
 	allow(spec.ConditionTrue, spec.ConditionFalse, spec.ConditionUnknown)
 }
 

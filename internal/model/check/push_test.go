@@ -1,51 +1,53 @@
-package spec
+package check
 
 import (
 	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
-func pushCheck(change func(*CheckSpec, *PushCheck)) *Check {
-	c := &Check{Meta: Meta{Name: "backup"}, Spec: CheckSpec{Targets: []string{"push://backup"}}}
-	c.Spec.Probe.Push = &PushCheck{SecretName: "backup-push"}
+func pushCheck(change func(*Spec, *Push)) *Check {
+	c := &Check{Meta: spec.Meta{Name: "backup"}, Spec: Spec{Targets: []string{"push://backup"}}}
+	c.Spec.Probe.Push = &Push{SecretName: "backup-push"}
 	change(&c.Spec, c.Spec.Probe.Push)
-	DefaultCheck(c)
+	Default(c)
 	return c
 }
 
 func TestPushCheckExpectsAPingADayWithAnHourOfGrace(t *testing.T) {
-	c := pushCheck(func(*CheckSpec, *PushCheck) {})
-	DefaultCheck(c) // an applied manifest has the defaults already
-	if p := c.Spec.Probe; len(ValidateCheck(c)) > 0 || p.Period != Day || *p.Push.Grace != time.Hour || p.Push.TimeZone != "UTC" {
-		t.Errorf("got %+v, %+v, %v", p, p.Push, ValidateCheck(c))
+	c := pushCheck(func(*Spec, *Push) {})
+	Default(c) // an applied manifest has the defaults already
+	if p := c.Spec.Probe; len(Validate(c)) > 0 || p.Period != spec.Day || *p.Push.Grace != time.Hour || p.Push.TimeZone != "UTC" {
+		t.Errorf("got %+v, %+v, %v", p, p.Push, Validate(c))
 	}
 }
 
 func TestWrongPushCheckIsRefusedWithItsField(t *testing.T) {
-	schedule := func(text string) func(*CheckSpec, *PushCheck) {
-		return func(_ *CheckSpec, p *PushCheck) { p.Schedule, p.TimeZone = text, "Europe/Berlin" }
+	schedule := func(text string) func(*Spec, *Push) {
+		return func(_ *Spec, p *Push) { p.Schedule, p.TimeZone = text, "Europe/Berlin" }
 	}
 	for _, c := range []struct {
 		field  string
-		change func(*CheckSpec, *PushCheck)
+		change func(*Spec, *Push)
 	}{
-		{"spec.targets", func(s *CheckSpec, _ *PushCheck) { s.Targets = []string{"push://a", "push://b"} }},
-		{"spec.targets[0]", func(s *CheckSpec, _ *PushCheck) { s.Targets[0] = "push://a/token" }},
-		{"spec.push", func(s *CheckSpec, _ *PushCheck) { s.Targets[0] = "https://a" }},
-		{"spec.push", func(s *CheckSpec, _ *PushCheck) { s.Probe.Push = nil }},
-		{"spec.push.secretName", func(_ *CheckSpec, p *PushCheck) { p.SecretName = "" }},
-		{"spec.push.graceSeconds", func(_ *CheckSpec, p *PushCheck) { p.Grace = new(time.Duration) }},
-		{"spec.push.graceSeconds", func(_ *CheckSpec, p *PushCheck) { p.Grace = new(7*Day + time.Second) }},
-		{"spec.push.timeZone", func(_ *CheckSpec, p *PushCheck) { p.Schedule, p.TimeZone = "@daily", "Mars/Olympus" }},
-		{"spec.periodSeconds", func(s *CheckSpec, _ *PushCheck) { s.Probe.Period = 367 * Day }},
-		{"spec.periodSeconds", func(s *CheckSpec, p *PushCheck) { s.Probe.Period, p.Schedule = time.Hour, "@daily" }},
-		{"spec.from", func(s *CheckSpec, _ *PushCheck) { s.From.Nodes = 3 }},
-		{"spec.failureThreshold", func(s *CheckSpec, _ *PushCheck) { s.Probe.FailureThreshold = 3 }},
-		{"spec.timeoutSeconds", func(s *CheckSpec, _ *PushCheck) { s.Probe.Timeout = time.Second }},
-		{"spec.http", func(s *CheckSpec, _ *PushCheck) { s.Probe.HTTP = &HTTPCheck{} }},
-		{"spec.tlsConfig", func(s *CheckSpec, _ *PushCheck) { s.Probe.TLS = &CheckTLS{} }},
+		{"spec.targets", func(s *Spec, _ *Push) { s.Targets = []string{"push://a", "push://b"} }},
+		{"spec.targets[0]", func(s *Spec, _ *Push) { s.Targets[0] = "push://a/token" }},
+		{"spec.push", func(s *Spec, _ *Push) { s.Targets[0] = "https://a" }},
+		{"spec.push", func(s *Spec, _ *Push) { s.Probe.Push = nil }},
+		{"spec.push.secretName", func(_ *Spec, p *Push) { p.SecretName = "" }},
+		{"spec.push.graceSeconds", func(_ *Spec, p *Push) { p.Grace = new(time.Duration) }},
+		{"spec.push.graceSeconds", func(_ *Spec, p *Push) { p.Grace = new(7*spec.Day + time.Second) }},
+		{"spec.push.timeZone", func(_ *Spec, p *Push) { p.Schedule, p.TimeZone = "@daily", "Mars/Olympus" }},
+		{"spec.periodSeconds", func(s *Spec, _ *Push) { s.Probe.Period = 367 * spec.Day }},
+		{"spec.periodSeconds", func(s *Spec, p *Push) { s.Probe.Period, p.Schedule = time.Hour, "@daily" }},
+		{"spec.from", func(s *Spec, _ *Push) { s.From.Nodes = 3 }},
+		{"spec.failureThreshold", func(s *Spec, _ *Push) { s.Probe.FailureThreshold = 3 }},
+		{"spec.timeoutSeconds", func(s *Spec, _ *Push) { s.Probe.Timeout = time.Second }},
+		{"spec.http", func(s *Spec, _ *Push) { s.Probe.HTTP = &HTTP{} }},
+		{"spec.tlsConfig", func(s *Spec, _ *Push) { s.Probe.TLS = &TLS{} }},
 		{"spec.push.schedule", schedule("0 0 30 2 *")},
 		{"spec.push.schedule", schedule("30 2 25-31 3 */7")}, // the clocks always skip it
 		{"spec.push.schedule", schedule("@every 1h")},
@@ -55,7 +57,7 @@ func TestWrongPushCheckIsRefusedWithItsField(t *testing.T) {
 		{"spec.push.schedule", schedule(" ")},
 		{"spec.push.schedule", schedule("0 0 0 * * *")},
 	} {
-		if errs := ValidateCheck(pushCheck(c.change)); len(errs) != 1 || errs[0].Path != c.field || errs[0].Warning {
+		if errs := Validate(pushCheck(c.change)); len(errs) != 1 || errs[0].Path != c.field || errs[0].Warning {
 			t.Errorf("got %v, want one error for %s", errs, c.field)
 		}
 	}
@@ -77,7 +79,7 @@ func TestPingIsDueWhenEveryCronRunsTheJob(t *testing.T) {
 		{"@hourly", "2026-03-29T00:30:00+01:00", "03-29 01:00 CET, 03-29 03:00 CEST, 03-29 04:00 CEST"},
 		{"@hourly", "2026-10-25T01:30:00+02:00", "10-25 02:00 CEST, 10-25 03:00 CET, 10-25 04:00 CET"},
 	} {
-		check := pushCheck(func(_ *CheckSpec, p *PushCheck) { p.Schedule, p.TimeZone = c.schedule, "Europe/Berlin" })
+		check := pushCheck(func(_ *Spec, p *Push) { p.Schedule, p.TimeZone = c.schedule, "Europe/Berlin" })
 		berlin, _ := time.LoadLocation("Europe/Berlin")
 		at, _ := time.Parse(time.RFC3339, c.after)
 		var due []string
@@ -85,8 +87,8 @@ func TestPingIsDueWhenEveryCronRunsTheJob(t *testing.T) {
 			at = check.Spec.Probe.Timetable()(at)
 			due = append(due, at.In(berlin).Format("01-02 15:04 MST"))
 		}
-		if got := strings.Join(due, ", "); got != c.want || len(ValidateCheck(check)) > 0 {
-			t.Errorf("%q after %s: got %s, want %s; %v", c.schedule, c.after, got, c.want, ValidateCheck(check))
+		if got := strings.Join(due, ", "); got != c.want || len(Validate(check)) > 0 {
+			t.Errorf("%q after %s: got %s, want %s; %v", c.schedule, c.after, got, c.want, Validate(check))
 		}
 	}
 }

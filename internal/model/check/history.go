@@ -1,17 +1,15 @@
-package spec
+package check
 
 import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
-const (
-	// KeptDays limits the daily counters of a target.
-	KeptDays = 90
-	// Day is the length of a UTC day.
-	Day = 24 * time.Hour
-)
+// KeptDays limits the daily counters of a target.
+const KeptDays = 90
 
 // TargetRecord is the stored state of one target. It is written only after a transition, a notification, a new slot or a ping.
 type TargetRecord struct {
@@ -19,9 +17,9 @@ type TargetRecord struct {
 	// CreateTime is when the target was added. Earlier time is not measured.
 	CreateTime time.Time
 	// Transitions has at most 50, oldest first. The last one is the current state.
-	Transitions []CheckTransition
+	Transitions []Transition
 	// Days counts the time before the last transition, for at most KeptDays. Days with two zeros are omitted.
-	Days []CheckDay
+	Days []DaySummary
 	// UnsteadySince is when the series of quick transitions began that leads up to the oldest kept one, or zero.
 	UnsteadySince time.Time
 	// Outages has the last 50 before the last transition, oldest first.
@@ -35,8 +33,8 @@ type TargetRecord struct {
 	LastPing *PingRecord
 }
 
-// CheckDay has the counters of a target for one UTC day.
-type CheckDay struct {
+// DaySummary has the counters of a target for one UTC day.
+type DaySummary struct {
 	// Day counts from 1970-01-01.
 	Day               int32
 	Down, NotMeasured time.Duration
@@ -47,14 +45,14 @@ type Outage struct {
 	// EndTime is zero while the target is Down.
 	StartTime, EndTime time.Time
 	Duration           time.Duration
-	Reason             CheckReason
+	Reason             Reason
 	Message            string
 	Count              int32
 	PreviousTarget     string
 }
 
-// CheckPoint sums up the attempts at a target in one interval. The API's message of the same name explains the fields.
-type CheckPoint struct {
+// Point sums up the attempts at a target in one interval. The API's message of the same name explains the fields.
+type Point struct {
 	Time        time.Time
 	Step        time.Duration
 	Attempts    int32
@@ -68,23 +66,23 @@ type CheckPoint struct {
 // The daily counters are exact, but from can be inside a day. That part comes from the transitions. If those are incomplete, the time
 // Down comes from the outages, and the rest counts as evenly spread over the day.
 func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
-	from = Later(from, r.CreateTime, now.Truncate(Day).Add(-(KeptDays-1)*Day))
+	from = spec.Later(from, r.CreateTime, now.Truncate(spec.Day).Add(-(KeptDays-1)*spec.Day))
 	// prorate returns the part of a total from start to end that falls into the range, if it is evenly spread.
 	prorate := func(total time.Duration, start, end time.Time) time.Duration {
-		return time.Duration(float64(total) * (float64(Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
+		return time.Duration(float64(total) * (float64(spec.Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
 	}
 	measured := now.Sub(from)
 	var estimate, most time.Duration // of the first day
 	for _, day := range r.Days {
-		start := time.Unix(int64(day.Day)*int64(Day/time.Second), 0)
-		end := Earlier(start.Add(Day), now)
-		start = Later(start, r.CreateTime)
+		start := time.Unix(int64(day.Day)*int64(spec.Day/time.Second), 0)
+		end := spec.Earlier(start.Add(spec.Day), now)
+		start = spec.Later(start, r.CreateTime)
 		switch {
 		case !end.After(from):
 			continue
 		case start.Before(from) && from.Before(r.TransitionsSince):
 			estimate, most = prorate(day.Down, start, end), min(day.Down, end.Sub(from))
-			day = CheckDay{NotMeasured: prorate(day.NotMeasured, start, end)}
+			day = DaySummary{NotMeasured: prorate(day.NotMeasured, start, end)}
 		case start.Before(from):
 			day = r.Count(from, end)
 		}
@@ -105,26 +103,15 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 }
 
 // Count returns the time Down and the time not measured in an interval that begins at TransitionsSince or later.
-func (r *TargetRecord) Count(from, end time.Time) (part CheckDay) {
-	state := CheckTransition{Verdict: CheckUnknown}
-	for _, next := range append(slices.Clip(r.Transitions), CheckTransition{Time: end}) {
-		if length := Overlap(state.Time, next.Time, from, end); !state.Measured() {
+func (r *TargetRecord) Count(from, end time.Time) (part DaySummary) {
+	state := Transition{Verdict: Unknown}
+	for _, next := range append(slices.Clip(r.Transitions), Transition{Time: end}) {
+		if length := spec.Overlap(state.Time, next.Time, from, end); !state.Measured() {
 			part.NotMeasured += length
-		} else if state.Verdict == CheckDown {
+		} else if state.Verdict == Down {
 			part.Down += length
 		}
 		state = next
 	}
 	return part
 }
-
-// Overlap returns the time that two intervals have in common.
-func Overlap(start, end, otherStart, otherEnd time.Time) time.Duration {
-	return max(0, Earlier(end, otherEnd).Sub(Later(start, otherStart)))
-}
-
-// Earlier returns the earliest of one or more times.
-func Earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
-
-// Later returns the latest of one or more times.
-func Later(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }

@@ -1,14 +1,18 @@
-package spec
+package check
 
 import (
 	"cmp"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/schedule"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // Notice announces a maintenance or an incident for a set of checks; see docs/maintenance.md.
 type Notice struct {
-	Meta
+	spec.Meta
 	Spec NoticeSpec
 }
 
@@ -24,7 +28,7 @@ const (
 // NoticeSpec is the desired state of a Notice. The API's message of the same name has the defaults and bounds.
 type NoticeSpec struct {
 	Type     NoticeType
-	Selector Selector
+	Selector spec.Selector
 	Message  string
 	Public   bool
 	// Schedule and TimeZone are like those of a CronJob. Each of their times opens a window for Duration.
@@ -43,9 +47,6 @@ type NoticeStatus struct {
 
 // MaxNotices limits the notices of a namespace.
 const MaxNotices = 200
-
-// AnnotationResumed has a time in RFC 3339 format. It closes the windows of a notice's schedule that have opened until then.
-const AnnotationResumed = "muster.dev/resumed-at"
 
 // maxJoinedWindows limits the work of Notice.Window for a schedule without gaps.
 const maxJoinedWindows = 1000
@@ -68,20 +69,16 @@ func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 		return cmp.Or(s.StartTime, n.CreateTime), s.EndTime, true
 	}
 	after := at.Add(-s.Duration)
-	if resumed := n.annotatedTime(AnnotationResumed); resumed.After(after) {
+	if resumed := n.AnnotatedTime(spec.AnnotationResumed); resumed.After(after) {
 		after = resumed
 	}
-	next := s.cron().Timetable()
+	next := schedule.Timetable(s.Schedule, s.TimeZone)
 	start = next(after)
 	for i, opens := 0, start; i < maxJoinedWindows && !opens.IsZero() && (i == 0 || !opens.After(end)); i++ {
 		end = opens.Add(s.Duration)
 		opens = next(opens)
 	}
 	return start, end, !start.IsZero()
-}
-
-func (s *NoticeSpec) cron() *CronJobSpec {
-	return &CronJobSpec{Schedule: s.Schedule, TimeZone: s.TimeZone}
 }
 
 // Status returns the status at a time, without the number of checks.
@@ -97,45 +94,45 @@ func DefaultNotice(n *Notice) {
 }
 
 // ValidateNotice validates a notice whose defaults have been applied.
-func ValidateNotice(n *Notice) []FieldError {
+func ValidateNotice(n *Notice) []validation.FieldError {
 	c := &checker{}
 	s := &n.Spec
-	c.meta(&n.Meta, true)
-	validateTimeAnnotation(c, &n.Meta, AnnotationResumed)
-	c.oneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
-	c.selector("spec.selector", &s.Selector)
+	c.List = append(c.List, spec.ValidateMeta(&n.Meta)...)
+	c.List = append(c.List, spec.ValidateTimeAnnotation(&n.Meta, spec.AnnotationResumed)...)
+	c.OneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
+	c.List = append(c.List, spec.ValidateSelector("spec.selector", &s.Selector)...)
 	if s.Selector.Empty() {
-		c.add("spec.selector", Required, nil, "at least one label or expression")
+		c.Add("spec.selector", validation.Required, nil, "at least one label or expression")
 	}
 	if len(s.Message) > 4<<10 {
-		c.add("spec.message", TooLong, nil, "at most 4096 bytes")
+		c.Add("spec.message", validation.TooLong, nil, "at most 4096 bytes")
 	}
 	switch {
 	case s.Schedule != "":
 		validateNoticeSchedule(c, s)
 	case s.Duration != 0 || s.TimeZone != "":
-		c.add("spec.schedule", Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
+		c.Add("spec.schedule", validation.Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
 	case s.EndTime.IsZero() && s.Type == NoticeMaintenance:
-		c.add("spec.endTime", Required, nil, "a Maintenance needs an end, or a schedule with a duration")
+		c.Add("spec.endTime", validation.Required, nil, "a Maintenance needs an end, or a schedule with a duration")
 	case !s.EndTime.IsZero() && !s.EndTime.After(s.StartTime):
-		c.add("spec.endTime", Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
+		c.Add("spec.endTime", validation.Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
 	}
-	return c.errs
+	return c.List
 }
 
 func validateNoticeSchedule(c *checker, s *NoticeSpec) {
-	validateSchedule(c, s.cron(), "no window will open")
+	schedule.Validate(&c.List, s.Schedule, s.TimeZone, "no window will open")
 	if strings.HasPrefix(s.Schedule, "@every") {
-		c.add("spec.schedule", Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
+		c.Add("spec.schedule", validation.Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
 	}
 	if s.Duration < time.Minute || s.Duration > 168*time.Hour {
-		c.add("spec.duration", Invalid, s.Duration.String(), "must be 1m to 168h")
+		c.Add("spec.duration", validation.Invalid, s.Duration.String(), "must be 1m to 168h")
 	}
 	if !s.StartTime.IsZero() || !s.EndTime.IsZero() {
-		c.add("spec.schedule", Forbidden, nil, "may not be set together with spec.startTime or spec.endTime")
+		c.Add("spec.schedule", validation.Forbidden, nil, "may not be set together with spec.startTime or spec.endTime")
 	}
-	if _, errs := SplitWarnings(c.errs); len(errs) == 0 && s.neverCloses() {
-		c.warn("spec.duration", "each window lasts until the next one opens, so the notice never ends")
+	if _, errs := validation.SplitWarnings(c.List); len(errs) == 0 && s.neverCloses() {
+		c.Warn("spec.duration", "each window lasts until the next one opens, so the notice never ends")
 	}
 }
 

@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"cmp"
@@ -26,7 +26,7 @@ type Path struct {
 	Reached bool
 	// Hops has the TTLs 1, 2, 3 and so on, without a gap.
 	Hops []PathHop
-	// Message says why the trace could not run, in one line of at most MaxCheckMessage bytes. There are no hops then.
+	// Message says why the trace could not run, in one line of at most MaxMessage bytes. There are no hops then.
 	Message string
 }
 

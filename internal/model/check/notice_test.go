@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"fmt"
@@ -8,6 +8,9 @@ import (
 
 	"github.com/robfig/cron/v3"
 	"pgregory.net/rapid"
+
+	"github.com/musterhq/muster/internal/model/schedule/scheduletest"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func utc(text string) time.Time {
@@ -21,7 +24,7 @@ func utc(text string) time.Time {
 // The reference watches the clock in steps of five minutes. A new leader calls Window at any of these times, and knows nothing else.
 func TestWindowIsAFunctionOfTheTimeWhenTheClocksChange(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		change := drawClockChange(t)
+		change := scheduletest.DrawClockChange(t)
 		hour := (change.Hour() + rapid.IntRange(22, 28).Draw(t, "hour")) % 24
 		minute := rapid.SampledFrom([]string{"0", "15", "30", "55", "10,40", "*/20"}).Draw(t, "minute")
 		weekday := rapid.SampledFrom([]string{"*", fmt.Sprint(int(change.Weekday()))}).Draw(t, "weekday")
@@ -78,7 +81,7 @@ func TestWindowIsTheOpenOrTheNextOne(t *testing.T) {
 		"never":       {spec: NoticeSpec{Schedule: "0 0 30 2 *", TimeZone: "America/Havana", Duration: time.Hour}},
 		"never often": {spec: NoticeSpec{Schedule: "* * 31 4 *", TimeZone: "Australia/Lord_Howe", Duration: time.Hour}},
 	} {
-		n := Notice{Meta{CreateTime: created, Annotations: map[string]string{AnnotationResumed: c.resumed}}, c.spec}
+		n := Notice{spec.Meta{CreateTime: created, Annotations: map[string]string{spec.AnnotationResumed: c.resumed}}, c.spec}
 		got := ""
 		if start, end, ok := n.Window(now); ok && end.IsZero() {
 			got = start.Format("02 15:04") + " to never"
@@ -107,7 +110,7 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"spec.endTime", func(n *Notice) { once(n, at, time.Time{}) }},
 		{"spec.endTime", func(n *Notice) { once(n, at, at) }},
 		{"spec.type", func(n *Notice) { n.Spec.Type = "Outage" }},
-		{"spec.selector", func(n *Notice) { n.Spec.Selector = Selector{} }},
+		{"spec.selector", func(n *Notice) { n.Spec.Selector = spec.Selector{} }},
 		{"spec.message", func(n *Notice) { n.Spec.Message = strings.Repeat("x", 4097) }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "nightly" }},
@@ -116,12 +119,12 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"spec.timeZone", func(n *Notice) { n.Spec.TimeZone = "Local" }},
 		{"spec.duration", func(n *Notice) { n.Spec.Duration = 59 * time.Second }},
 		{"spec.duration", func(n *Notice) { n.Spec.Duration = 169 * time.Hour }},
-		{"metadata.annotations[muster.dev/resumed-at]", func(n *Notice) { n.Annotations = map[string]string{AnnotationResumed: "now"} }},
+		{"metadata.annotations[muster.dev/resumed-at]", func(n *Notice) { n.Annotations = map[string]string{spec.AnnotationResumed: "now"} }},
 		{"warning spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 30 2 *" }},
 		{"warning spec.duration", func(n *Notice) { n.Spec.Duration = 168 * time.Hour }},
 		{"warning spec.duration", func(n *Notice) { n.Spec.Schedule, n.Spec.Duration = "* * * * *", time.Minute }},
 	} {
-		n := &Notice{Meta{Name: "n"}, NoticeSpec{Schedule: "0 2 * * 0", Duration: time.Hour}}
+		n := &Notice{spec.Meta{Name: "n"}, NoticeSpec{Schedule: "0 2 * * 0", Duration: time.Hour}}
 		n.Spec.Selector.Labels = map[string]string{"a": "b"}
 		c.edit(n)
 		DefaultNotice(n)

@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"cmp"
@@ -6,50 +6,33 @@ import (
 	"regexp"
 	"slices"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Check probes services that muster does not run. Several nodes probe each of its targets; see docs/checks.md.
 type Check struct {
-	Meta
-	Spec CheckSpec
+	spec.Meta
+	Spec Spec
 }
 
 // The limits of checks.
 const (
-	MaxCheckTargets   = 1000
+	MaxTargets        = 1000
 	MaxClusterTargets = 100_000
-	MaxCheckNodes     = 9
-	MaxCheckReceivers = 8
+	MaxNodes          = 9
+	MaxReceivers      = 8
 )
-
-// AnnotationPauseUntil pauses a check until the given time, in RFC 3339 format. Probing continues, but the check sends no alerts
-// and its uptime is not measured.
-const AnnotationPauseUntil = "muster.dev/pause-until"
-
-// AnnotationPauseReason is a text for people that says why a check is paused.
-const AnnotationPauseReason = "muster.dev/pause-reason"
-
-// AnnotationDisplayName is the name of a check on the page, such as "My Shop". It has at most MaxDisplayName bytes.
-const AnnotationDisplayName = "muster.dev/display-name"
-
-// MaxDisplayName limits a display name, in bytes. That is about one line of the page in any alphabet.
-const MaxDisplayName = 200
 
 // LabelGroup is the label by which the page groups checks.
 const LabelGroup = "group"
 
-// AnnotationAlert turns off the alerts about an object if its value is "false". Every kind may have it.
-const AnnotationAlert = "muster.dev/alert"
-
-// AnnotationCheck names a check in the namespace of a Service. The check's passing targets become the Service's endpoints.
-const AnnotationCheck = "muster.dev/check"
-
-// CheckSpec is the desired state of a Check. The API's message of the same name has the defaults and bounds.
-type CheckSpec struct {
+// Spec is the desired state of a Check. The API's message of the same name has the defaults and bounds.
+type Spec struct {
 	// Targets are URLs; see ParseTarget. All have the same handler.
 	Targets []string
-	Probe   CheckProbe
-	From    CheckFrom
+	Probe   Probe
+	From    From
 	// DependsOn names a check of the same namespace. While all its targets are Down, this check's failing targets are Unknown.
 	DependsOn string
 	// NoAlert turns off the check's notifications.
@@ -69,17 +52,17 @@ const (
 	IPv6 IPFamily = "IPv6"
 )
 
-// CheckAddresses says which addresses of a name an attempt probes. The empty value means AnyAddress.
-type CheckAddresses string
+// Addresses says which addresses of a name an attempt probes. The empty value means AnyAddress.
+type Addresses string
 
-// The values of CheckAddresses.
+// The values of Addresses.
 const (
-	AnyAddress   CheckAddresses = "Any"
-	AllAddresses CheckAddresses = "All"
+	AnyAddress   Addresses = "Any"
+	AllAddresses Addresses = "All"
 )
 
-// CheckFrom selects the nodes that probe a target.
-type CheckFrom struct {
+// From selects the nodes that probe a target.
+type From struct {
 	Nodes int32
 	// Quorum is the number of failing votes that make a target Down. Zero means a majority that spans two zones.
 	Quorum       int32
@@ -88,8 +71,8 @@ type CheckFrom struct {
 	SecretsOnOutposts bool
 }
 
-// CheckTLS configures the TLS handshakes of a check.
-type CheckTLS struct {
+// TLS configures the TLS handshakes of a check.
+type TLS struct {
 	// SecretName names a Secret with ca.crt, or tls.crt and tls.key, or all three.
 	SecretName         string
 	ServerName         string
@@ -100,8 +83,8 @@ type CheckTLS struct {
 	CertificateOnly bool
 }
 
-// CheckHeader is a request header. Either Value or Secret is set.
-type CheckHeader struct {
+// Header is a request header. Either Value or Secret is set.
+type Header struct {
 	Name, Value string
 	Secret      *SecretKeyRef
 }
@@ -112,8 +95,8 @@ type SecretKeyRef struct{ Name, Key string }
 // String returns "NAME/KEY".
 func (r SecretKeyRef) String() string { return r.Name + "/" + r.Key }
 
-// DefaultCheck sets the defaults of unset fields.
-func DefaultCheck(c *Check) {
+// Default sets the defaults of unset fields.
+func Default(c *Check) {
 	c.Namespace = cmp.Or(c.Namespace, "default")
 	c.Spec.AlertAfter = cmp.Or(c.Spec.AlertAfter, new(time.Minute))
 	p := &c.Spec.Probe
@@ -131,7 +114,7 @@ func DefaultCheck(c *Check) {
 	p.CertificateWarningDays = cmp.Or(p.CertificateWarningDays, new(int32(14)))
 }
 
-// The keys of the Secret in CheckTLS.SecretName.
+// The keys of the Secret in TLS.SecretName.
 const (
 	SecretKeyCA   = "ca.crt"
 	SecretKeyCert = "tls.crt"
@@ -139,7 +122,7 @@ const (
 )
 
 // SecretKeys returns the values of Secrets that the probe may use.
-func (p *CheckProbe) SecretKeys() (refs []SecretKeyRef) {
+func (p *Probe) SecretKeys() (refs []SecretKeyRef) {
 	if p.TLS != nil && p.TLS.SecretName != "" {
 		refs = []SecretKeyRef{{p.TLS.SecretName, SecretKeyCA}, {p.TLS.SecretName, SecretKeyCert}, {p.TLS.SecretName, SecretKeyKey}}
 	}
@@ -151,7 +134,7 @@ func (p *CheckProbe) SecretKeys() (refs []SecretKeyRef) {
 	return refs
 }
 
-func headerSecretKeys(headers []CheckHeader) (refs []SecretKeyRef) {
+func headerSecretKeys(headers []Header) (refs []SecretKeyRef) {
 	for _, header := range headers {
 		if header.Secret != nil {
 			refs = append(refs, *header.Secret)
@@ -161,7 +144,7 @@ func headerSecretKeys(headers []CheckHeader) (refs []SecretKeyRef) {
 }
 
 // Secrets returns the sorted names of the Secrets that the probe uses.
-func (p *CheckProbe) Secrets() (names []string) {
+func (p *Probe) Secrets() (names []string) {
 	for _, ref := range p.SecretKeys() {
 		names = append(names, ref.Name)
 	}
@@ -193,14 +176,14 @@ func (c *Check) WhyNoNode() string {
 		message += "matches from.nodeSelector and "
 	}
 	message += "has the handler " + string(c.Handler())
-	if requirement := c.Handler().protocol().nodeRequirement; requirement != "" {
+	if requirement := protocolOf(c.Handler()).nodeRequirement; requirement != "" {
 		message += ", which needs " + requirement
 	}
 	return message
 }
 
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.
-func (c *Check) PausedUntil() time.Time { return c.annotatedTime(AnnotationPauseUntil) }
+func (c *Check) PausedUntil() time.Time { return c.AnnotatedTime(spec.AnnotationPauseUntil) }
 
 // annotationPausedBy exists only in the results of WithPause. It is not a valid key, so users can't set it.
 const annotationPausedBy = "paused by"
@@ -210,7 +193,7 @@ func (c *Check) WithPause(until time.Time, notice string) *Check {
 	paused := *c
 	paused.Annotations = map[string]string{annotationPausedBy: notice}
 	maps.Copy(paused.Annotations, c.Annotations)
-	paused.Annotations[AnnotationPauseUntil] = until.UTC().Format(time.RFC3339Nano)
+	paused.Annotations[spec.AnnotationPauseUntil] = until.UTC().Format(time.RFC3339Nano)
 	return &paused
 }
 
@@ -218,4 +201,4 @@ func (c *Check) WithPause(until time.Time, notice string) *Check {
 func (c *Check) PausedBy() string { return c.Annotations[annotationPausedBy] }
 
 // Handler returns the handler of the check's targets, or "" if it has none.
-func (c *Check) Handler() CheckHandler { return HandlerOf(cmp.Or(c.Spec.Targets...)) }
+func (c *Check) Handler() spec.CheckHandler { return HandlerOf(cmp.Or(c.Spec.Targets...)) }

@@ -1,59 +1,63 @@
-package spec
+package check
 
-import "time"
+import (
+	"time"
 
-// CheckReason says why an attempt, a vote or a target is not plainly good. The API's enum of the same name explains the values.
-type CheckReason string
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// Reason says why an attempt, a vote or a target is not plainly good. The API's enum of the same name explains the values.
+type Reason string
 
 // The reasons of a failed attempt.
 const (
-	CheckDNS         CheckReason = "DNS"
-	CheckRefused     CheckReason = "Refused"
-	CheckUnreachable CheckReason = "Unreachable"
-	CheckTimeout     CheckReason = "Timeout"
-	CheckTLSFailed   CheckReason = "TLS"
-	CheckCertificate CheckReason = "Certificate"
-	CheckStatusCode  CheckReason = "Status"
-	CheckContent     CheckReason = "Content"
-	CheckExit        CheckReason = "Exit"
+	ReasonDNS         Reason = "DNS"
+	ReasonRefused     Reason = "Refused"
+	ReasonUnreachable Reason = "Unreachable"
+	ReasonTimeout     Reason = "Timeout"
+	ReasonTLS         Reason = "TLS"
+	ReasonCertificate Reason = "Certificate"
+	ReasonStatus      Reason = "Status"
+	ReasonContent     Reason = "Content"
+	ReasonExit        Reason = "Exit"
 )
 
-// The reasons of a warning. A plugin's warning has the reason CheckExit, and outdated TLS has CheckTLSFailed.
+// The reasons of a warning. A plugin's warning has the reason ReasonExit, and outdated TLS has ReasonTLS.
 const (
-	CheckSlow               CheckReason = "Slow"
-	CheckCertificateExpires CheckReason = "CertificateExpires"
-	CheckPartial            CheckReason = "Partial"
-	CheckFlaky              CheckReason = "Flaky"
-	CheckAddress            CheckReason = "Address"
+	ReasonSlow               Reason = "Slow"
+	ReasonCertificateExpires Reason = "CertificateExpires"
+	ReasonPartial            Reason = "Partial"
+	ReasonFlaky              Reason = "Flaky"
+	ReasonAddress            Reason = "Address"
 )
 
-// CheckDenied is the reason of an errored attempt at an address that the node must not reach. Other errored attempts have no reason.
-const CheckDenied CheckReason = "Denied"
+// ReasonDenied is the reason of an errored attempt at an address that the node must not reach. Other errored attempts have no reason.
+const ReasonDenied Reason = "Denied"
 
 // The reasons of the verdict Unknown.
 const (
-	CheckDependency  CheckReason = "Dependency"
-	CheckErrored     CheckReason = "Errored"
-	CheckNoNodes     CheckReason = "NoNodes"
-	CheckUnconfirmed CheckReason = "Unconfirmed"
+	ReasonDependency  Reason = "Dependency"
+	ReasonErrored     Reason = "Errored"
+	ReasonNoNodes     Reason = "NoNodes"
+	ReasonUnconfirmed Reason = "Unconfirmed"
 )
 
-// The reasons of push checks, besides CheckExit. CheckLate is Down, and the others are Unknown.
+// The reasons of push checks, besides ReasonExit. ReasonLate is Down, and the others are Unknown.
 const (
-	CheckLate   CheckReason = "Late"
-	CheckNoPing CheckReason = "NoPing"
-	CheckGap    CheckReason = "Gap"
+	ReasonLate   Reason = "Late"
+	ReasonNoPing Reason = "NoPing"
+	ReasonGap    Reason = "Gap"
 )
 
-// CheckAttempt is one attempt of one node to probe a target.
-type CheckAttempt struct {
+// Attempt is one attempt of one node to probe a target.
+type Attempt struct {
 	Time     time.Time
 	Duration time.Duration
 	// Outcome is OutcomeErrored for a fault of the node, which proves nothing about the target.
-	Outcome Outcome
-	// Reason is set for OutcomeFailure and OutcomeWarning, and may be CheckDenied for OutcomeErrored.
-	Reason CheckReason
-	// Message is one line of at most MaxCheckMessage bytes, such as "got 503, want 200 or 429". It never contains a Secret's value.
+	Outcome spec.Outcome
+	// Reason is set for OutcomeFailure and OutcomeWarning, and may be ReasonDenied for OutcomeErrored.
+	Reason Reason
+	// Message is one line of at most MaxMessage bytes, such as "got 503, want 200 or 429". It never contains a Secret's value.
 	Message string
 	// Address is the IP address that was used, or empty.
 	Address string
@@ -65,24 +69,24 @@ type CheckAttempt struct {
 	// CertificateExpiry is the earliest expiry of the verified chains. Without verification it is that of the server's own
 	// certificate. It is zero if no certificate was seen.
 	CertificateExpiry time.Time
-	Phases            CheckPhases
+	Phases            Phases
 	// FailureRatio is the share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
 	FailureRatio float64
 	// Requests and LostRequests count the ICMP echo requests of this attempt.
 	Requests, LostRequests int32
 }
 
-// MaxCheckMessage limits CheckAttempt.Message, in bytes.
-const MaxCheckMessage = 512
+// MaxMessage limits Attempt.Message, in bytes.
+const MaxMessage = 512
 
-// CheckPhases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's. For DNS and ICMP,
+// Phases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's. For DNS and ICMP,
 // Processing is the round trip.
-type CheckPhases struct{ Resolve, Connect, TLS, Processing, Transfer time.Duration }
+type Phases struct{ Resolve, Connect, TLS, Processing, Transfer time.Duration }
 
-// CheckResult is an attempt, with its target and node.
-type CheckResult struct {
+// Result is an attempt, with its target and node.
+type Result struct {
 	Target, Node string
-	Attempt      *CheckAttempt
+	Attempt      *Attempt
 	// Path is nil unless a trace was requested.
 	Path *Path
 }
@@ -100,14 +104,14 @@ const (
 	VoteFail Vote = "Fail"
 )
 
-// Vote returns the vote to which a series of attempts with this outcome leads.
-func (o Outcome) Vote() Vote {
+// VoteOf returns the vote to which a series of attempts with this outcome leads.
+func VoteOf(o spec.Outcome) Vote {
 	switch o {
-	case OutcomeSuccess:
+	case spec.OutcomeSuccess:
 		return VotePass
-	case OutcomeWarning:
+	case spec.OutcomeWarning:
 		return VoteWarn
-	case OutcomeFailure:
+	case spec.OutcomeFailure:
 		return VoteFail
 	}
 	return VoteMissing
@@ -120,7 +124,7 @@ type VoteReport struct {
 	Vote   Vote
 	// Since is the time of the first attempt in the series that led to the vote.
 	Since   time.Time
-	Attempt *CheckAttempt
+	Attempt *Attempt
 	// Resent means that the attempt ended before the node got this handle.
 	Resent bool
 	// Path is the response to a trial's request for a trace. Such a report has no Attempt.
@@ -134,30 +138,30 @@ type NodeVote struct {
 	// Since is the time of the first attempt in the series that led to the vote.
 	Since time.Time
 	// Cause is the latest attempt that agrees with the vote. For VoteMissing it is the latest attempt. It is nil without one.
-	Cause *CheckAttempt
+	Cause *Attempt
 	// Missing says why the vote is VoteMissing, such as "the node is not Ready".
 	Missing string
 	// Path is the node's path at the time of the failure, or nil. It may lead to another address of the same /24 or /48.
 	Path *Path
 }
 
-// CheckVerdict is the coordinator's conclusion from the votes for a target.
-type CheckVerdict string
+// Verdict is the coordinator's conclusion from the votes for a target.
+type Verdict string
 
 // The verdicts.
 const (
-	CheckUp      CheckVerdict = "Up"
-	CheckWarning CheckVerdict = "Warning"
-	CheckDown    CheckVerdict = "Down"
-	CheckUnknown CheckVerdict = "Unknown"
+	Up      Verdict = "Up"
+	Warning Verdict = "Warning"
+	Down    Verdict = "Down"
+	Unknown Verdict = "Unknown"
 )
 
-// CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
-type CheckTransition struct {
+// Transition is a change of a target's verdict, of its URL, or of whether it is paused.
+type Transition struct {
 	// Time is when the verdict began to hold. For Down, that is the first failed attempt of the vote that completed the quorum.
 	Time    time.Time
-	Verdict CheckVerdict
-	Reason  CheckReason
+	Verdict Verdict
+	Reason  Reason
 	Message string
 	Paused  bool
 	// Votes are kept for the last five transitions, and the last five that a pause has not caused or covered.
@@ -169,15 +173,15 @@ type CheckTransition struct {
 }
 
 // Measured reports whether the time after the transition counts for the uptime.
-func (t *CheckTransition) Measured() bool { return !t.Paused && t.Verdict != CheckUnknown }
+func (t *Transition) Measured() bool { return !t.Paused && t.Verdict != Unknown }
 
-// CheckTarget is the current state of one target.
-type CheckTarget struct {
-	Check    ObjectName
+// TargetStatus is the current state of one target.
+type TargetStatus struct {
+	Check    spec.ObjectName
 	CheckUID string
 	Target   string
-	Verdict  CheckVerdict
-	Reason   CheckReason
+	Verdict  Verdict
+	Reason   Reason
 	Message  string
 	Since    time.Time
 	Paused   bool
@@ -188,7 +192,7 @@ type CheckTarget struct {
 	Flapping bool
 	Votes    []NodeVote
 	// Last is the newest attempt that agrees with the verdict, or nil. For a push check it is the last ping that ended a run.
-	Last *CheckAttempt
+	Last *Attempt
 	// PingDeadline is when a push check becomes Down without another ping. It is zero for other checks, and without a deadline.
 	PingDeadline time.Time
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
@@ -201,12 +205,12 @@ type CheckTarget struct {
 	LastHop string
 }
 
-// CheckStatus sums up the targets of a check. It is computed on demand and never stored.
-type CheckStatus struct {
+// Status sums up the targets of a check. It is computed on demand and never stored.
+type Status struct {
 	// Verdict is the worst verdict of the targets, in the order Down, Warning, Unknown, Up. Reason, Message and Target describe the
 	// target that has had this verdict for the longest time, and Since is the latest change among the targets that have it.
-	Verdict         CheckVerdict
-	Reason          CheckReason
+	Verdict         Verdict
+	Reason          Reason
 	Message, Target string
 	Since           time.Time
 	// These fields count the targets with each verdict.

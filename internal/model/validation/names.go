@@ -1,8 +1,6 @@
-package spec
+package validation
 
 import (
-	"crypto/sha256"
-	"fmt"
 	"strings"
 )
 
@@ -12,18 +10,18 @@ func lowerOrDigit(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <=
 
 func alphanumeric(c byte) bool { return lowerOrDigit(c) || c >= 'A' && c <= 'Z' }
 
-// checkDNSLabel returns the reason why s is not a DNS-1123 label, or "" if it is valid.
-func checkDNSLabel(s string) string {
+// CheckDNSLabel returns the reason why s is not a DNS-1123 label, or "" if it is valid.
+func CheckDNSLabel(s string) string {
 	if len(s) > 63 {
 		return "must be no more than 63 characters"
 	}
-	if !isDNSLabel(s) {
+	if !IsDNSLabel(s) {
 		return "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-'" + alphanumericEnds
 	}
 	return ""
 }
 
-func isDNSLabel(s string) bool {
+func IsDNSLabel(s string) bool {
 	if s == "" || !lowerOrDigit(s[0]) || !lowerOrDigit(s[len(s)-1]) {
 		return false
 	}
@@ -35,13 +33,13 @@ func isDNSLabel(s string) bool {
 	return true
 }
 
-// checkSubdomain returns the reason why s is not a DNS-1123 subdomain, or "" if it is valid.
-func checkSubdomain(s string) string {
+// CheckSubdomain returns the reason why s is not a DNS-1123 subdomain, or "" if it is valid.
+func CheckSubdomain(s string) string {
 	if len(s) > 253 {
 		return "must be no more than 253 characters"
 	}
 	for part := range strings.SplitSeq(s, ".") {
-		if !isDNSLabel(part) {
+		if !IsDNSLabel(part) {
 			return "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.'" + alphanumericEnds
 		}
 	}
@@ -49,26 +47,15 @@ func checkSubdomain(s string) string {
 }
 
 // CheckNodeName returns the reason why s is not a valid node name, or "" if it is valid.
-func CheckNodeName(s string) string { return checkSubdomain(s) }
+func CheckNodeName(s string) string { return CheckSubdomain(s) }
 
-// LabelHostname is the label that a node gets with the value of HostnameLabel.
-const LabelHostname = "kubernetes.io/hostname"
-
-// HostnameLabel returns a node's name as a label value. A name of over 63 characters is shortened, and ends in its hash.
-func HostnameLabel(node string) string {
-	if isQualifiedName(node) {
-		return node
-	}
-	return fmt.Sprintf("%.54s-%.4x", node, sha256.Sum256([]byte(node)))
+// IsQualifiedName reports whether s is valid as the name part of a label key or as a non-empty label value.
+func IsQualifiedName(s string) bool {
+	return s != "" && len(s) <= 63 && alphanumeric(s[0]) && alphanumeric(s[len(s)-1]) && HasOnlyKeyCharacters(s)
 }
 
-// isQualifiedName reports whether s is valid as the name part of a label key or as a non-empty label value.
-func isQualifiedName(s string) bool {
-	return s != "" && len(s) <= 63 && alphanumeric(s[0]) && alphanumeric(s[len(s)-1]) && hasOnlyKeyCharacters(s)
-}
-
-// hasOnlyKeyCharacters reports whether s consists of alphanumeric characters, '-', '_' and '.'.
-func hasOnlyKeyCharacters(s string) bool {
+// HasOnlyKeyCharacters reports whether s consists of alphanumeric characters, '-', '_' and '.'.
+func HasOnlyKeyCharacters(s string) bool {
 	for i := range len(s) {
 		if !alphanumeric(s[i]) && s[i] != '-' && s[i] != '_' && s[i] != '.' {
 			return false
@@ -81,12 +68,12 @@ func hasOnlyKeyCharacters(s string) bool {
 func CheckLabelKey(s string) string {
 	name := s
 	if prefix, rest, ok := strings.Cut(s, "/"); ok {
-		if why := checkSubdomain(prefix); why != "" {
+		if why := CheckSubdomain(prefix); why != "" {
 			return "prefix part " + why
 		}
 		name = rest
 	}
-	if !isQualifiedName(name) {
+	if !IsQualifiedName(name) {
 		return "name part must be 1 to 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 	}
 	return ""
@@ -94,14 +81,14 @@ func CheckLabelKey(s string) string {
 
 // CheckLabelValue returns the reason why s is not a valid label value, or "" if it is valid.
 func CheckLabelValue(s string) string {
-	if s == "" || isQualifiedName(s) {
+	if s == "" || IsQualifiedName(s) {
 		return ""
 	}
 	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 }
 
-// checkPortName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.
-func checkPortName(s string) string {
+// CheckPortName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.
+func CheckPortName(s string) string {
 	letter := false
 	for i := range len(s) {
 		if !lowerOrDigit(s[i]) && s[i] != '-' {
@@ -122,8 +109,8 @@ func checkPortName(s string) string {
 	return ""
 }
 
-// checkEnvName returns the reason why s is not a valid environment variable name, or "" if it is valid.
-func checkEnvName(s string) string {
+// CheckEnvName returns the reason why s is not a valid environment variable name, or "" if it is valid.
+func CheckEnvName(s string) string {
 	for i := range len(s) {
 		if s[i] < ' ' || s[i] > '~' || s[i] == '=' {
 			return "a valid environment variable name must consist only of printable ASCII characters other than '='"
@@ -132,25 +119,11 @@ func checkEnvName(s string) string {
 	return ""
 }
 
-func isHeaderName(s string) bool {
+func IsHeaderName(s string) bool {
 	for i := range len(s) {
 		if !alphanumeric(s[i]) && s[i] != '-' {
 			return false
 		}
 	}
 	return s != ""
-}
-
-// NameSuffix returns five characters for a generated name. As in Kubernetes, they have no vowels, so that they cannot form words.
-// Any 14 million consecutive numbers give different results.
-func NameSuffix(n uint64) string {
-	const letters = "bcdfghjklmnpqrstvwxz2456789"
-	const base, step = uint64(len(letters)), 8_868_103 // step is not divisible by 3, so it only shuffles the results
-	n = n % (base * base * base * base * base) * step
-	b := make([]byte, 5)
-	for i := range b {
-		b[i] = letters[n%base]
-		n = n / base
-	}
-	return string(b)
 }

@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"reflect"
@@ -40,13 +40,13 @@ func TestEachSettingThatOlderAgentsIgnoreNeedsANewerVersion(t *testing.T) {
 		InsecureSkipVerify Method Name Value Key Body NoRedirects ValidStatusCodes FailIfBodyMatchesRegexp FailIfBodyNotMatchesRegexp Path
 		Equals Expect Send StartTLS QueryName QueryType ValidRcodes FailIfNoneMatchesRegexp AllowEmpty Service Command`)
 	known = append(known, "Schedule", "TimeZone", "Grace") // no agent gets a push check
-	check := &Check{Spec: CheckSpec{Targets: []string{"http://shop.test/bücher"}}}
+	check := &Check{Spec: Spec{Targets: []string{"http://shop.test/bücher"}}}
 	eachSetting(reflect.ValueOf(&check.Spec.Probe).Elem(), "", func(name string) {
 		if got := check.NeededVersion(); (got == 0) != slices.Contains(known, name) {
 			t.Errorf("%s needs the version %d", name, got)
 		}
 	})
-	query := &Check{Spec: CheckSpec{Probe: CheckProbe{DNS: &DNSCheck{QueryName: "bücher.test"}}}}
+	query := &Check{Spec: Spec{Probe: Probe{DNS: &DNS{QueryName: "bücher.test"}}}}
 	if query.NeededVersion() == 0 {
 		t.Error("an international queryName needs no newer version")
 	}

@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"cmp"
@@ -8,13 +8,16 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // This file declares the protocols of checks. Each has a section with its schemes, settings, defaults, validation and Secret keys.
 // docs/extending.md shows how to add one.
 
-// CheckProbe is what a node needs to probe a target. A change of it discards the votes. At most one of the handlers' settings is set.
-type CheckProbe struct {
+// Probe is what a node needs to probe a target. A change of it discards the votes. At most one of the handlers' settings is set.
+type Probe struct {
 	Period, Timeout                    time.Duration
 	FailureThreshold, SuccessThreshold int32
 	// WarnAfter makes a slower attempt pass with a warning. Zero turns that off.
@@ -27,33 +30,30 @@ type CheckProbe struct {
 	IPFamily           IPFamily
 	// IPFamilyFallback allows the other family for a name without an address of IPFamily.
 	IPFamilyFallback bool
-	Addresses        CheckAddresses
+	Addresses        Addresses
 	// Nameservers replaces the node's resolver unless it is empty. Each is IP or IP:PORT.
 	Nameservers []string
-	TLS         *CheckTLS
+	TLS         *TLS
 
-	HTTP      *HTTPCheck
-	WebSocket *WebSocketCheck
-	TCP       *TCPCheck
-	DNS       *DNSCheck
-	GRPC      *GRPCCheck
-	ICMP      *ICMPCheck
-	Exec      *ExecAction
-	Push      *PushCheck
+	HTTP      *HTTP
+	WebSocket *WebSocket
+	TCP       *TCP
+	DNS       *DNS
+	GRPC      *GRPC
+	ICMP      *ICMP
+	Exec      *spec.ExecAction
+	Push      *Push
 }
-
-// CheckHandler names the code that probes a target. Nodes report which handlers they have.
-type CheckHandler string
 
 // The handlers.
 const (
-	HandlerHTTP      CheckHandler = "http"
-	HandlerWebSocket CheckHandler = "websocket"
-	HandlerTCP       CheckHandler = "tcp"
-	HandlerDNS       CheckHandler = "dns"
-	HandlerICMP      CheckHandler = "icmp"
-	HandlerGRPC      CheckHandler = "grpc"
-	HandlerExec      CheckHandler = "exec"
+	HandlerHTTP      spec.CheckHandler = "http"
+	HandlerWebSocket spec.CheckHandler = "websocket"
+	HandlerTCP       spec.CheckHandler = "tcp"
+	HandlerDNS       spec.CheckHandler = "dns"
+	HandlerICMP      spec.CheckHandler = "icmp"
+	HandlerGRPC      spec.CheckHandler = "grpc"
+	HandlerExec      spec.CheckHandler = "exec"
 )
 
 // protocols is in the order of help texts and errors.
@@ -67,16 +67,16 @@ var httpProtocol = protocol{
 	handler:     HandlerHTTP,
 	schemes:     []scheme{{name: "http", port: 80}, {name: "https", port: 443, tls: true}},
 	allowsPath:  true,
-	hasSettings: func(p *CheckProbe) bool { return p.HTTP != nil },
-	validate:    checkChecker.http,
-	secretKeys:  func(p *CheckProbe) []SecretKeyRef { return headerSecretKeys(p.HTTP.Headers) },
+	hasSettings: func(p *Probe) bool { return p.HTTP != nil },
+	validate:    (*checker).http,
+	secretKeys:  func(p *Probe) []SecretKeyRef { return headerSecretKeys(p.HTTP.Headers) },
 }
 
-// HTTPCheck configures the request of an http:// or https:// target, and judges the response.
-type HTTPCheck struct {
+// HTTP configures the request of an http:// or https:// target, and judges the response.
+type HTTP struct {
 	// Method is GET if empty.
 	Method      string
-	Headers     []CheckHeader
+	Headers     []Header
 	Body        string
 	NoRedirects bool
 	// ValidStatusCodes is 200 to 299 if empty.
@@ -98,14 +98,14 @@ type HeaderMatch struct {
 }
 
 // WithDefaults returns a copy that has a method. h may be nil.
-func (h *HTTPCheck) WithDefaults() *HTTPCheck {
-	settings := *cmp.Or(h, &HTTPCheck{})
+func (h *HTTP) WithDefaults() *HTTP {
+	settings := *cmp.Or(h, &HTTP{})
 	settings.Method = cmp.Or(settings.Method, "GET")
 	return &settings
 }
 
 // NeedsBody reports whether an assertion reads the response's body.
-func (h *HTTPCheck) NeedsBody() bool {
+func (h *HTTP) NeedsBody() bool {
 	return len(h.FailIfBodyMatchesRegexp)+len(h.FailIfBodyNotMatchesRegexp)+len(h.JSON) > 0
 }
 
@@ -129,11 +129,11 @@ func (a JSONAssertion) Compares() bool {
 	return operand != nil || len(a.In)+len(a.NotIn) > 0
 }
 
-func (c checkChecker) jsonAssertion(at string, a JSONAssertion) {
+func (c *checker) jsonAssertion(at string, a JSONAssertion) {
 	// With recursion or unions, the work could grow much faster than the size of the body.
 	isPlain := a.Path != "" && !strings.Contains(a.Path, "..") && !strings.ContainsAny(a.Path, "{},")
 	if c.text(at+".path", a.Path, 256) && !isPlain {
-		c.add(at+".path", Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
+		c.Add(at+".path", validation.Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
 	}
 	if a.OfLength {
 		at += ".length"
@@ -151,45 +151,45 @@ func (c checkChecker) jsonAssertion(at string, a JSONAssertion) {
 	ifSet(".notMatches", a.NotMatches, c.forbiddenPattern(*cmp.Or(a.Matches, new(string))))
 }
 
-func (c checkChecker) shortText(at, text string) { c.text(at, text, maxCheckText) }
+func (c *checker) shortText(at, text string) { c.text(at, text, maxCheckText) }
 
-func (c checkChecker) http(at string, p *CheckProbe) {
+func (c *checker) http(at string, p *Probe) {
 	h := p.HTTP
-	c.oneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
+	c.OneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
 	c.text(at+".body", h.Body, maxCheckBody)
-	eachItem(c, at+".httpHeaders", h.Headers, func(at string, header CheckHeader) {
+	eachItem(c, at+".httpHeaders", h.Headers, func(at string, header Header) {
 		c.header(at, header)
 		if h.Version == "2" && slices.Contains([]string{"connection", "upgrade"}, strings.ToLower(header.Name)) {
-			c.add(at+".name", Forbidden, header.Name, "HTTP/2 does not have this header")
+			c.Add(at+".name", validation.Forbidden, header.Name, "HTTP/2 does not have this header")
 		}
 	})
-	c.atMost(at+".validStatusCodes", len(h.ValidStatusCodes), 500)
+	c.AtMost(at+".validStatusCodes", len(h.ValidStatusCodes), 500)
 	if i := slices.IndexFunc(h.ValidStatusCodes, func(code int32) bool { return code < 100 || code > 599 }); i >= 0 {
-		c.between(fmt.Sprintf("%s.validStatusCodes[%d]", at, i), int64(h.ValidStatusCodes[i]), 100, 599)
+		c.Between(fmt.Sprintf("%s.validStatusCodes[%d]", at, i), int64(h.ValidStatusCodes[i]), 100, 599)
 	}
 	isFinal := func(code int32) bool { return code >= 200 || code == 101 }
 	switch codes := h.ValidStatusCodes; {
 	case len(codes) == 0:
 	case !slices.ContainsFunc(codes, isFinal):
-		c.add(at+".validStatusCodes", Invalid, nil, "an informational response is never the last one")
+		c.Add(at+".validStatusCodes", validation.Invalid, nil, "an informational response is never the last one")
 	case h.NeedsBody() && !slices.ContainsFunc(codes, StatusHasBody):
-		c.add(at+".validStatusCodes", Invalid, nil, "these responses have no body for the assertions")
+		c.Add(at+".validStatusCodes", validation.Invalid, nil, "these responses have no body for the assertions")
 	}
 	if h.Method == "HEAD" && h.NeedsBody() {
-		c.add(at+".method", Invalid, h.Method, "the response to HEAD has no body for the assertions")
+		c.Add(at+".method", validation.Invalid, h.Method, "the response to HEAD has no body for the assertions")
 	}
-	c.oneOfIfSet(at+".version", h.Version, "1.1", "2")
+	c.OneOfIfSet(at+".version", h.Version, "1.1", "2")
 	c.httpAssertions(at, h)
 }
 
-func (c checkChecker) httpAssertions(at string, h *HTTPCheck) {
+func (c *checker) httpAssertions(at string, h *HTTP) {
 	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, c.forbiddenPattern(h.FailIfBodyNotMatchesRegexp...))
 	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, c.requiredPattern)
 	eachItem(c, at+".json", h.JSON, c.jsonAssertion)
 	eachItem(c, at+".failIfHeaderMatches", h.FailIfHeaderMatches, func(at string, m HeaderMatch) {
 		c.headerMatch(at, m, !m.AllowMissing)
 		if slices.Contains(h.FailIfHeaderNotMatches, m) {
-			c.add(at, Invalid, m.Regexp, "is also in failIfHeaderNotMatches")
+			c.Add(at, validation.Invalid, m.Regexp, "is also in failIfHeaderNotMatches")
 		}
 	})
 	eachItem(c, at+".failIfHeaderNotMatches", h.FailIfHeaderNotMatches, func(at string, m HeaderMatch) {
@@ -198,32 +198,32 @@ func (c checkChecker) httpAssertions(at string, h *HTTPCheck) {
 }
 
 // forbiddenPattern returns the validation of a pattern that must not match the text that the required ones match.
-func (c checkChecker) forbiddenPattern(required ...string) func(at, pattern string) {
+func (c *checker) forbiddenPattern(required ...string) func(at, pattern string) {
 	return func(at, pattern string) {
 		c.pattern(at, pattern)
 		if alwaysMatches(pattern) || slices.Contains(required, pattern) {
-			c.add(at, Invalid, pattern, "always fails: it matches the empty text, or is also required")
+			c.Add(at, validation.Invalid, pattern, "always fails: it matches the empty text, or is also required")
 		}
 	}
 }
 
-func (c checkChecker) requiredPattern(at, pattern string) {
+func (c *checker) requiredPattern(at, pattern string) {
 	c.pattern(at, pattern)
 	if pattern == "" {
-		c.add(at, Required, nil, "")
+		c.Add(at, validation.Required, nil, "")
 	} else if alwaysMatches(pattern) { // files of other tools have ".*" for any body
-		c.warn(at, "matches every text")
+		c.Warn(at, "matches every text")
 	}
 }
 
 // headerMatch validates an assertion on a header. missingIsMatch means that a missing header has the same result as a match.
-func (c checkChecker) headerMatch(at string, m HeaderMatch, missingIsMatch bool) {
+func (c *checker) headerMatch(at string, m HeaderMatch, missingIsMatch bool) {
 	if !responseHeaderName.MatchString(m.Header) {
-		c.add(at+".header", Invalid, m.Header, "must be the name of a header")
+		c.Add(at+".header", validation.Invalid, m.Header, "must be the name of a header")
 	}
 	c.pattern(at+".regexp", m.Regexp)
 	if missingIsMatch && alwaysMatches(m.Regexp) {
-		c.add(at+".regexp", Invalid, m.Regexp, "matches every value, so all responses get the same result. "+
+		c.Add(at+".regexp", validation.Invalid, m.Regexp, "matches every value, so all responses get the same result. "+
 			"To forbid a header, use failIfHeaderMatches with allowMissing; to require one, use failIfHeaderNotMatches without it")
 	}
 }
@@ -233,12 +233,12 @@ var responseHeaderName = regexp.MustCompile(`^[\w.-]{1,256}$`)
 func isPlainHTTP(url string) bool { return strings.HasPrefix(strings.ToLower(url), "http:") }
 
 // plainHTTP refuses the settings that an http:// target can't satisfy.
-func (c checkChecker) plainHTTP(h *HTTPCheck) {
+func (c *checker) plainHTTP(h *HTTP) {
 	if h.Version == "2" {
-		c.add("spec.http.version", Invalid, h.Version, "needs https:// targets")
+		c.Add("spec.http.version", validation.Invalid, h.Version, "needs https:// targets")
 	}
 	if h.FailIfNotSSL && h.NoRedirects {
-		c.add("spec.http.failIfNotSSL", Forbidden, nil, "an http:// target needs followRedirects to reach TLS")
+		c.Add("spec.http.failIfNotSSL", validation.Forbidden, nil, "an http:// target needs followRedirects to reach TLS")
 	}
 }
 
@@ -248,14 +248,14 @@ var webSocketProtocol = protocol{
 	handler:     HandlerWebSocket,
 	schemes:     []scheme{{name: "ws", port: 80}, {name: "wss", port: 443, tls: true}},
 	allowsPath:  true,
-	hasSettings: func(p *CheckProbe) bool { return p.WebSocket != nil },
-	validate:    checkChecker.webSocket,
-	secretKeys:  func(p *CheckProbe) []SecretKeyRef { return headerSecretKeys(p.WebSocket.Headers) },
+	hasSettings: func(p *Probe) bool { return p.WebSocket != nil },
+	validate:    (*checker).webSocket,
+	secretKeys:  func(p *Probe) []SecretKeyRef { return headerSecretKeys(p.WebSocket.Headers) },
 }
 
-// WebSocketCheck configures the upgrade request of a ws:// or wss:// target, and a dialogue after it.
-type WebSocketCheck struct {
-	Headers       []CheckHeader
+// WebSocket configures the upgrade request of a ws:// or wss:// target, and a dialogue after it.
+type WebSocket struct {
+	Headers       []Header
 	QueryResponse []WebSocketStep
 }
 
@@ -267,19 +267,19 @@ type WebSocketStep struct {
 	Send string
 }
 
-func (c checkChecker) webSocket(at string, p *CheckProbe) {
-	eachItem(c, at+".httpHeaders", p.WebSocket.Headers, func(at string, header CheckHeader) {
+func (c *checker) webSocket(at string, p *Probe) {
+	eachItem(c, at+".httpHeaders", p.WebSocket.Headers, func(at string, header Header) {
 		switch strings.ToLower(header.Name) {
 		case "connection", "upgrade", "sec-websocket-key", "sec-websocket-version":
-			c.add(at+".name", Forbidden, header.Name, "muster sets this header")
+			c.Add(at+".name", validation.Forbidden, header.Name, "muster sets this header")
 		case "sec-websocket-extensions":
-			c.add(at+".name", Forbidden, header.Name, "muster supports no extensions")
+			c.Add(at+".name", validation.Forbidden, header.Name, "muster supports no extensions")
 		}
 		c.header(at, header)
 	})
 	eachItem(c, at+".queryResponse", p.WebSocket.QueryResponse, func(at string, step WebSocketStep) {
 		if step == (WebSocketStep{}) {
-			c.add(at, Required, nil, "expect or send")
+			c.Add(at, validation.Required, nil, "expect or send")
 		}
 		c.pattern(at+".expect", step.Expect)
 		c.text(at+".send", step.Send, maxCheckText)
@@ -291,12 +291,12 @@ func (c checkChecker) webSocket(at string, p *CheckProbe) {
 var tcpProtocol = protocol{
 	handler:     HandlerTCP,
 	schemes:     []scheme{{name: "tcp", port: portRequired}, {name: "tls", port: portRequired, tls: true}},
-	hasSettings: func(p *CheckProbe) bool { return p.TCP != nil },
-	validate:    checkChecker.tcp,
+	hasSettings: func(p *Probe) bool { return p.TCP != nil },
+	validate:    (*checker).tcp,
 }
 
-// TCPCheck is a dialogue with a tcp:// or tls:// target.
-type TCPCheck struct{ QueryResponse []QueryResponse }
+// TCP is a dialogue with a tcp:// or tls:// target.
+type TCP struct{ QueryResponse []QueryResponse }
 
 // QueryResponse is one step of a dialogue. Its parts run in the order of the fields, as in blackbox_exporter.
 type QueryResponse struct {
@@ -313,17 +313,17 @@ type QueryResponse struct {
 	NoNewline bool
 }
 
-func (c checkChecker) tcp(at string, p *CheckProbe) {
+func (c *checker) tcp(at string, p *Probe) {
 	eachItem(c, at+".queryResponse", p.TCP.QueryResponse, func(at string, step QueryResponse) {
 		if step == (QueryResponse{NoNewline: step.NoNewline}) {
-			c.add(at, Required, nil, "expect, send or starttls")
+			c.Add(at, validation.Required, nil, "expect, send or starttls")
 		}
 		c.pattern(at+".expect", step.Expect)
 		c.text(at+".send", step.Send, maxCheckText)
 		c.hex(at+".expectHex", step.ExpectHex, step.Expect)
 		c.hex(at+".sendHex", step.SendHex, step.Send)
 		if endsWithNewline.MatchString(step.Expect) {
-			c.add(at+".expect", Invalid, step.Expect, "a pattern sees a line without its newline: end it with $")
+			c.Add(at+".expect", validation.Invalid, step.Expect, "a pattern sees a line without its newline: end it with $")
 		}
 	})
 }
@@ -337,13 +337,13 @@ func DecodeHex(digits string) ([]byte, error) {
 }
 
 // hex validates the binary form of a field whose text form has the value text.
-func (c checkChecker) hex(at, digits, text string) {
+func (c *checker) hex(at, digits, text string) {
 	switch decoded, err := DecodeHex(digits); {
 	case digits == "" || !c.text(at, digits, maxCheckText):
 	case text != "":
-		c.add(at, Forbidden, nil, "the step also has the text form: use two steps")
+		c.Add(at, validation.Forbidden, nil, "the step also has the text form: use two steps")
 	case err != nil || len(decoded) == 0:
-		c.add(at, Invalid, digits, "must be pairs of hexadecimal digits")
+		c.Add(at, validation.Invalid, digits, "must be pairs of hexadecimal digits")
 	}
 }
 
@@ -352,12 +352,12 @@ func (c checkChecker) hex(at, digits, text string) {
 var grpcProtocol = protocol{
 	handler:     HandlerGRPC,
 	schemes:     []scheme{{name: "grpc", port: portRequired}, {name: "grpcs", port: portRequired, tls: true}},
-	hasSettings: func(p *CheckProbe) bool { return p.GRPC != nil },
-	validate:    func(c checkChecker, at string, p *CheckProbe) { c.text(at+".service", p.GRPC.Service, maxCheckText) },
+	hasSettings: func(p *Probe) bool { return p.GRPC != nil },
+	validate:    func(c *checker, at string, p *Probe) { c.text(at+".service", p.GRPC.Service, maxCheckText) },
 }
 
-// GRPCCheck names the service whose health a grpc:// or grpcs:// target must report. Empty means the whole server.
-type GRPCCheck struct{ Service string }
+// GRPC names the service whose health a grpc:// or grpcs:// target must report. Empty means the whole server.
+type GRPC struct{ Service string }
 
 // DNS
 
@@ -365,12 +365,12 @@ var dnsProtocol = protocol{
 	handler:       HandlerDNS,
 	schemes:       []scheme{{name: "dns", port: 53}},
 	needsSettings: true,
-	hasSettings:   func(p *CheckProbe) bool { return p.DNS != nil },
-	validate:      checkChecker.query,
+	hasSettings:   func(p *Probe) bool { return p.DNS != nil },
+	validate:      (*checker).query,
 }
 
-// DNSCheck is the query for a dns:// target.
-type DNSCheck struct {
+// DNS is the query for a dns:// target.
+type DNS struct {
 	QueryName string
 	// QueryType is A if empty.
 	QueryType string
@@ -384,15 +384,15 @@ type DNSCheck struct {
 	AllowEmpty bool
 }
 
-// DNSQueryTypes and DNSRcodes are the values of DNSCheck.QueryType and DNSCheck.ValidRcodes.
+// DNSQueryTypes and DNSRcodes are the values of DNS.QueryType and DNS.ValidRcodes.
 var (
 	DNSQueryTypes = strings.Fields("A AAAA ANY CAA CNAME DNSKEY DS HTTPS MX NAPTR NS PTR SOA SRV SSHFP SVCB TLSA TXT")
 	DNSRcodes     = strings.Fields("NOERROR FORMERR SERVFAIL NXDOMAIN NOTIMP REFUSED")
 )
 
 // WithDefaults returns a copy that has a name in ASCII, a query type and response codes. d may be nil.
-func (d *DNSCheck) WithDefaults() *DNSCheck {
-	settings := *cmp.Or(d, &DNSCheck{})
+func (d *DNS) WithDefaults() *DNS {
+	settings := *cmp.Or(d, &DNS{})
 	settings.QueryName = ASCIIHost(settings.QueryName)
 	settings.QueryType = cmp.Or(settings.QueryType, "A")
 	if len(settings.ValidRcodes) == 0 {
@@ -401,12 +401,12 @@ func (d *DNSCheck) WithDefaults() *DNSCheck {
 	return &settings
 }
 
-func (c checkChecker) query(at string, p *CheckProbe) {
+func (c *checker) query(at string, p *Probe) {
 	if name := p.DNS.QueryName; name != "." {
-		c.requiredSyntax(at+".queryName", name, checkHost)
+		c.RequiredSyntax(at+".queryName", name, checkHost)
 	}
-	c.oneOfIfSet(at+".queryType", p.DNS.QueryType, DNSQueryTypes...)
-	eachItem(c, at+".validRcodes", p.DNS.ValidRcodes, func(at, code string) { c.oneOf(at, code, DNSRcodes...) })
+	c.OneOfIfSet(at+".queryType", p.DNS.QueryType, DNSQueryTypes...)
+	eachItem(c, at+".validRcodes", p.DNS.ValidRcodes, func(at, code string) { c.OneOf(at, code, DNSRcodes...) })
 	eachItem(c, at+".failIfNoneMatchesRegexp", p.DNS.FailIfNoneMatchesRegexp, c.pattern)
 	eachItem(c, at+".failIfMatchesRegexp", p.DNS.FailIfMatchesRegexp, c.pattern)
 	eachItem(c, at+".failIfNotMatchesRegexp", p.DNS.FailIfNotMatchesRegexp, c.pattern)
@@ -418,21 +418,21 @@ var icmpProtocol = protocol{
 	handler:         HandlerICMP,
 	schemes:         []scheme{{name: "icmp", port: noPort}},
 	nodeRequirement: "CAP_NET_RAW or the sysctl net.ipv4.ping_group_range",
-	hasSettings:     func(p *CheckProbe) bool { return p.ICMP != nil },
-	validate:        checkChecker.echo,
+	hasSettings:     func(p *Probe) bool { return p.ICMP != nil },
+	validate:        (*checker).echo,
 }
 
-// ICMPCheck has the number of echo requests in an attempt at an icmp:// target. Zero means 1.
-type ICMPCheck struct{ Count int32 }
+// ICMP has the number of echo requests in an attempt at an icmp:// target. Zero means 1.
+type ICMP struct{ Count int32 }
 
 // EchoInterval is the time between the echo requests of an attempt.
 const EchoInterval = 100 * time.Millisecond
 
-func (c checkChecker) echo(at string, p *CheckProbe) {
+func (c *checker) echo(at string, p *Probe) {
 	count := cmp.Or(p.ICMP.Count, 1)
-	c.between(at+".count", int64(count), 1, 20)
+	c.Between(at+".count", int64(count), 1, 20)
 	if time.Duration(count)*EchoInterval > p.Timeout {
-		c.add(at+".count", Invalid, count, "the requests are 100 ms apart, and must fit into timeoutSeconds")
+		c.Add(at+".count", validation.Invalid, count, "the requests are 100 ms apart, and must fit into timeoutSeconds")
 	}
 }
 
@@ -443,25 +443,25 @@ var execProtocol = protocol{
 	schemes:         []scheme{{name: "exec", port: noPort}},
 	nodeRequirement: "the agent's --check-plugins",
 	needsSettings:   true,
-	hasSettings:     func(p *CheckProbe) bool { return p.Exec != nil },
-	validate:        checkChecker.plugin,
+	hasSettings:     func(p *Probe) bool { return p.Exec != nil },
+	validate:        (*checker).plugin,
 }
 
-func (c checkChecker) plugin(at string, p *CheckProbe) {
+func (c *checker) plugin(at string, p *Probe) {
 	if command := p.Exec.Command; len(command) == 0 {
-		c.add(at+".command", Required, nil, "")
-	} else if !hasOnlyKeyCharacters(command[0]) || strings.Trim(command[0], ".") == "" {
-		c.add(at+".command[0]", Invalid, command[0], "must be the name of a file in the agent's --check-plugins, without a directory")
+		c.Add(at+".command", validation.Required, nil, "")
+	} else if !validation.HasOnlyKeyCharacters(command[0]) || strings.Trim(command[0], ".") == "" {
+		c.Add(at+".command[0]", validation.Invalid, command[0], "must be the name of a file in the agent's --check-plugins, without a directory")
 	}
 	eachItem(c, at+".command", p.Exec.Command, c.shortText)
 	const why = "a plugin chooses its addresses itself"
 	if p.IPFamily != "" {
-		c.add("spec.ipFamily", Forbidden, nil, why)
+		c.Add("spec.ipFamily", validation.Forbidden, nil, why)
 	}
 	if p.Addresses != "" {
-		c.add("spec.addresses", Forbidden, nil, why)
+		c.Add("spec.addresses", validation.Forbidden, nil, why)
 	}
 	if len(p.Nameservers) > 0 {
-		c.add("spec.dnsConfig", Forbidden, nil, why)
+		c.Add("spec.dnsConfig", validation.Forbidden, nil, why)
 	}
 }

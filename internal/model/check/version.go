@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"cmp"
@@ -8,13 +8,13 @@ import (
 	"unicode"
 )
 
-// CheckVersion is the version of the settings that this build's handlers know. Raise it with a setting that an older agent would ignore.
-const CheckVersion = 1
+// Version is the version of the settings that this build's handlers know. Raise it with a setting that an older agent would ignore.
+const Version = 1
 
-// NeededVersion returns the lowest CheckVersion of an agent that probes the check as written.
+// NeededVersion returns the lowest Version of an agent that probes the check as written.
 func (c *Check) NeededVersion() int32 {
 	p := &c.Spec.Probe
-	tls, http, dns := cmp.Or(p.TLS, &CheckTLS{}), p.HTTP.WithDefaults(), cmp.Or(p.DNS, &DNSCheck{})
+	tls, http, dns := cmp.Or(p.TLS, &TLS{}), p.HTTP.WithDefaults(), cmp.Or(p.DNS, &DNS{})
 	isNewAssertion := func(a JSONAssertion) bool {
 		return !reflect.DeepEqual(a, JSONAssertion{Path: a.Path, Equals: a.Equals})
 	}

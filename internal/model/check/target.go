@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"errors"
@@ -12,12 +12,14 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/net/idna"
+
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // protocol declares the targets and settings of one handler. The declarations are in checkprotocols.go.
 type protocol struct {
 	// handler is also the name of the settings in a manifest.
-	handler CheckHandler
+	handler spec.CheckHandler
 	schemes []scheme
 	// allowsPath is true if a target may have a path and a query.
 	allowsPath bool
@@ -27,11 +29,11 @@ type protocol struct {
 	// needsSettings is true if a URL alone does not describe an attempt.
 	needsSettings bool
 	// hasSettings reports whether a probe has the protocol's settings. The functions below are called only for such a probe.
-	hasSettings func(*CheckProbe) bool
+	hasSettings func(*Probe) bool
 	// validate reports the errors of the settings, whose path in a manifest is at.
-	validate func(c checkChecker, at string, p *CheckProbe)
+	validate func(c *checker, at string, p *Probe)
 	// secretKeys returns the values of Secrets that the settings name. Nodes receive no others. It may be nil.
-	secretKeys func(*CheckProbe) []SecretKeyRef
+	secretKeys func(*Probe) []SecretKeyRef
 }
 
 // scheme is a URL scheme that selects a protocol.
@@ -58,7 +60,7 @@ func lookupScheme(name string) (*protocol, scheme) {
 }
 
 // HandlerOf returns the handler for the URL of a target, or "" for an unknown scheme.
-func HandlerOf(target string) CheckHandler {
+func HandlerOf(target string) spec.CheckHandler {
 	name, _, _ := strings.Cut(target, ":")
 	if p, _ := lookupScheme(strings.ToLower(name)); p != nil {
 		return p.handler
@@ -66,8 +68,8 @@ func HandlerOf(target string) CheckHandler {
 	return ""
 }
 
-// CheckHandlers returns all handlers that a node of this build can have.
-func CheckHandlers() (handlers []CheckHandler) {
+// Handlers returns all handlers that a node of this build can have.
+func Handlers() (handlers []spec.CheckHandler) {
 	for _, p := range protocols {
 		if p.handler != HandlerPush {
 			handlers = append(handlers, p.handler)
@@ -77,7 +79,7 @@ func CheckHandlers() (handlers []CheckHandler) {
 }
 
 // protocol returns the handler's declaration. It is empty for an unknown handler.
-func (h CheckHandler) protocol() *protocol {
+func protocolOf(h spec.CheckHandler) *protocol {
 	for _, p := range protocols {
 		if p.handler == h {
 			return p
@@ -86,9 +88,9 @@ func (h CheckHandler) protocol() *protocol {
 	return &protocol{}
 }
 
-// UsesTLS reports whether the handler accepts CheckProbe.TLS.
-func (h CheckHandler) UsesTLS() bool {
-	return slices.ContainsFunc(h.protocol().schemes, func(s scheme) bool { return s.tls })
+// UsesTLS reports whether the handler accepts Probe.TLS.
+func UsesTLS(h spec.CheckHandler) bool {
+	return slices.ContainsFunc(protocolOf(h).schemes, func(s scheme) bool { return s.tls })
 }
 
 // SchemesWithoutSettings lists the schemes for which a URL alone makes a check, as in "http://, https:// or icmp://".
@@ -113,7 +115,7 @@ const maxTargetBytes = 1024
 // Target is a parsed target of a check.
 type Target struct {
 	URL     *url.URL
-	Handler CheckHandler
+	Handler spec.CheckHandler
 	// TLS is true if the connection begins with a TLS handshake.
 	TLS bool
 	// Host is a name in ASCII, or an IP address without brackets.

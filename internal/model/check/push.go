@@ -1,4 +1,4 @@
-package spec
+package check
 
 import (
 	"cmp"
@@ -12,19 +12,23 @@ import (
 	"time"
 
 	"github.com/robfig/cron/v3"
+
+	"github.com/musterhq/muster/internal/model/schedule"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // HandlerPush is for jobs that report to a coordinator. No node has it. docs/push.md has the rules for users.
-const HandlerPush CheckHandler = "push"
+const HandlerPush spec.CheckHandler = "push"
 
 const (
 	// MaxPushChecks limits the push checks of a cluster, because each may write once a minute.
 	MaxPushChecks = 5000
 	// MaxPushPeriod limits the period of a push check.
-	MaxPushPeriod = 366 * Day
+	MaxPushPeriod = 366 * spec.Day
 	// EarlyPing is how long before a time of the schedule a ping counts for it, because the job's clock may be ahead.
 	EarlyPing = 2 * time.Second
-	// SecretKeyToken is the key of the Secret in PushCheck.SecretName.
+	// SecretKeyToken is the key of the Secret in Push.SecretName.
 	SecretKeyToken = "token"
 )
 
@@ -32,14 +36,14 @@ var pushProtocol = protocol{
 	handler:       HandlerPush,
 	schemes:       []scheme{{name: "push"}},
 	needsSettings: true,
-	hasSettings:   func(p *CheckProbe) bool { return p.Push != nil },
-	validate:      checkChecker.push,
-	secretKeys:    func(p *CheckProbe) []SecretKeyRef { return []SecretKeyRef{{p.Push.SecretName, SecretKeyToken}} },
+	hasSettings:   func(p *Probe) bool { return p.Push != nil },
+	validate:      (*checker).push,
+	secretKeys:    func(p *Probe) []SecretKeyRef { return []SecretKeyRef{{p.Push.SecretName, SecretKeyToken}} },
 }
 
-// PushCheck says when a job must send a ping. The API's message of the same name has the defaults and bounds.
-type PushCheck struct {
-	// Schedule is a line of a crontab. If it is empty, a ping is due CheckProbe.Period after the last one.
+// Push says when a job must send a ping. The API's message of the same name has the defaults and bounds.
+type Push struct {
+	// Schedule is a line of a crontab. If it is empty, a ping is due Probe.Period after the last one.
 	Schedule, TimeZone string
 	// Grace is how long after the due time a ping may arrive. It is nil only before defaulting.
 	Grace      *time.Duration
@@ -49,7 +53,7 @@ type PushCheck struct {
 // PingRecord is what a push check knows about its job. The API's message of the same name explains the fields.
 type PingRecord struct {
 	Since     time.Time
-	Attempt   *CheckAttempt
+	Attempt   *Attempt
 	StartTime time.Time
 	Missed    bool
 	GapTime   time.Time
@@ -68,23 +72,23 @@ func HashToken(token string) string {
 }
 
 // WhyNoToken returns the explanation for a check whose Secret is missing, or has no valid token.
-func (p *PushCheck) WhyNoToken() string {
+func (p *Push) WhyNoToken() string {
 	return "the Secret " + p.SecretName + ` must exist and have the key "token", with 22 to 64 characters of A-Za-z0-9_- and no newline`
 }
 
-func defaultPush(p *CheckProbe) {
+func defaultPush(p *Probe) {
 	push := *p.Push // a copy of the check may share it
 	push.TimeZone = cmp.Or(push.TimeZone, "UTC")
 	push.Grace = cmp.Or(push.Grace, new(time.Hour))
 	p.Push = &push
 	if push.Schedule == "" {
-		p.Period = cmp.Or(p.Period, Day)
+		p.Period = cmp.Or(p.Period, spec.Day)
 	}
 }
 
 // withoutNodes validates the fields of a push check that are outside of spec.push.
-func (c checkChecker) withoutNodes(s *CheckSpec) {
-	c.atMost("spec.targets", len(s.Targets), 1)
+func (c *checker) withoutNodes(s *Spec) {
+	c.AtMost("spec.targets", len(s.Targets), 1)
 	p := &s.Probe
 	unused := map[string]any{
 		"from": s.From, "timeoutSeconds": p.Timeout, "failureThreshold": p.FailureThreshold, "successThreshold": p.SuccessThreshold,
@@ -93,58 +97,58 @@ func (c checkChecker) withoutNodes(s *CheckSpec) {
 	}
 	for _, field := range slices.Sorted(maps.Keys(unused)) {
 		if !reflect.ValueOf(unused[field]).IsZero() {
-			c.add("spec."+field, Forbidden, nil, "no node probes a push:// target")
+			c.Add("spec."+field, validation.Forbidden, nil, "no node probes a push:// target")
 		}
 	}
 }
 
-func (c checkChecker) push(at string, p *CheckProbe) {
+func (c *checker) push(at string, p *Probe) {
 	push := p.Push
-	c.requiredSyntax(at+".secretName", push.SecretName, checkSubdomain)
-	c.wholeSeconds(at+".graceSeconds", *push.Grace, time.Second, 7*Day)
-	validZone := validateTimeZone(c.checker, at+".timeZone", push.TimeZone)
+	c.RequiredSyntax(at+".secretName", push.SecretName, validation.CheckSubdomain)
+	c.WholeSeconds(at+".graceSeconds", *push.Grace, time.Second, 7*spec.Day)
+	validZone := schedule.ValidateTimeZone(&c.List, at+".timeZone", push.TimeZone)
 	if push.Schedule == "" {
-		c.wholeSeconds("spec.periodSeconds", p.Period, time.Second, MaxPushPeriod)
+		c.WholeSeconds("spec.periodSeconds", p.Period, time.Second, MaxPushPeriod)
 		return
 	}
 	if p.Period != 0 {
-		c.add("spec.periodSeconds", Forbidden, nil, "a push check has either a period or a schedule")
+		c.Add("spec.periodSeconds", validation.Forbidden, nil, "a push check has either a period or a schedule")
 	}
 	recent := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC) // it has today's changes of the clocks
 	switch _, err := push.parse(); {
 	case err != nil:
-		c.add(at+".schedule", Invalid, push.Schedule, err.Error())
+		c.Add(at+".schedule", validation.Invalid, push.Schedule, err.Error())
 	case validZone && !p.Timetable()(recent).Before(recent.Add(searchLimit)):
-		c.add(at+".schedule", Invalid, push.Schedule, "this time does not occur in five years, so no ping would be due")
+		c.Add(at+".schedule", validation.Invalid, push.Schedule, "this time does not occur in five years, so no ping would be due")
 	}
 }
 
 // parse reads the schedule as Debian's cron does. There a day must match both day fields if one of them begins with a star, and
 // otherwise either. The library looks for a star in the whole field, and does not count "*/2".
-func (p *PushCheck) parse() (cron.Schedule, error) {
-	parsed, err := (&CronJobSpec{Schedule: p.Schedule}).parse()
-	schedule, isCron := parsed.(*cron.SpecSchedule)
+func (p *Push) parse() (cron.Schedule, error) {
+	parsed, err := schedule.Parse(p.Schedule)
+	fixed, isCron := parsed.(*cron.SpecSchedule)
 	if err != nil || !isCron || strings.Contains(p.Schedule, "?") {
 		return nil, cmp.Or(err, errors.New("cron knows neither @every nor ?: use a period, or *"))
 	}
 	if fields := strings.Fields(p.Schedule); len(fields) == 5 {
 		const star = 1 << 63 // the library's mark
-		schedule.Dom &^= star
-		schedule.Dow &^= star
+		fixed.Dom &^= star
+		fixed.Dow &^= star
 		if fields[2][0] == '*' || fields[4][0] == '*' {
-			schedule.Dom |= star
+			fixed.Dom |= star
 		}
 	}
-	return schedule, nil
+	return fixed, nil
 }
 
 // searchLimit is how far the library looks for the next time of a schedule.
-const searchLimit = 5 * 366 * Day
+const searchLimit = 5 * 366 * spec.Day
 
 // Timetable returns a function that finds when the next ping of a valid push check is due, after a ping at t. That is at most five
 // years later. A local time that occurs twice is due the first time, and one that the clocks skip is not due.
-func (p *CheckProbe) Timetable() func(t time.Time) time.Time {
-	schedule, err := p.Push.parse()
+func (p *Probe) Timetable() func(t time.Time) time.Time {
+	parsed, err := p.Push.parse()
 	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)
 	if err != nil || zoneErr != nil { // the schedule is empty, or this machine lacks the zone
 		return func(t time.Time) time.Time { return t.Add(cmp.Or(p.Period, searchLimit)) }
@@ -152,8 +156,8 @@ func (p *CheckProbe) Timetable() func(t time.Time) time.Time {
 	return func(t time.Time) time.Time {
 		t = t.Add(EarlyPing)
 		limit := t.Add(searchLimit)
-		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = schedule.Next(clock) {
-			if at := firstReach(clock, zone); at.After(t) && readClock(at, zone).Equal(clock) {
+		for clock := parsed.Next(schedule.ReadClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = parsed.Next(clock) {
+			if at := schedule.FirstReach(clock, zone); at.After(t) && schedule.ReadClock(at, zone).Equal(clock) {
 				return at
 			}
 		}

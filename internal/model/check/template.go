@@ -1,0 +1,38 @@
+package check
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
+)
+
+// ValidateTemplate validates a check without targets, from which "muster discover" makes others. It needs no name and no defaults.
+func ValidateTemplate(check Check) []validation.FieldError {
+	if len(check.Spec.Targets) > 0 {
+		return []validation.FieldError{{Path: "spec.targets", Kind: validation.Forbidden, Message: "the source gives the targets"}}
+	}
+	check.Name = "template"
+	Default(&check)
+	c := &checker{slices.DeleteFunc(Validate(&check), func(e validation.FieldError) bool { return e.Path == "spec.targets" })}
+	for _, protocol := range protocols {
+		if protocol.hasSettings(&check.Spec.Probe) {
+			protocol.validate(c, "spec."+string(protocol.handler), &check.Spec.Probe)
+		}
+	}
+	return c.List
+}
+
+// KeepOnly removes the settings that the handler does not accept, so that one template serves all handlers.
+func (p *Probe) KeepOnly(handler spec.CheckHandler) {
+	for field, value := range reflect.ValueOf(p).Elem().Fields() {
+		if other := spec.CheckHandler(strings.ToLower(field.Name)); other != handler && protocolOf(other).schemes != nil {
+			value.SetZero()
+		}
+	}
+	if !UsesTLS(handler) {
+		p.TLS = nil
+	}
+}

@@ -1,0 +1,146 @@
+// Package schedule reads cron expressions, and finds their next time in a time zone.
+package schedule
+
+import (
+	"cmp"
+	"errors"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/robfig/cron/v3"
+
+	"github.com/musterhq/muster/internal/model/validation"
+)
+
+const day = 24 * time.Hour
+
+// Timetable returns a function that finds the first time of the schedule after t. That time is zero if there is none within five years,
+// or if the expression or the zone is invalid.
+//
+// A schedule with a fixed hour and minute is due when the clock first reaches or passes its time, so it runs once when the clocks change.
+func Timetable(expression, timeZone string) func(t time.Time) time.Time {
+	schedule, err := Parse(expression)
+	zone, zoneErr := time.LoadLocation(timeZone)
+	if err != nil || zoneErr != nil {
+		return func(time.Time) time.Time { return time.Time{} }
+	}
+	if strings.HasPrefix(expression, "@every") {
+		return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
+	}
+	if intervalSchedule.MatchString(expression) {
+		return func(t time.Time) time.Time { return nextReading(schedule, t.Add(time.Second).In(zone)) }
+	}
+	return func(t time.Time) time.Time {
+		for clock := schedule.Next(ReadClock(t, zone)); !clock.IsZero(); clock = schedule.Next(clock) {
+			if at := FirstReach(clock, zone); at.After(t) {
+				return at.In(zone)
+			}
+		}
+		return time.Time{}
+	}
+}
+
+// ReadClock returns what the clock of a zone shows at t. The reading is written as UTC, in which each one exists once.
+func ReadClock(t time.Time, zone *time.Location) time.Time {
+	_, east := t.In(zone).Zone()
+	return t.UTC().Add(time.Duration(east) * time.Second)
+}
+
+// FirstReach returns when the clock of a zone first reaches or passes a reading.
+func FirstReach(clock time.Time, zone *time.Location) time.Time {
+	offset := func(t time.Time) time.Duration { return ReadClock(t, zone).Sub(t) }
+	at := clock.Add(-max(offset(clock.Add(-day)), offset(clock.Add(day))))
+	for ReadClock(at, zone).Before(clock) {
+		at = at.Add(time.Minute)
+	}
+	return at
+}
+
+// nextReading returns the first time, from the second of t on, at which the clock of t's zone matches the schedule. It searches each
+// period between two changes of the clock on its own, because the library errs after a change that is not by one hour.
+func nextReading(schedule cron.Schedule, t time.Time) time.Time {
+	for {
+		next := schedule.Next(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
+		_, change := t.ZoneBounds()
+		if !change.IsZero() && !change.After(t) { // ZoneBounds does this on the last day of a leap year
+			change = t.Add(time.Hour)
+		}
+		if change.IsZero() || next.Before(change) { // also if next is zero
+			return next.In(t.Location())
+		}
+		t = change
+	}
+}
+
+var (
+	// intervalSchedule matches the schedules whose minute or hour is not fixed.
+	intervalSchedule = regexp.MustCompile(`^@hourly|^\s*(\S+\s+)?\S*[*?]`)
+	// untilSeven matches the weekday 7, or a range that ends with it. The groups are the first day and the step.
+	untilSeven = regexp.MustCompile(`^(?:0?(\w+)-)?0?7(?:/(\d\d?))?$`)
+)
+
+// replaceWeekdaySeven rewrites a schedule for the parser, which knows Sunday only as 0.
+func replaceWeekdaySeven(schedule string) string {
+	fields := strings.Fields(schedule)
+	if len(fields) != 5 {
+		return schedule
+	}
+	names := strings.Fields("0 1 2 3 4 5 6 7 sun mon tue wed thu fri sat")
+	parts := strings.Split(fields[4], ",")
+	for i, part := range parts {
+		match := untilSeven.FindStringSubmatch(strings.ToLower(part))
+		if match == nil {
+			continue
+		}
+		first := slices.Index(names, cmp.Or(match[1], "7")) % 8
+		step, _ := strconv.Atoi(cmp.Or(match[2], "1"))
+		if first < 0 || step == 0 {
+			continue // the parser refuses it
+		}
+		parts[i] = names[first%7]
+		for day := first + step; day <= 7; day += step {
+			parts[i] += "," + names[day%7]
+		}
+	}
+	fields[4] = strings.Join(parts, ",")
+	return strings.Join(fields, " ")
+}
+
+// Parse uses the same library as Kubernetes.
+func Parse(expression string) (cron.Schedule, error) {
+	if strings.Contains(expression, "TZ") {
+		return nil, errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
+	}
+	schedule, err := cron.ParseStandard(replaceWeekdaySeven(expression))
+	if every, ok := schedule.(cron.ConstantDelaySchedule); ok && every.Delay < time.Minute {
+		return nil, errors.New("must not run more often than once a minute") // a Job is named after its minute
+	}
+	if f, ok := schedule.(*cron.SpecSchedule); ok && min(f.Minute, f.Hour, f.Dom, f.Month, f.Dow) == 0 {
+		return nil, errors.New("a field has no value")
+	}
+	return schedule, err
+}
+
+// Validate validates a schedule and its time zone. never is the consequence of a date that does not exist.
+func Validate(c *validation.List, expression, timeZone, never string) {
+	if schedule, err := Parse(expression); expression == "" {
+		c.Add("spec.schedule", validation.Required, nil, "")
+	} else if err != nil {
+		c.Add("spec.schedule", validation.Invalid, expression, err.Error())
+	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
+		c.Warn("spec.schedule", "this date does not exist, so "+never)
+	}
+	ValidateTimeZone(c, "spec.timeZone", timeZone)
+}
+
+// ValidateTimeZone reports whether a name is in the tz database. If not, it records an error.
+func ValidateTimeZone(c *validation.List, at, name string) (valid bool) {
+	if _, err := time.LoadLocation(name); err != nil || strings.EqualFold(name, "Local") {
+		c.Add(at, validation.Invalid, name, `must be a name from the tz database, such as "Europe/Berlin"`)
+		return false
+	}
+	return true
+}

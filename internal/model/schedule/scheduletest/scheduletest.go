@@ -1,0 +1,23 @@
+// Package scheduletest draws the times at which schedules are hard to get right.
+package scheduletest
+
+import (
+	"time"
+	_ "time/tzdata"
+
+	"pgregory.net/rapid"
+)
+
+// DrawClockChange returns the time of a change, in its zone. Some zones change at midnight, Lord Howe by 30 minutes, and Troll by two
+// hours. Apia skipped a whole day in 2011.
+func DrawClockChange(t *rapid.T) time.Time {
+	zone, err := time.LoadLocation(rapid.SampledFrom([]string{
+		"Europe/Berlin", "America/New_York", "America/Havana", "America/Santiago", "America/Sao_Paulo", "Asia/Beirut", "Africa/Casablanca",
+		"Australia/Lord_Howe", "Antarctica/Troll", "Pacific/Chatham", "Pacific/Apia", "America/St_Johns", "America/Nuuk",
+	}).Draw(t, "zone"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	change, _ := time.Date(2012, time.Month(rapid.IntRange(1, 200).Draw(t, "month")), 15, 0, 0, 0, 0, zone).ZoneBounds()
+	return change
+}

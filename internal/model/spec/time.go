@@ -1,0 +1,20 @@
+package spec
+
+import (
+	"slices"
+	"time"
+)
+
+// Day is the length of a UTC day.
+const Day = 24 * time.Hour
+
+// Overlap returns the time that two intervals have in common.
+func Overlap(start, end, otherStart, otherEnd time.Time) time.Duration {
+	return max(0, Earlier(end, otherEnd).Sub(Later(start, otherStart)))
+}
+
+// Earlier returns the earliest of one or more times.
+func Earlier(times ...time.Time) time.Time { return slices.MinFunc(times, time.Time.Compare) }
+
+// Later returns the latest of one or more times.
+func Later(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
