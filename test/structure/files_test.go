@@ -12,6 +12,19 @@ import (
 // grow with every feature.
 const maxCommandFiles = 20
 
+// maxInternalFolders keeps the list of the shared packages short enough to read. A new package belongs in a group, such as internal/sys.
+const maxInternalFolders = 20
+
+func TestInternalHasAtMost20Folders(t *testing.T) {
+	entries, err := os.ReadDir(path.Join(root, "internal"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(entries) > maxInternalFolders {
+		t.Errorf("internal has %d entries, at most %d: group packages with a common subject", len(entries), maxInternalFolders)
+	}
+}
+
 func TestNoPackageInCmdHasMoreThan20Files(t *testing.T) {
 	files := map[string]int{}
 	err := fs.WalkDir(os.DirFS(root), "cmd", func(name string, _ fs.DirEntry, err error) error {

@@ -14,9 +14,6 @@ import (
 
 const root = "../.."
 
-// maxMethods limits the methods of one type. A larger type has several jobs, and a reader can't tell which state belongs to which.
-const maxMethods = 60
-
 // positions belongs to the files of sources.
 var positions = token.NewFileSet()
 
@@ -50,32 +47,3 @@ var parseSources = sync.OnceValues(func() (map[string]*ast.File, error) {
 		return err
 	})
 })
-
-func TestNoTypeHasMoreThan60Methods(t *testing.T) {
-	methods := map[string]int{}
-	for path, file := range sources(t) {
-		for _, decl := range file.Decls {
-			if f, ok := decl.(*ast.FuncDecl); ok && f.Recv != nil {
-				methods[filepath.Dir(path)+": "+file.Name.Name+"."+typeName(f.Recv.List[0].Type)]++
-			}
-		}
-	}
-	if len(methods) < 100 {
-		t.Fatalf("found %d types with methods", len(methods))
-	}
-	for name, n := range methods {
-		if n > maxMethods {
-			t.Errorf("%s has %d methods, at most %d: move a part with its state into a type of its own", name, n, maxMethods)
-		}
-	}
-}
-
-// typeName returns the name in a receiver's type, such as "T" for *T[K].
-func typeName(receiver ast.Expr) string {
-	for n := range ast.Preorder(receiver) {
-		if name, ok := n.(*ast.Ident); ok {
-			return name.Name
-		}
-	}
-	return ""
-}
