@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -32,7 +33,7 @@ var mutants = slices.Concat(
 	partitionMutants,
 )
 
-// selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their short tests.
+// selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their tests.
 var selections = map[string]string{
 	"agent":                 "Counted",
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
@@ -76,32 +77,47 @@ func chapter(rule string) string {
 
 func TestEveryMutantIsDetected(t *testing.T) {
 	if os.Getenv("MUSTER_MUTANTS") == "" {
-		t.Skip("builds the tests of a faulty package for each fault: make mutants")
+		t.Skip("builds the tests of a faulty package for each fault: make soak SUITE=mutants")
 	}
 	// Tests that fail without a fault would seem to detect every fault.
-	baselines := map[string]func() (string, error){}
+	baselines := map[testRun]func() (string, error){}
 	for _, m := range mutants {
-		pkg := m.testedBy()
-		baselines[pkg] = sync.OnceValues(func() (string, error) { return runTests(t, pkg) })
+		for _, run := range m.testRuns() {
+			baselines[run] = sync.OnceValues(func() (string, error) { return run.start(t) })
+		}
 	}
 	for _, m := range mutants {
 		t.Run(m.rule, func(t *testing.T) {
 			t.Parallel()
-			pkg := m.testedBy()
-			if out, err := baselines[pkg](); err != nil {
-				t.Fatalf("the tests of %s fail without a fault: %v\n%s", pkg, err, out)
-			}
-			out, err := runTests(t, pkg, "-overlay", m.writeOverlay(t))
-			switch {
-			case err == nil:
-				t.Errorf("%s: no test detects %q in place of %q", m.file, m.replacement, m.original)
-			case strings.Contains(out, " failed]") || !strings.Contains(out, "FAIL"):
-				t.Errorf("%s: the fault does not compile: %v\n%s", m.file, err, out)
-			default:
+			overlay := m.writeOverlay(t)
+			for _, run := range m.testRuns() {
+				if out, err := baselines[run](); err != nil {
+					t.Fatalf("the tests of %s fail without a fault: %v\n%s", run.pkg, err, out)
+				}
+				out, err := run.start(t, "-overlay", overlay)
+				if err == nil {
+					continue
+				}
+				if strings.Contains(out, " failed]") || !strings.Contains(out, "FAIL") {
+					t.Fatalf("%s: the fault does not compile: %v\n%s", m.file, err, out)
+				}
 				t.Logf("%s: %s", m.file, firstFailure.FindString(out))
+				return
 			}
+			t.Errorf("%s: no test detects %q in place of %q", m.file, m.replacement, m.original)
 		})
 	}
+}
+
+// testRun selects the tests of one package.
+type testRun struct {
+	pkg   string
+	short bool
+}
+
+// testRuns returns the runs that may detect the fault. The short tests come first, because they detect most faults in less time.
+func (m *mutant) testRuns() []testRun {
+	return []testRun{{pkg: m.testedBy(), short: true}, {pkg: m.testedBy(), short: false}}
 }
 
 // testedBy returns the package whose tests must detect the fault.
@@ -120,10 +136,10 @@ func (m *mutant) testedBy() string {
 
 var firstFailure = regexp.MustCompile(`(?m)^(--- FAIL|panic|fatal error): .*`)
 
-// runTests runs the short tests of a package until one fails, and returns their output. The time is limited, because a fault may
-// make a test hang.
-func runTests(t *testing.T, pkg string, flags ...string) (string, error) {
-	args := []string{"test", "./" + pkg, "-short", "-failfast", "-vet=off", "-timeout", "3m", "-run", selections[pkg]}
+// start runs the tests until one fails, and returns their output. The time is limited, because a fault may make a test hang.
+func (r testRun) start(t *testing.T, flags ...string) (string, error) {
+	short := "-short=" + strconv.FormatBool(r.short)
+	args := []string{"test", "./" + r.pkg, short, "-failfast", "-vet=off", "-timeout", "3m", "-run", selections[r.pkg]}
 	cmd := exec.CommandContext(t.Context(), "go", append(args, flags...)...)
 	cmd.Dir = root
 	cmd.Env = append(os.Environ(), "RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=0s", "MUSTER_ALERT_HISTORIES=200",
