@@ -65,7 +65,7 @@ func TestANewSharedClaimDoesNotHideEarlierDataWithItsName(t *testing.T) {
 	}
 }
 
-// "make test-guest" runs this test on a kernel that certainly has quotas.
+// "make soak SUITE=guest-amd64" runs this test on a kernel that certainly has quotas.
 func TestAProjectQuotaEnforcesAClaimsSize(t *testing.T) {
 	if os.Geteuid() != 0 || testing.Short() {
 		t.Skip("needs root and a loop device")

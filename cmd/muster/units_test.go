@@ -53,7 +53,7 @@ func analyze(t *testing.T, args ...string) (string, error) {
 	program, err := exec.LookPath("systemd-analyze")
 	if err != nil {
 		if os.Getenv("CI") != "" {
-			t.Fatal(`systemd-analyze is missing: run "make tools-ci"`)
+			t.Fatal(`systemd-analyze is missing: run "make ci STAGE=tools"`)
 		}
 		t.Skip("systemd-analyze is not installed")
 	}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs "make demo", "make test" and "make test-cluster" in a fresh clone with empty caches, and prints how long each took.
+# Runs "make demo", "make test" and the cluster tests in a fresh clone with empty caches, and prints how long each took.
 # If it is run as root, it repeats them as a non-root user.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -25,13 +25,14 @@ run() {
 	git clone -q "file://$source" "$home/muster"
 	mkdir "$home/tmp" "$home/home"
 	case $name in user-*) chown -R "$user:$user" "$home" ;; esac
-	for target in demo test test-cluster; do
+	for target in demo test 'ci STAGE=cluster'; do
 		printf '\n== %s: make %s\n' "$name" "$target"
 		start=$(date +%s)
+		# shellcheck disable=SC2086 # a target may have a variable
 		(cd "$home/muster" && "$@" env -i PATH="$PATH" HOME="$home/home" TMPDIR="$home/tmp" GOPATH="$home/go" \
 			GOCACHE="$home/cache" GOMODCACHE="$home/go/pkg/mod" GOPROXY="$(go env GOPROXY)" GOTOOLCHAIN="$(go env GOTOOLCHAIN)" \
-			CI="${CI:-}" make --no-print-directory "$target")
-		times="$times$(printf '%-12s make %-12s %5d s' "$name" "$target" $(($(date +%s) - start)))
+			CI="${CI:-}" make --no-print-directory $target)
+		times="$times$(printf '%-12s make %-16s %5d s' "$name" "$target" $(($(date +%s) - start)))
 "
 	done
 	chmod -R u+w "$home"

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Installs the missing system dependencies of the tests: a C compiler for the race detector, musl as a second resolver, git for
-# make fresh, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
+# install.sh [PACKAGE...] installs the given Debian packages, if they are missing.
+# It also installs the missing system dependencies of CI: a C compiler for the race detector, musl as a second resolver, git for
+# fresh clones, setpriv to run as a non-root user, systemd-analyze to verify the units, BusyBox for test images,
 # mkfs.ext4 and fsfreeze for a small disk, nft and iptables for rules, redis for the shop example, Node and ws as servers for probes,
 # PostgreSQL for shared volumes,
 # Prometheus for the alert rules, blackbox_exporter to compare verdicts,
@@ -10,6 +11,9 @@
 # actionlint for the workflows, and Helm for the chart.
 set -eu
 packages=
+for package; do
+	[ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || packages="$packages $package"
+done
 need() { command -v "$1" >/dev/null 2>&1 || packages="$packages $2"; }
 need gcc "gcc libc6-dev"
 need musl-gcc musl-tools

@@ -1,5 +1,5 @@
 #!/bin/sh
-# kubelet.sh DIR puts the programs of a Kubernetes cluster into DIR/bin, for "make compare" and "make test-kubernetes". It installs
+# kubelet.sh DIR puts the programs of a Kubernetes cluster into DIR/bin, for the soak suites "kubelet" and "kubernetes". It installs
 # nothing, so no server starts. It needs Debian 12 and micromamba.
 set -eu
 kubernetes=1.34.3

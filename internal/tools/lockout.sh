@@ -1,5 +1,5 @@
 #!/bin/sh
-# Unpacks the servers of "make soak-lockout" into a directory. It installs nothing on the machine.
+# Unpacks the servers of "make soak SUITE=lockout" into a directory. It installs nothing on the machine.
 set -eu
 mkdir -p "$1"
 cd "$1"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# references.sh DIR puts curl, dig and blackbox_exporter into DIR/bin, for "make compare-checks". It installs nothing else.
+# references.sh DIR puts curl, dig and blackbox_exporter into DIR/bin, for "make soak SUITE=verdicts". It installs nothing else.
 # It needs Debian 12 and micromamba.
 set -eu
 mkdir -p "$1/bin"

@@ -37,7 +37,7 @@ func browser(t *testing.T) string {
 	program, err := exec.LookPath("chromium")
 	if err != nil {
 		if os.Getenv("CI") == "true" {
-			t.Fatal(`chromium is missing: run "make tools-ci"`)
+			t.Fatal(`chromium is missing: run "make ci STAGE=tools"`)
 		}
 		t.Skip("no chromium here")
 	}

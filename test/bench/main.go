@@ -1,5 +1,5 @@
 // Command bench has the benchmarks for muster's developers. They need a clone, so they are not part of "muster loadtest".
-// "make bench-failover" and "make bench-peers" build and run it. Hidden subcommands are the child processes of the benchmarks.
+// "make bench NAME=failover" and "make bench NAME=peers" build and run it. Hidden subcommands are the child processes of the benchmarks.
 package main
 
 import (

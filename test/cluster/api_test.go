@@ -17,12 +17,12 @@ func TestAPIExamplesPrintWhatThePageShows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(source, "go.mod")); err != nil {
-		t.Skip("the examples need the source, but make test-user copies only the documents")
+		t.Skip("the examples need the source, but make soak SUITE=user copies only the documents")
 	}
 	s := newShell(t, "8080")
 	s.run("ln -s /usr/bin/python3 bin/python3") // Debian's Python, even if another one is first in PATH
 	if !s.installed("command -v grpcurl && command -v protoc && command -v grpc_python_plugin && python3 -c 'import grpc, google.protobuf'") {
-		t.Skip("grpcurl, protoc or Python's gRPC is not installed: run make tools-ci")
+		t.Skip("grpcurl, protoc or Python's gRPC is not installed: run make ci STAGE=tools")
 	}
 	for _, name := range []string{"GOCACHE", "GOMODCACHE", "GOFLAGS", "CGO_ENABLED"} {
 		value, err := exec.CommandContext(t.Context(), "go", "env", name).Output()

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// axeScript is where "make tools-ci" installs axe-core, which checks the accessibility of a page.
+// axeScript is where "make ci STAGE=tools" installs axe-core, which checks the accessibility of a page.
 const axeScript = "/usr/local/lib/axe-core/node_modules/axe-core/axe.min.js"
 
 // pagePatience limits how long a test waits for a page to show something.

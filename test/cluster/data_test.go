@@ -168,7 +168,7 @@ func TestOnHostsVolumesAndLastLogSurviveRestartsInPlace(t *testing.T) {
 func TestPostgreSQLOnAnEmptyDirKeepsItsRows(t *testing.T) {
 	images := os.Getenv("MUSTER_IMAGES")
 	if images == "" {
-		t.Skip("needs images of real servers: make soak-images runs it")
+		t.Skip("needs images of real servers: make soak SUITE=images runs it")
 	}
 	db := realServer{name: "db", image: "postgres", port: 5432, volume: "emptyDir: {}", dataPath: "/var/lib/postgresql/data"}
 	c := Start(t, 0, OnHosts(t, 1), WithLease(10*time.Second, 10*time.Second))

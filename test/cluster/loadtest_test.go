@@ -22,7 +22,7 @@ func benchBinary(t *testing.T) string { return filepath.Join(filepath.Dir(Binary
 func benchFailover(t *testing.T, flags ...string) (cmd *exec.Cmd, dir string) {
 	t.Helper()
 	if _, err := os.Stat(benchBinary(t)); err != nil {
-		t.Fatalf(`%v: run "make build-bench"`, err)
+		t.Fatalf(`%v: run "go build -o bin/bench ./test/bench"`, err)
 	}
 	dir, err := os.MkdirTemp("/var/tmp", "muster-test-") // not in /tmp, because pods can't see the host's /tmp
 	if err != nil {

@@ -233,7 +233,7 @@ func (s *shell) check(e example) {
 func (s *shell) installed(test string) bool {
 	out, err := s.command(s.t.Context(), test).CombinedOutput()
 	if err != nil && os.Getenv("CI") != "" {
-		s.t.Fatalf("%s: %v: run make tools-ci\n%s", test, err, out)
+		s.t.Fatalf("%s: %v: run make ci STAGE=tools\n%s", test, err, out)
 	}
 	return err == nil
 }

@@ -162,7 +162,7 @@ func (c *Cluster) serveImages(address, dir string, servers []realServer) {
 func TestRealServersRunOnDefaultNodes(t *testing.T) {
 	images := os.Getenv("MUSTER_IMAGES")
 	if images == "" {
-		t.Skip("needs images of real servers: make soak-images runs it")
+		t.Skip("needs images of real servers: make soak SUITE=images runs it")
 	}
 	shared := t.TempDir() // all hosts have the same file system, so a hostPath acts as shared storage
 	servers := realServers(filepath.Join(shared, "postgres"))

@@ -126,10 +126,10 @@ exec postgres -h '*' -k /tmp -c shared_buffers=8MB -c dynamic_shared_memory_type
 }
 
 // The NFS client of Linux 6.1 sends the writes of a killed process when it reaches the server again, even with the mount option "sync"
-// and after its NFS lease has expired. They then overwrite newer data. "make test-guest" runs this test.
+// and after its NFS lease has expired. They then overwrite newer data. "make soak SUITE=guest-amd64" runs this test.
 func TestOnNFSTheLateWritesOfACutOffNodeDoNotReachItsSuccessor(t *testing.T) {
 	if os.Getenv("MUSTER_NFS") == "" {
-		t.Skip("changes the machine's NFS server: make test-guest runs it")
+		t.Skip("changes the machine's NFS server: make soak SUITE=guest-amd64 runs it")
 	}
 	export := t.TempDir()
 	mount := t.TempDir()

@@ -175,7 +175,7 @@ func TestOnHostsALocalClaimKeepsItsDataAfterARestoreFromAnOlderSnapshotAndWithAN
 func TestPostgreSQLAsAStatefulSetKeepsItsRows(t *testing.T) {
 	images := os.Getenv("MUSTER_IMAGES")
 	if images == "" {
-		t.Skip("needs images of real servers: make soak-images runs it")
+		t.Skip("needs images of real servers: make soak SUITE=images runs it")
 	}
 	c := Start(t, 0, OnHosts(t, 1), WithLease(10*time.Second, 10*time.Second))
 	registry := c.host("coordinator") + ":5000"

@@ -34,7 +34,7 @@ func readKinds(t *testing.T) (kinds []kind) {
 func TestPodsBehaveAsUnderTheKubelet(t *testing.T) {
 	tools := os.Getenv("MUSTER_KUBELET")
 	if tools == "" {
-		t.Skip("run this through make compare or make compare-recorded")
+		t.Skip("run this through make soak SUITE=kubelet or make ci STAGE=kubelet")
 	}
 	if err := simhost.CheckSupport(); err != nil && tools == "recorded" && os.Geteuid() != 0 {
 		t.Skip(err)

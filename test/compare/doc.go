@@ -7,7 +7,7 @@
 //   - report_test.go turns statuses and logs into reports, and reads and writes the kubelet's reports in testdata/kubelet.txt.
 //   - differences.yaml lists the differences that remain. compare_test.go fails for any other.
 //
-// "make compare" and "make compare-recorded" run the comparison. They pass these variables:
+// "make soak SUITE=kubelet" and "make ci STAGE=kubelet" run the comparison. They pass these variables:
 //
 //	MUSTER_BIN      the muster binary
 //	MUSTER_KUBELET  the directory that internal/tools/kubelet.sh has filled, or "recorded"

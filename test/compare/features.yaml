@@ -8,7 +8,7 @@
 #   until           for a pod that never finishes: a pattern for a line of its last status
 #
 # A pod must give the same report on a fast and on a slow machine. So wait for a mark, and never for a time.
-# After a change, run "UPDATE_GOLDEN=1 MUSTER_PODS=PATTERN make compare".
+# After a change, run "UPDATE_GOLDEN=1 MUSTER_PODS=PATTERN make soak SUITE=kubelet".
 
 # Patterns for the accepted fields that no pod uses, and the reasons.
 excluded:

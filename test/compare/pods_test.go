@@ -232,6 +232,6 @@ func TestEveryAcceptedFieldIsInAPodOrExcluded(t *testing.T) {
 		}
 	}
 	for _, path := range missing {
-		t.Errorf("muster accepts %s: use it in features.yaml and run UPDATE_GOLDEN=1 make compare, or exclude it there", path)
+		t.Errorf("muster accepts %s: use it in features.yaml and run UPDATE_GOLDEN=1 make soak SUITE=kubelet, or exclude it there", path)
 	}
 }

@@ -196,7 +196,7 @@ func changes(from, to report) (lines []string) {
 	return lines
 }
 
-const recordingHeader = `# The reports of a real kubelet. Generated: UPDATE_GOLDEN=1 make compare
+const recordingHeader = `# The reports of a real kubelet. Generated: UPDATE_GOLDEN=1 make soak SUITE=kubelet
 # "= REPORT BASE" begins a report as a copy of an earlier one. "+" sets a key, and "-" removes one.
 `
 
@@ -257,7 +257,7 @@ func TestRecordingIsOfTheCurrentPods(t *testing.T) {
 	recorded := decode(readFile(t, recording))
 	for _, p := range generate(t) {
 		if recorded[p.name+"/status"][checksumKey] != p.checksum() {
-			t.Errorf("%s is new or has changed: run UPDATE_GOLDEN=1 make compare", p.name)
+			t.Errorf("%s is new or has changed: run UPDATE_GOLDEN=1 make soak SUITE=kubelet", p.name)
 		}
 	}
 }

@@ -1,4 +1,5 @@
-// Package guest tests muster on Debian 12's own kernel, with systemd, cgroup v2, Docker and firewalls. "make test-guest" runs it.
+// Package guest tests muster on Debian 12's own kernel, with systemd, cgroup v2, Docker and firewalls.
+// The soak suites guest-amd64 and guest-arm64 run it.
 //
 // Each architecture boots once under qemu, and is set up with the commands of docs/operations.md. The checks then run one after the
 // other. Each check restores the machine when it ends, so it also runs alone. The guest's disk never changes.
@@ -53,7 +54,7 @@ func TestMain(m *testing.M) {
 func TestGuest(t *testing.T) {
 	dirs := strings.Fields(os.Getenv("MUSTER_GUESTS"))
 	if len(dirs) == 0 {
-		t.Skip("needs virtual machines: make test-guest runs it")
+		t.Skip("needs virtual machines: make soak SUITE=guest-amd64 runs it")
 	}
 	need(t, "ssh", "openssh-client")
 	need(t, "ip", "iproute2")

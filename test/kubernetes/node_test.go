@@ -38,7 +38,7 @@ func must(t *testing.T, err error) {
 
 func startNode(t *testing.T) *node {
 	if os.Getenv("MUSTER_KUBELET") == "" {
-		t.Skip("needs Kubernetes and a release: make test-kubernetes runs it")
+		t.Skip("needs Kubernetes and a release: make soak SUITE=kubernetes runs it")
 	}
 	dir, err := os.MkdirTemp("/var/tmp", "muster-kubernetes-") // /tmp may be in memory
 	must(t, err)

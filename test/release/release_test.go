@@ -1,4 +1,4 @@
-// Package release tests the files of "make release" as their users get them. "make test-package" runs it.
+// Package release tests the files of "make release" as their users get them. "make soak SUITE=packages" runs it.
 //
 // MUSTER_DIST-old and MUSTER_DIST-new are the directories of two releases. MUSTER_NSPAWN has the result of
 // internal/tools/guest/nspawn.sh. Each machine is a copy of that under systemd-nspawn.
@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 func dist(t *testing.T, release, pattern string) string {
 	t.Helper()
 	if os.Getenv("MUSTER_NSPAWN") == "" {
-		t.Skip("needs a release: make test-package runs it")
+		t.Skip("needs a release: make soak SUITE=packages runs it")
 	}
 	files, err := filepath.Glob(os.Getenv("MUSTER_DIST") + "-" + release + "/" + pattern)
 	if err != nil || len(files) != 1 {

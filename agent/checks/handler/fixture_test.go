@@ -114,7 +114,7 @@ func program(t *testing.T, name string) string {
 			return found
 		}
 	}
-	unavailable(t, name+" is missing: run make tools-ci")
+	unavailable(t, name+" is missing: run make ci STAGE=tools")
 	return ""
 }
 

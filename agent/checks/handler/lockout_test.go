@@ -23,7 +23,7 @@ const lockoutHost = "192.0.2.1"
 func inLockoutNamespace(t *testing.T) (string, bool) {
 	root := os.Getenv("MUSTER_LOCKOUT")
 	if root == "" {
-		t.Skip("run make soak-lockout")
+		t.Skip("run make soak SUITE=lockout")
 	}
 	if !inNamespace(t) {
 		return "", false

@@ -205,7 +205,7 @@ func TestWebSocketWorksWithRealServerBehindNginx(t *testing.T) {
 	}
 	const library = "/usr/share/nodejs/ws"
 	if _, err := os.Stat(library); err != nil {
-		unavailable(t, "node-ws is missing: run make tools-ci")
+		unavailable(t, "node-ws is missing: run make ci STAGE=tools")
 	}
 	closeCodes := filepath.Join(t.TempDir(), "codes")
 	server := exec.Command(program(t, "node"), "-e", `

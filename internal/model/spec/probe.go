@@ -157,7 +157,7 @@ func (p PortRef) Resolve(ports []Port) (int, error) {
 }
 
 // Lockout describes how the usual server of a port reacts to connections without a login, one in each period. Both results are
-// empty if they do no harm. "make soak-lockout" tests the remedies.
+// empty if they do no harm. "make soak SUITE=lockout" tests the remedies.
 func Lockout(port int, period time.Duration) (harm, remedy string) {
 	switch {
 	case port == 3306:

@@ -1,10 +1,11 @@
-// Package flaky tests the scripts of "make test" and "make test-flaky".
+// Package flaky tests the scripts behind "make test", "make ci" and "make soak".
 package flaky
 
 import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -97,5 +98,44 @@ func TestRepeatCountsFailuresAndEndsItsBusyLoops(t *testing.T) {
 				t.Errorf("status %d, output:\n%s\nwant status %d and %q", status, out, tc.status, tc.counts)
 			}
 		})
+	}
+}
+
+func TestEachGoesOnAfterAFailureAndEndsWithATable(t *testing.T) {
+	dir := t.TempDir()
+	program := filepath.Join(dir, "suite")
+	if err := os.WriteFile(program, []byte("#!/bin/sh\necho output of $1\n[ $1 != bad ]\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	out, status := run(t, "../each.sh", dir, program, "bad", "good")
+	table := regexp.MustCompile(`(?s)output of bad.*\nbad +FAILED +\d+\ngood +passed +\d+\n$`)
+	if status != 1 || !table.MatchString(out) {
+		t.Errorf("status %d, output:\n%s", status, out)
+	}
+	if out, status := run(t, "../each.sh", dir, program, "good"); status != 0 {
+		t.Errorf("without a failure: status %d, output:\n%s", status, out)
+	}
+}
+
+func TestAnUnknownNameListsTheKnownOnes(t *testing.T) {
+	for script, known := range map[string]string{"../ci.sh": "race-untimed", "../soak.sh": "guest-arm64", "../bench.sh": "failover"} {
+		out, status := run(t, script, "nonsense")
+		if status != 2 || !strings.Contains(out, "=nonsense is unknown") || !strings.Contains(out, "\n"+known+" ") {
+			t.Errorf("%s: status %d, output:\n%s", script, status, out)
+		}
+	}
+}
+
+func TestTheDocsListEverySuite(t *testing.T) {
+	page, err := os.ReadFile("../../../docs/testing.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	out, _ := run(t, "../soak.sh", "list")
+	for line := range strings.Lines(out) {
+		suite, _, _ := strings.Cut(line, " ")
+		if !regexp.MustCompile("(?m)^\\| [^|]*`" + suite + "`").Match(page) {
+			t.Errorf("the table in docs/testing.md lacks the suite %s", suite)
+		}
 	}
 }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# build.sh DIR ARCH builds a Debian 12 machine for "make test-guest". ARCH is amd64 or arm64. It needs root and a Debian mirror.
+# build.sh DIR ARCH builds a Debian 12 machine for "make soak SUITE=guest-amd64". ARCH is amd64 or arm64. It needs root and a Debian mirror.
 # It writes vmlinuz, initrd, disk.img and an ssh key to DIR, unless this version of the script has done so before. Remove DIR to get
 # newer packages.
 #

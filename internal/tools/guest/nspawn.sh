@@ -1,5 +1,5 @@
 #!/bin/sh
-# nspawn.sh DIR builds DIR/root, a small Debian 12 with systemd, for "make test-package". It needs root and a Debian mirror.
+# nspawn.sh DIR builds DIR/root, a small Debian 12 with systemd, for "make soak SUITE=packages". It needs root and a Debian mirror.
 set -eu
 umask 022
 dir=${1:?usage: nspawn.sh DIR}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# build.sh DIR builds images of real servers from Debian's packages, for "make soak-images" and "make bench-images".
+# build.sh DIR builds images of real servers from Debian's packages, for "make soak SUITE=images" and "make bench NAME=images".
 # It needs root, mmdebstrap and a Debian mirror. It writes DIR/NAME.tar in the format of "docker save", tagged registry.example.com/NAME:1.
 #
 # A server's image has three layers: Debian, the server's packages, and the directory NAME next to this script as /app.

@@ -1,4 +1,4 @@
-// Package failover implements "make bench-failover". It injects faults into a real local cluster, and measures how quickly
+// Package failover implements "make bench NAME=failover". It injects faults into a real local cluster, and measures how quickly
 // pods move. A child process runs the cluster (RunCluster), and each pod writes a journal that shows when it ran (RunWriter).
 package failover
 

@@ -144,7 +144,7 @@ func (c *config) check() error {
 		}
 	}
 	if _, err := os.Stat(c.Muster); err != nil {
-		return fmt.Errorf("%w: \"make bench-peers\" builds it", err)
+		return fmt.Errorf("%w: \"make bench NAME=peers\" builds it", err)
 	}
 	return nil
 }

@@ -80,9 +80,9 @@ func aResult() *result {
 
 func TestTableListsMeasuredAndSkippedProbers(t *testing.T) {
 	r := aResult()
-	text := r.markdown("make bench-peers")
+	text := r.markdown("make bench NAME=peers")
 	for _, want := range []string{
-		"`make bench-peers`: medians of 2 rounds, with minimum and maximum, windows of 10s.",
+		"`make bench NAME=peers`: medians of 2 rounds, with minimum and maximum, windows of 10s.",
 		"A processor, 2 processors, Linux 6.1, go1.26.",
 		"kubelet: v1.37.2.\nblackbox_exporter: not measured (no such program).",
 		"| HTTP, 10,000 at 10s | muster | 80 | 1 | 1,000 | 8 | 40 | 1 |",
@@ -113,7 +113,7 @@ func TestTableWarnsAboutBusyMachine(t *testing.T) {
 }
 
 func TestInsertReplacesOnlyTextBetweenMarkers(t *testing.T) {
-	const makeTarget = "bench-peers"
+	const makeTarget = "bench NAME=peers"
 	beginMarker, endMarker := markers(makeTarget)
 	place := beginMarker + "\nold\n" + endMarker + "\n"
 	got, err := insert([]byte("before\n"+place+"after\n"), makeTarget, "\nnew\n")
@@ -235,7 +235,7 @@ func TestHTTPSChecksPassOnlyWithTheRootOfTheirTarget(t *testing.T) {
 	p := testComparison(t)
 	var err error
 	if p.contenders[1].program, err = exec.LookPath("prometheus-blackbox-exporter"); err != nil && os.Getenv("CI") == "true" {
-		t.Fatal(`blackbox_exporter is missing: run "make tools-ci"`)
+		t.Fatal(`blackbox_exporter is missing: run "make ci STAGE=tools"`)
 	} else if err != nil {
 		t.Skip(err)
 	}

@@ -1,5 +1,5 @@
-// Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with "make
-// bench-peers" or "make bench-checks", which build the required programs.
+// Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with
+// "make bench NAME=peers" or "make bench NAME=checks", which build the required programs.
 package peers
 
 import (
@@ -140,9 +140,9 @@ func withTable(path, makeTarget, table string) ([]byte, error) {
 
 func makeTargetOf(args []string) string {
 	if slices.Contains(args, "--checks") {
-		return "bench-checks"
+		return "bench NAME=checks"
 	}
-	return "bench-peers"
+	return "bench NAME=peers"
 }
 
 // command returns the make command that repeats a run with these arguments.
@@ -163,5 +163,5 @@ func command(args []string) string {
 	if len(flags) == 0 {
 		return "make " + makeTargetOf(args)
 	}
-	return fmt.Sprintf("make %s PEERS='%s'", makeTargetOf(args), strings.Join(flags, " "))
+	return fmt.Sprintf("make %s ARGS='%s'", makeTargetOf(args), strings.Join(flags, " "))
 }

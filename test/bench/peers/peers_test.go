@@ -47,11 +47,11 @@ func TestMain(m *testing.M) {
 
 func TestCommandOmitsLocalPaths(t *testing.T) {
 	for want, args := range map[string]string{
-		"make bench-peers": "--write docs/performance.md",
-		"make bench-peers PEERS='--loads http:10:1s --rounds 2'": "--write=x --loads http:10:1s --blackbox /opt/b --rounds 2 " +
+		"make bench NAME=peers": "--write docs/performance.md",
+		"make bench NAME=peers ARGS='--loads http:10:1s --rounds 2'": "--write=x --loads http:10:1s --blackbox /opt/b --rounds 2 " +
 			"--muster m --kubelet=k",
-		"make bench-peers PEERS='--quick'": "--write x --quick",
-		"make bench-checks":                "--checks --blackbox-current b --write x",
+		"make bench NAME=peers ARGS='--quick'": "--write x --quick",
+		"make bench NAME=checks":                "--checks --blackbox-current b --write x",
 	} {
 		if got := command(strings.Fields(args)); got != want {
 			t.Errorf("%s: %s, want %s", args, got, want)

@@ -23,7 +23,7 @@ type verdicts struct{ muster, client, exporter string }
 
 func TestProbersGiveTheRecordedVerdicts(t *testing.T) {
 	if os.Getenv(inNamespace) == "" {
-		t.Skip("run this as root, through make compare-checks or make compare-checks-recorded")
+		t.Skip("run this as root, through make soak SUITE=verdicts or make ci STAGE=verdicts")
 	}
 	w := newWorld(t)
 	recorded := readRecording()
@@ -45,7 +45,7 @@ func TestProbersGiveTheRecordedVerdicts(t *testing.T) {
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		w.must(writeRecording(current))
 	} else if !maps.Equal(current, recorded) {
-		t.Errorf("the cases or their verdicts differ from %s. If they are right, run UPDATE_GOLDEN=1 make compare-checks", recording)
+		t.Errorf("the cases or their verdicts differ from %s. If they are right, run UPDATE_GOLDEN=1 make soak SUITE=verdicts", recording)
 	}
 }
 

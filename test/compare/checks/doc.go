@@ -5,7 +5,7 @@
 //   - world_test.go has the private network, and probers_test.go runs the programs in it.
 //   - compare_test.go compares the verdicts with each other, with the documentation and with testdata/verdicts.txt.
 //
-// "make compare-checks" and "make compare-checks-recorded" run the comparison. They pass these variables:
+// "make soak SUITE=verdicts" and "make ci STAGE=verdicts" run the comparison. They pass these variables:
 //
 //	MUSTER_BIN         the muster binary
 //	MUSTER_REFERENCES  the directory that internal/tools/references.sh has filled, or "recorded"

@@ -30,7 +30,7 @@ func startMuster(ctx context.Context, j job, daemonCgroup string) (driver, error
 		return nil, err
 	}
 	if note != "" {
-		return nil, errors.New("the supervisor is not embedded: use make bench-images")
+		return nil, errors.New("the supervisor is not embedded: use make bench NAME=images")
 	}
 	groups, err := cgroup.New(cgroup.Config{DataDir: j.Dir, Parent: j.Cgroup})
 	if err != nil {

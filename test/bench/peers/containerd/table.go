@@ -86,7 +86,7 @@ func describeSetup(ctx context.Context, rounds int, dir string) (string, error) 
 }
 
 func replaceTable(path, text string) error {
-	const begin, end = "<!-- begin: written by make bench-images -->\n", "<!-- end: written by make bench-images -->\n"
+	const begin, end = "<!-- begin: written by make bench NAME=images -->\n", "<!-- end: written by make bench NAME=images -->\n"
 	document, err := os.ReadFile(path)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-// Command kubelet runs the kubelet's real probe manager, status manager and metrics on fake pods, for "make bench-peers". It is a
+// Command kubelet runs the kubelet's real probe manager, status manager and metrics on fake pods, for "make bench NAME=peers". It is a
 // separate module, so that muster does not depend on k8s.io/kubernetes.
 //
 // It reads a job from stdin as one line of JSON, and prints the number of pods when probing has started. It responds to each

@@ -47,7 +47,7 @@ func cpu() (sum time.Duration) {
 func TestWriteServices(t *testing.T) {
 	n, err := strconv.Atoi(os.Getenv("MUSTER_PEER_SERVICES"))
 	if err != nil {
-		t.Skip("run by make bench-services")
+		t.Skip("run by make bench NAME=services")
 	}
 	cfg := &config.KubeProxyConfiguration{SyncPeriod: meta.Duration{Duration: time.Hour}}
 	cfg.NFTables.MasqueradeBit = new(int32(14))

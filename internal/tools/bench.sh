@@ -1,0 +1,53 @@
+#!/bin/sh
+# bench.sh NAME [ARGUMENT...] is "make bench". It runs one benchmark, and passes the arguments on to it.
+# shellcheck disable=SC2046 # lists of packages
+set -eu
+cd "$(dirname "$0")/../.."
+. internal/tools/common.sh
+
+step_go() { # the benchmarks of the packages (the default)
+	go test -run '^$' -bench . "$@" $(packages)
+}
+
+step_failover() { # how fast pods leave lost nodes (cutting a node off needs root)
+	build_bench
+	bin/bench failover "$@"
+}
+
+step_peers() { # the probes of pods against the kubelet and blackbox_exporter; updates docs/performance.md (30 min; --quick only prints)
+	build_bench
+	go -C test/bench/peers/kubelet vet ./...
+	go -C test/bench/peers/kubelet test ./...
+	go -C test/bench/peers/kubelet build -o "$PWD/bin/kubelet-prober" .
+	bin/bench peers --write docs/performance.md "$@"
+}
+
+step_checks() { # an agent's checks against blackbox_exporter; updates docs/performance.md (9 min; --quick only prints)
+	build_bench
+	exporter=$(grep -o 'github.com/prometheus/blackbox_exporter@.*' internal/tools/references.sh)
+	if ! GOBIN=$cache/references/bin go install "$exporter"; then
+		echo "the benchmark runs without $exporter" >&2
+	fi
+	bin/bench peers --checks --blackbox-current "$cache/references/bin/blackbox_exporter" --write docs/performance.md "$@"
+}
+
+step_images() { # as root: images and containers against containerd; without arguments, it updates docs/performance.md
+	need_root
+	prepare_images
+	make build
+	go -C test/bench/peers/containerd build -tags supervisor_embedded -o "$PWD/bin/bench-images" .
+	if [ $# = 0 ]; then
+		set -- --write docs/performance.md
+	fi
+	bin/bench-images --images "$cache/images" "$@"
+}
+
+step_services() { # as root: 5,000 Services against kube-proxy
+	need_root
+	make build
+	go -C test/bench/peers/kubelet test -c -o "$PWD/bin/kube-proxy.test" ./kubeproxy
+	MUSTER_KUBE_PROXY=$PWD/bin/kube-proxy.test go test -run '^$' -bench . -benchtime 3s "$@" ./agent/network/proxy
+	MUSTER_ROUNDS=20 test_cluster -count=1 -v -run OneOf20000
+}
+
+run_step NAME "$@"

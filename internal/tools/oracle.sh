@@ -1,0 +1,6 @@
+#!/bin/sh
+# oracle.sh PODS SEED compares the defaults and errors of generated pods and workloads with those of Kubernetes. Seed 0 is a random one.
+set -eu
+cd "$(dirname "$0")/../../test/oracle"
+go vet ./...
+go test -count=1 -v -timeout 1h -rapid.checks="$1" -rapid.seed="$2" ./...

@@ -1,0 +1,192 @@
+#!/bin/sh
+# soak.sh [SUITE] is "make soak". It runs one suite, or all of them. Then it goes on after a failure, and ends with a table.
+# A suite installs what it needs, and takes at most an hour on two idle cores. docs/testing.md records when each one last passed.
+# shellcheck disable=SC2046,SC2086 # lists of packages and files
+set -eu
+cd "$(dirname "$0")/../.."
+. internal/tools/common.sh
+
+# The stores and agents of this commit, and of all later ones, must work with the current build.
+oldest_supported=9872dbbf
+
+# The cluster tests are divided by the names of their files in test/cluster. The suite "cluster" has all other files.
+failover_files='failover|hosts|outage|agentpause|address|namereuse'
+partition_files='partition|blockedports|firewall|coordinatornames'
+takeover_files='takeover'
+coordinators_files='followers|grow|noleader|etcd|snapshot|fullstore'
+upgrade_files='upgrade|oldest'
+checks_files='check[a-z]*|outposts|routers|push|notices|receivers|discover[a-z]*'
+load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks'
+divided_files="$failover_files|$partition_files|$takeover_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
+
+# cluster_tests_in FILES prints a pattern that matches the tests of the files, and no others.
+cluster_tests_in() {
+	files=$(find test/cluster -name '*_test.go' | grep -E "/($1)_test.go\$")
+	printf '^(%s)$' "$(sed -n 's/^func \(Test[A-Za-z0-9_]*\)(t .*/\1/p' $files | paste -s -d '|')"
+}
+
+# soak_cluster ARGUMENT... runs cluster tests with their full sizes, their tight bounds and 20 rounds of each failure.
+soak_cluster() {
+	need_root
+	internal/tools/install.sh
+	build_bench
+	MUSTER_ROUNDS=20 test_cluster -count=1 -v -timeout 1h "$@"
+}
+
+# use_oldest_build builds the oldest supported commit from the Git history, for the tests that mix it with the current build.
+use_oldest_build() {
+	source=$cache/$oldest_supported
+	if [ ! -e "$source/bin/muster" ]; then
+		git cat-file -e "$oldest_supported^{commit}" || fail "this clone lacks the commit $oldest_supported: run git fetch --unshallow"
+		mkdir -p "$source"
+		git archive "$oldest_supported" | tar -x -C "$source"
+		make -C "$source" build COMMIT="$oldest_supported"
+	fi
+	export MUSTER_BASELINE_BIN="$source/bin/muster"
+}
+
+step_models() { # seeded histories: 3,000,000 of the fence, 5,000 of alerts, 2,000 of nodes, and a month of lossy targets
+	internal/tools/models.sh 3000000 5000 2000 20000
+	MUSTER_LOSSY_DAYS=30 go_test -count=1 -timeout 1h -run SteadyShare ./agent/checks
+}
+
+step_mutants() { # inject bugs, and expect the tests to catch each (MUTANTS=alerts selects an area)
+	MUSTER_MUTANTS=1 go_test -count=1 -v -timeout 1h -run "/(${MUTANTS:-})" ./test/mutants
+}
+
+step_fuzz() { # 120,000 inputs for each fuzz test, and 100,000 random pods for the comparison with Kubernetes' validation
+	internal/tools/fuzz.sh 120000
+	internal/tools/oracle.sh 100000 0
+}
+
+step_race() { # as root: all package tests under the race detector, also the slow ones
+	need_root
+	internal/tools/install.sh
+	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go_test -race -count=1 -timeout 1h $(packages | grep -v /muster/test/)
+}
+
+step_flaky() { # "make test" four times on the idle machine, and four times on a busy one (ROUNDS=20 and PACKAGES=./agent/... select)
+	internal/tools/flaky/repeat.sh "${ROUNDS:-4}" "$cache/flaky" make test GOFLAGS="-count=1 $GOFLAGS"
+}
+
+step_failover() { # as root: 20 rounds of each way to lose a node, with the times that the README gives
+	soak_cluster -run "$(cluster_tests_in "$failover_files")"
+	MUSTER_ROUNDS=20 go_test -count=1 -v -run NoOrphan ./agent/container/process
+}
+
+step_partition() { # as root: all cuts between nodes and all blocked ports, also with agents of the oldest supported build
+	use_oldest_build
+	soak_cluster -run "$(cluster_tests_in "$partition_files")"
+}
+
+step_takeover() { # as root: each fault of three coordinators, three times
+	soak_cluster -run "$(cluster_tests_in "$takeover_files")"
+}
+
+step_coordinators() { # as root: growth, restores and the loss of the leader (MUSTER_FULL_STORE=1 adds full stores; 20 GiB of memory)
+	use_oldest_build
+	soak_cluster -run "$(cluster_tests_in "$coordinators_files")"
+}
+
+step_upgrade() { # as root: the store and the agents of the oldest supported build, power cuts, and half an hour of busy cores
+	use_oldest_build
+	soak_cluster -run "$(cluster_tests_in "$upgrade_files")"
+}
+
+step_checks() { # as root: the cluster tests of checks and alerts, with their full sizes and default periods
+	soak_cluster -run "$(cluster_tests_in "$checks_files")"
+}
+
+step_load() { # as root: large fleets, many targets, costs and leaks
+	soak_cluster -run "$(cluster_tests_in "$load_files")"
+}
+
+step_cluster() { # as root: the long versions of all other cluster tests
+	soak_cluster -skip "$(cluster_tests_in "$divided_files")"
+}
+
+step_user() { # as root: the cluster tests as a non-root user
+	need_root
+	internal/tools/install.sh
+	build_bench
+	internal/tools/as-user.sh "$PWD/bin/muster" .
+}
+
+step_fresh() { # "make demo", "make test" and the cluster tests in a fresh clone with empty caches
+	internal/tools/fresh.sh
+}
+
+step_kubelet() { # as root: run generated pods under a real kubelet and under muster, and compare them
+	need_root
+	internal/tools/install.sh
+	prepare internal/tools/kubelet.sh "$cache/kubelet"
+	make build
+	MUSTER_KUBELET=$cache/kubelet/bin MUSTER_BIN=$PWD/bin/muster go_test -count=1 -v -timeout 1h ./test/compare
+}
+
+step_verdicts() { # as root: probe generated servers with muster, curl, dig and blackbox_exporter, and compare the verdicts
+	need_root
+	internal/tools/install.sh
+	prepare internal/tools/references.sh "$cache/references"
+	make build
+	MUSTER_REFERENCES=$cache/references/bin MUSTER_BIN=$PWD/bin/muster go_test -count=1 -v ./test/compare/checks
+}
+
+step_images() { # as root: run nginx, redis, PostgreSQL, Java and Python from images
+	need_root
+	prepare_images
+	make build
+	MUSTER_IMAGES=$cache/images test_cluster -count=1 -v -timeout 1h -run 'RealServers|PostgreSQL'
+}
+
+step_lockout() { # as root: the remedies for probes that MariaDB and OpenSSH block
+	need_root
+	internal/tools/install.sh
+	internal/tools/lockout.sh "$cache/lockout"
+	MUSTER_LOCKOUT=$cache/lockout go_test -count=1 -v -run Lockout ./agent/checks/handler
+}
+
+step_packages() { # as root: install, reboot, upgrade, restore and purge three machines with the Debian package
+	need_root
+	internal/tools/install.sh mmdebstrap systemd-container lintian rpm
+	prepare internal/tools/guest/nspawn.sh "$cache/guests/nspawn"
+	version=$(sed -n 's/^var release = "\(.*\)"/\1/p' internal/version/version.go)
+	make release DIST=bin/dist-old RELEASE_ARCH="$(go env GOHOSTARCH)"
+	make release DIST=bin/dist-new RELEASE_ARCH="$(go env GOHOSTARCH)" VERSION="${version%.*}.99"
+	MUSTER_NSPAWN=$cache/guests/nspawn MUSTER_DIST=$PWD/bin/dist go_test -count=1 -v -timeout 1h ./test/release
+}
+
+step_kubernetes() { # as root: install the Helm chart on a real Kubernetes, delete its pods and upgrade it
+	need_root
+	internal/tools/install.sh
+	prepare internal/tools/kubelet.sh "$cache/kubelet"
+	make release DIST=bin/dist-kubernetes RELEASE_ARCH="$(go env GOHOSTARCH)"
+	MUSTER_KUBELET=$cache/kubelet/bin MUSTER_DIST=$PWD/bin/dist-kubernetes go_test -count=1 -v -timeout 1h ./test/kubernetes
+}
+
+# test_guest ARCH QEMU runs the checks on Debian 12's own kernel. QEMU is the Debian package that emulates the architecture.
+test_guest() {
+	need_root
+	internal/tools/install.sh mmdebstrap openssh-client qemu-user-static "$2"
+	internal/tools/guest/build.sh "$cache/guests/$1" "$1"
+	make release DIST=bin/dist-guest RELEASE_ARCH="$1"
+	GOARCH=$1 go test -c -o "bin/dist-guest/volume-$1.test" ./agent/volume
+	GOARCH=$1 go test -c -o "bin/dist-guest/cluster-$1.test" ./test/cluster
+	# The release has replaced the embedded supervisor with that of the guest. This build restores the one for this machine.
+	make build
+	MUSTER_GUESTS=$cache/guests/$1 MUSTER_DIST=$PWD/bin/dist-guest MUSTER_BIN=$PWD/bin/muster \
+		go_test -count=1 -v -timeout 1h -run "TestGuest//(${CHECK:-})" ./test/guest
+}
+
+step_guest_amd64() { # as root: Debian 12 under qemu, with systemd, cgroup v2, Docker and firewalls (CHECK=Fence selects)
+	test_guest amd64 qemu-system-x86
+}
+
+step_guest_arm64() { # as root: the same on arm64
+	test_guest arm64 qemu-system-arm
+}
+
+if [ $# = 0 ]; then
+	exec internal/tools/each.sh "$cache/soak" internal/tools/soak.sh $(step_names)
+fi
+run_step SUITE "$1"
