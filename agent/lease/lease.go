@@ -180,7 +180,7 @@ func (l *Lease) Sent(session int64, n uint64) {
 func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, b := range l.holder.Acked(session, n, ttl, l.cfg.Now()) {
+	for _, b := range l.holder.Acked(session, n, ttl) {
 		if h := l.slots[b]; h != nil {
 			l.putLocked(b, h)
 		}

@@ -186,7 +186,7 @@ func TestHolderRequiresFullSyncOfCurrentSession(t *testing.T) {
 	h.Begin(2)
 	h.Assign(2, false, []Binding{b})
 	h.Sent(2, 1, time.Second)
-	if h.Assigned(b) || h.Unassigned() != nil || h.Acked(2, 1, t10, time.Second) != nil {
+	if h.Assigned(b) || h.Unassigned() != nil || h.Acked(2, 1, t10) != nil {
 		t.Error("the previous session's full sync was applied")
 	}
 	h.Assign(2, true, nil)
@@ -206,9 +206,9 @@ func TestShorterAckLowersDeadline(t *testing.T) {
 	h.Begin(1)
 	h.Assign(1, true, []Binding{b})
 	h.Sent(1, 1, time.Second)
-	h.Acked(1, 1, ShutdownTTL, time.Second)
+	h.Acked(1, 1, ShutdownTTL)
 	h.Sent(1, 2, 2*time.Second)
-	if moved := h.Acked(1, 2, t10, 2*time.Second); len(moved) != 1 || h.MaxRemaining(2*time.Second) != t10 {
+	if moved := h.Acked(1, 2, t10); len(moved) != 1 || h.MaxRemaining(2*time.Second) != t10 {
 		t.Errorf("moved %v, longest %v", moved, h.MaxRemaining(2*time.Second))
 	}
 }
@@ -220,7 +220,7 @@ func TestAckOfOlderSessionIsIgnored(t *testing.T) {
 	h.Sent(1, 5, time.Second)
 	h.Begin(2)
 	h.Assign(2, true, []Binding{b})
-	if moved := h.Acked(2, 5, t10, 3*time.Second); moved != nil {
+	if moved := h.Acked(2, 5, t10); moved != nil {
 		t.Errorf("%v was extended by a renewal number that this session never sent", moved)
 	}
 }

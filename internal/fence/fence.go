@@ -47,8 +47,8 @@ const (
 	// that connects sooner with a new boot ID may be running on a clone of the machine. The original machine may then still run
 	// its pods.
 	MinRebootTime = 3 * time.Second
-	// Certainty is how long the leader may acknowledge renewals after it has sent a successful proof of its leadership. A proof is a
-	// request that a quorum of the store confirms.
+	// Certainty is how long a leader may acknowledge renewals after the store has confirmed its leadership. The leader asks for
+	// this confirmation regularly, and a quorum of the store must answer. The time counts from when the request was sent.
 	Certainty = 2 * time.Second
 	// TakeoverWait is how long earlier leaders may still acknowledge renewals after the store has confirmed a new leader. It allows
 	// for clock rates that differ by 10%.
@@ -74,7 +74,12 @@ func CheckTTL(ttl time.Duration) error {
 type State string
 
 // The states of a lease. To seal a lease, the leader changes Open to Sealing. The [Grantor] then stops acknowledging renewals,
-// and confirms this by writing Sealed.
+// and confirms this by writing Sealed. Only a new session makes a Sealing or Sealed lease Open again.
+//
+// The protocol keeps two invariants:
+//   - No renewal is acknowledged after the Grantor has decided to write Sealed.
+//   - A fenced pod moves only while the lease is Sealed and [Record.Remaining] has passed. The deadlines of all pods under the
+//     lease have passed by then.
 const (
 	Open    State = "open"
 	Sealing State = "sealing"

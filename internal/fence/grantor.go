@@ -25,7 +25,8 @@ type Grantor struct {
 	missing bool
 	// open is true while this coordinator acknowledges lease renewals from the session that rec names.
 	open bool
-	// inherited is true while rec is the open lease of another term, and nothing has begun to seal or replace it. See Resume.
+	// inherited is true if rec is an open lease that an earlier leader has written, and that this term may still resume. It
+	// becomes false when the lease is resumed, sealed or replaced. See Resume.
 	inherited bool
 	// own is true once this term has opened a session. From then on, the agent ignores the acknowledgements of earlier leaders.
 	own bool
@@ -40,12 +41,6 @@ type Grantor struct {
 	// extensionAcked is set when a renewal has been acknowledged with the longer TTL from Extend.
 	extensionAcked     bool
 	ttlBeforeExtension time.Duration
-	grantorFaults
-}
-
-// grantorFaults are bugs that tests inject to check that the protocol simulation detects them.
-type grantorFaults struct {
-	noMargin, ackAfterSeal, noRestartWait, cancelAckedExtension bool
 }
 
 // NewGrantor returns a Grantor for a node's lease, which is stored at the given revision. Pass a zero Record if the node has no
@@ -68,13 +63,6 @@ func (g *Grantor) Record() (Record, int64) {
 // lease expires.
 func (g *Grantor) Missing() { g.missing = true }
 
-func (g *Grantor) margin() time.Duration {
-	if g.noMargin {
-		return 0
-	}
-	return Margin(g.rec.TTL)
-}
-
 // expiry returns when the lease expires, on the monotonic clock. The deadlines of all its fenced pods have passed by then.
 func (g *Grantor) expiry() time.Duration {
 	switch {
@@ -83,12 +71,10 @@ func (g *Grantor) expiry() time.Duration {
 	case g.rec.State == Sealed:
 		return g.seen + g.rec.Remaining
 	case g.rec.Grantor == g.self && g.own:
-		return g.received + g.rec.TTL + g.margin()
-	case g.noRestartWait:
-		return g.start
+		return g.received + g.rec.TTL + Margin(g.rec.TTL)
 	}
 	// An earlier leader may acknowledge renewals until g.start, even after this one has resumed the session.
-	return max(g.start, g.received) + g.rec.TTL + g.margin()
+	return max(g.start, g.received) + g.rec.TTL + Margin(g.rec.TTL)
 }
 
 // Expired reports whether the deadlines of all fenced pods under this lease have passed. The lease does not have to be sealed.
@@ -113,25 +99,31 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		// Keep the previous session's TTL if it is longer, because running pods may still have deadlines based on that TTL.
 		next.TTL = max(next.TTL, g.rec.TTL)
 	} else {
-		g.open = false // the previous session must not renew while the new lease record is being written
+		// Another incarnation takes over the node's name. The previous session must not renew while the new record is being
+		// written.
+		g.open = false
 		g.replaced = g.revision
 	}
 	return next, nil
 }
 
-// Resume lets Renew acknowledge a session whose connection has ended, even if an earlier leader has opened it. It needs no write. If
-// it returns ErrNotOpen, the agent must open a new session.
+// Resume reopens a session whose connection has ended, so that Renew acknowledges it again. This also works for a session that an
+// earlier leader has opened, and it needs no write to the store. If Resume returns ErrNotOpen, the agent must open a new session.
 //
-// A sealed lease reopens only for a new session. So a lease that is still Open for this session was never sealed, and no pod has
-// been taken from the node. A restore from a snapshot breaks that rule, because it writes every lease as Open. The argument
-// generation is the revision of those writes, or 1 if the store was never restored.
+// Resuming is safe because only a new session can reopen a sealed lease. If the lease is still Open for this session, it was
+// never sealed, and no pod has been taken from the node. A restore from a snapshot is the exception, because it writes every
+// lease as Open. Resume therefore refuses the leases and the sessions from before a restore. The argument generation is the
+// revision of the restore's writes, or 1 if the store was never restored.
 //
-// The argument claim is the revision at which this term began. A deposed leader may see the leases of its successor. It must not resume
-// them, because the successor does not wait for earlier leaders in its own sessions.
+// The argument claim is the revision at which this term began. A deposed leader may see leases that its successor has written
+// after that revision. It must not resume them. The successor assumes that no earlier leader acknowledges its sessions, so it
+// would move pods too early.
 func (g *Grantor) Resume(h Hello, generation, claim int64) error {
-	renewable := g.open || g.inherited && g.revision < claim
+	fromEarlierTerm := g.inherited && g.revision < claim
+	renewable := g.open || fromEarlierTerm
 	sameSession := h.Session == g.rec.Session && g.rec.Same(h.Incarnation)
-	restored := h.Generation != generation || generation > 1 && g.revision <= generation
+	writtenByRestore := generation > 1 && g.revision <= generation
+	restored := h.Generation != generation || writtenByRestore
 	if !sameSession || restored || g.missing || !renewable {
 		return ErrNotOpen
 	}
@@ -181,9 +173,7 @@ func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	}
 	g.inherited = false
 	if rec.State != Open || rec.Grantor != g.rec.Grantor || rec.Session != g.rec.Session {
-		if !g.ackAfterSeal {
-			g.open = false
-		}
+		g.open = false
 	}
 	g.rec = rec
 	g.revision = revision
@@ -226,11 +216,10 @@ func (g *Grantor) Seal(now time.Duration) (Record, bool) {
 	if g.rec.State != Sealing {
 		return Record{}, false
 	}
-	if !g.ackAfterSeal {
-		g.open = false
-	}
+	g.open = false
 	next := g.rec
-	next.State, next.Remaining = Sealed, max(0, g.expiry()-now)
+	next.State = Sealed
+	next.Remaining = max(0, g.expiry()-now)
 	return next, true
 }
 
@@ -241,7 +230,8 @@ func (g *Grantor) Extend() (Record, bool) {
 		return Record{}, false
 	}
 	next := g.rec
-	next.TTL, g.ttlBeforeExtension = max(next.TTL, ShutdownTTL), next.TTL
+	g.ttlBeforeExtension = next.TTL
+	next.TTL = max(next.TTL, ShutdownTTL)
 	return next, true
 }
 
@@ -253,9 +243,10 @@ func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
 // It does nothing and returns false if:
 //   - the TTL is not extended;
 //   - a renewal has already granted the longer TTL;
-//   - an earlier leader has opened the session. Its TTL may be below the configured one, which Renew grants once it sees the extension.
+//   - an earlier leader has opened the session. The previous TTL may then be below the configured TTL. Renew may already have
+//     granted the configured TTL, because it does so as soon as Observe has seen the extended record.
 func (g *Grantor) CancelExtension() (Record, bool) {
-	if !g.extended || !g.own || g.extensionAcked && !g.cancelAckedExtension {
+	if !g.extended || !g.own || g.extensionAcked {
 		return Record{}, false
 	}
 	g.open = false
@@ -274,6 +265,8 @@ func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 		g.seen = now
 	}
 	// Recognize a record from Extend by its long TTL. That TTL may equal g.rec.TTL, because Observe may have seen the write first.
-	g.extended = g.extended || g.open && rec.TTL >= max(ShutdownTTL, g.rec.TTL)
+	if g.open && rec.TTL >= max(ShutdownTTL, g.rec.TTL) {
+		g.extended = true
+	}
 	g.rec, g.revision = rec, revision
 }

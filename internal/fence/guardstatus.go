@@ -49,7 +49,8 @@ func ParseGuardStatus(line string) (GuardStatus, error) {
 	}
 	n, err := strconv.Atoi(f[3])
 	a := GuardStatus{BootID: f[1], Agent: AgentState(f[2]), Supervisors: n}
-	if err != nil || n < 0 || a.Agent != AgentRunning && a.Agent != AgentStopped && a.Agent != AgentDead {
+	knownState := a.Agent == AgentRunning || a.Agent == AgentStopped || a.Agent == AgentDead
+	if err != nil || n < 0 || !knownState {
 		return GuardStatus{}, errGuardStatus
 	}
 	return a, nil

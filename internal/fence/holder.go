@@ -22,13 +22,6 @@ type Holder struct {
 	// synced is set once the complete list of assignments has arrived in this session.
 	synced   bool
 	bindings map[Binding]*deadline
-
-	holderFaults
-}
-
-// holderFaults are bugs that tests inject to check that the protocol simulation detects them.
-type holderFaults struct {
-	ackTime, ackBeforeSync, anySession bool
 }
 
 type deadline struct {
@@ -64,25 +57,23 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 
 // Acked handles the acknowledgement of renewal n. It updates the deadline of every binding assigned in this session. The new
 // deadline is the time at which the renewal was sent, plus ttl. Acked returns the bindings whose deadline changed.
-func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Binding {
+func (h *Holder) Acked(session int64, n uint64, ttl time.Duration) []Binding {
 	at, ok := h.sent[n]
 	if session != h.session || !ok {
 		return nil
 	}
+	// Forget the earlier renewals too, so that their late acknowledgements are ignored.
 	for k := range h.sent {
-		if k <= n { // also forget earlier renewals, so that their late acknowledgements are ignored
+		if k <= n {
 			delete(h.sent, k)
 		}
 	}
-	if h.ackTime {
-		at = now
-	}
-	if !h.synced && !h.ackBeforeSync {
+	if !h.synced {
 		return nil
 	}
 	var moved []Binding
 	for b, d := range h.bindings {
-		if d.session != session && !h.ackBeforeSync {
+		if d.session != session {
 			continue
 		}
 		if at+ttl != d.at {
@@ -96,7 +87,7 @@ func (h *Holder) Acked(session int64, n uint64, ttl, now time.Duration) []Bindin
 // Assign records that the coordinator has assigned these fenced pods in this session. Set full if they are the complete list of
 // assignments.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
-	if session != h.session && !h.anySession {
+	if session != h.session {
 		return
 	}
 	for _, b := range bindings {

@@ -379,7 +379,7 @@ func TestHolderExtendsFromWhenTheRenewalWasSent(t *testing.T) {
 	h, b := NewHolder(), Binding{"u", 3}
 	h.Begin(4)
 	h.Sent(4, 1, 20*time.Second)
-	h.Acked(4, 1, t10, 21*time.Second)
+	h.Acked(4, 1, t10)
 	if _, ok := h.Deadline(b); ok {
 		t.Fatal("got a deadline before the binding was assigned")
 	}
@@ -389,16 +389,16 @@ func TestHolderExtendsFromWhenTheRenewalWasSent(t *testing.T) {
 	}
 	h.Sent(4, 2, 22*time.Second)
 	h.Sent(4, 3, 23*time.Second)
-	h.Acked(4, 3, t10, 24*time.Second)
-	h.Acked(4, 2, t10, 25*time.Second) // out of order
-	h.Acked(4, 9, t10, 25*time.Second) // renewal 9 was never sent
-	h.Acked(3, 3, t10, 25*time.Second) // an older session
+	h.Acked(4, 3, t10)
+	h.Acked(4, 2, t10) // out of order
+	h.Acked(4, 9, t10) // renewal 9 was never sent
+	h.Acked(3, 3, t10) // an older session
 	if at, ok := h.Deadline(b); !ok || at != 33*time.Second {
 		t.Errorf("deadline %v %v, want 33s", at, ok)
 	}
 	h.Withdraw(4, b)
 	h.Sent(4, 4, 26*time.Second)
-	h.Acked(4, 4, t10, 26*time.Second)
+	h.Acked(4, 4, t10)
 	if at, _ := h.Deadline(b); at != 33*time.Second {
 		t.Errorf("extended to %v after it was withdrawn", at)
 	}
@@ -417,7 +417,7 @@ func TestHolderForgetsAnOldSessionsAssignments(t *testing.T) {
 	}
 	h.Assign(2, true, []Binding{kept})
 	h.Sent(2, 1, time.Second)
-	h.Acked(2, 1, t10, time.Second)
+	h.Acked(2, 1, t10)
 	if _, ok := h.Deadline(gone); ok || !h.Assigned(kept) {
 		t.Error("a binding that the new session omitted was extended")
 	}

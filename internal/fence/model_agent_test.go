@@ -82,9 +82,6 @@ type agent struct {
 func (n *modelNode) startAgent() {
 	a := &agent{n: n, holder: NewHolder(), fenced: map[int64]int64{}, slots: map[int64]int{}}
 	a.on = n.machine
-	a.holder.holderFaults = holderFaults{
-		ackTime: n.w.bug == bugAckTime, ackBeforeSync: n.w.bug == bugAckBeforeSet, anySession: n.w.bug == bugOldSessionSet,
-	}
 	for _, s := range n.sups {
 		a.slots[s.epoch] = s.slot
 		a.holder.Adopt(Binding{"u", s.epoch}, n.deadline(s.slot, s.epoch))
@@ -246,7 +243,7 @@ func (a *agent) ack(from *term, session int64, number uint64, ttl time.Duration)
 		a.n.w.note(lateAck, from.number < a.newestTerm)
 		a.newestTerm = max(a.newestTerm, from.number)
 	}
-	for _, b := range a.holder.Acked(session, number, ttl, a.n.clock()) {
+	for _, b := range a.n.w.acked(a.holder, session, number, ttl, a.n.clock()) {
 		if slot, ok := a.slots[b.Epoch]; ok {
 			at, _ := a.holder.Deadline(b)
 			a.n.page[slot].deadline = at
@@ -266,7 +263,7 @@ func (a *agent) assign(session, generation int64, full bool, is assigned) {
 	if is.epoch != 0 {
 		bs = []Binding{{"u", is.epoch}}
 	}
-	a.holder.Assign(session, full, bs)
+	a.n.w.assign(a.holder, session, full, bs)
 	if a.want.epoch != is.epoch {
 		a.holder.Withdraw(session, Binding{"u", a.want.epoch})
 	}
@@ -349,9 +346,6 @@ func (n *modelNode) launch(epoch int64, slot int) {
 			s.m = NewSupervisor(30 * second)
 		}
 		s.on, s.risk = n.machine, 9
-		s.m.supervisorFaults = supervisorFaults{
-			startBeforeArming: w.bug == bugStartUnarmed, publishAfterArming: w.bug == bugPublishLate,
-		}
 		n.sups = append(n.sups, s)
 		w.step(&s.process, 0, s.loop)
 	})
@@ -361,7 +355,7 @@ func (n *modelNode) launch(epoch int64, slot int) {
 func (s *sup) loop() {
 	n, w := s.n, s.n.w
 	now, page := n.clock(), n.deadline(s.slot, s.epoch)
-	if !s.executing && !s.starting && s.m.MayStart(now, page) {
+	if !s.executing && !s.starting && w.mayStart(s.m, now, page) {
 		s.starting = true
 		w.step(&s.process, time.Duration(w.rng.IntN(2))*w.between(0, 5*ms), func() {
 			s.executing = true
@@ -373,7 +367,7 @@ func (s *sup) loop() {
 	if w.chance(w.f.hang * 0.05) {
 		n.hung = max(n.hung, w.now+w.hang())
 	}
-	switch st := s.m.Next(now, page); st.Action {
+	switch st := w.nextStep(s.m, now, page); st.Action {
 	case Publish:
 		n.page[s.slot].armed = st.At
 		w.step(&s.process, soon, s.loop)

@@ -78,10 +78,6 @@ func (w *world) startTerm(m *machine, view *snap, start time.Duration) *term {
 	w.logf("%s starts with TTL %v", t.id, w.ttl)
 	for i := range t.grantors {
 		t.grantors[i] = NewGrantor(t.id, w.ttl, view.leases[i], view.leaseAt[i], start, t.began)
-		t.grantors[i].grantorFaults = grantorFaults{
-			noMargin: w.bug == bugMargin, ackAfterSeal: w.bug == bugAckAfterSeal, noRestartWait: w.bug == bugNoRestartWait,
-			cancelAckedExtension: w.bug == bugLostExtension,
-		}
 	}
 	t.newSealers()
 	w.step(&t.process, ms, t.onWatch)
@@ -92,7 +88,6 @@ func (w *world) startTerm(m *machine, view *snap, start time.Duration) *term {
 func (t *term) newSealers() {
 	for i := range t.sealers {
 		t.sealers[i] = &Sealer{}
-		t.sealers[i].inheritWait = t.w.bug == bugInherited
 	}
 }
 
@@ -131,7 +126,7 @@ func (t *term) latency(n *modelNode) time.Duration {
 // onWatch handles an update of the coordinator's view of the store.
 func (t *term) onWatch() {
 	for i := range t.grantors {
-		t.grantors[i].Observe(t.on.clock(), t.view.leases[i], t.view.leaseAt[i])
+		t.w.observe(t.grantors[i], t.on.clock(), t.view.leases[i], t.view.leaseAt[i])
 		t.completeSeal(i)
 		t.push(i)
 	}
@@ -140,7 +135,7 @@ func (t *term) onWatch() {
 // completeSeal changes the stored state of node i's lease from Sealing to Sealed.
 func (t *term) completeSeal(i int) {
 	t.w.breakExpiry(t.grantors[i])
-	rec, ok := t.grantors[i].Seal(t.on.clock())
+	rec, ok := t.w.seal(t.grantors[i], t.on.clock())
 	if !ok {
 		return
 	}
@@ -186,7 +181,7 @@ func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
 	stored, storedAt := t.w.db.leases[n.id], t.w.db.leaseAt[n.id]
 	t.w.step(&t.process, t.w.between(ms/10, ms), func() {
 		o := t.grantors[n.id]
-		o.Observe(t.on.clock(), stored, storedAt)
+		t.w.observe(o, t.on.clock(), stored, storedAt)
 		t.w.note(rebootAfterResume, adopted(o) && o.rec.EndedBy(h.Incarnation))
 		t.w.note(copyAfterResume, adopted(o) && o.rec.UsesOtherDataDir(h.Incarnation))
 		rec, err := o.Admit(t.on.clock(), h)
@@ -318,7 +313,7 @@ func (t *term) extend(i int) {
 func (t *term) cancelExtension(i int) {
 	g := t.grantors[i]
 	g.own = g.own || t.w.bug == bugCancelInherited
-	if rec, ok := g.CancelExtension(); ok {
+	if rec, ok := t.w.cancelExtension(g); ok {
 		_, revision := g.Record()
 		t.writeLease(i, rec, revision, func(int64, error) {})
 	}
@@ -449,7 +444,7 @@ func (t *term) lead() {
 			func(s *snap, rev int64) { s.leases[i], s.leaseAt[i] = rec, rev },
 			func(int64, error) {})
 	}
-	if revision, ok := t.sealers[i].Expired(now); ok {
+	if revision, ok := t.w.expired(t.sealers[i], now); ok {
 		bind(func(s *snap) bool {
 			return s.epoch == v.epoch && (s.leaseAt[i] == revision || w.bug == bugMoveUnchecked)
 		})

@@ -135,7 +135,6 @@ func (t *term) loadLate(i int) {
 	t.unloaded[i] = false
 	unused := t.grantors[i]
 	t.grantors[i] = NewGrantor(t.id, unused.ttl, t.view.leases[i], t.view.leaseAt[i], unused.start, t.on.clock())
-	t.grantors[i].grantorFaults = unused.grantorFaults
 }
 
 // resumeWithBug calls Resume. An injected bug first changes the input of one check, so that it passes.

@@ -27,7 +27,11 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	percent := debug.SetGCPercent(1000)
 	t.Cleanup(func() { debug.SetGCPercent(percent) })
 	const parts = 4
-	n := histories(t, 2000)
+	usual := 2000
+	if testing.Short() {
+		usual = 400
+	}
+	n := histories(t, usual)
 	for part := range uint64(parts) {
 		t.Run(fmt.Sprint(part), func(t *testing.T) {
 			t.Parallel()
@@ -46,6 +50,9 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 }
 
 func TestRandomHistoriesReachEverySituation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("plays thousands of histories")
+	}
 	const want, limit = 2, 5000
 	var counts [situations]int
 	for seed := uint64(0); slices.Min(counts[:]) < want; seed++ {

@@ -15,8 +15,6 @@ type Sealer struct {
 	// avoidUntil is set if the node's lease was sealed several times within QuarantineWindow. Until this monotonic time, the
 	// scheduler prefers other nodes. Unlike Record.Quarantined, the field stays set when the node reconnects.
 	avoidUntil time.Duration
-	// inheritWait injects a bug for tests: a sealed lease counts as expired immediately.
-	inheritWait bool
 }
 
 // Observe applies a lease record that was read from the store. It ignores a record with an outdated revision.
@@ -29,9 +27,6 @@ func (s *Sealer) Observe(now time.Duration, rec Record, revision int64) {
 	}
 	if rec.State == Sealed {
 		s.seen = now
-		if s.inheritWait {
-			s.seen = now - rec.Remaining
-		}
 		if rec.Quarantined {
 			s.avoidUntil = now + rec.Remaining + time.Minute
 		}

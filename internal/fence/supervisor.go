@@ -60,20 +60,17 @@ type Supervisor struct {
 	armed time.Duration
 	// published is the deadline that the supervisor last reported to the agent.
 	published time.Duration
-
-	supervisorFaults
 }
 
-// supervisorFaults are bugs that tests inject to check that the protocol simulation detects them.
-type supervisorFaults struct {
-	startBeforeArming, publishAfterArming bool
-}
-
+// stage is the state of a Supervisor.
 type stage uint8
 
 const (
+	// polling means that the supervisor watches the shared deadline. Supervisor.published is never below Supervisor.armed.
 	polling stage = iota
+	// arming means that Supervisor.pending has been published, and that the next step sets the timer.
 	arming
+	// ended means that the pod was refused, or is being stopped. The stage never changes again.
 	ended
 )
 
@@ -100,10 +97,8 @@ func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 		s.stage = polling
 		return Step{Action: Arm, At: s.armed}
 	case sharedDeadline != s.armed:
-		s.pending, s.stage = sharedDeadline, arming
-		if s.publishAfterArming {
-			return s.Next(now, sharedDeadline)
-		}
+		s.pending = sharedDeadline
+		s.stage = arming
 		s.published = max(sharedDeadline, s.armed)
 		return Step{Action: Publish, At: s.published}
 	case s.published != s.armed:
@@ -124,5 +119,5 @@ func (s *Supervisor) MayStart(now, sharedDeadline time.Duration) bool {
 	if s.stage == ended || sharedDeadline-now < MinTimeToStart {
 		return false
 	}
-	return s.startBeforeArming || s.armed-now >= MinTimeToStart
+	return s.armed-now >= MinTimeToStart
 }

@@ -62,7 +62,7 @@ func (l *simulatedLease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkLocked()
-	if len(l.holder.Acked(session, n, ttl, time.Since(l.origin))) == 0 {
+	if len(l.holder.Acked(session, n, ttl)) == 0 {
 		return
 	}
 	sent := l.origin.Add(l.checkLocked() - ttl)

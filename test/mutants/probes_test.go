@@ -116,5 +116,7 @@ var probeAndFenceMutants = []mutant{
 	{"fence", "coordinator/leader/loop.go", `t.index.Update(v)`, `t.index.Update(t.deps.Cache.View())`},
 	{"fence", "coordinator/leader/pods.go", `store.Txn{Then: keepOldBinding(p)}`, `store.Txn{}`},
 	{"fence", "coordinator/dispatch/oldbindings.go", ` && b.DataDirID == s.dataDirID`, ``},
+	// A sealed lease counts as expired at once, as if the leader had already waited for it.
+	{"fence", "internal/fence/sealer.go", `s.seen = now`, `s.seen = now - rec.Remaining`},
 	{"fence", "coordinator/lease/lease.go", `s.grantor.Missing()`, ``},
 }
