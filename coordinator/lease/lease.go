@@ -36,7 +36,8 @@ type Config struct {
 	Grantor string
 	// Wait is how long earlier leaders may still acknowledge renewals.
 	Wait time.Duration
-	// Generation identifies the last restore from a snapshot, and Claim is the revision at which the term began. See fence.Grantor.Resume.
+	// Generation identifies the last restore from a snapshot. Claim is the revision at which the term began. Both limit which
+	// sessions may be resumed: see fence.Grantor.Resume.
 	Generation, Claim int64
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
@@ -82,8 +83,9 @@ type Activity struct {
 	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
 	// that earlier leaders have acknowledged.
 	Expired bool
-	// Exited is true if the agent has announced a restart, or if its session has ended soon after a renewal. Only the node's machine
-	// can end a session so soon: the coordinator needs many seconds to give up on a silent one.
+	// Exited is true if the agent is known to have ended while its machine was still running. Either the agent has announced a
+	// restart, or its session has ended soon after a renewal. Only the node's machine can close a session that quickly. If the
+	// machine had become silent, the coordinator would need many seconds to close the session.
 	Exited bool
 	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
 	RestartGrace time.Duration
@@ -121,12 +123,14 @@ type Leases struct {
 	start  time.Duration
 	wake   chan struct{}
 
-	mu        sync.Mutex
-	slots     map[string]*slot
-	lastOpen  time.Duration // when the last session opened, or else when the term began
-	opened    int           // the nodes that have opened a session in this term
-	arrival   time.Duration // like lastOpen, for the first session or resumption of a node in this term
-	extending bool          // shutdown has begun, so newly opened leases are extended too
+	mu       sync.Mutex
+	slots    map[string]*slot
+	lastOpen time.Duration // when the last session opened, or else when the term began
+	opened   int           // the number of nodes that have opened a session in this term
+	// arrival is the last time at which a node opened or resumed its first session of this term. Until then, it is when the
+	// term began.
+	arrival   time.Duration
+	extending bool // shutdown has begun, so newly opened leases are extended too
 }
 
 // New returns the Leases for a term that has just begun. The cache must have all writes of earlier terms.
@@ -157,8 +161,7 @@ func Record(l *spec.NodeLease) fence.Record {
 	}
 }
 
-// Spec converts a lease to its stored form. It does not set NodeLease.Certainty, which is reserved for clusters with several
-// active coordinators.
+// Spec converts a lease to its stored form.
 func Spec(r fence.Record) *spec.NodeLease {
 	return &spec.NodeLease{
 		State: spec.LeaseState(r.State), Grantor: r.Grantor, Session: r.Session,
@@ -192,13 +195,9 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 	if err != nil {
 		return fmt.Errorf("read lease of node %s: %w", node, err)
 	}
-	stored := rec.Value.(*spec.NodeLease)
-	if stored.Certainty != 0 { // reserved for a version in which several coordinators grant leases
-		return fmt.Errorf("the lease of node %s was %w", node, store.ErrTooNew)
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.grantor.Observe(l.cfg.Now(), Record(stored), rec.Revision)
+	s.grantor.Observe(l.cfg.Now(), Record(rec.Value.(*spec.NodeLease)), rec.Revision)
 	return nil
 }
 
@@ -207,10 +206,9 @@ func (l *Leases) reload(ctx context.Context, node string, s *slot) error {
 func (l *Leases) Open(ctx context.Context, h Hello) (Opened, error) {
 	received := l.cfg.Now()
 	s := l.slot(h.Node)
-	// The first attempt trusts the cache, because the write is conditional. A refusal or a conflict needs the stored lease. So does
-	// a lease with Certainty, which a newer version has written and reload refuses.
-	cached, _, ok := store.Get[*spec.NodeLease](l.cache.View(), key(h.Node))
-	for fresh := ok && cached.Certainty != 0; ; fresh = true {
+	// The first attempt uses the lease in memory, which may be out of date. That is safe, because the write is conditional.
+	// After a refusal or a conflict, the next attempt first reads the lease from the store.
+	for fresh := false; ; fresh = true {
 		if !l.cfg.Certain() {
 			return Opened{}, fmt.Errorf("node %s: %w", h.Node, ErrUncertain)
 		}
@@ -286,8 +284,8 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 	return 0, err
 }
 
-// Renew acknowledges a renewal. It does no I/O. After ErrUncertain, the renewal only counts as a sign of life, and must
-// get no response. After any other error, the session must end.
+// Renew acknowledges a renewal. It does no I/O. If it returns ErrUncertain, the renewal still shows that the node is alive, but
+// the caller must not acknowledge it. After any other error, the session must end.
 //
 // Pass synced=true once the agent has received all its assignments. maxRemaining is the longest time for which any fenced pod on
 // the node may still run.
@@ -354,7 +352,8 @@ func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	return s.grantor.Revision(session)
 }
 
-// promptClose is the longest time from a renewal to the end of the session that shows the agent's exit. It covers one late renewal.
+// promptClose tells an agent's exit from a silent machine. If a session ends within this time after the last renewal, the agent
+// has exited (see Activity.Exited). The value allows for one late renewal.
 const promptClose = 2 * time.Second
 
 // Closed records that a session has disconnected. Its lease stays valid until it expires.
@@ -395,11 +394,13 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
-// arrivalPerNode gives the agents of a large cluster more time to arrive. A leader that hands over too early makes them all start again.
+// arrivalPerNode gives the agents of a large cluster more time to reconnect to a new leader. If the leader concluded too early
+// that they cannot reach it, it would hand over, and all agents would have to reconnect again.
 const arrivalPerNode = 5 * time.Millisecond
 
-// Renewing counts the nodes that have renewed their leases within the given time. It also reports whether a session has opened in
-// that time. A node's first session of the term counts longer: by arrivalPerNode for each node, up to a third of the TTL.
+// Renewing counts the nodes that have renewed their leases within the given time. The second result reports whether agents are
+// still connecting. That is the case if a session has opened within the given time. For a node's first session of the term, the
+// time is extended by arrivalPerNode for each node, and by at most a third of the TTL.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	now := l.cfg.Now()
 	for _, s := range l.allSlots() {
@@ -415,8 +416,12 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	return nodes, now-l.lastOpen <= within || now-l.arrival <= within+longer
 }
 
-// Agents count as returning for at most maxReturnTime after the term has begun, and until none has come for returnPause.
-const maxReturnTime, returnPause = time.Minute, 2 * time.Second
+const (
+	// maxReturnTime limits how long after the start of a term Returning can be true.
+	maxReturnTime = time.Minute
+	// returnPause ends that period early: if no agent has arrived for this time, no further agents are expected.
+	returnPause = 2 * time.Second
+)
 
 // Returning reports whether agents are still reconnecting after the term has begun.
 func (l *Leases) Returning() bool {
@@ -432,7 +437,10 @@ func (l *Leases) Run(ctx context.Context) error {
 	var lowering sync.WaitGroup
 	defer lowering.Wait()
 	lowering.Go(func() {
-		for wake.Wait(ctx, l.wake) {
+		for {
+			if !wake.Wait(ctx, l.wake) {
+				return
+			}
 			l.lowerAll(ctx)
 		}
 	})

@@ -486,19 +486,6 @@ func TestActivity(t *testing.T) {
 	})
 }
 
-func TestMultiCoordinatorLeaseIsRejected(t *testing.T) {
-	bubble(t, func(b *bench) {
-		if _, err := b.store.Store.Commit(b.ctx, store.Txn{Then: []store.Write{{Key: key("n1"), Value: &spec.NodeLease{
-			State: spec.LeaseOpen, Grantor: "x", Session: 1, DataDirID: "i", Boot: "b", TTL: ttl, Certainty: 5 * time.Second,
-		}}}}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := b.Open(b.ctx, hello(2)); !errors.Is(err, store.ErrTooNew) {
-			t.Errorf("%v", err)
-		}
-	})
-}
-
 // delete removes the lease record, as an operator might do to free a node's name.
 func (b *bench) delete() {
 	b.t.Helper()

@@ -41,11 +41,11 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	n := 0
 	for {
 		for node, s := range waiting {
-			switch acked, closed := l.checkExtension(ctx, node, s); {
-			case acked:
+			acked, closed := l.checkExtension(ctx, node, s)
+			if acked {
 				n++
-				fallthrough
-			case closed:
+			}
+			if acked || closed {
 				delete(waiting, node)
 			}
 		}

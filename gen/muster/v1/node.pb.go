@@ -2198,7 +2198,7 @@ type NodeLease struct {
 	Boot string `protobuf:"bytes,5,opt,name=boot,proto3" json:"boot,omitempty"`
 	// How long the lease stays valid after an acknowledged renewal, from 3s to 10min.
 	Ttl *durationpb.Duration `protobuf:"bytes,6,opt,name=ttl,proto3" json:"ttl,omitempty"`
-	// Reserved for clusters with several active coordinators. This version writes 0 and rejects any other value.
+	// Unused. It is always 0.
 	Certainty *durationpb.Duration `protobuf:"bytes,7,opt,name=certainty,proto3" json:"certainty,omitempty"`
 	// How long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining *durationpb.Duration `protobuf:"bytes,8,opt,name=remaining,proto3" json:"remaining,omitempty"`

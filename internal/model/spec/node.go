@@ -259,7 +259,7 @@ type NodeLease struct {
 	Directory, Machine string
 	// TTL is how long the lease stays valid after an acknowledged renewal.
 	TTL time.Duration
-	// Certainty is reserved for clusters with several active coordinators. This version writes zero and rejects any other value.
+	// Certainty is unused, and always zero.
 	Certainty time.Duration
 	// Remaining is how long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
 	Remaining time.Duration
