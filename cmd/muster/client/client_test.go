@@ -64,7 +64,7 @@ func (s *shell) runWith(stdin string, args ...string) result {
 	defer cancel()
 	var stdout, stderr bytes.Buffer
 	status := Main(ctx, args, cli.Env{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr,
-		Getenv: func(k string) string { return s.env[k] }, Environ: s.environ})
+		Getenv: func(k string) string { return s.env[k] }, Environ: s.environ, DrainInterval: 20 * time.Millisecond})
 	if ctx.Err() != nil {
 		s.t.Fatalf("muster %s did not return", strings.Join(args, " "))
 	}

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/musterhq/muster/cmd/muster/client/admin"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -164,13 +163,6 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 	}
 }
 
-// drainFast shortens admin.DrainInterval for one test.
-func drainFast(t *testing.T) {
-	every := admin.DrainInterval
-	admin.DrainInterval = 20 * time.Millisecond
-	t.Cleanup(func() { admin.DrainInterval = every })
-}
-
 func TestDrainDryRunFailsIfTheServerIsUnavailable(t *testing.T) {
 	f := aCluster()
 	f.evict = func(*musterv1.Pod) error { return status.Error(codes.Unavailable, "no leader") }
@@ -180,7 +172,6 @@ func TestDrainDryRunFailsIfTheServerIsUnavailable(t *testing.T) {
 }
 
 func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
-	drainFast(t)
 	f := aCluster()
 	owned := webPod("site-1", "n1", true)
 	owned.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site"}
@@ -224,7 +215,6 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 }
 
 func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
-	drainFast(t)
 	f := aCluster()
 	s := newShell(t, f)
 	refusals := 2
@@ -265,7 +255,6 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 }
 
 func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
-	drainFast(t)
 	f := aCluster()
 	s := newShell(t, f)
 	f.evict = func(*musterv1.Pod) error {
@@ -289,7 +278,6 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 }
 
 func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
-	drainFast(t)
 	f := aCluster()
 	p := webPod("web", "n1", true)
 	p.Spec.Volumes = []*musterv1.Volume{{Name: "tmp", EmptyDir: &musterv1.EmptyDir{}}}
@@ -308,7 +296,6 @@ func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 }
 
 func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
-	drainFast(t)
 	f := aCluster()
 	p := webPod("web", "n1", true)
 	p.Meta.Owner = nil

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,9 +26,6 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
 )
-
-// DrainInterval is the pause before "muster drain" checks the node again and retries evictions. Tests shorten it.
-var DrainInterval = time.Second
 
 type drainFlags struct {
 	dryRun   string
@@ -166,7 +164,7 @@ func (d *drain) run(ctx context.Context) error {
 		case err == nil && len(last.leaving)+len(last.refused) == 0:
 			return d.report(last, "and cannot be evicted")
 		}
-		if !wake.Sleep(ctx, DrainInterval) {
+		if !wake.Sleep(ctx, cmp.Or(d.o.Env.DrainInterval, time.Second)) {
 			return d.timedOut(ctx, last, ctx.Err())
 		}
 	}
