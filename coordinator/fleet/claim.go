@@ -32,7 +32,9 @@ func ClaimStatus(v *store.View, uid string) spec.PersistentVolumeClaimStatus {
 	if !ok || volume.SharedID != "" {
 		return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimBound}
 	}
-	if n, _ := LookupNode(v, volume.Node); n.Info == nil || n.Info.DataDirID != volume.DataDirID && !n.HasVolume(uid) {
+	n, _ := LookupNode(v, volume.Node)
+	sameDataDir := n.Info != nil && n.Info.DataDirID == volume.DataDirID
+	if !sameDataDir && !n.HasVolume(uid) {
 		return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimLost, Node: volume.Node}
 	}
 	return spec.PersistentVolumeClaimStatus{Phase: spec.ClaimBound, Node: volume.Node}
@@ -49,15 +51,18 @@ func (n *Node) HasVolume(uid string) (has bool) {
 // Directory is the data of a claim on a node.
 type Directory struct{ Node, UID string }
 
-// Unrecorded finds a directory that a node reports although the store has no record of it, as after a restore from an older snapshot.
-// key is the UID or the "namespace/name" of the directory's claim. The result is zero if there is no such directory.
+// Unrecorded finds the data of a claim that a node reports, but of which the store has no record. This happens after a restore
+// from a snapshot that is older than the data. key is either the UID or the "namespace/name" of the claim. The result is zero if
+// no node reports such data.
 func (s *Index) Unrecorded(key string) Directory {
 	if s.unrecorded == nil {
 		s.unrecorded = map[string]Directory{}
 		for rec := range s.View.All(store.NodeInfo) {
 			for uid, name := range rec.Value.(*spec.NodeInfo).Volumes {
 				if s.View.Lookup(store.VolumeKey(uid)) == nil {
-					s.unrecorded[uid], s.unrecorded[name] = Directory{rec.Key.Name, uid}, Directory{rec.Key.Name, uid}
+					dir := Directory{Node: rec.Key.Name, UID: uid}
+					s.unrecorded[uid] = dir
+					s.unrecorded[name] = dir
 				}
 			}
 		}
@@ -87,13 +92,15 @@ func (p *Pod) HasLocalClaim() bool {
 	return p.Binding != nil && !p.Binding.SharedClaims && len(p.Spec.Claims()) > 0
 }
 
-// FailoverClass is spec.Pod.FailoverClass with the storage classes from the pod's binding.
+// FailoverClass returns the pod's failover class. Unlike spec.Pod.FailoverClass, it uses the pod's binding to tell local claims
+// from shared ones.
 func (p *Pod) FailoverClass() spec.FailoverClass { return p.FailoverClassWith(p.HasLocalClaim()) }
 
 // Pinned reports whether a local claim or spec.nodeName ties the pod to one node for ever.
 func (p *Pod) Pinned() bool { return p.HasLocalClaim() || p.Spec.NodeName != "" }
 
-// LocalData is spec.Pod.LocalData, but nil for a pod that never leaves its node.
+// LocalData returns the data that a move would leave behind, like spec.Pod.LocalData. It returns nil for a pinned pod, which
+// never moves.
 func (p *Pod) LocalData() []string {
 	if p.Pinned() {
 		return nil

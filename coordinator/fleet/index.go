@@ -27,9 +27,10 @@ type Index struct {
 	OldBindings map[spec.ObjectName][]OldBinding
 	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
-	// DirtyNodes has the names of nodes that have changed, except in their leases, or whose pods have changed. The caller clears it.
+	// DirtyNodes has the names of the nodes that have changed, or whose pods have changed. A change of only the lease does not
+	// count. The caller clears the map.
 	DirtyNodes map[string]bool
-	// NodesRevision increases when a node changes, except in its lease.
+	// NodesRevision increases whenever a node changes. A change of only the lease does not count.
 	NodesRevision int64
 
 	// unsettled has the pods that have no binding, have stopped, or are being deleted.
@@ -60,7 +61,8 @@ func (s *Index) Update(v *store.View) (changed bool) {
 	}
 	pods := changedNames(v, s.View, list...)
 	nodes := changedNames(v, s.View, NodeFamilies...)
-	// All leases change after a takeover, but they affect neither pods nor placement.
+	// A change of a lease does not make a node dirty, because it affects neither pods nor placement. This saves much work after a
+	// leader change, when all leases are rewritten.
 	dirty := changedNames(v, s.View, store.Nodes, store.NodeInfo, store.NodeStatus, store.NodeNetworks)
 	if len(pods)+len(dirty) > 0 {
 		s.states, s.phases = nil, nil
@@ -80,7 +82,10 @@ func (s *Index) Update(v *store.View) (changed bool) {
 		s.Pods = merge(s.Pods, pods, (*Pod).Key, lookup, func(before, current *Pod) {
 			s.markDirty(before)
 			s.markDirty(current)
-			p := cmp.Or(current, before)
+			p := current
+			if p == nil {
+				p = before
+			}
 			if current != nil && (current.Binding == nil || current.Deleting() || current.Stopped()) {
 				s.unsettled[p] = true
 			} else {
@@ -287,7 +292,8 @@ func merge[T any](
 				slab = make([]T, min(slabSize, len(changed)-n))
 			}
 			entry := &slab[0]
-			*entry, slab = current, slab[1:]
+			*entry = current
+			slab = slab[1:]
 			onChange(nil, entry)
 			added = append(added, entry)
 		case known:

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Stuck explains why a pod can neither leave its node nor be removed without a user's command, and names that command. It returns ""
-// for any other pod.
+// Stuck returns a message if a pod can neither leave its node nor be removed until a user acts. The message gives the reason and
+// the command to run. For any other pod, Stuck returns "".
 func Stuck(v *store.View, p *Pod) string {
 	switch n, _ := LookupNode(v, p.Node()); {
 	case Withheld(v, p):
@@ -30,7 +30,8 @@ func (p *Pod) giveUp() string {
 		p.Name, p.Namespace)
 }
 
-// StayReason explains why a bound pod waits on a lost node. It is ConsentReason, or else the risk of late writes.
+// StayReason explains why a bound pod waits on a lost node, or returns "" if it does not wait. The pod waits if it needs the
+// user's consent (see ConsentReason), or if the node may still send cached writes to a shared volume.
 func (p *Pod) StayReason() string {
 	if why := p.ConsentReason(); why != "" || !p.Binding.LateWrites {
 		return why

@@ -26,8 +26,9 @@ func Orphaned(v *store.View, p *Pod) bool {
 	return ok && p.Orphaned(info.DataDirID)
 }
 
-// MayStillWrite reports whether the pod's instance under a previous agent of its node may still change a shared claim. Either its
-// machine has cached writes, or no fence ends its processes. The argument is the same as for [Pod.Orphaned].
+// MayStillWrite reports whether the pod was bound to a previous agent of its node, and that instance may still change a shared
+// claim. This is possible if the old machine has cached writes, or if the pod is not fenced and may still run. The argument is
+// the same as for [Pod.Orphaned].
 func (p *Pod) MayStillWrite(dataDirID string) bool {
 	return p.BoundToOther(dataDirID) && p.writesPastFence() && !p.Phase().Final()
 }
@@ -35,12 +36,14 @@ func (p *Pod) MayStillWrite(dataDirID string) bool {
 // Withheld reports whether the agent with the given data directory must not get the pod, because it was bound to a previous agent of the
 // node. Either the pod must not run a second time, or its old instance may still write to a shared claim.
 func (p *Pod) Withheld(dataDirID string) bool {
-	return p.RunsOnce() && p.Orphaned(dataDirID) || p.MayStillWrite(dataDirID)
+	mayRunTwice := p.RunsOnce() && p.Orphaned(dataDirID)
+	return mayRunTwice || p.MayStillWrite(dataDirID)
 }
 
 // writesPastFence reports whether a bound pod can change a shared claim after its node's lease has expired.
 func (p *Pod) writesPastFence() bool {
-	return p.Binding.LateWrites || p.Binding.WritesShared && p.Binding.Class == spec.Stay
+	unfencedWriter := p.Binding.WritesShared && p.Binding.Class == spec.Stay
+	return p.Binding.LateWrites || unfencedWriter
 }
 
 // WithheldReason explains why a withheld pod waits, and how to end the wait.
@@ -55,7 +58,11 @@ func (p *Pod) WithheldReason() string {
 
 // Withheld is like [Pod.Withheld], but looks up the node's current agent in the store.
 func Withheld(v *store.View, p *Pod) bool {
-	if p.Binding == nil || !p.RunsOnce() && !p.writesPastFence() {
+	if p.Binding == nil {
+		return false
+	}
+	// Fast path: only these two kinds of pods can be withheld, so skip the lookup for all others.
+	if !p.RunsOnce() && !p.writesPastFence() {
 		return false
 	}
 	info, _, ok := store.Get[*spec.NodeInfo](v, store.Key{Family: store.NodeInfo, Name: p.Node()})

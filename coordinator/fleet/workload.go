@@ -9,7 +9,8 @@ import (
 type WorkloadKind struct {
 	// Name is the OwnerRef.Kind of the workload's pods.
 	Name string
-	// Objects has the workloads, which users write. The leader writes their Status and the History of their templates, if any.
+	// Objects is the family of the workloads themselves, which users write. The leader writes the other two. Status has the
+	// status of each workload. History has its earlier templates, and is "" for a kind that keeps none.
 	Objects, Status, History store.Family
 }
 
