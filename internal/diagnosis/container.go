@@ -153,7 +153,8 @@ func (t *builder) explainNotStarted(sc *spec.Container, st *spec.ContainerStatus
 	at := st.State.Running.StartedAt
 	t.step(Step{Time: at, Kind: Started, Container: sc.Name, Text: startedText(st.Restarts)})
 	results := t.resultsOrCause(sc, spec.Startup, st.ID)
-	if sc.Startup == nil || len(results) == 0 && sc.PostStart != nil {
+	inPostStart := len(results) == 0 && sc.PostStart != nil
+	if sc.Startup == nil || inPostStart {
 		t.conclude(Hook, at, "container "+sc.Name+" has not started: its postStart hook is still running")
 		t.step(Step{Kind: State, Container: sc.Name, Text: "the postStart hook is still running"})
 		return
@@ -216,7 +217,9 @@ func (t *builder) probe(name string, kind spec.ProbeKind) *spec.ProbeState {
 // it includes all instances of the container.
 func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
 	return slices.DeleteFunc(slices.Clone(t.history(sc.Name).Results), func(a spec.ProbeAttempt) bool {
-		return kind != 0 && a.ID.Kind != kind || instance != "" && a.Instance != "" && a.Instance != instance
+		otherKind := kind != 0 && a.ID.Kind != kind
+		otherInstance := instance != "" && a.Instance != "" && a.Instance != instance
+		return otherKind || otherInstance
 	})
 }
 

@@ -162,11 +162,13 @@ func (t *builder) build() {
 	}
 }
 
-// addChanges inserts the stored changes of verdicts into the timeline, where the agent's attempts can't show them: on the pod's
-// earlier nodes, and on its current node if the agent is away.
+// addChanges inserts the stored changes of probe verdicts into the timeline. It skips the changes on the current node if the
+// agent has answered, because the agent's probe attempts already show them.
 func (t *builder) addChanges() {
 	for _, c := range t.Changes {
-		if t.FromAgent && c.Epoch == t.Epoch || t.Container != "" && c.Container != t.Container {
+		shownByAttempts := t.FromAgent && c.Epoch == t.Epoch
+		otherContainer := t.Container != "" && c.Container != t.Container
+		if shownByAttempts || otherContainer {
 			continue
 		}
 		step := Step{Time: c.Time, Kind: Verdict, Container: c.Container, Text: changeText(&c)}
@@ -177,15 +179,18 @@ func (t *builder) addChanges() {
 	}
 }
 
-// addWarnings inserts limit hits, denials and data left behind into the timeline. A pod can survive them, so its status may show nothing.
+// addWarnings inserts warning events into the timeline: a limit that was hit, a permission that was denied, or data that was left
+// behind. A pod can keep running after these, so its status may not show them.
 func (t *builder) addWarnings() {
 	for _, e := range slices.SortedFunc(slices.Values(t.Events), func(a, b spec.Event) int { return a.LastTime.Compare(b.LastTime) }) {
 		_, name, _ := strings.Cut(strings.TrimSuffix(e.Involved.FieldPath, "}"), "{")
 		leftBehind := e.Reason == spec.ReasonDataLeftBehind
-		lasts := leftBehind || e.Reason == spec.ReasonSandboxFailed && t.out.Kind == Starting ||
-			e.Reason == spec.ReasonPullSecretMissing && t.out.Kind != Healthy
-		repeated := e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled
-		if t.Container != "" && name != "" && name != t.Container || repeated || !lasts && !e.IsLimitHit() && !e.IsDenial() {
+		sandboxFails := e.Reason == spec.ReasonSandboxFailed && t.out.Kind == Starting
+		lacksPullSecret := e.Reason == spec.ReasonPullSecretMissing && t.out.Kind != Healthy
+		relevant := leftBehind || sandboxFails || lacksPullSecret || e.IsLimitHit() || e.IsDenial()
+		alreadyShown := e.Reason == spec.ReasonOOMKilled && t.out.Kind == OOMKilled
+		otherContainer := t.Container != "" && name != "" && name != t.Container
+		if !relevant || alreadyShown || otherContainer {
 			continue
 		}
 		t.insert(Step{Time: e.LastTime, Kind: State, Container: name, Text: e.Message})
@@ -253,7 +258,8 @@ func (t *builder) explainNode() {
 	} else if n.Verdict == spec.VerdictPartitioned {
 		t.step(Step{Time: n.Since, Kind: State, Text: MovesAfterPartition})
 	}
-	for _, e := range t.Events { // only the leader knows that a rollout holds the pod
+	// A rollout may keep the pod on its failed node. Only the leader loop knows that, and it reports it in an event.
+	for _, e := range t.Events {
 		if t.Refusal == "" && e.Reason == "FailoverWaits" && !e.LastTime.Before(n.Since) {
 			t.step(Step{Time: n.Since, Kind: State, Text: e.Message})
 		}

@@ -21,7 +21,9 @@ func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
 	if output != "" {
 		output = ": " + output
 	}
-	late := a.Lag >= notableLag || p != nil && a.Lag > 0 && a.Lag >= p.Timeout/20
+	lateForTimeout := p != nil && a.Lag > 0 && a.Lag >= p.Timeout/20
+	late := a.Lag >= notableLag || lateForTimeout
+
 	text := ""
 	switch a.Outcome {
 	case spec.OutcomeInconclusive:
