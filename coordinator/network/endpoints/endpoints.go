@@ -2,12 +2,20 @@
 // have not succeeded or failed. A Service without a selector uses the Endpoints object that a user has stored, or the targets of the
 // check that its annotation names.
 //
-// Normally only ready pods get traffic. A Service without ready pods uses its terminating pods that still pass their readiness
-// probes, if it has a cluster IP. Without such pods it keeps using the pods on unreachable nodes, because the fault may be in the
-// coordinator's own network. A pod on a Partitioned node is an endpoint as usual while no pod on another node serves.
+// Normally only ready pods get traffic. There are three exceptions:
+//   - If a Service with a cluster IP has no ready pod, it uses its terminating pods that still pass their readiness probes.
+//   - If it has no such pod either, it keeps using the pods on unreachable nodes. The fault may be in the coordinator's own
+//     network.
+//   - A pod on a Partitioned node gets traffic as long as no pod on another node can serve it.
 //
-// Computed endpoints are not stored. Table derives them incrementally from Services, pods and node verdicts. No extra write is
-// therefore needed to stop the traffic to a pod that becomes unready, is deleted or loses its node.
+// # Endpoints are derived, not stored
+//
+// Table computes the endpoints in memory, from Services, pods and node verdicts, and updates them incrementally. A pod therefore
+// leaves its Services as soon as the coordinator knows that it is unready, is deleted or has lost its node. Kubernetes stores an
+// object for each Service instead, so every change of readiness costs another write, watch event and read.
+//
+// This has two costs. Derived endpoints have no stored revision, so a resumed watch receives the full state again. And every
+// agent receives all endpoints of a changed Service, which is 40 KB for 1,000 pods.
 package endpoints
 
 import (
@@ -34,7 +42,8 @@ type member struct {
 	endpoint backend // the ports are unset, because they depend on the Service
 	node     string
 	revision int64
-	// partitioned is true if the pod's node is Partitioned, or has briefly left that verdict because its agent is away.
+	// partitioned is true if the pod's node is Partitioned. It stays true if such a node gets another verdict because its agent
+	// is away, unless the verdict is Lost.
 	partitioned bool
 }
 
@@ -52,8 +61,8 @@ type fallback struct {
 	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is set if the pod's node is
 	// Unreachable or its failover is frozen, unless the pod is terminating.
 	lastResort bool
-	// isolated is true if the Service's clients may be unable to reach the pod, because its node is partitioned. Endpoint.Ready and
-	// terminating then apply only while the Service has no reachable backend.
+	// isolated is true if the Service's clients may be unable to reach the pod, because its node is partitioned. Such a pod gets
+	// traffic only if no other pod of the Service can serve it.
 	isolated bool
 }
 
@@ -191,7 +200,8 @@ func lookup(v *store.View, name spec.ObjectName) *member {
 	unreachable := ok && !m.partitioned && (node.PodsNotReady || failover.Silent(node))
 	if unreachable && st.Ready() {
 		m.endpoint.lastResort = m.endpoint.Ready && (node.Verdict == spec.VerdictUnreachable || node.Frozen)
-		m.endpoint.Ready, m.endpoint.unreachable = false, true
+		m.endpoint.Ready = false
+		m.endpoint.unreachable = true
 	} else {
 		m.endpoint.terminating = st.Ready() && !m.endpoint.Ready
 	}
@@ -217,7 +227,8 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spe
 	}
 	for _, e := range t.candidatesLocked(name.Namespace, was, is) {
 		if e.updatePod(name.Name, is, v.Revision()) {
-			e.route, dirty[e.service.Key()] = nil, true
+			e.route = nil
+			dirty[e.service.Key()] = true
 		}
 	}
 }
@@ -226,7 +237,10 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName, dirty map[spe
 func (t *Table) candidatesLocked(namespace string, pods ...*member) map[string]*entry {
 	found := map[string]*entry{}
 	for _, m := range pods {
-		for key, value := range cmp.Or(m, &member{}).labels {
+		if m == nil {
+			continue
+		}
+		for key, value := range m.labels {
 			maps.Copy(found, t.selecting[label{namespace, key, value}])
 		}
 	}
@@ -259,8 +273,10 @@ func put[A, B comparable, V any](m map[A]map[B]V, a A, b B, v V) {
 func (e *entry) updatePod(pod string, m *member, revision int64) bool {
 	was, had := e.members[pod]
 	is, has := endpoint(e.service, m)
+	stillAbsent := !has && !had
+	unchanged := has && had && is.Equal(was.Endpoint) && is.fallback == was.fallback
 	switch {
-	case !has && !had || has && had && is.Equal(was.Endpoint) && is.fallback == was.fallback:
+	case stillAbsent || unchanged:
 		return false
 	case has:
 		e.members[pod] = is
@@ -313,7 +329,8 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	put(t.services, name.Namespace, name.Name, e)
 	dirty[name] = true
 	if s != nil && s.Annotations[spec.AnnotationCheck] != "" {
-		e.indexLabel, e.manual = checkLabel(name.Namespace, s.Annotations[spec.AnnotationCheck]), t.checkEndpoints(s)
+		e.indexLabel = checkLabel(name.Namespace, s.Annotations[spec.AnnotationCheck])
+		e.manual = t.checkEndpoints(s)
 		put(t.selecting, e.indexLabel, name.Name, e)
 	}
 	if s == nil || !s.Spec.SelectsPods() {
@@ -333,7 +350,8 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 }
 
-// checkLabel is the key in Table.selecting for the Services that use a check. No pod has a label without a key.
+// checkLabel returns the key in Table.selecting for the Services that use a check. It can't collide with the label of a pod,
+// because its field key is empty.
 func checkLabel(namespace, check string) label { return label{namespace: namespace, value: check} }
 
 // checkEndpoints returns the endpoints of a Service that uses a check.
@@ -374,7 +392,9 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 		return backend{}, false
 	}
 	e := m.endpoint
-	e.HostnameIsAlias = m.spec.Hostname == "" || m.spec.Subdomain != s.Name // in Kubernetes, such an endpoint has no host name
+	// Kubernetes gives an endpoint a host name only if the pod has a hostname and its subdomain is the Service's name. muster
+	// gives the other endpoints a name too, and marks it as an alias.
+	e.HostnameIsAlias = m.spec.Hostname == "" || m.spec.Subdomain != s.Name
 	if m.spec.Subdomain != "" && m.spec.Subdomain != s.Name {
 		e.Hostname = ""
 	}

@@ -102,7 +102,10 @@ func (a *Allocator) Reserve(s *spec.Service) (release func(), refused *validatio
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.syncLocked()
-	if refused := cmp.Or(a.clusterIPLocked(s), a.nodePortsLocked(s)); refused != nil {
+	if refused := a.clusterIPLocked(s); refused != nil {
+		return nil, refused
+	}
+	if refused := a.nodePortsLocked(s); refused != nil {
 		return nil, refused
 	}
 	a.addLocked(s)
@@ -180,7 +183,9 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *validation.FieldError {
 		if !a.availableLocked(c, s) {
 			return refuse(path, c.port, "already allocated to service %s", a.owners[c][0])
 		}
-		if why := a.conflict(p.Protocol, c.port); why != "" && len(a.owners[c]) == 0 { // a Service keeps the ports that it has
+		// Refuse a port that a node has reserved, unless the Service already owns it. An update must not fail because of a port
+		// that the Service has had all along.
+		if why := a.conflict(p.Protocol, c.port); why != "" && len(a.owners[c]) == 0 {
 			return refuse(path, c.port, "%s", why)
 		}
 		found := c.port != 0 || search(s, spec.MaxNodePort-spec.MinNodePort+1, func(i uint32) bool {
