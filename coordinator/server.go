@@ -47,10 +47,12 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 		unary, streams := trust.Access(log, users) // one log rate limit per server, so a flooded server cannot suppress the other's log
 		screen := trust.Screen(log, users)
 		defaults := []grpc.ServerOption{
-			grpc.Creds(dispatch.Diverted{Handshakes: s.handshakes}),
+			grpc.Creds(s.handshakes.Diverted()),
 			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
 				caller, err := screen(ctx, call.FullMethodName)
-				if server == s.outposts { // a revoked certificate must not spend the budget of its successor
+				// Charge the call only on the server for outposts. A revoked certificate reaches the other server, and its calls
+				// must not use up the rate limit of a new outpost with the same name.
+				if server == s.outposts {
 					s.handshakes.ChargeCall(caller)
 				}
 				if err != nil {
@@ -98,7 +100,8 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 	return s
 }
 
-// refuseGzip replaces the decompressor that the OTLP exporter registers. With that, 1 KiB of an outpost's budget would buy 1 MiB of work.
+// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that, an
+// outpost could send 1 KiB that expands to 1 MiB, and so get around its rate limit.
 type refuseGzip struct{}
 
 func (refuseGzip) Type() string                 { return "gzip" }
@@ -124,7 +127,7 @@ func (r *run) serve() error {
 func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		// etcd's handlers abort a request with a panic, which needs no log.
+		// etcd's handlers panic to abort a request. That is no error, so discard the server's log.
 		raft := &http.Server{Handler: members, ReadHeaderTimeout: dispatch.ConnectionTimeout, ErrorLog: stdlog.New(io.Discard, "", 0)}
 		defer context.AfterFunc(ctx, func() { raft.Close() })()
 		_ = raft.Serve(s.handshakes.Raft()) // it fails only because of Close

@@ -1,7 +1,6 @@
 package dispatch
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"slices"
@@ -14,20 +13,23 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// The budget of one outpost at one coordinator, for all its connections together.
+// These limits apply to one outpost at one coordinator. All connections of the outpost share them.
 const (
-	// maxOutpostConns leaves room for a search under two addresses and a renewal. A further connection closes the oldest.
+	// maxOutpostConns limits the open connections. An outpost may search for the leader under two addresses of this coordinator,
+	// and renew its certificate at the same time. A connection above the limit closes the oldest one.
 	maxOutpostConns = 4
 	// outpostRate is in bytes per second, for both directions together. It is enough for about 10,000 reports.
 	outpostRate = 2 << 20
-	// callCost is charged for each call, and ioCost for each read or write, so that empty ones have a rate too.
+	// callCost is the number of bytes that each call takes from the rate limit, and ioCost is the same for each read or write.
+	// Without them, an outpost could send any number of empty calls or messages.
 	callCost, ioCost = outpostRate / 16, 512
 )
 
 // sweepPause is the time between two searches for connections with a revoked certificate.
 const sweepPause = 3 * time.Second
 
-// account has the connections of one identity, oldest first. Only outposts use the budget.
+// account contains the open connections of one identity, oldest first. budget is their common rate limit, in bytes. It is applied
+// only to outposts.
 type account struct {
 	conns  []*peerConn
 	budget *rate.Limiter
@@ -38,8 +40,11 @@ func (h *Handshakes) track(conn *peerConn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	name := conn.principal.String()
-	owner := cmp.Or(h.accounts[name], &account{budget: rate.NewLimiter(outpostRate, outpostRate)})
-	h.accounts[name] = owner
+	owner := h.accounts[name]
+	if owner == nil {
+		owner = &account{budget: rate.NewLimiter(outpostRate, outpostRate)}
+		h.accounts[name] = owner
+	}
 	owner.conns = append(slices.DeleteFunc(owner.conns, (*peerConn).closed), conn)
 	if conn.principal.Role == identity.RoleOutpost {
 		conn.budget = owner.budget
@@ -49,7 +54,8 @@ func (h *Handshakes) track(conn *peerConn) {
 	}
 }
 
-// ChargeCall counts a call of a connected outpost. It does not block: the next read waits for the budget.
+// ChargeCall takes the cost of one call from the rate limit of a connected outpost. It does not block. If the limit is exceeded,
+// the next read from the outpost waits.
 func (h *Handshakes) ChargeCall(outpost identity.Principal) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -60,10 +66,14 @@ func (h *Handshakes) ChargeCall(outpost identity.Principal) {
 
 // Sweep closes the connections whose certificate has been revoked, and forgets unused accounts, until ctx ends.
 func (h *Handshakes) Sweep(ctx context.Context) {
-	for wake.Sleep(ctx, sweepPause) {
+	for {
+		if !wake.Sleep(ctx, sweepPause) {
+			return
+		}
 		for _, conn := range h.openConns() {
 			if h.checkRevoked(conn.principal) != nil {
-				time.AfterFunc(time.Second, conn.abort) // its streams first end with the reason
+				// Wait a second, so that the connection's streams can first end with an error that explains the reason.
+				time.AfterFunc(time.Second, conn.abort)
 			}
 		}
 	}
@@ -97,12 +107,17 @@ type peerConn struct {
 func (c *peerConn) Read(p []byte) (int, error)  { return c.pay(c.Conn.Read(p)) }
 func (c *peerConn) Write(p []byte) (int, error) { return c.pay(c.Conn.Write(p)) }
 
-// pay waits until the budget covers a read or write, and returns its result.
+// pay applies the rate limit to a read or write that has transferred n bytes and returned err. It waits until the limit allows
+// these bytes, and then returns the result of the read or write.
 func (c *peerConn) pay(n int, err error) (int, error) {
 	if c.budget == nil {
 		return n, err
 	}
-	return n, cmp.Or(err, c.budget.WaitN(c.ctx, n+ioCost))
+	waitErr := c.budget.WaitN(c.ctx, n+ioCost)
+	if err != nil {
+		return n, err
+	}
+	return n, waitErr
 }
 
 func (c *peerConn) Close() error {
@@ -112,10 +127,17 @@ func (c *peerConn) Close() error {
 
 func (c *peerConn) closed() bool { return c.ctx.Err() != nil }
 
-// Diverted is the credentials of a gRPC server for the connections that its Handshakes have diverted.
-type Diverted struct{ *Handshakes }
+// Diverted returns the credentials for a gRPC server that accepts connections from Unauthenticated or Outposts.
+func (h *Handshakes) Diverted() credentials.TransportCredentials {
+	return diverted{h.TransportCredentials}
+}
+
+// diverted implements credentials for connections that have already completed their TLS handshake.
+type diverted struct {
+	credentials.TransportCredentials
+}
 
 // ServerHandshake returns the result of the completed handshake.
-func (Diverted) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (diverted) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return conn, conn.(*peerConn).info, nil
 }

@@ -35,7 +35,9 @@ func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 
 // sendAssignments sends the changes to the node's pods, or all pods if full is true. It returns the node's pods, sorted by UID.
 func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.View, full bool) ([]fleet.Pod, error) {
-	// Read these before the pods. A recovery that ends in between must not leave out a pod and also allow the deletion of its data.
+	// After a restore, the recovery leaves some pods out of the assignments, and tells the agent to keep their data. Read its
+	// state before the pods, because it may end between the two reads. In the other order, the message could leave a pod out and
+	// also allow the agent to delete that pod's data.
 	var spare, retain bool
 	if d.deps.Restored != nil {
 		spare = d.deps.Restored.SpareOthers(v)
@@ -62,7 +64,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 		}
 		is.accountRevision = p.AccountRevision
 		is.claimRevisions = claimRevisions
-		if known && *was == is || d.draining(s, p) {
+		unchanged := known && *was == is
+		if unchanged || d.draining(s, p) {
 			continue
 		}
 		if !known || was.epoch != is.epoch {
@@ -126,8 +129,9 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 	return pods, nil
 }
 
-// addDigests tells a returning agent which status and verdicts of a pod the coordinator has. No earlier session of the node can
-// change the stored status any more, because its writes require the old lease.
+// addDigests adds the digests of a pod's stored status and probe verdicts to its assignment. A reconnecting agent compares them
+// with its own state. The digest of the status stays valid, because an earlier session of the node can no longer write: its
+// writes are conditional on the old lease.
 func (d *Dispatch) addDigests(a *agentv1.Assignment, s *session, p *fleet.Pod) {
 	if status := p.Current(); status != nil {
 		a.StatusDigest = wire.StatusDigest(status)
@@ -176,8 +180,10 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	pods := make([]fleet.Pod, 0, len(names))
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
-			if p.Withheld(s.dataDirID) && !p.Deleting() || p.MayStillWrite(s.dataDirID) {
-				// Skip the pod, so that the current agent neither starts it nor reports it as finished.
+			withheld := p.Withheld(s.dataDirID) && !p.Deleting()
+			if withheld || p.MayStillWrite(s.dataDirID) {
+				// The pod was bound to a previous agent of the node, and may still run there. Skip it, so that the current agent
+				// neither starts it nor reports it as finished.
 				continue
 			}
 			p.InheritPullSecrets(v)

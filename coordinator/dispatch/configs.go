@@ -54,7 +54,8 @@ func (d *Dispatch) sendConfigs(stream connectStream, s *session, v *store.View, 
 	})
 }
 
-// lastOnly returns the digest for one message of an update. Only the last message has it.
+// lastOnly returns the digest to put into one message of an update. A large update is split into several messages, and only the
+// last one carries the digest.
 func lastOnly(digest uint64, more bool) uint64 {
 	if more {
 		return 0

@@ -3,13 +3,22 @@
 // are made elsewhere: package lease grants leases, and package leader chooses the node for each pod.
 //
 // session.go handles a session from the Hello message to its end. assignments.go sends pods, status.go stores their statuses, and
-// verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. handshakes.go keeps TLS handshakes
-// from overloading the server, and accounts.go limits outposts and revoked certificates. oldbindings.go records that a pod's earlier
-// instance has stopped, which allows a waiting fenced pod to start. resume.go renews the leases of returning agents, and paces their
-// full syncs. gate.go lets other traffic overtake that of agents.
+// verdicts.go stores the verdicts of their probes. requests.go relays logs, exec and port-forward. oldbindings.go records that a
+// pod's earlier instance has stopped, which allows a waiting fenced pod to start. accounts.go limits the traffic of outposts, and
+// closes connections with a revoked certificate.
 //
-// [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data flows
-// in both directions. Join and RotateCertificate give agents their certificates.
+// [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data
+// flows in both directions. Join and RotateCertificate give agents their certificates.
+//
+// # Reconnecting agents
+//
+// After a restart or a leader change, all agents reconnect at once. They must not delay users or Raft: 5,000 TLS handshakes once
+// delayed "muster status" by 5 s. Three parts prevent this:
+//   - [Handshakes] lets only 64 agents perform a TLS handshake at a time. Other clients do not wait. An agent identifies itself
+//     by the TLS server name "agents.muster", which grants no rights. One limit for all callers was tried, and no client got its
+//     response sooner. Decision 48 describes the protection against peers that imitate the name.
+//   - [Gate] gives the messages of agents a lower priority than other traffic.
+//   - [Dispatch.ResumeLease] renews the leases of returning agents at once, and lets only a few of them do a full sync at a time.
 package dispatch
 
 import (
@@ -37,8 +46,8 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // Config contains the cluster settings that agents receive.
@@ -61,7 +70,8 @@ type Config struct {
 	GossipKey, NextGossipKey []byte
 	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
-	// InviteToGossip is called for each renewal. It is documented on membership.Membership.Invite, and may be nil.
+	// InviteToGossip is called for each renewal, and its result is sent to the agent. See membership.Membership.Invite. It may be
+	// nil.
 	InviteToGossip func(node, run string) (address string)
 	// Coordinators returns the API addresses of all coordinators. It may be nil.
 	Coordinators func() []string
@@ -134,8 +144,9 @@ type Dispatch struct {
 	cfg      Config
 	deps     Deps
 	requests *requestTable
-	// origin is part of the digests for agents. A revision or a route can mean something else in another cluster, after a restore or
-	// in another version.
+	// origin is a hash of the cluster ID, the version and the restore generation. It is mixed into the digests with which an
+	// agent says what it already has. The same revision or route can mean something else in another cluster, in another version
+	// or after a restore. The digests must differ in these cases.
 	origin  int64
 	network routeCache
 	// services has the latest *serviceRoute of each Service.

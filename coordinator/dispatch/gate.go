@@ -7,11 +7,12 @@ import (
 	"sync/atomic"
 )
 
-// gateBatch is the number of reads that pass a Gate together. It is what Go's network poller returns at a time, and about 10 ms of work.
+// gateBatch is the number of reads that pass a Gate together. Go's network poller returns this many connections at a time.
+// Handling their messages takes about 10 ms.
 const gateBatch = 128
 
-// Gate gives the messages of agents a lower priority than those of Raft and of users. Go has no priorities, so a heartbeat would wait
-// behind thousands of renewals, and a busy moment would cause an election.
+// Gate gives the messages of agents a lower priority than those of Raft and of users. Goroutines have no priorities. Without the
+// gate, a Raft heartbeat could wait behind thousands of lease renewals, and a short overload would cause an election.
 //
 // Each read from an agent waits at the gate, in order. After each batch, the gate sends itself a byte through a pipe. The byte arrives
 // when the network poller has served all connections that were ready before, and then the next batch may pass.
@@ -34,21 +35,25 @@ func (g *Gate) Run(ctx context.Context) error {
 	defer r.Close()
 	context.AfterFunc(ctx, func() { w.Close() })
 	g.pipe = w
-	for signal := make([]byte, 1); err == nil; _, err = r.Read(signal) {
+	signal := make([]byte, 1)
+	for {
 		for range gateBatch {
 			g.tickets <- struct{}{}
 		}
+		if _, err := r.Read(signal); err != nil {
+			return nil //nolint:nilerr // the pipe is closed when ctx ends
+		}
 	}
-	return nil
 }
 
-// Wait returns when all earlier callers may go on. A nil Gate is always open.
+// Wait blocks until the caller may pass the gate. Callers pass in the order of their calls. A nil Gate is always open.
 func (g *Gate) Wait() {
 	if g == nil {
 		return
 	}
 	<-g.tickets
 	if g.passed.Add(1)%gateBatch == 0 {
-		_, _ = g.pipe.WriteString(".") // it fails only if the gate stays open
+		// The write fails only after the context of Run has ended. The gate then stays open anyway.
+		_, _ = g.pipe.WriteString(".")
 	}
 }

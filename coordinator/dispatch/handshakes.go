@@ -13,8 +13,8 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"google.golang.org/grpc/credentials"
 
-	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
 const (
@@ -46,7 +46,8 @@ const (
 // Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a valid client certificate to the listener
 // returned by Unauthenticated, outposts to Outposts, and the connections of the embedded etcd to Raft.
 //
-// A revoked certificate is diverted too. A TLS alert can't explain the refusal, and a deleted agent needs the reason to join again.
+// Peers with a revoked certificate go to Unauthenticated too, and do not get a TLS alert. An alert cannot explain the refusal,
+// and the agent of a deleted node must learn the reason before it can join again.
 //
 // Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Only a limited
 // number of agents may therefore perform a handshake at a time, and the others wait in a queue. Clients that are not agents never
@@ -145,7 +146,9 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		}
 		return peer, info, nil
 	}
-	h.outposts.offer(peer) // it never becomes a known agent, because it could displace all others with ever new server names
+	// An outpost is not added to h.agents. It could connect with many different server names, and push all real agents out of
+	// that cache.
+	h.outposts.offer(peer)
 	return nil, nil, credentials.ErrConnDispatched
 }
 
@@ -193,8 +196,9 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 	return secure, info.(credentials.TLSInfo), nil
 }
 
-// awaitSlot waits for maxWait, and again as long as the queue moves. A queue of real agents means that the CPUs are busy, and more
-// handshakes at once would only delay the renewals.
+// awaitSlot waits up to maxWait for a slot of the queue. If at least maxHandshakes nodes have completed a handshake in that time,
+// it waits again. The queue is then full of real agents, and not of attackers. The CPUs are busy in that case, and more
+// concurrent handshakes would only delay the lease renewals.
 func (h *Handshakes) awaitSlot(ctx context.Context, queue slots, maxWait time.Duration) (release func(), err error) {
 	for {
 		before := h.completed.Load()
@@ -228,7 +232,7 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 }
 
 // Unauthenticated returns a listener for connections without a valid client certificate. These connections have already completed the
-// TLS handshake, so serve them with the credentials Diverted.
+// TLS handshake, so serve them with the credentials from Diverted.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
 // Outposts is like Unauthenticated, for the connections of outposts.
@@ -238,7 +242,8 @@ func (h *Handshakes) Outposts() net.Listener { return h.outposts }
 // coordinator's certificate.
 func (h *Handshakes) Raft() net.Listener { return h.raft }
 
-// raftConn limits each write, as etcd's own listener does. etcd accepts no new stream from a member while a write to its old one blocks.
+// raftConn sets a timeout for each write, as etcd's own listener does. Without it, a write to a dead connection could block for a
+// long time. etcd accepts no new stream from that member until the write has returned.
 type raftConn struct{ net.Conn }
 
 func (c raftConn) Write(p []byte) (int, error) {

@@ -34,7 +34,7 @@ func (d *Dispatch) routeChangedLocked(node string, rec *store.Record) bool {
 type routeTable struct {
 	nodes  map[string]spec.NetworkNode
 	digest uint64
-	// networks has the pod CIDRs of that moment.
+	// networks is the view of the nodes' pod CIDRs from which the table was built.
 	networks *store.View
 	// changed lists the nodes that differ from the table with the digest "previous".
 	changed  []string

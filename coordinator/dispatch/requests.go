@@ -174,13 +174,15 @@ func (d *Dispatch) Answer(stream agentv1.AgentService_AnswerServer) error {
 		return err
 	}
 	err = q.relay(stream.Context(), func() error {
-		for m, err := m, error(nil); ; m, err = stream.Recv() {
-			if err == nil {
-				err = q.deliver(stream.Context(), responsePart{msg: m})
+		for {
+			if err := q.deliver(stream.Context(), responsePart{msg: m}); err != nil {
+				return err
 			}
+			next, err := stream.Recv()
 			if err != nil {
 				return err
 			}
+			m = next
 		}
 	})
 	if err != nil {
@@ -244,10 +246,7 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 	}
 	go q.sendInput(stream) // exits when this handler returns
 	return q.relay(stream.Context(), func() error {
-		for m, err := m, error(nil); ; m, err = stream.Recv() {
-			if err != nil {
-				return err
-			}
+		for {
 			switch o := m.GetOutput().(type) {
 			case nil: // the first message carries only the request ID
 			case *agentv1.InteractRequest_Taken:
@@ -258,6 +257,11 @@ func (d *Dispatch) Interact(stream agentv1.AgentService_InteractServer) error {
 					return err
 				}
 			}
+			next, err := stream.Recv()
+			if err != nil {
+				return err
+			}
+			m = next
 		}
 	})
 }

@@ -17,20 +17,22 @@ import (
 )
 
 const (
-	// maxTurns limits the concurrent full syncs of resumed agents, so that renewals and Raft's messages wait behind only a few of them.
-	// Urgent agents have as many turns again.
+	// maxTurns limits how many resumed agents do a full sync at the same time. Renewals and Raft messages then wait behind only a
+	// few syncs. Urgent agents have a second pool of the same size.
 	maxTurns = 16
-	// crowdRate is the number of resumptions per second above which ordinary turns pause. Leases have a deadline, and syncs have none.
+	// crowdRate is the number of resumed leases per second above which only urgent agents get a turn. Resuming comes first,
+	// because a lease expires if it is late, and a sync does not.
 	crowdRate = 100
-	// maxTurnPause limits that pause for each agent.
+	// maxTurnPause limits how long crowdRate can delay the turn of one agent.
 	maxTurnPause = 10 * time.Second
 )
 
-// turns decides when an agent that has resumed its lease may open a new session. It is safe for concurrent use.
+// turns limits the concurrent full syncs after a leader change. An agent first resumes its lease, which is cheap. It then waits
+// for a turn, which is the permission to open a new session and do a full sync. turns is safe for concurrent use.
 type turns struct {
 	ordinary, urgent slots
 	arrivals         *rate.Limiter
-	// awaited has the names of the nodes that must start or stop a pod.
+	// awaited contains the names of the nodes that must start or stop a pod. Their agents count as urgent.
 	awaited sync.Map
 	// indexed is true once Dispatch.Run has built the indexes that a full sync needs.
 	indexed atomic.Bool
@@ -40,7 +42,8 @@ func newTurns() *turns {
 	return &turns{ordinary: make(slots, maxTurns), urgent: make(slots, maxTurns), arrivals: rate.NewLimiter(crowdRate, crowdRate)}
 }
 
-// take returns a function that ends the node's turn, or nil if the node must wait.
+// take tries to give the node a turn. It returns a function that ends the turn, or nil if the node must wait. In a small cluster,
+// every node gets a turn at once. waited is how long the agent has already waited.
 func (t *turns) take(v *store.View, node string, urgent bool, waited time.Duration) (end func()) {
 	if v.Len(store.NodeLeases) < locator.LargeFleet {
 		return func() {}
@@ -59,12 +62,14 @@ func (t *turns) take(v *store.View, node string, urgent bool, waited time.Durati
 	return t.ordinary.tryAcquire(openSlotTimeout)
 }
 
-// reconnectSpread returns the time over which agents must spread their return to a leader.
+// reconnectSpread returns the period over which agents must spread their reconnections after they lose the leader. It grows with
+// the number of nodes.
 func reconnectSpread(v *store.View) time.Duration {
 	return time.Duration(v.Len(store.NodeInfo)) * locator.SpreadPerNode
 }
 
-// ResumeLease implements AgentService. It works before Run has built the indexes, and writes nothing.
+// ResumeLease implements AgentService. It renews the lease of the agent's previous session once for each request, until the agent
+// gets a turn to open a new session. It writes nothing to the store, and works before Run has built the indexes.
 func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
@@ -74,10 +79,14 @@ func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) er
 	d.turns.arrivals.Allow()
 	arrived := time.Now()
 	ack, err := d.deps.Leases.Resume(hello)
-	if !errors.Is(err, lease.ErrSealed) { // a refused caller must not disconnect the session's owner
-		defer d.deps.Leases.Closed(hello.Node, hello.Session)
+	if errors.Is(err, lease.ErrSealed) {
+		// Do not call Leases.Closed here. The session may belong to another agent, which is still connected.
+		return resumeError(hello, err)
 	}
-	for req := first; !errors.Is(err, lease.ErrSealed); ack, err = d.deps.Leases.Resume(hello) {
+	defer d.deps.Leases.Closed(hello.Node, hello.Session)
+	req := first
+	for {
+		// After lease.ErrUncertain, the response has no TTL, so it does not extend the lease.
 		resp := &agentv1.ResumeLeaseResponse{}
 		if err == nil {
 			resp.Ttl = durationpb.New(ack.TTL)
@@ -96,6 +105,13 @@ func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) er
 		if _, err := d.deps.Authority.Caller(stream.Context()); err != nil { // the node may have been deleted while it waited
 			return err
 		}
+		ack, err = d.deps.Leases.Resume(hello)
+		if errors.Is(err, lease.ErrSealed) {
+			return resumeError(hello, err)
+		}
 	}
+}
+
+func resumeError(hello lease.Hello, err error) error {
 	return fmt.Errorf("resume session %d of node %s: %w", hello.Session, hello.Node, err)
 }

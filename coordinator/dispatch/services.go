@@ -19,7 +19,8 @@ const drainDelay = time.Second
 // The delay is drainDelay, but at most a quarter of the grace period. A timer wakes the session when the delay ends.
 func (d *Dispatch) draining(s *session, p *fleet.Pod) bool {
 	sent, known := s.sent[p.UID]
-	if !known || sent.ending || sent.epoch != p.Epoch || !p.Deleting() && p.Stop == nil || p.WithoutSandbox() {
+	mustStop := p.Deleting() || p.Stop != nil
+	if !known || sent.ending || sent.epoch != p.Epoch || !mustStop || p.WithoutSandbox() {
 		return false
 	}
 	delay := min(drainDelay, p.Spec.TerminationGrace/4)

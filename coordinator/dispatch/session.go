@@ -25,8 +25,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -73,7 +73,8 @@ type session struct {
 	// inNetwork is true if the node is part of the pod network.
 	inNetwork bool
 
-	// known has the digests from Hello. It is nil once the first updates are sent.
+	// known contains the digests from Hello, which describe the state that the agent already has. It is nil once the first
+	// updates are sent.
 	known *agentv1.Digests
 
 	// The fields whose names start with "sent" record the state that was sent to the agent. Only the sending goroutine uses them.
@@ -153,8 +154,9 @@ func (d *Dispatch) Connect(stream agentv1.AgentService_ConnectServer) error {
 	return err
 }
 
-// onOwnStack calls f in a new goroutine and waits for it. Go shrinks a stack only if less than a quarter of it is in use. So after one
-// deep call, a stream's handler would keep 16 KiB instead of 8 for the whole session.
+// onOwnStack calls f in a new goroutine and waits for it. This saves memory in the long-lived handler of a stream. One deep call
+// would grow the handler's stack from 8 to 16 KiB. The stack would keep that size for the whole session, because Go shrinks a
+// stack only if less than a quarter of it is in use.
 func onOwnStack(f func() error) error {
 	done := make(chan error)
 	go func() { done <- f() }()
@@ -509,7 +511,11 @@ func (d *Dispatch) handleEvents(s *session, pb *agentv1.EventBatch) error {
 		event.Source, event.Node = "agent", s.node
 		v := d.deps.Cache.View()
 		// A node may report events only about itself and about its own pods.
-		if k := event.Involved.Kind; k == "Node" && event.Involved.Name != s.node || k != "Node" && !isBoundTo(v, s.node, event.Involved) {
+		allowed := isBoundTo(v, s.node, event.Involved)
+		if event.Involved.Kind == "Node" {
+			allowed = event.Involved.Name == s.node
+		}
+		if !allowed {
 			continue
 		}
 		d.deps.Events.Write(*event)
@@ -547,7 +553,9 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 		}
 		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetSynced(), r.GetLongest().AsDuration())
 		switch {
-		case errors.Is(err, lease.ErrUncertain): // either the term ends, or a later renewal gets a response
+		case errors.Is(err, lease.ErrUncertain):
+			// This coordinator may no longer lead, so it must not acknowledge the renewal. Keep the stream open: either the term
+			// ends, or a later renewal gets a response.
 		case err != nil:
 			s.cancel(fmt.Errorf("%w: %w", errLease, err))
 			return fmt.Errorf("renew lease of node %s: %w", node, err)

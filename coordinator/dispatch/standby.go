@@ -32,7 +32,8 @@ func (d *Dispatch) sendStandbyImages(stream connectStream, s *session) error {
 			dropped = append(dropped, image.Name)
 		}
 	}
-	if proto.Equal(m, s.sentStandby) || s.sentStandby == nil && len(m.GetImages())+len(dropped) == 0 {
+	neverNeeded := s.sentStandby == nil && len(m.GetImages())+len(dropped) == 0
+	if neverNeeded || proto.Equal(m, s.sentStandby) {
 		return nil
 	}
 	if len(dropped) > 0 {

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const maxStatuses = 500
@@ -44,7 +44,8 @@ type statusQueue struct {
 	order []spec.ObjectName
 	ready chan struct{}
 
-	// Only the queue's writer uses the write limit and the statuses that wait for it.
+	// limit restricts how often a pod's status is written, and deferred contains the statuses that it has delayed. Only the
+	// goroutine that writes this queue's statuses uses the two fields.
 	limit    writeLimit
 	deferred map[spec.ObjectName]pendingStatus
 }
@@ -178,7 +179,11 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
 			}
 			d.writeVerdicts(ctx, q)
 		case <-q.ready:
-			for batch := q.take(store.MaxOps); !d.writeBatch(ctx, batch); {
+			batch := q.take(store.MaxOps)
+			for {
+				if d.writeBatch(ctx, batch) {
+					break
+				}
 				if !wake.Sleep(ctx, 200*time.Millisecond) {
 					return
 				}
@@ -229,7 +234,8 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	var verdicts []*probes.Unstored // for each write, the changes of verdicts that it includes, or nil
 	for _, p := range batch {
 		q := d.statuses.of(p.name)
-		delete(q.deferred, p.name) // p is that status or a newer one
+		// If a status of this pod was deferred, p is either that status or a newer one.
+		delete(q.deferred, p.name)
 		if p.notYours(v) {
 			answer(p, false)
 			continue
@@ -240,8 +246,9 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			if sameBinding && old.Status.Phase.Final() && !p.report.Status.Phase.Final() {
 				p.report = &spec.ReportedStatus{UID: old.UID, Epoch: old.Epoch, Stopped: p.report.Stopped, Status: old.Status}
 			}
-			if sameStatus(old, p.report) || sameBinding && old.Stopped {
-				answer(p, true) // the status is unchanged, or the pod is already recorded as stopped
+			alreadyStopped := sameBinding && old.Stopped
+			if alreadyStopped || sameStatus(old, p.report) {
+				answer(p, true)
 				continue
 			}
 			if !q.limit.allows(p.name) && mayDefer(old, p.report) {

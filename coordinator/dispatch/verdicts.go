@@ -15,7 +15,7 @@ import (
 // A changed verdict usually changes the pod's status too, and writeBatch stores both in one transaction. writeVerdicts stores the
 // other changes. docs/probes.md states the limits below.
 const (
-	// statusWait is how long a changed verdict waits for a status that it can be stored with.
+	// statusWait is how long a changed verdict waits for the pod's next status, so that one transaction can store both.
 	statusWait = 100 * time.Millisecond
 	// verdictTick is the interval at which waiting verdicts and deferred statuses are written.
 	verdictTick = 250 * time.Millisecond
@@ -32,7 +32,8 @@ func (l writeLimit) allows(pod spec.ObjectName) bool {
 	return time.Until(l[pod]) <= (writeBurst-1)*writeInterval
 }
 
-// count takes a token for a write. If the pod has none, the wait for the next token starts again.
+// count takes a token for a write. Some writes cannot be delayed, so the pod may have no token left. Its wait for the next token
+// then starts again.
 func (l writeLimit) count(pod spec.ObjectName) {
 	l[pod] = time.Now().Add(min(max(time.Until(l[pod]), 0)+writeInterval, writeBurst*writeInterval))
 }
@@ -43,8 +44,8 @@ func (l writeLimit) expire() {
 	maps.DeleteFunc(l, func(_ spec.ObjectName, full time.Time) bool { return full.Before(now) })
 }
 
-// mayDefer reports whether the write limit may delay a pod's next status. That is safe if the pod is not Ready, and only its readiness
-// changes: the pod then only gets its traffic later.
+// mayDefer reports whether the write limit may delay a pod's next status. A delay is safe if the stored status is not Ready, and
+// the next status differs only in readiness. The only effect is that the pod gets its traffic a little later.
 func mayDefer(stored, next *spec.ReportedStatus) bool {
 	ready := stored.Status.Condition(spec.ConditionReady)
 	return ready != nil && ready.Status != spec.ConditionTrue && sameStatus(withoutReadiness(*stored), withoutReadiness(*next))
@@ -62,8 +63,8 @@ func withoutReadiness(r spec.ReportedStatus) *spec.ReportedStatus {
 	return &r
 }
 
-// writeVerdicts stores the changed verdicts of q's pods that no deferred status will include. A change that is not written stays in
-// Deps.Probes until the next call.
+// writeVerdicts stores the changed probe verdicts of q's pods. It skips a pod with a deferred status, because its verdicts are
+// stored together with that status. A change that is not written stays in Deps.Probes until the next call.
 func (d *Dispatch) writeVerdicts(ctx context.Context, q *statusQueue) {
 	due := slices.DeleteFunc(d.deps.Probes.AllUnstored(), func(u *probes.Unstored) bool {
 		return d.statuses.of(u.Pod) != q || time.Since(u.Since) < statusWait || !q.limit.allows(u.Pod) || q.deferred[u.Pod].report != nil
@@ -76,8 +77,8 @@ func (d *Dispatch) writeVerdicts(ctx context.Context, q *statusQueue) {
 	}
 }
 
-// writeVerdictBatch writes the probe records of up to store.MaxOps pods. A write requires the pod but not its binding, so the last
-// changes on a lost node are stored even after the pod has moved.
+// writeVerdictBatch writes the probe records of up to store.MaxOps pods. Each write is conditional on the pod, but not on its
+// binding. The last verdicts from a lost node are therefore stored even if the pod has already moved.
 func (d *Dispatch) writeVerdictBatch(ctx context.Context, q *statusQueue, batch []*probes.Unstored) error {
 	v := d.deps.Cache.View()
 	var txns []store.Txn

@@ -10,12 +10,15 @@ import (
 
 // volumesOf returns the directories of a pod's claims, and the sum of the claims' revisions.
 //
-// An agent may create a directory only if it is the agent that the claim's first pod was bound to, and no restore has happened since.
-// Otherwise a pod could start without its data. A shared directory has its own record of the claims that have had data.
+// The result also says whether the agent may create a missing directory. For a local claim, two things must hold: the claim's
+// first pod was bound to this same agent, and no restore has happened since then. Otherwise the data may exist elsewhere, and the
+// pod would start without it. For a shared claim, creation is always allowed here, because the shared directory itself records
+// which claims have had data.
 func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spec.AssignedVolume, revisions int64) {
 	for _, name := range p.Spec.Claims() {
 		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && (c.Volume.Node == s.node || c.Spec.Shared()) {
-			create := c.Spec.Shared() || c.Volume.DataDirID == s.dataDirID && c.VolumeRevision > d.cfg.Generation
+			firstAgent := c.Volume.DataDirID == s.dataDirID && c.VolumeRevision > d.cfg.Generation
+			create := c.Spec.Shared() || firstAgent
 			all = append(all, spec.AssignedVolume{
 				Claim: name, UID: c.UID, Create: create, StorageBytes: c.Spec.StorageBytes, SharedID: c.Volume.SharedID,
 			})
@@ -38,7 +41,8 @@ func (d *Dispatch) wakeClaimUsersLocked(name spec.ObjectName) {
 	}
 }
 
-// releasedVolumes has the UIDs of the deleted claims whose data each node must delete, sorted. It is replaced, and never modified.
+// releasedVolumes maps each node to the sorted UIDs of the deleted claims whose data the node must delete. A change replaces the
+// whole map, so readers need no lock.
 type releasedVolumes map[string][]string
 
 // changesRelease reports whether a change may affect the releasedVolumes.
