@@ -7,7 +7,8 @@
 //   - Which nodes can the others not reach? Gossip raises the suspicion, and a Survey finds the groups (survey.go). The result is
 //     the verdict Partitioned (partition.go).
 //
-// Silence proves something only on a path that has worked. So a Tracker records between which nodes that was the case (mesh.go).
+// A firewall may have blocked a path from the start. Silence therefore shows a new fault only on a path that has worked before. A
+// Tracker records which nodes have reached each other (mesh.go).
 //
 // The work for one node never depends on the size of the fleet. Package failover combines the results with the leases.
 package connectivity
@@ -38,7 +39,7 @@ type Facts struct {
 	PodsReachable bool
 }
 
-// servesTests reports whether the node can be asked over its session to test a path.
+// servesTests reports whether the leader can ask the node, through its session, to test a path.
 func (f *Facts) servesTests() bool { return f.Session != 0 && f.TestsPaths }
 
 // Node is a Tracker's state for one node.
@@ -52,7 +53,7 @@ type Node struct {
 	mesh *mesh
 	// wasReached is true if another node has ever reached this one.
 	wasReached bool
-	// pool and zone say where the node is listed as a witness. pool is nil if it is none.
+	// pool and zone say where the node is listed as a possible witness. pool is nil if the node cannot be a witness.
 	pool *pool
 	zone string
 
@@ -69,7 +70,7 @@ type Tracker struct {
 	storedMeshes map[string]*mesh
 
 	witnesses witnessPools
-	// testers has the nodes that take part in the rounds of other nodes.
+	// testers has the nodes that can be witnesses in the rounds of other nodes.
 	testers set[*Node]
 	// dueRounds has the nodes that wait for a round, oldest first.
 	dueRounds []*Node
@@ -77,7 +78,7 @@ type Tracker struct {
 	// troubled has the meshes that need a survey.
 	troubled  set[*mesh]
 	surveying bool
-	// The next survey begins at nextSurvey. hastenSurvey moves that forward to earliestSurvey.
+	// nextSurvey is when the next survey may begin. If gossip reports a change, hastenSurvey brings it forward to earliestSurvey.
 	nextSurvey, earliestSurvey time.Duration
 	// splits has the meshes that have fallen into groups.
 	splits set[*mesh]
@@ -168,12 +169,14 @@ func (t *Tracker) list(n *Node) {
 	}
 }
 
-// Evidence says which signs of a node's loss prove nothing. The zero value accepts all signs, which is right for a node whose paths
-// have not been tested: its failover must not wait for a test.
+// Evidence says which results of a poll must not be taken as a sign that the node is lost. The zero value accepts all results.
+// That is also the value for a node whose paths have not been tested yet, so that its failover does not wait for a test.
 type Evidence struct {
-	// RefusalIsVoid is true if the node's guard seemed to refuse the leader's connections while the node was healthy.
+	// RefusalIsVoid is true if the leader's connections to the node's guard were already refused or blocked while the node was
+	// healthy. A refused connection then does not show that muster has stopped on the node.
 	RefusalIsVoid bool
-	// SilenceIsVoid is true if a running machine could be just as silent, to the leader's poll and to witnesses.
+	// SilenceIsVoid is true if the paths that the leader and the witnesses use were already blocked while the node was healthy. A
+	// poll without a response then does not show that the machine is down.
 	SilenceIsVoid bool
 }
 
@@ -185,7 +188,8 @@ func (n *Node) Evidence() Evidence {
 	blockedForNodes := blocked(spec.PathGuard, spec.FromNodes) &&
 		blocked(spec.PathGossipUDP, spec.FromNodes) &&
 		blocked(spec.PathGossipTCP, spec.FromNodes)
-	// The paths to a Partitioned node have worked, and it has already lost its traffic. If it falls silent too, nothing speaks for it.
+		// A Partitioned node is an exception. Its paths have worked before, and its pods have already lost their traffic. If it also
+		// stops renewing its lease, no sign of life is left, so the silence counts.
 	witnessesAreBlind := blockedForNodes && n.partition.state != partitioned
 	return Evidence{
 		RefusalIsVoid: n.tests.guardRefused || blocked(spec.PathGuard, spec.FromCoordinator),

@@ -15,8 +15,8 @@ type mesh struct {
 	split    split
 }
 
-// participates reports whether the node counts in the surveys of its mesh. If the test of its pods' path has never passed, silence on
-// all paths does not show that its pods get no traffic.
+// participates reports whether the node counts in the surveys of its mesh. A node counts only after a witness has reached its
+// pods at least once. Before that, the tests may fail although the pods get their traffic.
 func (n *Node) participates() bool {
 	return n.tests.record != nil && n.tests.record.PodsReached && !n.facts.Lost
 }
@@ -39,7 +39,8 @@ func (t *Tracker) link(witness, n *Node, podsReached bool) {
 	if witness.removed {
 		return
 	}
-	// All nodes reach the leader's machine, so a node on it must not join two sites into one mesh.
+	// Every site reaches the leader's machine, even if the sites cannot reach each other. A node on that machine must therefore
+	// not merge their meshes. It joins only the mesh of the first witness that reaches it.
 	mayJoinSites := n.facts.Local && n.wasReached
 	n.wasReached = true
 	if witness.mesh != n.mesh && !mayJoinSites {
@@ -52,7 +53,8 @@ func (t *Tracker) link(witness, n *Node, podsReached bool) {
 	t.list(n)
 }
 
-// merge moves the members of the smaller mesh, because each of them needs a write.
+// merge combines two meshes, which may be passed in either order. It moves the members of the smaller mesh, because each moved
+// node needs a write to the store.
 func (t *Tracker) merge(larger, smaller *mesh) {
 	if larger.members.len() < smaller.members.len() {
 		larger, smaller = smaller, larger

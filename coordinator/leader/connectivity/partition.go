@@ -15,27 +15,42 @@ const (
 	PartitionAfter = 10 * time.Second
 	// MoveAfter is how long a node must be Partitioned before its pods move.
 	MoveAfter = 30 * time.Second
-	// maxEvidenceGap is the longest time without a confirmation that does not restart PartitionAfter.
+	// maxEvidenceGap is the longest allowed time between two surveys that confirm a cut. After a longer gap, the wait of
+	// PartitionAfter starts again.
 	maxEvidenceGap = 5 * time.Second
-	// samplePerOutsider is how many random nodes a survey needs for each node outside the largest group. If a third of the mesh is
-	// outside, one sample in 400,000 has none of it. If it has some, the next sample is larger, up to the whole mesh.
+	// samplePerOutsider is how many random nodes a survey needs for each node outside the largest group. If a third of the mesh
+	// is outside that group, only one sample in 400,000 contains none of those nodes. If a sample contains some, the next sample
+	// is larger, up to the whole mesh.
 	samplePerOutsider = 32
-	// minSample is the number of random nodes in a survey that expects no outsider. Most of them must be on the larger side of a cut.
+	// minSample is the number of random nodes in a survey if no node is known to be outside the largest group. The sample must be
+	// large enough that most of its nodes are on the larger side of a cut.
 	minSample = 16
-	// Unless a verdict is waiting, the pause after a survey is pausePerQuestion for each of its questions, within these bounds.
+	// The pause after a survey is pausePerQuestion for each question that it has asked, but at least minSurveyPause and at most
+	// maxSurveyPause. There is no pause while a node waits for its verdict.
 	minSurveyPause, maxSurveyPause, pausePerQuestion = time.Second, 30 * time.Second, 5 * time.Millisecond
-	// surveySpeedup is how much shorter that pause is if gossip has news.
+	// surveySpeedup is the factor by which that pause is shortened if gossip reports a change.
 	surveySpeedup = 6
 )
 
-// partitionState is how far a node is on the way to the verdict Partitioned. A witness that reaches it makes it connected again.
+// partitionState says how far a node is on the way to the verdict Partitioned. Surveys advance it:
+//
+//	connected ──▶ outside ──▶ cutOff ──▶ partitioned
+//
+// These are the main ways back:
+//   - As soon as a witness of the largest group reaches the node, it is connected again.
+//   - If the node stops renewing its lease, it is connected again, unless it is already partitioned (see interrupt).
+//   - If the other nodes are no longer a majority, cutOff and partitioned fall back to outside (see withdraw).
+//
+// The code compares the states by their order.
 type partitionState uint8
 
 const (
+	// connected means that no survey has found the node outside the largest group.
 	connected partitionState = iota
-	// outside means that the largest group has not reached the node. That group may be too small, or its witnesses may be at fault.
+	// outside means that the largest group has not reached the node. That is not enough for a verdict, because the group may be
+	// too small, or its witnesses may be at fault.
 	outside
-	// cutOff means that a majority has confirmed this.
+	// cutOff means that the largest group is a majority, and that two of its witnesses have confirmed the cut.
 	cutOff
 	// partitioned means that the node has been cut off for PartitionAfter.
 	partitioned
@@ -48,16 +63,19 @@ type partition struct {
 	gossip string
 	// reachedBy is the name of the last witness that has reached the node in a survey.
 	reachedBy string
-	// firstConfirmed and lastConfirmed bound the time in which witnesses have confirmed the cut. They are 0 if there is none.
+	// firstConfirmed and lastConfirmed are the times of the first and the latest survey that have confirmed the current cut.
+	// firstConfirmed is 0 if no survey has.
 	firstConfirmed, lastConfirmed time.Duration
 
-	// These fields are set in the state partitioned.
+	// These fields are set only in the state partitioned. since is when that state began, and evidence describes the cut for
+	// users. mayMove is true if a survey has confirmed the cut at least MoveAfter later.
 	since    time.Duration
 	evidence string
 	mayMove  bool
 }
 
-// load continues a stored verdict, and its wait. The clock of the previous leader may be wrong, so pods move only after a new survey.
+// load takes over the verdict Partitioned from an earlier leader, including the time that the node has already waited. That time
+// depends on the earlier leader's clock, which may be wrong. Pods therefore move only after a new survey has confirmed the cut.
 func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.Time) {
 	if stored.Partition == "" {
 		return
@@ -66,7 +84,8 @@ func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.T
 	*p = partition{state: partitioned, since: now - age, evidence: stored.Partition}
 }
 
-// interrupt handles a node that does not renew. Its silence then says nothing about the network. A verdict stays.
+// interrupt handles a node that has stopped renewing its lease. The node may be down, so failed tests no longer say anything
+// about the network. The confirmation of a cut must start again. A node that is already Partitioned keeps that verdict.
 func (p *partition) interrupt() {
 	p.firstConfirmed = 0
 	p.mayMove = false
@@ -84,7 +103,8 @@ func (n *Node) Partition() string { return n.partition.evidence }
 // MustEvacuate reports whether the node has been Partitioned for MoveAfter, and witnesses have confirmed the cut since then.
 func (n *Node) MustEvacuate() bool { return n.partition.mayMove }
 
-// Suspect records that the suspect has missed the reporter's gossip probes. Either of them may be cut off. Unknown names are ignored.
+// Suspect records that the node suspect has not answered the gossip probes of the node reporter. Either of the two may be cut
+// off, so the next survey includes both. Unknown names are ignored.
 func (t *Tracker) Suspect(reporter, suspect string) {
 	from, to := t.nodes[reporter], t.nodes[suspect]
 	if from == nil || to == nil || from.CutOff() || !to.facts.Renewing {
@@ -102,7 +122,8 @@ func (t *Tracker) Suspect(reporter, suspect string) {
 	t.hastenSurvey()
 }
 
-// hastenSurvey shortens the pause after the last survey, because there is news. A large cut that lasts has long pauses.
+// hastenSurvey shortens the pause after the last survey, because gossip has reported a change. Without it, the change could go
+// unnoticed for a long time: the surveys of a large, lasting cut have long pauses.
 func (t *Tracker) hastenSurvey() { t.nextSurvey = min(t.nextSurvey, t.earliestSurvey) }
 
 // suspect includes a node in the next survey of its mesh.
@@ -174,14 +195,15 @@ const (
 	noMajority
 )
 
-// conclude returns the largest group, which is nil if no witness has answered.
+// conclude returns the largest group, and what the survey has shown. The group is nil if no witness has answered.
 func (s *Survey) conclude() (*group, conclusion) {
 	if len(s.groups) == 0 {
 		return nil, inconclusive
 	}
 	largest := slices.MaxFunc(s.groups, func(a, b *group) int { return s.count(a.has).remote - s.count(b.has).remote })
 	outsiders := s.count(largest.excludes)
-	// After a takeover, the only witnesses may be in a small group. The nodes that none of them reaches could be the majority.
+	// Shortly after a leader change, the only connected witnesses may all be in a small group. The nodes that none of them
+	// reaches could then be the majority, so the survey must not conclude that there is none.
 	ungrouped := s.count(func(n *surveyed) bool { return s.groupOf(n) == nil })
 	mayMissMajority := len(s.groups) < maxGroups && 3*ungrouped.all >= 2*len(s.nodes)
 	switch {
@@ -195,7 +217,8 @@ func (s *Survey) conclude() (*group, conclusion) {
 	return largest, inconclusive
 }
 
-// FinishSurvey records the result of a survey that has ended at now. If verdictsAllowed is false, a cut counts as a split.
+// FinishSurvey records the result of a survey that has ended at now. If verdictsAllowed is false, no node becomes Partitioned. A
+// cut is then reported as a split without a majority.
 func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed bool) {
 	t.surveying = false
 	largest, result := s.conclude()
@@ -203,7 +226,8 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 		result = noMajority
 	}
 	mayKeepVerdicts := result != noMajority && !s.hasTooManyVerdicts()
-	// Without a second node or a possible witness, no survey can ever reach a node, so a split would never end.
+	// The mesh may have shrunk to one node, or to nodes on the leader's machine, which cannot be witnesses. No survey can then
+	// reach any node, so a split would never end. Reset the nodes' states in that case.
 	hasNoPeers := s.total < 2 || s.total == s.count(func(n *surveyed) bool { return n.local }).all
 	waiting := false
 	for _, one := range s.nodes {
@@ -213,7 +237,7 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 			n.partition.withdraw()
 		}
 		if largest != nil {
-			judgeNode(one, largest, result, now)
+			judgeNode(one, largest, result, s.started, now)
 		}
 		if hasNoPeers {
 			n.partition = partition{}
@@ -237,8 +261,8 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 	t.earliestSurvey = now + max(minSurveyPause, pause/surveySpeedup)
 }
 
-// hasTooManyVerdicts reports whether the Partitioned nodes are no longer a small minority, because other nodes were lost or deleted.
-// No witness may be left to show that.
+// hasTooManyVerdicts reports whether the nodes that are cut off are no longer a small minority. This happens if other nodes are
+// lost or deleted. It uses the nodes' states and not the survey's answers, because no witness may be left to answer.
 func (s *Survey) hasTooManyVerdicts() bool {
 	verdicts := s.count(func(n *surveyed) bool { return n.node.CutOff() })
 	others := s.count(func(n *surveyed) bool { return !n.node.CutOff() })
@@ -252,17 +276,18 @@ func (p *partition) withdraw() {
 	*p = partition{state: outside, gossip: p.gossip}
 }
 
-// judgeNode advances the state of one surveyed node.
-func judgeNode(one *surveyed, largest *group, result conclusion, now time.Duration) {
+// judgeNode advances the state of one node after a survey that ran from started until now.
+func judgeNode(one *surveyed, largest *group, result conclusion, started, now time.Duration) {
 	n := one.node
 	p := &n.partition
-	started := largest.survey.started
 	if witness := largest.reachedBy[one]; witness != nil {
 		*p = partition{reachedBy: witness.name}
 		return
 	}
 	if p.state == outside && largest.has(one) && result != inconclusive {
-		p.state = connected // it is the only witness, so no other can reach it
+		// The node is in the largest group, but no witness has reached it. It is that group's only witness, so no other node
+		// could have tested it.
+		p.state = connected
 	}
 	renewedThroughout := n.facts.Renewing && n.renewingSince <= started
 	if !largest.excludes(one) || !renewedThroughout {

@@ -8,18 +8,21 @@ import (
 )
 
 const (
-	// A healthy node gets a round every minRoundInterval. In a large fleet it is roundIntervalPerNode for each node, so the leader's
-	// work stays constant: 5 minutes with 5,000 nodes.
+	// A healthy node gets a round every minRoundInterval. In a large cluster, the interval is roundIntervalPerNode times the
+	// number of nodes, so that the leader's work stays constant. That is 5 minutes with 5,000 nodes.
 	minRoundInterval, roundIntervalPerNode = 30 * time.Second, 60 * time.Millisecond
 	// blockedSpeedup is how much more often a node with a blocked path is tested, because a person may be waiting for the result.
 	blockedSpeedup = 3
-	// retryInterval is the pause after a round that leaves a question open.
+	// retryInterval is the pause after a round with an unconfirmed failure, or with a path that could not be tested.
 	retryInterval = time.Second
-	// failuresToBlock is how many rounds in a row a path must fail. With 20% packet loss, one round in fifty does.
+	// failuresToBlock is how many rounds in a row a path must fail before it counts as blocked. One failure is not enough: with
+	// 20% packet loss, a working path fails in one round in fifty.
 	failuresToBlock = 3
-	// startupRounds is how many rounds of a new session are repeated if a path stays untested. Gossip and the pod network start later.
+	// startupRounds limits the quick retries for a path that could not be tested. They apply only to the first rounds of a
+	// session, because an agent starts its gossip and its pod network after it has connected.
 	startupRounds = 5
-	// maxTimeAlone is how long rounds without a witness leave the record as it is. After a takeover, the others come a little later.
+	// maxTimeAlone is how long a node keeps its recorded results from witnesses while its rounds have no witness. After a leader
+	// change, the other nodes may simply not have reconnected yet.
 	maxTimeAlone = 15 * time.Second
 	// roundWitnesses is the usual number of witnesses in a round.
 	roundWitnesses = 3
@@ -58,7 +61,8 @@ type series struct {
 type streak struct {
 	// outcome is that of the last round. It may be PathUntested, which leaves the counts as they are.
 	outcome spec.PathOutcome
-	// failures counts the rounds since the last success. repeats counts those at the end that had the outcome lastFailure.
+	// failures counts the failed rounds since the last success. repeats counts how many of the latest ones in a row had the
+	// outcome lastFailure.
 	failures, repeats int
 	lastFailure       spec.PathOutcome
 }
@@ -105,13 +109,13 @@ type pathTests struct {
 	due    time.Duration
 	// busy is true from the moment at which a round is queued until its end.
 	busy bool
-	// rounds counts those of the current session.
+	// rounds counts the finished rounds of the current session.
 	rounds int
-	// aloneSince is the end of the first round in a row that had no witness, or 0.
+	// aloneSince is the time since which all rounds have had no witness. It is 0 if the last round had one.
 	aloneSince time.Duration
 
 	fromCoordinator, toCoordinator series
-	// witnesses has the series that the next round continues.
+	// witnesses has the results of the witnesses that the next round asks again.
 	witnesses []*series
 	// unreached has the paths on which all witnesses failed in the last round.
 	unreached []spec.NodePath
@@ -119,7 +123,8 @@ type pathTests struct {
 	guardRefused bool
 }
 
-// Paths returns what the tests of the node's paths have found, or nil. The result changes only with its content.
+// Paths returns what the tests of the node's paths have found, or nil. It returns the same pointer for as long as the content is
+// unchanged.
 func (n *Node) Paths() *spec.NodePaths { return n.tests.record }
 
 func (p *pathTests) load(stored *spec.NodePaths) {
@@ -131,7 +136,8 @@ func (p *pathTests) load(stored *spec.NodePaths) {
 	}
 }
 
-// restart begins again for a new session. The agent may have other ports now, and failures from its absence do not count.
+// restart discards the recent results, because the node has a new session. The agent may use other ports now, and tests that
+// failed while it was away must not count.
 func (p *pathTests) restart(now time.Duration) {
 	p.rounds = 0
 	p.fromCoordinator = series{}
@@ -159,14 +165,15 @@ func (p *pathTests) find(path spec.NodePath, directions ...spec.PathDirection) *
 	return nil
 }
 
-// isBlocked reports whether not even small packets get an answer on a path. Polls send only those.
+// isBlocked reports whether a path is so blocked that not even small packets get an answer. A path that drops only large packets
+// does not count, because polls send only small ones.
 func (p *pathTests) isBlocked(path spec.NodePath, direction spec.PathDirection) bool {
 	blocked := p.find(path, direction)
 	return blocked != nil && !blocked.Outcome.Reached()
 }
 
-// update changes a copy of the record, and keeps that if it differs. A node about which there is nothing to say has no record, such as the
-// only node of a cluster.
+// update applies a change to a copy of the record, and stores the copy if it differs. If the record would be empty, it is set to
+// nil. That is the case for the only node of a cluster, for example.
 func (p *pathTests) update(change func(*spec.NodePaths)) {
 	next := &spec.NodePaths{}
 	if p.record != nil {
@@ -219,7 +226,9 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 	for _, s := range n.tests.witnesses {
 		add(s)
 	}
-	if n.tests.rounds == 0 { // only the record knows the failing witnesses of an earlier session or leader
+	// This is the first round of a session. The witnesses that failed in an earlier session, or under an earlier leader, are
+	// known only from the stored record. Ask them again.
+	if n.tests.rounds == 0 {
 		for _, blocked := range n.tests.blocked() {
 			for _, name := range blocked.Witnesses {
 				add(&series{witness: t.nodes[name]})
@@ -253,7 +262,8 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 			t.link(s.witness, n, r.FromWitnesses[i].PodNetwork.Reached())
 		}
 	}
-	// Failures count only while the node is healthy. Otherwise a dying machine would make its own silence void.
+	// Count failures only if the node has kept its session throughout the round. If the machine has just died, all its paths
+	// fail. Recording them as blocked would set Evidence.SilenceIsVoid, and so delay the failover.
 	if n.facts.Session != r.session {
 		return
 	}
@@ -285,18 +295,18 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	}
 }
 
-// followUp draws the conclusions from a witness's report that go beyond the node's own record.
+// followUp schedules further tests because of a witness's report: a survey of the node, or a round for the witness itself.
 func (t *Tracker) followUp(n *Node, s *series, report *spec.PathReport, now time.Duration) {
 	if AnswerOf(report) == Missed {
 		t.suspect(n)
 	}
-	// The fault may be at the witness, which its own round shows.
+	// A new failure may be the fault of the witness. A round for the witness shows whether that is so.
 	newFailure := slices.ContainsFunc(spec.AllNodePaths, func(path spec.NodePath) bool {
 		st := s.paths[path]
 		known := slices.Contains(s.witness.tests.unreached, path) || n.tests.find(path, spec.FromNodes, spec.FromSomeNodes) != nil
 		return st.failed() && st.failures == 1 && !known
 	})
-	// The first node of a cluster has had no witness so far.
+	// The first node of a cluster had no witness for its own round. Now that a second node exists, test the first one again.
 	neverTested := !s.witness.wasReached && len(s.witness.tests.unreached) == 0 && n.tests.rounds == 1
 	if newFailure || neverTested {
 		s.witness.tests.hasten(now)
@@ -317,7 +327,7 @@ type judgement struct {
 func judgeRound(r *Round, now time.Duration) *judgement {
 	j := &judgement{round: r}
 	p := &r.node.tests
-	// Without other nodes, no path from them is needed.
+	// If the node has had no witness for a while, there are no other nodes. The paths from other nodes then don't matter.
 	isAlone := p.aloneSince != 0 && now-p.aloneSince > maxTimeAlone
 	for _, path := range r.Paths {
 		if path != spec.PathPodNetwork {
@@ -350,9 +360,10 @@ func (j *judgement) judgeWitnesses(path spec.NodePath) {
 	works := slices.ContainsFunc(all, func(s *series) bool { return s.paths[path].outcome == spec.PathAnswered })
 	var failing []*series
 	for _, s := range all {
-		// A firewall around the witness makes it fail everywhere. That is the witness's condition, and not this node's.
+		// If a firewall surrounds the witness, all its tests fail. Report that as a problem of the witness, and not of this node.
 		witnessIsBlocked := works && slices.Contains(s.witness.tests.unreached, path)
-		// A missing answer does not end a series of failures.
+		// Use the count of failures and not the last outcome, so that a round without an answer does not end a series of
+		// failures.
 		if s.paths[path].failures > 0 && !witnessIsBlocked {
 			failing = append(failing, s)
 		}
@@ -391,7 +402,8 @@ func (j *judgement) judgeFailure(entry spec.BlockedPath, previous *spec.BlockedP
 		j.keep(previous)
 		return
 	}
-	// Firewalls limit the rate of their refusals, so the outcome varies. Each change of it would be a write and a new alert.
+	// Firewalls limit the rate at which they send refusals, so a blocked path alternates between refused and silent. Each change
+	// of the recorded outcome would cause a write and a new alert. Keep the recorded outcome until a new one has repeated.
 	entry.Outcome = st.lastFailure
 	if previous != nil && st.repeats < failuresToBlock {
 		entry.Outcome = previous.Outcome
@@ -405,8 +417,9 @@ func (j *judgement) keep(previous *spec.BlockedPath) {
 	}
 }
 
-// witnessesToKeep returns the witnesses that the next round must ask again, so that the record does not change with the random choice.
-// These are the first failing ones, and the best of the others.
+// witnessesToKeep returns the witnesses that the next round must ask again. These are the first failing ones, and the one with
+// the most answers among the others. If all witnesses were drawn at random each time, the record would change from round to
+// round.
 func (j *judgement) witnessesToKeep() []*series {
 	var keep, others []*series
 	for _, s := range j.round.series {

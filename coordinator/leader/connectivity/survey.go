@@ -44,7 +44,10 @@ func AnswerOf(report *spec.PathReport) Answer {
 	return Missed
 }
 
-// Survey finds the groups among some nodes of a mesh. A group has the nodes that one of its members reaches, beginning with a seed.
+// Survey finds out which nodes of a mesh can reach each other. It starts with one node, called the seed, and asks it to test the
+// others. Each node that is reached joins the seed's group, and may test further nodes. If the group is not a majority, the
+// survey continues with another seed.
+//
 // A Survey has its own copy of the nodes' state, so Run may be called in any goroutine.
 type Survey struct {
 	mesh    *mesh
@@ -70,8 +73,12 @@ type surveyed struct {
 
 // group is the result of exploring from one seed.
 type group struct {
-	survey *Survey
-	ask    func([]Question) []Answer
+	// nodes and total are those of the Survey.
+	nodes []*surveyed
+	total int
+	ask   func([]Question) []Answer
+	// questions counts the questions that were passed to ask.
+	questions int
 	// witnesses has the seed, and the reached nodes that may test others.
 	witnesses []*surveyed
 	// reachedBy has the first witness that has reached a node.
@@ -82,8 +89,8 @@ type group struct {
 
 type pair struct{ witness, target *surveyed }
 
-// Run explores groups until one has two thirds of the nodes. ask puts all its questions at the same time, and returns the answers in
-// the same order.
+// Run explores groups until one of them is a majority, or until it has tried maxGroups seeds. The callback must ask all the given
+// questions concurrently, and return the answers in the same order.
 func (s *Survey) Run(ask func([]Question) []Answer) {
 	seeds := 0
 	for _, seed := range s.nodes {
@@ -91,7 +98,8 @@ func (s *Survey) Run(ask func([]Question) []Answer) {
 			continue
 		}
 		g := s.explore(seed, ask)
-		// A few nodes behind a firewall may reach all others, although those can't reach them. The view of the others counts.
+		// The seed may be behind a firewall that lets it reach all other nodes, although they can't reach it. What counts is the
+		// view of those other nodes, so explore again from one of them.
 		if better := g.betterSeed(); better != nil {
 			g = s.explore(better, ask)
 		}
@@ -117,22 +125,26 @@ func (s *Survey) groupOf(n *surveyed) *group {
 
 func (s *Survey) explore(seed *surveyed, ask func([]Question) []Answer) *group {
 	g := &group{
-		survey: s, ask: ask, witnesses: []*surveyed{seed},
+		nodes: s.nodes, total: s.total, ask: ask, witnesses: []*surveyed{seed},
 		reachedBy: map[*surveyed]*surveyed{}, missedBy: map[*surveyed][]*surveyed{}, answers: map[pair]Answer{},
 	}
 	g.askOnceAboutEach()
-	for grew := true; grew; {
+	for {
 		before := len(g.witnesses)
 		g.put(g.questionsAboutTheRest())
-		grew = len(g.witnesses) > before
+		if len(g.witnesses) == before {
+			break
+		}
 	}
+	s.questions += g.questions
 	return g
 }
 
-// askOnceAboutEach has one witness test each node that is expected to answer. Each reached node shares the remaining work.
+// askOnceAboutEach asks one witness about each node that is expected to answer. A node that is reached becomes a witness too, and
+// takes a share of the remaining questions.
 func (g *group) askOnceAboutEach() {
 	var pending []*surveyed
-	for _, n := range g.survey.nodes {
+	for _, n := range g.nodes {
 		if n.renewing && !n.missed && n != g.witnesses[0] {
 			pending = append(pending, n)
 		}
@@ -147,15 +159,18 @@ func (g *group) askOnceAboutEach() {
 		before := len(g.reachedBy)
 		g.put(pairs)
 		if len(g.reachedBy) == before {
-			return // the seed is probably alone, and each of its tests takes the full timeout
+			// No node was reached, so the seed is probably isolated. Stop here, because each further test would take the full
+			// timeout.
+			return
 		}
 	}
 }
 
-// questionsAboutTheRest has several witnesses test each node that the group has not reached. The first two also test each other.
+// questionsAboutTheRest returns the questions about the nodes that the group has not reached yet. Several witnesses test each
+// such node. The first two of them also test each other, which confirmsCut needs.
 func (g *group) questionsAboutTheRest() []pair {
 	var targets []*surveyed
-	for _, n := range g.survey.nodes {
+	for _, n := range g.nodes {
 		if n.renewing && g.reachedBy[n] == nil {
 			targets = append(targets, n)
 		}
@@ -188,7 +203,8 @@ func (g *group) questionsAboutTheRest() []pair {
 		}
 		add(witness(first), witness(first+1))
 		add(witness(first+1), witness(first))
-		// If few nodes reach the target, a random choice would find them only sometimes, and the verdict would flap.
+		// Also ask the witness that reached the target last time. If only a few nodes reach the target, a random choice would
+		// find them only sometimes, and the verdict would flap.
 		if known := byName[target.reachedBy]; known != nil {
 			add(known, target)
 		}
@@ -202,7 +218,7 @@ func (g *group) put(pairs []pair) {
 	for i, p := range pairs {
 		questions[i] = Question{Witness: p.witness.name, Target: p.target.name}
 	}
-	g.survey.questions += len(questions)
+	g.questions += len(questions)
 	for i, answer := range g.ask(questions) {
 		p := pairs[i]
 		g.answers[p] = answer
@@ -227,7 +243,7 @@ func (g *group) betterSeed() *surveyed {
 			reached++
 		}
 	}
-	// The seed counts for its own side.
+	// Add one for the seed itself, which is on the side of the witnesses that reach it.
 	if missedBy := g.missedBy[seed]; len(missedBy) > reached+1 {
 		return missedBy[0]
 	}
@@ -237,7 +253,8 @@ func (g *group) betterSeed() *surveyed {
 // excludes reports whether members of the group have tested the node, and none has reached it.
 func (g *group) excludes(n *surveyed) bool { return g.reachedBy[n] == nil && len(g.missedBy[n]) > 0 }
 
-// has reports whether the node is in the group. The seed is, unless the others fail to reach it.
+// has reports whether the node is in the group. The seed is in the group, unless other members have tested it and all have
+// failed.
 func (g *group) has(n *surveyed) bool {
 	if n == g.witnesses[0] {
 		return !g.excludes(n)
@@ -245,7 +262,8 @@ func (g *group) has(n *surveyed) bool {
 	return g.reachedBy[n] != nil
 }
 
-// confirmsCut reports whether the group excludes the node, and two of the witnesses for that reach each other.
+// confirmsCut reports whether the group has failed to reach the node, and the failure is not the fault of the witnesses. Two of
+// the witnesses that missed the node must have reached each other.
 func (g *group) confirmsCut(n *surveyed) bool {
 	reachEachOther := func(a, b *surveyed) bool { return g.answers[pair{a, b}] == Reached && g.answers[pair{b, a}] == Reached }
 	return g.excludes(n) && slices.ContainsFunc(g.missedBy[n], func(a *surveyed) bool {
@@ -253,11 +271,14 @@ func (g *group) confirmsCut(n *surveyed) bool {
 	})
 }
 
-// size is a number of nodes. Nodes on the leader's machine are reachable from every group, so they can't decide which is the largest.
+// size is a number of nodes. remote leaves out the nodes on the leader's machine. Every group can reach those, so they must not
+// decide which group is the largest.
 type size struct{ all, remote int }
 
-func (s *Survey) count(matches func(*surveyed) bool) (c size) {
-	for _, n := range s.nodes {
+func (s *Survey) count(matches func(*surveyed) bool) size { return countNodes(s.nodes, matches) }
+
+func countNodes(nodes []*surveyed, matches func(*surveyed) bool) (c size) {
+	for _, n := range nodes {
 		if !matches(n) {
 			continue
 		}
@@ -271,10 +292,10 @@ func (s *Survey) count(matches func(*surveyed) bool) (c size) {
 
 // outnumbers reports whether the group is larger than the given other nodes, and these are at most a third of the mesh.
 func (g *group) outnumbers(others size) bool {
-	return 3*others.all <= g.survey.total && g.survey.count(g.has).remote > others.remote
+	return 3*others.all <= g.total && countNodes(g.nodes, g.has).remote > others.remote
 }
 
 // isMajority reports whether the group outnumbers the rest, even if all nodes without an answer belong to the rest.
 func (g *group) isMajority() bool {
-	return g.outnumbers(g.survey.count(func(n *surveyed) bool { return !g.has(n) }))
+	return g.outnumbers(countNodes(g.nodes, func(n *surveyed) bool { return !g.has(n) }))
 }

@@ -68,7 +68,8 @@ func describeBlocked(all []spec.BlockedPath, ports Ports) string {
 // describePath returns the name of a path to a node, and what a firewall must allow for it.
 func describePath(blocked *spec.BlockedPath, ports Ports) (subject, rule string) {
 	fromAll := "this traffic from all machines"
-	if blocked.Direction == spec.FromSomeNodes { // the rule may be on the senders
+	// Only some nodes fail, so the blocking rule may be in their firewalls.
+	if blocked.Direction == spec.FromSomeNodes {
 		fromAll = "this traffic, also in the firewall of " + listNames(blocked.Witnesses)
 	}
 	switch blocked.Path {
@@ -80,7 +81,8 @@ func describePath(blocked *spec.BlockedPath, ports Ports) (subject, rule string)
 		return "the pod network", "all packets between pods, including ICMP"
 	}
 	subject = "UDP port " + ports.Gossip + " (gossip)"
-	if blocked.Direction == spec.FromCoordinator { // the answers go to the coordinator's port, which may be the blocked one
+	// The UDP answers go to the coordinator's own port, so that port may be the blocked one. Name both.
+	if blocked.Direction == spec.FromCoordinator {
 		return subject, fmt.Sprintf("UDP to port %s of the coordinators and port %s of the nodes", ports.CoordinatorGossip, ports.Gossip)
 	}
 	return subject, fromAll

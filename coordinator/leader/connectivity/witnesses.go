@@ -2,12 +2,13 @@ package connectivity
 
 import (
 	"cmp"
+	"math/rand/v2"
 	"slices"
 )
 
 const (
-	// candidatesPerWitness is how many nodes are drawn for each witness. Those that have renewed last are chosen, because the others
-	// may have lost power together with the silent node.
+	// candidatesPerWitness is how many nodes are drawn for each witness that is needed. Among them, the nodes with the most
+	// recent renewals are chosen. The others may have lost power together with the silent node.
 	candidatesPerWitness = 3
 	// spareDraws is how many unsuitable nodes may be drawn from a zone before the search gives up there.
 	spareDraws = 16
@@ -22,9 +23,11 @@ type pool struct {
 // witnessPools has all possible witnesses for polls. A node is in at most one pool.
 type witnessPools struct {
 	renewing, localRenewing pool
-	// These nodes do not renew, but are alive in the gossip. After a takeover, they may not have found the leader yet.
+	// gossiping and localGossiping have the nodes that do not renew their leases, but are alive in the gossip. After a leader
+	// change, they may not have found the new leader yet.
 	gossiping, localGossiping pool
-	// cutOff has the renewing nodes that a majority can't reach. Their silence says little, but without any witness failover would freeze.
+	// cutOff has the renewing nodes that a majority can't reach. They are poor witnesses, because they may fail to reach a
+	// healthy node. They are used only if there is no other, because failover would freeze without any witness.
 	cutOff pool
 }
 
@@ -97,7 +100,7 @@ type Witness struct {
 //
 // A node on the leader's machine shares the leader's network faults, so it is a witness only for that machine.
 func (t *Tracker) Witnesses(target *Node, want int, keep []string) []Witness {
-	c := choice{tracker: t, target: target, want: want}
+	c := choice{random: t.random, target: target, want: want}
 	w := &t.witnesses
 	for _, name := range keep {
 		if n := t.nodes[name]; n != nil && n.pool != &w.cutOff && c.suits(n) && !c.complete() {
@@ -118,17 +121,19 @@ func (t *Tracker) Witnesses(target *Node, want int, keep []string) []Witness {
 
 // choice is the state of one call of Witnesses.
 type choice struct {
-	tracker *Tracker
-	target  *Node
-	want    int
-	chosen  []*Node
+	random *rand.Rand
+	target *Node
+	want   int
+	chosen []*Node
 }
 
 func (c *choice) complete() bool { return len(c.chosen) >= c.want }
 
 func (c *choice) suits(n *Node) bool {
 	sharesLeadersFaults := n.facts.Local && !c.target.facts.Local
-	// Once the target is Lost, its witnesses only confirm a mass loss. If a whole site has died, only other sites can do that.
+	// A node from another mesh has never reached the target, so its failed poll would mean nothing. It may still be a witness
+	// once the target is Lost. Witnesses then only confirm a mass loss, and if a whole site has died, only other sites can do
+	// that.
 	otherMesh := n.wasReached && c.target.wasReached && n.mesh != c.target.mesh
 	neverConnected := otherMesh && !c.target.facts.Local && !c.target.facts.Lost
 	return n != c.target && n.pool != nil && !sharesLeadersFaults && !neverConnected && !slices.Contains(c.chosen, n)
@@ -143,10 +148,11 @@ func (c *choice) drawFromPools(pools ...*pool) {
 	}
 }
 
-// drawFromOtherZones first takes one witness from each zone, because silence in two zones ends a poll early.
+// drawFromOtherZones chooses witnesses outside the target's zone. It first takes one from each zone, because the verdict Lost
+// comes sooner if witnesses in two zones get no response.
 func (c *choice) drawFromOtherZones(p *pool) {
 	for _, limit := range []int{1, c.want} {
-		for zone := range p.zones.draw(c.tracker.random, c.want+1) {
+		for zone := range p.zones.draw(c.random, c.want+1) {
 			if zone != c.target.facts.Zone {
 				c.drawFrom(p.byZone[zone], limit)
 			}
@@ -162,7 +168,7 @@ func (c *choice) drawFrom(zone *set[*Node], limit int) {
 	limit = min(limit, c.want-len(c.chosen))
 	wanted := candidatesPerWitness * limit
 	var candidates []*Node
-	for n := range zone.draw(c.tracker.random, wanted+len(c.chosen)+spareDraws) {
+	for n := range zone.draw(c.random, wanted+len(c.chosen)+spareDraws) {
 		if c.suits(n) {
 			candidates = append(candidates, n)
 		}
