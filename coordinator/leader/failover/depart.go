@@ -25,7 +25,7 @@ const (
 type Stranded struct {
 	// Class is the class with which the pod was bound. It decides whether the node's lease fences the pod.
 	Class spec.FailoverClass
-	// WantsToStay is true if the pod must not move unasked.
+	// WantsToStay is true if the pod may move only with a user's consent. Deleting is true if the pod is being deleted.
 	WantsToStay, Deleting bool
 	// RiskAccepted is true after "muster move --accept-risk".
 	RiskAccepted bool
@@ -33,12 +33,13 @@ type Stranded struct {
 
 // Departure returns when the pod may leave. A pod that was bound as fenced never leaves before the fence, whatever a user accepts.
 func (p Stranded) Departure() Departure {
+	deletedFast := p.Class == spec.Fast && p.Deleting
 	switch {
 	case p.Class == spec.Fenced && (!p.WantsToStay || p.RiskAccepted || p.Deleting):
 		return AfterFence
 	case p.RiskAccepted:
 		return Released
-	case !p.WantsToStay || p.Class == spec.Fast && p.Deleting:
+	case !p.WantsToStay || deletedFast:
 		return Overlapping
 	}
 	return Stays

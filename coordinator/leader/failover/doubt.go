@@ -6,22 +6,33 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// doubt tracks whether the silence of nodes may be the coordinator's own fault. Doubt begins with a term, when the coordinator is
-// starved, and when many nodes are late at once. It lasts while nodes keep returning.
+// doubt tracks whether nodes may be silent only because the coordinator is too busy to hear them. While that is possible, the
+// coordinator is "in doubt", and silence alone does not make a node Unreachable or Lost (see node.mayBeDelayed).
+//
+// The coordinator is in doubt until the time in the field until. Three events start a period of doubt:
+//   - A term begins, so that all agents must reconnect.
+//   - The coordinator is starved of CPU time (see observeLag).
+//   - More than manyMissing nodes are late at once.
+//
+// Each node that returns extends the period, because the others are probably on their way too. These extensions end
+// maxReconnectWait after the last of the three events.
 type doubt struct {
 	// at is the time of the previous call of Decide.
 	at time.Duration
-	// behind grows while the coordinator is late, and shrinks equally fast while it is on time.
+	// behind measures the coordinator's recent lag. Time with lag is added to it, and time without lag is subtracted. It stays
+	// between 0 and twice MaxRenewalAge.
 	behind time.Duration
-	// began is the last time at which there was a cause for doubt.
+	// began is the last time at which a period of doubt started. until is when the current period ends.
 	began, until time.Duration
 	// crowded is true while many nodes are late.
 	crowded bool
-	// overloaded is true if the current doubt has another cause than the start of the term.
+	// overloaded is true if the current period of doubt was caused by starvation or by many late nodes. It is false if the only
+	// cause is the start of the term.
 	overloaded bool
 }
 
-// observeLag reports whether the coordinator is starved: it has stalled for longer than a node may be silent, or is late most of the time.
+// observeLag records the coordinator's lag, and reports whether the coordinator is starved. It is starved if it has stalled once
+// for longer than MaxRenewalAge, or if it has lag most of the time.
 func (d *doubt) observeLag(in *Input) bool {
 	onTime := in.Now - d.at - in.Lag
 	d.behind = min(max(0, d.behind-onTime)+in.Lag, 2*MaxRenewalAge)
@@ -29,11 +40,14 @@ func (d *doubt) observeLag(in *Input) bool {
 	return in.Lag > 0 && d.behind > MaxRenewalAge
 }
 
-// update reports whether the coordinator doubts itself, given the number of late nodes and whether a node has just returned.
+// update starts or extends the period of doubt, and reports whether the coordinator is in doubt now. late is the number of late
+// nodes, and returned is true if a node has returned since the previous call.
 func (d *doubt) update(in *Input, late int, returned bool) bool {
 	crowded := late > manyMissing
-	// A crowd from which no node returns counts only once, because it may be a zone that has really failed.
-	if in.starved || crowded && (returned || !d.crowded) {
+	// Many late nodes start a period of doubt when they first appear, and again whenever a node returns. If none returns,
+	// the period must end, because a whole zone may really have failed.
+	crowdCounts := crowded && (returned || !d.crowded)
+	if in.starved || crowdCounts {
 		d.began = in.Now
 		d.until = in.Now + MaxRenewalAge + in.grace()
 		d.overloaded = true
@@ -46,16 +60,19 @@ func (d *doubt) update(in *Input, late int, returned bool) bool {
 	return in.Now < d.until
 }
 
-// grace is the longest pause between the returns of two nodes while the fleet still recovers.
+// grace returns how long the leader waits for the next node to return, before it assumes that no more will. The time grows with
+// the size of the cluster, so small clusters detect failures as fast as without it.
 func (in *Input) grace() time.Duration {
 	return min(maxReconnectGrace, time.Duration(len(in.Nodes))*reconnectWaitPerNode)
 }
 
-// excused reports whether the node may be waiting for the coordinator. Its silence and the expiry of its lease then prove nothing.
-// Only a starved or isolated coordinator excuses a node for longer than maxReconnectWait.
-func (n *node) excused(s *Signals, in *Input) bool {
+// mayBeDelayed reports whether the node may be silent only because it waits for the coordinator. Its silence and the expiry of
+// its lease then do not show that it has failed. The result is false once the node has been silent for maxReconnectWait. Only the
+// time since the coordinator was last starved or isolated counts toward that limit.
+func (n *node) mayBeDelayed(s *Signals, in *Input) bool {
 	if n.verdict == spec.VerdictLost || in.Now-max(n.lastSeen, in.impairedAt) >= maxReconnectWait {
 		return false
 	}
-	return in.doubt || s.Resumed && !s.LeaseExpired || n.othersReconnecting(in, in.grace())
+	syncing := s.Resumed && !s.LeaseExpired
+	return in.doubt || syncing || n.othersReconnecting(in, in.grace())
 }

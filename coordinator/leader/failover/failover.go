@@ -19,12 +19,36 @@
 // moves, while the coordinator may be at fault. freeze.go has the conditions. After an outage of the coordinator's network, and after
 // a leader change, agents get extra time to reconnect (reconnect.go).
 //
-// An overloaded coordinator doubts itself before its nodes. It then believes only the answers of guards and witnesses (doubt.go).
+// If the coordinator is overloaded, healthy nodes seem silent too. It then ignores silence and expired leases, and trusts only
+// the answers of guards and witnesses (doubt.go).
 //
 // move.go records how long each phase of a failover took.
 //
 // Verdicts are tuned for speed and may be wrong. They never affect safety: internal/fence guarantees that a fenced pod does not
 // run twice.
+//
+// # Confirming a mass loss
+//
+// After a mass loss, pods move only if other nodes confirm it. The leader asks at most 15 witnesses per lost node, preferably
+// from
+// other zones, and half of them must confirm. The witnesses are drawn at random, which spreads the load. While failover is
+// frozen,
+// a new group is chosen every 10 s. By calculation, 334 lost nodes are then confirmed within about 11 s. This was not
+// measured.
+//
+// An earlier rule required half of all live nodes. A lost zone of 334 nodes then needed 111,000 responses, and failover
+// stayed
+// frozen for four minutes. The responses of different groups are not added up. Otherwise, a few nodes on the coordinator's
+// side of
+// a partition would be enough in the end.
+//
+// # Flapping nodes
+//
+// A node that is lost three times in 10 minutes gets new pods only if no other node fits. This lasts 2 minutes, and doubles
+// up to
+// 30 minutes. The node is not excluded altogether: in a small, unstable cluster, every node would soon be excluded, and the
+// pods
+// would run nowhere.
 package failover
 
 import (
@@ -51,10 +75,13 @@ const (
 	maxReconnectWait = 2 * time.Minute
 	// maxReconnectGrace limits Input.grace.
 	maxReconnectGrace = 10 * time.Second
-	// Tracker.manyReconnecting is true while more than manyMissing nodes have no session, and one has reconnected within reconnectGap.
-	manyMissing, reconnectGap = 100, 2 * time.Second
-	// If more than manyMissing nodes have not renewed for overloadAge, the coordinator is probably too busy to read their renewals.
-	// The value is below MaxRenewalAge, so that the leader notices the crowd before it judges the first of them.
+	// manyMissing is the number of late or disconnected nodes above which the leader suspects a common cause on its own side.
+	manyMissing = 100
+	// reconnectGap is the longest time without a reconnection for which Tracker.manyReconnecting stays true.
+	reconnectGap = 2 * time.Second
+	// overloadAge is the time without a renewal after which a node counts as late. If more than manyMissing nodes are late, the
+	// coordinator is probably too busy to read their renewals. The value is below MaxRenewalAge, so that the leader notices the
+	// overload before it declares the first of these nodes Unreachable.
 	overloadAge = 1250 * time.Millisecond
 	// maxWitnesses is the maximum number of witnesses in one poll of a node.
 	maxWitnesses = 15
@@ -122,9 +149,10 @@ type Plan struct {
 	Frozen string
 	// Reconnected is true if the coordinator was cut off from most nodes and has just reached one of them again.
 	Reconnected bool
-	// Doubt is true while silent nodes may be waiting for the coordinator. They need the CPU time more than the leader does.
+	// Doubt is true while nodes may be silent only because they wait for a busy coordinator. The leader should then reduce its
+	// own work, so that more CPU time is left for the agents.
 	Doubt bool
-	// Overloaded is like Doubt, but is false after an ordinary takeover.
+	// Overloaded is true if Doubt is true because of an overload. It is false if the only cause is a leader change.
 	Overloaded bool
 	// MovesPerSecond limits the rate at which pods move after many nodes were lost. Zero means no limit.
 	MovesPerSecond int
@@ -141,7 +169,7 @@ type Tracker struct {
 	// isolatedAt is when the coordinator was last cut off from most nodes, on the monotonic clock. If a node was silent
 	// before this time, the coordinator may be at fault. The first call of Decide also sets isolatedAt.
 	isolatedAt time.Duration
-	// starvedAt is when doubt.observeLag last reported true.
+	// starvedAt is when the coordinator was last starved of CPU time. See doubt.observeLag.
 	starvedAt time.Duration
 	// isolated is the latest result of isIsolated. It stays false until resumedUntil.
 	isolated bool

@@ -976,6 +976,10 @@ func TestWitnessReportsExpire(t *testing.T) {
 
 // The coordinator loses contact with 110 of the 300 nodes. Every 10 s, it asks 15 random witnesses about each of these 110 nodes.
 func TestFreezeFollowsSampledWitnesses(t *testing.T) {
+	rounds := 300 // 50 minutes
+	if testing.Short() {
+		rounds = 30
+	}
 	r := rand.New(rand.NewPCG(1, 2))
 	for _, c := range []struct {
 		name   string
@@ -990,7 +994,7 @@ func TestFreezeFollowsSampledWitnesses(t *testing.T) {
 		f := newFleet(300, 1)
 		f.runFor(sec)
 		thawed := false
-		for range 300 { // 300 rounds are 50 minutes
+		for range rounds {
 			for i := range 110 {
 				var w []Witness
 				for _, m := range r.Perm(190)[:15] {

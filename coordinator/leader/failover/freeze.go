@@ -152,7 +152,8 @@ func (t *Tracker) Resume(now time.Duration) bool {
 // countsAsRecent reports whether a lost node counts toward freezing failover. Nodes that caused the current freeze always count.
 // Other nodes count if they were lost in the last lossWindow. Losses before or shortly after a call to Resume do not count.
 func (t *Tracker) countsAsRecent(name string, n *node, now time.Duration) bool {
-	return t.lostAtFreeze[name] || n.since >= now-lossWindow && n.since > t.resumedUntil
+	lostInWindow := n.since >= now-lossWindow && n.since > t.resumedUntil
+	return lostInWindow || t.lostAtFreeze[name]
 }
 
 // confirmed is like confirmedNow, but remembers a true result until a witness reaches the node. Otherwise, a node's loss

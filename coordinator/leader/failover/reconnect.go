@@ -21,15 +21,20 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 		if s.Connected {
 			in.connected++
 		}
-		seemsAlive := n.verdict == spec.VerdictReady && s.Member != "dead" || n.reason == spec.CutOff
+		readyAndAlive := n.verdict == spec.VerdictReady && s.Member != "dead"
+		seemsAlive := readyAndAlive || n.reason == spec.CutOff
 		if seemsAlive && n.reconnected && in.Now-n.lastSeen > overloadAge {
 			late++
 		}
 		settled := n.present(s, in) && !s.Resumed
-		returned = returned || settled && !n.settled
+		if settled && !n.settled {
+			returned = true
+		}
 		n.settled = settled
 		inTime := s.OnTime(in.Now)
-		reconnected = reconnected || wasIsolated && inTime && n.verdict == spec.VerdictUnreachable
+		if wasIsolated && inTime && n.verdict == spec.VerdictUnreachable {
+			reconnected = true
+		}
 		switch {
 		case s.Local:
 		case inTime, s.Guard == GuardRefused, s.Guard == GuardAgentDown, s.Guard == GuardNothingLeft:
@@ -39,7 +44,8 @@ func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 			in.machines++
 		}
 	}
-	// Another coordinator shows that the network works, even before the agent on its machine has found this leader.
+	// If a coordinator on another machine answers, the network to that machine works. Count the machine as reachable, even if its
+	// agent has not found this leader yet.
 	in.reachable = max(in.reachable, min(in.Coordinators, in.machines))
 	t.isolated = in.Now >= t.resumedUntil && isIsolated(in)
 	if t.isolated {
@@ -101,7 +107,9 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 		t.lastReconnect = in.Now
 	}
 	n.lastSeen, n.renewed = max(n.lastSeen, s.LastSeen), max(n.renewed, s.LastSeen)
-	if !in.starved && n.verdict == spec.VerdictReady { // lasting lag must not hide a dead node from the polls
+	// Do not count a short lag of the coordinator as silence of the node. A starved coordinator does not make this correction.
+	// Its lag may never end, so a dead node would never become late, and would never be polled.
+	if !in.starved && n.verdict == spec.VerdictReady {
 		n.lastSeen = min(in.Now, n.lastSeen+in.Lag)
 	}
 	if in.starved && n.verdict != spec.VerdictAgentDown && !n.graceExpired {

@@ -25,8 +25,8 @@ const (
 	GuardNothingLeft
 )
 
-// GuardResultOf returns the result for the guard in a report. The answer of another machine says nothing about this node, so it
-// counts like none.
+// GuardResultOf returns the result for the guard in a report. If another machine has answered at the node's address, the result
+// is GuardSilent, because that answer says nothing about this node.
 func GuardResultOf(r *spec.PathReport) GuardResult {
 	switch {
 	case r.Guard == spec.PathRefused:
@@ -72,7 +72,8 @@ type Signals struct {
 	Local bool
 	// Connected is true while the node has a session.
 	Connected bool
-	// Resumed is true from a takeover until the node has completed its full sync. It does not renew during that sync.
+	// Resumed is true after a leader change, from when the node resumes its lease until it has completed its full sync. The node
+	// does not renew its lease during that sync.
 	Resumed bool
 	// LastSeen is when the node last renewed its lease, on the clock of Input.Now. It is zero if the node has not renewed since
 	// the coordinator started.
@@ -80,8 +81,8 @@ type Signals struct {
 	// RestartGrace is the time that the agent has left to finish a planned restart. The agent announces the expected downtime
 	// before it stops.
 	RestartGrace time.Duration
-	// AgentExited is true if the agent has announced a restart, or if its machine has closed the session. The machine was then
-	// still running, which a loss of power would not show.
+	// AgentExited is true if the agent has announced a restart, or if its machine has closed the session. Both show that the
+	// machine was still running when the session ended. After a loss of power, neither would happen.
 	AgentExited bool
 	// Member is the node's gossip state: "alive", "dead", "left", or empty if unknown.
 	Member string
@@ -91,9 +92,11 @@ type Signals struct {
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed poll, or -1 if no poll has completed.
 	Responded int
-	// SilenceIsVoid is true if the paths of a poll are known not to work, so that a running machine could be just as silent.
+	// SilenceIsVoid is true if the network paths that a poll uses were already blocked while the node was healthy. A poll without
+	// a response then does not show that the machine is down.
 	SilenceIsVoid bool
-	// CutOffFromNodes is true if most other nodes fail to reach the node. It is then a witness only if there is no other.
+	// CutOffFromNodes is true if most other nodes fail to reach the node. Such a node counts as a possible witness only if no
+	// other node does.
 	CutOffFromNodes bool
 	// Partition is the evidence for the verdict Partitioned, or "". Only a node that would be Ready gets that verdict.
 	Partition string
@@ -122,7 +125,8 @@ type Signals struct {
 	// StoredPaths is NodeStatus.Paths in the store.
 	StoredPaths *spec.NodePaths
 
-	// state is set by Tracker.observeFleet, to save lookups. So a caller may reuse a Signals only for the same node.
+	// state is the Tracker's state for this node. Tracker.observeFleet sets it, to save map lookups. Because of this field, a
+	// caller may reuse a Signals value only for the same node.
 	state *node
 }
 

@@ -27,8 +27,9 @@ type node struct {
 	reason   spec.UnreachableReason // set by judgeAbsent, and cleared by setVerdict for other verdicts
 	notReady bool
 	member   string
-	// partition and paths are copies from Signals. The verdict of a Partitioned node stays Ready in this struct. It reaches the leader,
-	// so it counts as Ready in each decision about other nodes.
+	// partition and paths are copies from Signals. For a Partitioned node, the field verdict stays Ready, and only the method
+	// status returns Partitioned. Such a node still reaches the leader, so it must count as Ready in each decision about other
+	// nodes.
 	partition string
 	paths     *spec.NodePaths
 	// partitionTime is the wall-clock time at which partition was set, or zero.
@@ -67,14 +68,16 @@ func (n *node) wasReady() bool { return n.lastReady >= 0 }
 // present reports whether the node has a session and renews on time, apart from the coordinator's own lag. A node that is not Ready
 // needs a real renewal, because awaitReconnect also sets n.lastSeen.
 func (n *node) present(s *Signals, in *Input) bool {
-	return s.OnTime(in.Now) || s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= MaxRenewalAge
+	onTimeWithoutLag := s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= MaxRenewalAge
+	return s.OnTime(in.Now) || onTimeWithoutLag
 }
 
 // judge returns the node's verdict and its cause. It handles nodes that renew on time or are still expected to reconnect. For all
 // other nodes, it calls judgeAbsent.
 func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	mayRun := s.Guard == GuardUnknown || s.Guard == GuardAgentRuns
-	expected := in.Now-n.lastSeen <= MaxRenewalAge || n.awaited(in) && mayRun
+	mayReconnect := mayRun && n.awaited(in)
+	expected := in.Now-n.lastSeen <= MaxRenewalAge || mayReconnect
 	switch {
 	case n.present(s, in):
 		n.staleVerdict = false
@@ -85,7 +88,7 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 		return n.verdict, n.cause // keep the earlier verdict until the guard has been polled
 	}
 	verdict, cause, known := n.judgeAbsent(s, in)
-	if verdict == spec.VerdictUnreachable && n.verdict == spec.VerdictReady && s.Member != "dead" && n.excused(s, in) {
+	if verdict == spec.VerdictUnreachable && n.verdict == spec.VerdictReady && s.Member != "dead" && n.mayBeDelayed(s, in) {
 		return spec.VerdictReady, n.cause
 	}
 	n.staleVerdict = n.staleVerdict && !known
@@ -122,10 +125,12 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		}
 	}
 	cutOff := s.Guard == GuardAgentRuns || slices.ContainsFunc(s.Witnesses, func(w Witness) bool { return !w.Silent() })
-	witnessed := len(domains) >= 2 || s.Responded > 0 && silent >= s.Responded
-	excused := n.excused(s, in)
-	sharesOverload := excused && s.Local // its guard may be as starved as the coordinator
-	// The machine was running when its agent ended. A firewall in front of the guard then explains the silence better than a loss.
+	allSilent := s.Responded > 0 && silent >= s.Responded
+	witnessed := len(domains) >= 2 || allSilent
+	delayed := n.mayBeDelayed(s, in)
+	// If the node is on the coordinator's machine, the same overload may keep its guard from answering.
+	sharesOverload := delayed && s.Local
+	// If the machine was still running when its agent ended, a silent guard is more likely behind a firewall than lost.
 	silentAfterExit := s.AgentExited && s.Guard == GuardSilent && !cutOff && n.verdict != spec.VerdictLost
 	hasGrace := s.RestartGrace > 0 || in.Now-n.lastSeen < in.AgentGrace
 	starting := cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait
@@ -138,14 +143,15 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
 	case silentAfterExit && hasGrace && n.lastSeenDown > n.lastSeen:
-		// The guard has answered since then, so the machine may really be off. Its pods keep their node, but lose their traffic.
+		// The guard has answered since the agent ended, so no firewall blocks it, and the machine may really be off. The verdict
+		// Unreachable leaves the pods on the node, but takes them out of their Services.
 		n.reason = reason
 		return spec.VerdictUnreachable, why + ", the agent is down and its guard no longer responds", true
 	case silentAfterExit && hasGrace:
 		return spec.VerdictAgentDown, why + ", the agent has ended and its guard does not respond", true
 	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload && !s.SilenceIsVoid:
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
-	case s.LeaseExpired && !excused && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
+	case s.LeaseExpired && !delayed && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
 		if starting && (n.verdict != spec.VerdictLost || n.graceExpired) {
 			return spec.VerdictAgentDown, why + ", the agent is starting", true // the lease has expired while it was down
 		}
@@ -167,8 +173,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// needsWrite reports whether the stored status is out of date, also because an earlier write has failed. A new cause alone is stored
-// only for a node that renews its lease, or if it changes to or from CutOff. That saves writes.
+// needsWrite reports whether the stored status is out of date. That may also be the result of an earlier write that has failed.
+// To save writes, a change of only the cause is usually not stored. There are two exceptions: the node renews its lease, or the
+// reason changes to or from CutOff.
 func needsWrite(status *spec.NodeStatus, s *Signals) bool {
 	newCause := status.Verdict.Renews() && s.StoredCause != status.Cause
 	newReason := (s.StoredReason == spec.CutOff) != (status.UnreachableReason == spec.CutOff)
@@ -254,8 +261,10 @@ func (n *node) status() spec.NodeStatus {
 
 // evacuationCause returns why pods may move off the node, or "" if they must stay.
 func (n *node) evacuationCause(s *Signals, in *Input) string {
+	mayStillReconnect := n.lostInOutage && n.awaited(in)
 	switch {
-	case !s.HasPods || n.staleVerdict || n.verdict != spec.VerdictLost || n.lostInOutage && n.awaited(in):
+	case !s.HasPods || n.staleVerdict || n.verdict != spec.VerdictLost || mayStillReconnect:
+
 		return ""
 	case n.graceExpired:
 		return string(spec.VerdictAgentDown)
