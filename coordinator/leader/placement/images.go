@@ -106,7 +106,8 @@ type imagePenalty struct {
 func (p *imagePenalty) missingOn(node int32) bool { return p != nil && !contains(p.holders, node) }
 
 func (p *imagePenalty) adjustScore(w score) score {
-	w.unusable, w.pulls = p.neverPull, p.moving
+	w.unusable = p.neverPull
+	w.pulls = p.moving
 	return w
 }
 

@@ -33,7 +33,8 @@ type counter struct {
 
 func (c *counter) add(node int32) {
 	d := c.topology.domains[node]
-	if d == none || c.eligible != nil && !c.eligible[node] {
+	ineligible := c.eligible != nil && !c.eligible[node]
+	if d == none || ineligible {
 		return
 	}
 	c.pods[d]++
@@ -285,7 +286,8 @@ func (f *scheduler) initInterPodRules(s *search, p *Pod) {
 		return
 	}
 	ownNamespace := p.Name.Namespace
-	s.contributions, s.podSet = f.contributionsOf(ownNamespace, p.Affinity), f.podSet(ownNamespace, p.Labels)
+	s.contributions = f.contributionsOf(ownNamespace, p.Affinity)
+	s.podSet = f.podSet(ownNamespace, p.Labels)
 	counted := func(t *spec.PodTerm) *counter {
 		return f.count(&counter{matches: matcher(ownNamespace, t), topology: f.topology(t.TopologyKey)})
 	}
@@ -370,8 +372,11 @@ func (n *node) eligibleForSpread(p *Pod, c *spec.SpreadConstraint) bool {
 	if c.NodeAffinityPolicy != spec.PolicyIgnore && !(selected(n.Labels, p.Selector) && p.accepts(n)) {
 		return false
 	}
-	return c.NodeTaintsPolicy != spec.PolicyHonor ||
-		n.untolerated(p) == nil && (!n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable))
+	if c.NodeTaintsPolicy != spec.PolicyHonor {
+		return true
+	}
+	acceptsCordon := !n.Cordoned || tolerates(p.Tolerations, &spec.TaintUnschedulable)
+	return acceptsCordon && n.untolerated(p) == nil
 }
 
 // syncInterPodRules updates s with the affinity terms that match p, and with the counters that must count p. It skips the terms
@@ -449,7 +454,8 @@ func (s *interPodRules) satisfiesAffinity(node int32) bool {
 		some = some || c.total > 0
 		all = all && c.pods[d] > 0
 	}
-	return all || !some && s.matchesSelf
+	isFirstMatch := !some && s.matchesSelf
+	return all || isFirstMatch
 }
 
 // updateSpreadMinima recomputes, for each DoNotSchedule constraint, the lowest number of pods in any domain.

@@ -171,7 +171,8 @@ func (t *tally) explain(nodes int, p *Pod) string {
 	}
 	var parts []part
 	for r, n := range t.counts {
-		if reason(r) == notNamed && n == nodes-1 { // only the named node matters
+		// If spec.nodeName names an existing node, leave out all other nodes. Only the reason for the named node is of interest.
+		if reason(r) == notNamed && n == nodes-1 {
 			nodes = 1
 		} else if n > 0 {
 			parts = append(parts, part{n, reasonText{reason(r), reason(r).text(nil, p)}})

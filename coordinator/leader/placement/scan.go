@@ -61,7 +61,8 @@ func (f *scheduler) scan(s *search, p *Pod) int {
 	ideal := s.scoreBound()
 	for _, i := range s.nodes {
 		w := s.fullScore(i, f.anyLastChoice && f.nodes[i].lastChoice)
-		if best != none && w.compare(&bestScore) >= 0 || s.filterInterPod(i) != fits || f.nodes[i].filterResources(p) != fits {
+		noBetter := best != none && w.compare(&bestScore) >= 0
+		if noBetter || s.filterInterPod(i) != fits || f.nodes[i].filterResources(p) != fits {
 			continue
 		}
 		best = int(i)
@@ -82,7 +83,8 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 	if f.all == nil {
 		f.all = &order{usageOf: (&search{owner: none}).usageOf, usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 		for i, n := range f.nodes {
-			f.all.nodes, f.all.usages[i] = append(f.all.nodes, int32(i)), n.usageFor(none)
+			f.all.nodes = append(f.all.nodes, int32(i))
+			f.all.usages[i] = n.usageFor(none)
 		}
 		slices.SortFunc(f.all.nodes, f.all.compare)
 	}

@@ -115,7 +115,8 @@ func (f *scheduler) rankingFor(p *Pod) *ranking {
 	st := f.rankings[string(f.writer.b)]
 	if st == nil {
 		st = &ranking{at: -1, toleratesCordon: tolerates(p.Tolerations, &spec.TaintUnschedulable)}
-		if f.anySoftTaint || p.Affinity != nil && len(p.Affinity.Node.Preferred) > 0 {
+		prefersNodes := p.Affinity != nil && len(p.Affinity.Node.Preferred) > 0
+		if f.anySoftTaint || prefersNodes {
 			st.preferences = make([]preference, len(f.nodes))
 			for i, n := range f.nodes {
 				st.preferences[i] = n.preference(p)
