@@ -15,8 +15,10 @@ const cronJobSuspended = `it is suspended. To resume it, set spec.suspend to fal
 
 // decideCronJob creates a Job when one is due, and deletes old ones. Of several missed runs, it starts only the latest, as in Kubernetes.
 //
-// A Job's name follows from its time, and that time counts as done only when the Job exists. The Job stays until the status has its
-// time. So a takeover neither loses nor doubles a run.
+// A leader change must neither lose a run nor start it twice. Three rules ensure that:
+//   - A Job's name is derived from its scheduled time, so two leaders can't create two Jobs for one run.
+//   - A scheduled time counts as done only when its Job exists.
+//   - A Job is not removed until the CronJob's status has recorded its time (see Unrecorded).
 func decideCronJob(j *spec.CronJob, in Input) Decision {
 	c := &cronJob{CronJob: j, controller: newController(spec.KindCronJob, j, 0, in), status: j.Status}
 	if j.Deleting() {
@@ -41,9 +43,9 @@ type cronJob struct {
 	*spec.CronJob
 	controller
 	status spec.CronJobStatus
-	// blockers has the unfinished Jobs that the concurrency policy lets no run overlap.
+	// blockers has the unfinished Jobs that keep the next run from starting. It is empty if the concurrency policy is Allow.
 	blockers []*spec.Job
-	// due has the times that have come, and are neither started nor skipped, in ascending order.
+	// due has the scheduled times that have passed, and whose runs are neither started nor skipped. It is sorted, oldest first.
 	due []time.Time
 }
 
@@ -65,7 +67,9 @@ func (c *cronJob) survey() {
 			st.LastSuccessfulTime = job.Status.CompletionTime
 		}
 		end := job.Status.Finished()
-		hasResult := end != nil || job.Status.Succeeded+job.Status.Failed > 0 // a short pod may never be seen running
+		// A result shows that the Job has run. This check is needed because a short pod may finish before it is ever seen
+		// running.
+		hasResult := end != nil || job.Status.Succeeded+job.Status.Failed > 0
 		if hasResult && !job.CreateTime.Before(st.MissedSince) {
 			st.MissedSince = time.Time{}
 		}
@@ -93,7 +97,8 @@ func scheduledTime(job *spec.Job) time.Time {
 	return at.UTC()
 }
 
-// Unrecorded reports whether a Job is the only record of its run. Its removal must then wait, or the run would be due again.
+// Unrecorded reports whether owned is a Job whose scheduled time is not yet in the status of its CronJob. The Job is then the
+// only record of that run. It must not be removed yet, or the run would be due again.
 func Unrecorded(owner, owned spec.Workload) bool {
 	cronJob, isCronJob := owner.(*spec.CronJob)
 	job, isJob := owned.(*spec.Job)
@@ -102,12 +107,15 @@ func Unrecorded(owner, owned spec.Workload) bool {
 
 func runName(at time.Time) string { return "the run of " + at.UTC().Format(time.RFC3339) }
 
-// followSchedule keeps a changed schedule or time zone from applying to the past.
+// followSchedule notices a change of the schedule or the time zone. It then skips all earlier times, so that the new schedule
+// does not start runs for the past.
 func (c *cronJob) followSchedule() {
 	st := &c.status
 	st.ObservedSchedule = c.Spec.Schedule + " in " + cmp.Or(c.Spec.TimeZone, "UTC")
 	changed := st.ObservedSchedule != c.Status.ObservedSchedule
-	if c.Status.ObservedSchedule == "" { // it is new, or an earlier build has run it
+	// The status has no schedule yet, so there is nothing to compare. Assume a change if the CronJob was edited before its first
+	// run.
+	if c.Status.ObservedSchedule == "" {
 		changed = c.Generation > 1 && st.LastScheduleTime.IsZero()
 	}
 	if changed {
@@ -121,8 +129,13 @@ func (c *cronJob) findDue() {
 	st := &c.status
 	after := slices.MaxFunc([]time.Time{c.CreateTime, st.LastScheduleTime, st.SkippedUntil}, time.Time.Compare)
 	next := c.Spec.Timetable()
-	for at := next(after); at.After(after) && c.reached(at); after, at = at, next(at) {
+	for {
+		at := next(after)
+		if !at.After(after) || !c.reached(at) {
+			break
+		}
 		c.due = append(c.due, at)
+		after = at
 	}
 	c.skipBefore(c.RestoreTime, spec.EventWarning, "the cluster was restored, and the work may have run after the snapshot. "+c.manualRun())
 	if len(c.due) == 0 {
@@ -130,9 +143,13 @@ func (c *cronJob) findDue() {
 	}
 	first := c.due[0]
 	latest := c.due[len(c.due)-1]
-	if c.Status.Waiting != "" { // if the time of that wait counts, MissedSince is already set
+	// The CronJob was already waiting. If that wait counts as missing a run, MissedSince is already set. Otherwise, as after a
+	// suspension, the run counts as missed only from now.
+	if c.Status.Waiting != "" {
 		first = c.Now
 	}
+	// The stored status has no separate field for a suspension, so compare with the constant that advance has stored. A change of
+	// that text affects the CronJobs that are suspended during the upgrade.
 	resumed := c.Status.Waiting == cronJobSuspended
 	eventType := spec.EventWarning
 	if resumed || c.JobRuns {
@@ -147,7 +164,8 @@ func (c *cronJob) findDue() {
 	}
 }
 
-// skipBefore drops the due runs before a time. No later edit brings them back.
+// skipBefore skips the due runs that were scheduled before end. It records this in the status, so that no later edit of the
+// CronJob makes them due again.
 func (c *cronJob) skipBefore(end time.Time, eventType, cause string) {
 	n, _ := slices.BinarySearchFunc(c.due, end, time.Time.Compare)
 	if n == 0 {
@@ -166,7 +184,7 @@ func (c *cronJob) manualRun() string {
 	return fmt.Sprintf(`"muster create job %s-now --from cronjob/%[1]s -n %s" runs it now`, c.Name, c.Namespace)
 }
 
-// advance starts the due run, or says what prevents a run.
+// advance starts the due run, or records why no run can start.
 func (c *cronJob) advance() {
 	st := &c.status
 	if c.Spec.Suspend {
@@ -184,7 +202,8 @@ func (c *cronJob) advance() {
 			c.waitForJob(job)
 		}
 	case len(c.due) > 0 && st.SkippedUntil.After(c.Status.SkippedUntil):
-		// The skipped runs are stored first. After a takeover, the new Job would hide them.
+		// Some runs were skipped in this decision. Store that first, and create the Job in the next decision. If the leader
+		// changed in between, the new Job's time would hide the skipped runs, and they would never be reported.
 	case len(c.due) > 0:
 		c.start(c.due[0])
 	case len(st.Active) == 0 && !st.MissedSince.IsZero():
@@ -192,7 +211,8 @@ func (c *cronJob) advance() {
 	}
 }
 
-// waitForJob names the due run in its message, so each run gets its own event. With the policy Replace, it also deletes the Job.
+// waitForJob records that the next run waits for an unfinished Job. The message names the due run, so that each run gets its own
+// event. With the policy Replace, waitForJob also deletes the Job.
 func (c *cronJob) waitForJob(job *spec.Job) {
 	run := "the next run"
 	command := "delete job " + job.Name
@@ -206,12 +226,17 @@ func (c *cronJob) waitForJob(job *spec.Job) {
 	message := run + " waits for job " + job.Name
 	if job.Status.Waiting != "" {
 		c.waitFor(spec.EventWarning, "JobAlreadyActive", message+": "+job.Status.Waiting)
-	} else if len(c.due) > 0 || !c.status.MissedSince.IsZero() && c.reached(job.CreateTime.Add(slowPod)) {
+	} else if len(c.due) > 0 || c.missedFor(job) {
 		if !c.JobRuns {
 			message += ", which has no running pod. The next job may wait for the same cause"
 		}
 		c.waitFor(spec.EventNormal, "JobAlreadyActive", fmt.Sprintf(`%s. "muster %s -n %s" ends that job`, message, command, c.Namespace))
 	}
+}
+
+// missedFor reports whether a run counts as missed, and the given Job has had enough time to start a pod.
+func (c *cronJob) missedFor(job *spec.Job) bool {
+	return !c.status.MissedSince.IsZero() && c.reached(job.CreateTime.Add(slowPod))
 }
 
 func (c *cronJob) start(due time.Time) {

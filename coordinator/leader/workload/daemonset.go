@@ -65,7 +65,8 @@ type daemonSet struct {
 	*spec.DaemonSet
 	controller
 	status spec.DaemonSetStatus
-	// failed has the nodes that are not ready, and that the current template may have killed.
+	// failed has the nodes that have stopped being ready during the current update. The new template may have caused their
+	// failure.
 	failed []string
 }
 
@@ -74,9 +75,11 @@ func (c *daemonSet) newRevision() bool { return c.Status.Revision != c.status.Re
 
 // wasDownBefore reports whether a node that is not ready has failed before the current update.
 func (c *daemonSet) wasDownBefore(n daemonNode) bool {
-	// If a takeover has lost the update's first status, a node with the new pod may have failed since.
+	// Normally the first status of an update records which nodes were already down. A leader change may have lost that write: the
+	// revision is stored, but the status is still the old one. A node that has the new pod may then have failed because of it.
 	inDoubt := c.out.Record == nil && n.fresh != nil
-	return c.newRevision() && !inDoubt || slices.Contains(c.Status.SkippedNodes, n.Name)
+	downAtStart := c.newRevision() && !inDoubt
+	return downAtStart || slices.Contains(c.Status.SkippedNodes, n.Name)
 }
 
 func forgetNode(node string) string {
@@ -86,17 +89,21 @@ func forgetNode(node string) string {
 // daemonNode has the pods of a node that should have one.
 type daemonNode struct {
 	*Node
-	// fresh has the current template, and stale another one. Both may be nil, and neither is being deleted.
+	// fresh is the pod with the current template, and stale is the pod with an older one. Each may be nil. Neither is being
+	// deleted.
 	fresh, stale *Pod
-	// pods also has those that are being deleted.
+	// pods has all pods of the node, including those that are being deleted.
 	pods []Pod
 }
 
 // selects reports whether a node may get a new pod, and whether it may keep the one that it has.
 func selects(s *spec.PodSpec, n *Node) (start, stay bool) {
 	affinity := s.Affinity.Node.Required
-	if s.NodeName != "" && s.NodeName != n.Name || !(spec.Selector{Labels: s.NodeSelector}).Matches(n.Labels) ||
-		affinity != nil && !affinity.Matches(n.Name, n.Labels) {
+	otherName := s.NodeName != "" && s.NodeName != n.Name
+	if otherName || !(spec.Selector{Labels: s.NodeSelector}).Matches(n.Labels) {
+		return false, false
+	}
+	if affinity != nil && !affinity.Matches(n.Name, n.Labels) {
 		return false, false
 	}
 	start, stay = true, true
@@ -166,21 +173,25 @@ func (c *daemonSet) update(nodes []daemonNode) {
 	// An update starts only after the status has recorded which nodes were down before it.
 	halted := room <= 0 || c.newRevision()
 	works := func(p *Pod) bool { return p != nil && c.available(*p) }
-	// A node that returns from a crash shows its pod's old status at first, so the node too must last for minReadySeconds.
+	// After a node returns from a crash, its pod briefly shows the status from before the crash. So a node counts as updated only
+	// if the node itself has also been Ready for minReadySeconds.
 	updated := func(n daemonNode) bool { return works(n.fresh) && c.reached(n.Since.Add(c.minReady)) }
-	// Old pods that are not ready need no room. But until a node has survived the template, only this many nodes may try it.
+	// Replacing an old pod that is not ready does not reduce availability, so it is not limited by room. But the new template
+	// might crash every node that gets it. Until one node has survived it, trials limits how many nodes may get it.
 	trials := room
 	survived := false
+	unavailable := func(n daemonNode) bool { return !updated(n) && !works(n.stale) }
+	lasted := func(p *Pod) bool { return p != nil && c.reached(p.CreateTime.Add(c.minReady+slowPod)) }
 	var pods []Pod
 	for _, n := range nodes {
-		surging := n.fresh != nil && n.stale != nil
-		if surge && surging || !updated(n) && !works(n.stale) {
+		surging := surge && n.fresh != nil && n.stale != nil
+		if surging || unavailable(n) {
 			room--
 		}
 		if n.fresh != nil || n.stale == nil {
 			trials--
 		}
-		survived = survived || updated(n) || n.fresh != nil && c.reached(n.fresh.CreateTime.Add(c.minReady+slowPod))
+		survived = survived || updated(n) || lasted(n.fresh)
 		pods = append(pods, n.pods...)
 	}
 	for _, n := range nodes {

@@ -12,7 +12,8 @@ import (
 func decideDeployment(d *spec.Deployment, in Input) Decision {
 	r := &rollout{Deployment: d, controller: newController(spec.KindDeployment, d, d.Spec.MinReady, in)}
 	surge, unavailable := d.Spec.Bounds()
-	r.surge, r.unavailable = int(surge), int(unavailable)
+	r.surge = int(surge)
+	r.unavailable = int(unavailable)
 	if d.Deleting() {
 		r.collectLive()
 		r.waitForPods(r.Pods)
@@ -62,12 +63,15 @@ func (r *rollout) collectLive() {
 	}
 }
 
-// holdNewPods calls hold for each pod with another template than the oldest pod. That includes the pods of a paused or undone rollout.
+// holdNewPods calls hold for each pod whose template differs from that of the oldest pod. That includes the pods of a paused or
+// undone rollout.
 func (r *rollout) holdNewPods() {
 	if len(r.live) == 0 {
 		return
 	}
-	spare := r.unavailable + min(r.surge, len(r.live)-count(r.live, r.isCurrent)) // only an old pod can cover for a surge pod
+	// spare is the number of pods that the rollout can do without. A surge pod counts only while an old pod still runs in its
+	// place.
+	spare := r.unavailable + min(r.surge, len(r.live)-count(r.live, r.isCurrent))
 	oldest := slices.MinFunc(r.live, func(a, b Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 	for _, p := range r.live {
 		if p.TemplateHash() != oldest.TemplateHash() {

@@ -90,8 +90,9 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 		return spec.Condition{Type: progressing, Status: spec.ConditionUnknown, Reason: reasonPaused, Message: "Deployment is paused"}
 	}
 	want := r.Spec.Replicas
-	if st.UpdatedReplicas == want && st.Replicas == want && st.Available == want ||
-		was.Reason == reasonComplete && st.Replicas == st.UpdatedReplicas && st.Revision == old.Revision {
+	allAvailable := st.UpdatedReplicas == want && st.Replicas == want && st.Available == want
+	staysComplete := was.Reason == reasonComplete && st.Replicas == st.UpdatedReplicas && st.Revision == old.Revision
+	if allAvailable || staysComplete {
 		return spec.Condition{
 			Type: progressing, Status: spec.ConditionTrue, Reason: reasonComplete,
 			Message: fmt.Sprintf("Deployment %q has successfully progressed.", r.Name),

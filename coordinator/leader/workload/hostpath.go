@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// hostData lists the directories in which a pod keeps data on its node, or returns "". A user who chooses another class than Stay declares
-// that the data is shared or unimportant.
+// hostData returns the host paths in which a pod keeps data on its node, separated by commas, or "". It returns "" for any other
+// failover class than Stay. By choosing such a class, the user has declared that the data is shared or unimportant.
 func (p Pod) hostData() string {
 	if p.Node == "" || p.FailoverClass() != spec.Stay {
 		return ""
@@ -17,7 +17,8 @@ func (p Pod) hostData() string {
 	return strings.Join(p.Spec.WritableHostPaths(), ", ")
 }
 
-// followData returns the new Status.DataNodes. It warns about each pod that has got another node than the one with its data.
+// followData returns the new Status.DataNodes, which maps each pod to the node that has its host data. It records a warning for
+// each pod that was bound to another node than that one.
 func (c *statefulSet) followData() map[string]string {
 	nodes := map[string]string{}
 	maps.Copy(nodes, c.Status.DataNodes)
@@ -33,12 +34,14 @@ func (c *statefulSet) followData() map[string]string {
 		nodes[p.Name] = p.Node
 	}
 	if len(nodes) == 0 {
-		return nil // as in a stored status
+		// An empty map is nil after it has been stored. Return nil too, so that the status compares as unchanged.
+		return nil
 	}
 	return nodes
 }
 
-// forgetData names the data of a deleted StatefulSet's pods, because Status.DataNodes ends with the StatefulSet.
+// forgetData records a warning for each pod of a deleted StatefulSet that leaves data on its node. The warning names the node,
+// because Status.DataNodes is deleted together with the StatefulSet.
 func (c *statefulSet) forgetData() {
 	for _, p := range c.Pods {
 		if paths := p.hostData(); paths != "" && !p.Deleting() {

@@ -31,14 +31,16 @@ const (
 
 // decideJob runs pods until enough have succeeded. It counts and replaces a pod only after that pod has stopped.
 //
-// Each pod has a number, and the status lists the numbers that have no result yet. One write of the status removes a number and counts its
-// result, so no result counts twice. None is lost, because the leader removes a deleted pod only after that write.
+// Each pod has a number, and the status lists the numbers of the pods that have no result yet. A single write of the status
+// removes a pod's number and counts its result, so no result counts twice. No result is lost either, because the leader removes a
+// deleted pod only after that write.
 func decideJob(j *spec.Job, in Input) Decision {
 	c := &job{Job: j, controller: newController(spec.KindJob, j, 0, in), status: j.Status}
 	st := &c.status
 	st.ObservedGeneration = j.Generation
 	st.Conditions = slices.Clone(st.Conditions)
-	if c.Restoring && st.Finished() == nil { // no other wait may hide this warning
+	// Record this wait first, because only the first call of waitFor in a decision is shown to the user.
+	if c.Restoring && st.Finished() == nil {
 		c.waitFor(spec.EventWarning, ReasonResultUnknown, fmt.Sprintf("the cluster was restored, and work that has succeeded since the "+
 			`snapshot may run again: "muster delete job %s -n %s" prevents that`, c.Name, c.Namespace))
 	}
@@ -73,7 +75,8 @@ type job struct {
 	active, stopping []Pod
 	// done has an entry for each index of an indexed Job, which is true if the index has succeeded.
 	done []bool
-	// interruption describes a pod that this call has counted as failed after its deletion, in the form of lastFailure.
+	// interruption is set if this decision has counted a deleted pod as failed. It describes that pod, in the same form as the
+	// result of lastFailure.
 	interruption string
 }
 
@@ -92,8 +95,8 @@ func (c *job) explainPause() {
 	}
 }
 
-// countResults adds the new results to the status, and fills c.active, c.stopping and c.done. It leaves only stopping pods in the
-// status' lists of numbers, and scale adds the active ones.
+// countResults adds the new results to the status, and fills c.active, c.stopping and c.done. Afterwards, UncountedPods and
+// DismissedPods in the status list only pods that are stopping. The method scale later adds the active pods.
 func (c *job) countResults() {
 	st := &c.status
 	st.UncountedPods, st.DismissedPods = nil, nil
@@ -116,11 +119,13 @@ func (c *job) countResults() {
 				c.delete(p)
 			}
 		}
-		if unwanted && !dismissed { // its result is counted
+		// The pod is in neither list of the status, so an earlier decision has already counted its result.
+		if unwanted && !dismissed {
 			continue
 		}
 		st.NextPod = max(st.NextPod, n+1)
-		failed := p.Phase == spec.PhaseFailed || p.Deleting() && p.Node == ""
+		removable := p.Deleting() && p.Node == ""
+		failed := p.Phase == spec.PhaseFailed || removable
 		switch index := labelNumber(p, spec.LabelCompletionIndex); {
 		case p.Phase == spec.PhaseSucceeded && !c.Spec.Indexed:
 			st.Succeeded++
@@ -162,7 +167,8 @@ func (c *job) countResults() {
 	}
 }
 
-// countRemoved warns about the pods with the given numbers that are gone without a final phase, and returns how many they are.
+// countRemoved finds the pods with the given numbers that were removed before they reported a result. It records a warning for
+// each, and returns their count.
 func (c *job) countRemoved(numbers []int64, exists map[int64]bool) (removed int32) {
 	for _, n := range numbers {
 		if !exists[n] {
@@ -185,7 +191,8 @@ func (c *job) advance() {
 	if failure != nil {
 		st.Failed += int32(len(c.active))
 		c.scale(0)
-		st.DismissedPods = nil // as in Kubernetes, a success comes too late now
+		// The Job has failed. As in Kubernetes, a pod that still succeeds while it stops no longer counts.
+		st.DismissedPods = nil
 	} else {
 		c.scale(c.wanted())
 	}
@@ -232,7 +239,11 @@ func (c *job) complete() bool {
 // enforceLimits sets the condition FailureTarget if the Job has failed too often, or has run too long.
 func (c *job) enforceLimits() {
 	if c.exceedsBackoffLimit() {
-		message := "Job has reached the specified backoff limit" + cmp.Or(c.interruption, c.lastFailure())
+		detail := c.interruption
+		if detail == "" {
+			detail = c.lastFailure()
+		}
+		message := "Job has reached the specified backoff limit" + detail
 		c.setCondition(spec.JobFailureTarget, spec.ConditionTrue, "BackoffLimitExceeded", message)
 		return
 	}
@@ -242,7 +253,8 @@ func (c *job) enforceLimits() {
 	}
 }
 
-// lastFailure returns the end of a message that describes the newest failed pod, which may be deleted soon. It returns "" if there is none.
+// lastFailure describes the newest failed pod, or returns "" if there is none. The text is appended to the Job's condition, so
+// that the cause is still known after the pod is deleted.
 func (c *job) lastFailure() (text string) {
 	newest := int64(-1)
 	for _, p := range c.Pods {
@@ -263,24 +275,29 @@ func (c *job) wanted() int {
 		return 0
 	case c.Spec.Completions != nil:
 		return min(c.remaining(), int(*c.Spec.Parallelism))
-	case c.status.Succeeded > 0: // the work queue is empty, so the other pods only finish their work
+	case c.status.Succeeded > 0:
+		// Without spec.completions, the first success means that the work queue is empty. Let the other pods finish, and start no
+		// more.
 		return len(c.active)
 	}
 	return int(*c.Spec.Parallelism)
 }
 
-// exceedsBackoffLimit follows Kubernetes: restarts within pods reach the limit one step earlier than failed pods.
+// exceedsBackoffLimit reports whether the Job has failed too often. As in Kubernetes, failed pods must exceed backoffLimit, but
+// container restarts only have to reach it.
 func (c *job) exceedsBackoffLimit() bool {
 	restarts := int32(0)
 	limit := *c.Spec.BackoffLimit
 	for _, p := range c.active {
 		restarts += p.Restarts
 	}
-	return c.status.Failures > limit || c.template.Spec.RestartPolicy == spec.RestartOnFailure && restarts >= max(1, limit)
+	tooManyRestarts := c.template.Spec.RestartPolicy == spec.RestartOnFailure && restarts >= max(1, limit)
+	return c.status.Failures > limit || tooManyRestarts
 }
 
-// scale moves toward the wanted number of pods, and counts the pods in the status. It only dismisses a surplus pod. The next
-// decision deletes it, so that the status always knows why a pod has stopped.
+// scale moves toward the wanted number of pods, and counts the pods in the status. It does not delete a surplus pod at once, but
+// lists it in DismissedPods. The next decision deletes it. The stored status then already shows that the Job has stopped the pod
+// on purpose, so the pod does not count as failed.
 func (c *job) scale(want int) {
 	st := &c.status
 	slices.SortFunc(c.active, byPodNumber)
@@ -293,7 +310,8 @@ func (c *job) scale(want int) {
 	}
 	slices.Sort(st.UncountedPods)
 	slices.Sort(st.DismissedPods)
-	st.Active, st.Ready = int32(len(kept)), int32(count(kept, func(p Pod) bool { return p.Ready }))
+	st.Active = int32(len(kept))
+	st.Ready = int32(count(kept, func(p Pod) bool { return p.Ready }))
 	st.Terminating = int32(len(c.stopping) + len(c.active) - len(kept))
 	if missing := want - len(c.active) - len(c.stopping); missing > 0 && c.reached(st.RetryTime) {
 		c.createPods(missing)
@@ -328,7 +346,8 @@ func (c *job) createPods(n int) {
 	}
 }
 
-// numberedPod builds a pod. Its name follows from its number, so a write that is repeated creates no second pod. index is -1 for none.
+// numberedPod builds the pod with the number n. Its name is derived from that number, so a repeated write creates no second pod.
+// index is the completion index, or -1 if the Job is not indexed.
 func (c *job) numberedPod(n int64, index int) *spec.Pod {
 	suffix := "-" + spec.NameSuffix(uint64(crc32.ChecksumIEEE([]byte(c.UID)))+uint64(n))
 	p := c.newPod(joinName(c.Name, suffix), c.template)

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// slowPod is how long a pod may take to become ready or to stop before its workload reports the wait. Most rollouts then report none.
+// slowPod is how long a pod may take to become ready or to stop before its workload reports that it waits for the pod. The value
+// is long enough that a normal rollout reports no wait.
 const slowPod = 30 * time.Second
 
 // rolloutCommand returns a quoted command line for the workload, such as "muster rollout undo deployment/web -n default".
@@ -21,8 +22,9 @@ func podCommand(verb string, p Pod) string {
 	return fmt.Sprintf(`"muster %s pod/%s -n %s"`, verb, p.Name, p.Namespace)
 }
 
-// hold keeps a new pod on its node if that node has failed, because the pod might kill the next node too. The pod then uses up the
-// rollout's budget. The limit is the number of pods that the strategy can spare. Further pods fail over as usual.
+// hold keeps a pod with a new template from failing over if its node has failed. The pod may have crashed that node, and would
+// crash the next one too. A held pod counts as unavailable, which stops the rollout. limit is the number of pods that the update
+// strategy can do without. Pods beyond that number fail over as usual.
 func (c *controller) hold(p Pod, limit int) {
 	if p.MayHaveKilledNode && !p.Deleting() && len(c.out.Hold) < limit {
 		c.out.Hold = append(c.out.Hold, p.Pod)
@@ -58,7 +60,8 @@ func (c *controller) waitForPods(pods []Pod) {
 	}
 }
 
-// removeAndReport is remove for a workload whose status only needs to say what the deletion waits for. waiting must point into status.
+// removeAndReport completes the decision for a deleted workload, like remove. It also updates the status to say what the deletion
+// waits for. waiting must point to the field Waiting of status.
 func (c *controller) removeAndReport(status any, waiting *string) Decision {
 	c.waitForPods(c.Pods)
 	if c.obstacle.Message != *waiting {

@@ -104,15 +104,22 @@ func (c *statefulSet) updateFails() bool {
 	return slices.ContainsFunc(c.Pods, func(p Pod) bool { return c.isCurrent(p) && !c.healthy(&p) })
 }
 
-// stuck reports whether an outdated pod that is not ready would block an ordered rollout for ever. There are two cases: its template is
-// from an abandoned rollout, or all old pods are unready and the new template may fix them. In Kubernetes, a user must delete such a pod.
+// stuck reports whether the pod at index i would block an ordered rollout for ever, because it is outdated and not ready. There
+// are two cases:
+//   - Its template is from a rollout that was abandoned.
+//   - No old pod is ready, and no pod with the new template fails. The new template may be the fix.
+//
+// In Kubernetes, a user must delete such a pod.
 func (c *statefulSet) stuck(i int) bool {
 	p := c.replicas[i]
 	if !c.outdated(i) || p.Ready {
 		return false
 	}
+	if p.TemplateHash() != c.current.Hash {
+		return true
+	}
 	oldAndReady := func(p Pod) bool { return p.Ready && !c.isCurrent(p) }
-	return p.TemplateHash() != c.current.Hash || !c.updateFails() && !slices.ContainsFunc(c.Pods, oldAndReady)
+	return !c.updateFails() && !slices.ContainsFunc(c.Pods, oldAndReady)
 }
 
 // scaleDown deletes the surplus pods. An ordered StatefulSet deletes one at a time, and scaleDown returns false until none is left. As in
@@ -187,7 +194,9 @@ func (c *statefulSet) rollingUpdate() {
 	for i, p := range slices.Backward(c.replicas) {
 		switch {
 		case !c.outdated(i):
-		case !p.Ready: // it already counts as unavailable, and it may recover while the new template does not work
+		case !p.Ready:
+			// The pod already counts as unavailable, so replacing it needs no room. But keep it if the new template fails too and
+			// its own template has worked before, because it may still recover.
 			if !fails || p.TemplateHash() != c.current.Hash {
 				c.delete(*p)
 			}
@@ -207,7 +216,8 @@ func (c *statefulSet) createPod(i int) {
 	}
 	p := c.newPod(c.PodName(ordinal), &revision.Template)
 	p.Labels[spec.LabelControllerRevision] = c.revisionName(revision.Hash)
-	p.Labels[spec.LabelPodName], p.Labels[spec.LabelPodIndex] = p.Name, strconv.Itoa(ordinal)
+	p.Labels[spec.LabelPodName] = p.Name
+	p.Labels[spec.LabelPodIndex] = strconv.Itoa(ordinal)
 	p.Spec.Hostname = p.Name
 	p.Spec.Subdomain = c.Spec.ServiceName
 	p.Spec.Volumes = c.Spec.Volumes(p.Name, p.Spec.Volumes)

@@ -1,5 +1,16 @@
 // Package workload has the controllers of all workloads, one file per kind. Decide returns the objects to create, the pods to delete, the
 // changes to the rollout history, and the new status. It does no I/O, and package leader writes the result.
+//
+// # Revisions
+//
+// Each template of a Deployment is a record of its own, deployrevisions/NS/NAME@HASH. The leader stores it before it creates
+// the
+// template's first pod. The record also keeps the pods running if another version of muster hashes the template differently.
+// The
+// history is not part of the Deployment or its status, because every change of the status would then send eleven templates to
+// every watcher. Rollouts use Kubernetes' arithmetic, but no ReplicaSets.
+//
+// "muster apply" keeps the time of the last "muster rollout restart" in the template, so applying a manifest again restarts nothing.
 package workload
 
 import (
@@ -36,7 +47,8 @@ type Pod struct {
 	Phase      spec.Phase
 	// Evicted is true if the pod's node has evicted it.
 	Evicted bool
-	// MayHaveKilledNode is true if the pod's node exists and is not Ready, unless the pod had long been ready there.
+	// MayHaveKilledNode is true if the pod's node exists and is not Ready. It is false if the pod had already been ready on that
+	// node for a long time before the failure.
 	MayHaveKilledNode bool
 	// LostWith is the pod's node if the pod has failed because that node was lost.
 	LostWith string
@@ -96,7 +108,7 @@ type Input struct {
 	Restoring bool
 	// Owned has the workloads that this one has created, with their status, in any order.
 	Owned []spec.Workload
-	// JobRuns is true if a pod of one of them runs on a Ready node.
+	// JobRuns is true if a pod of a workload in Owned runs on a node that renews its lease.
 	JobRuns bool
 	// RestoreTime is when the store was last restored from a snapshot, or zero.
 	RestoreTime time.Time
@@ -139,7 +151,7 @@ type controller struct {
 	newest *spec.ControllerRevision
 	// gone contains the pods that are already in out.Delete.
 	gone map[*spec.Pod]bool
-	// obstacle is the first cause of a wait in this decision.
+	// obstacle is the first reason that this decision has found for the workload to wait. See waitFor.
 	obstacle spec.Event
 	out      Decision
 }
@@ -169,8 +181,8 @@ func (c *controller) record(eventType, reason, message string) {
 	c.out.Events = append(c.out.Events, spec.Event{Type: eventType, Reason: reason, Message: message})
 }
 
-// waitFor notes why the workload can't advance, unless an earlier call has. The message must name the command that ends the wait, and
-// must stay the same while the wait lasts.
+// waitFor records why the workload can't advance. Only the first call in a decision has an effect. The message must name the
+// command that ends the wait. It must also stay the same while the wait lasts, because each new message causes an event.
 func (c *controller) waitFor(eventType, reason, message string) {
 	if c.obstacle.Message == "" {
 		c.obstacle = spec.Event{Type: eventType, Reason: reason, Message: message}
