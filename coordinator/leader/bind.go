@@ -63,7 +63,10 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	round := placement.NewRound(nodes, request)
 	claimed := map[string]bool{}
 	for i, c := range candidates {
-		if c.from != "" && budget == 0 || slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] }) {
+		overBudget := c.from != "" && budget == 0
+		// An exclusive claim gets only one new user in each round. The other users wait until that binding is stored.
+		claimTaken := slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] })
+		if overBudget || claimTaken {
 			continue
 		}
 		r := placeNearData(v, round, c.pod, &request[i])
@@ -97,7 +100,8 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	return recheck
 }
 
-// placeNearData places a pod. A StatefulSet's pod gets the node that has its host paths if it fits there, whatever it prefers.
+// placeNearData chooses a node for a pod. A pod of a StatefulSet may have left data in the host paths of an earlier node. It
+// returns to that node if it fits there, even if its preferences point to another node.
 func placeNearData(v *store.View, round *placement.Round, p *fleet.Pod, request *placement.Pod) placement.Result {
 	if set, ok := fleet.Owner(v, p.Pod).(*spec.StatefulSet); ok && request.VolumeNode == "" {
 		stored, _ := fleet.WorkloadKindOf(spec.KindStatefulSet).WithStatus(v, set)
@@ -110,7 +114,7 @@ func placeNearData(v *store.View, round *placement.Round, p *fleet.Pod, request 
 	return round.Place(request)
 }
 
-// sortByUrgency puts the pods first that have no owner, or whose owner has no ready pod.
+// sortByUrgency moves the urgent pods to the front. A pod is urgent if it has no owner, or if its owner has no ready pod.
 func (t *loop) sortByUrgency(v *store.View, candidates []candidate) {
 	ready := map[string]bool{}
 	for _, p := range t.index.Pods {
@@ -179,7 +183,8 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	t.mu.Unlock()
 	kind := spec.EventNormal
 	left := ""
-	if move != nil || p.Reported != nil { // a new leader has no record of the moves that its predecessor began
+	// A pod with a reported status has run before, so it is moving too. Its move has no record if the previous leader began it.
+	if move != nil || p.Reported != nil {
 		left = dataLeftBehind(p.Spec)
 		if left != "" {
 			kind = spec.EventWarning
@@ -229,7 +234,9 @@ func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move
 		From: c.from, To: to, Wall: time.Now(), Fenced: now,
 	}
 	if ok {
-		heard = cmp.Or(heard, t.cfg.LastLeader) // a node that this leader has never seen was lost at the latest with the last one
+		// If this leader has never seen the node, use the time at which the previous leader was last heard from. The node was
+		// lost by then at the latest.
+		heard = cmp.Or(heard, t.cfg.LastLeader)
 		m.LastSeen = heard
 		m.Suspected = suspected
 		m.Judged = judged

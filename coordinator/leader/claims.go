@@ -11,8 +11,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// claimsOf looks up a pod's claims. fenced reports whether a bound pod can no longer write, although it still has its binding.
-// leaving has the fenced users of the shared claims that only one node may use.
+// claimsOf looks up a pod's claims, and decides what they mean for its placement.
+//
+// Some shared claims may be used by only one node at a time, so their other users can block the pod. The callback fenced reports
+// whether such a user can no longer write, although it is still bound. These users do not block the pod, and are returned in
+// leaving.
 func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (_ claims.Set, leaving []*fleet.Pod) {
 	found := map[string]*claims.Claim{}
 	for _, name := range p.Spec.Claims() {
@@ -23,7 +26,9 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 		c := describeClaim(f, stored)
 		found[name] = c
 		for _, user := range f.ClaimUsers(c.Key()) {
-			if user.Key() == p.Key() || c.Spec.ManyNodes() && !c.Deleting() { // such a claim may have thousands of users
+			// The other users of a claim for many nodes matter only for its deletion. Skip them, because there may be thousands.
+			usersIrrelevant := c.Spec.ManyNodes() && !c.Deleting()
+			if user.Key() == p.Key() || usersIrrelevant {
 				continue
 			}
 			rival := claims.Rival{Name: user.Name, Node: user.Node(), Stuck: fleet.Stuck(f.View, user) != ""}
@@ -70,7 +75,8 @@ func ClaimWarning(f *fleet.Index, namespace, name string) string {
 	return ""
 }
 
-// warnAboutEarlierData records the warnings of all claims. Only a node's report can cause one, so it waits for a change of the nodes.
+// warnAboutEarlierData records an event for each claim that has a warning. Such a warning results from the data that a node
+// reports, so the claims are checked only after a node has changed.
 func (t *loop) warnAboutEarlierData(v *store.View) {
 	if t.claimsChecked == t.index.NodesRevision {
 		return
@@ -87,7 +93,8 @@ func (t *loop) warnAboutEarlierData(v *store.View) {
 // claimNodes returns the nodes that an agent has registered.
 func claimNodes(f *fleet.Index) iter.Seq[claims.Node] {
 	return func(yield func(claims.Node) bool) {
-		snapshot, _, _, _ := restore.Load(f.View) // a coordinator does not start with a damaged record
+		// The error can be ignored, because a coordinator does not start if this record is damaged.
+		snapshot, _, _, _ := restore.Load(f.View)
 		for _, n := range f.Nodes {
 			node := claimNode(n)
 			node.Restored = n.InfoRevision < snapshot.Generation
@@ -102,7 +109,9 @@ func claimNode(n *fleet.Node) claims.Node {
 	return claims.Node{Name: n.Name, Info: n.Info, Ready: n.Verdict().Renews()}
 }
 
-// acceptEmptyClaims lets an unbound pod start although its claims are in doubt. It reports whether they are.
+// acceptEmptyClaims handles "muster move --accept-risk" for an unbound pod. After a restore, a claim's data may be on a node that
+// has not connected yet (see claims.Set.InDoubt). If the pod waits for that reason, acceptEmptyClaims lets it start with empty
+// claims and returns true.
 func (l *Leader) acceptEmptyClaims(p *spec.Pod) bool {
 	_, set := l.request(p)
 	if set.InDoubt {
@@ -120,8 +129,8 @@ func requestWith(p *spec.Pod, set claims.Set) placement.Pod {
 	return request
 }
 
-// claimsTxn returns the part of a binding's transaction that records where the new claims are. It fails if a claim has changed since v,
-// the view of the decision.
+// claimsTxn returns the part of a binding's transaction that records the location of each new claim. v is the view on which the
+// placement was decided. The transaction fails if one of the pod's claims has changed since then.
 func (c *choice) claimsTxn(v *store.View) (txn store.Txn) {
 	for _, claim := range c.claims.All {
 		key := store.ClaimKey(claim.Key())
@@ -133,8 +142,8 @@ func (c *choice) claimsTxn(v *store.View) (txn store.Txn) {
 	return txn
 }
 
-// releaseClaims removes the deleted claims that no bound pod refers to, and tells their nodes to delete the data. Nothing else deletes
-// that data: a node keeps a directory that the store does not know.
+// releaseClaims removes the deleted claims that no bound pod refers to, and tells their nodes to delete the data. This is the
+// only way in which a claim's data is deleted. A node keeps any directory of which the store has no record.
 func (t *loop) releaseClaims(v *store.View) {
 	txns := t.followReleases(v)
 	for claim := range store.AllOf[*spec.PersistentVolumeClaim](v, store.Claims) {
@@ -154,7 +163,8 @@ func (t *loop) releaseClaims(v *store.View) {
 	}
 }
 
-// followReleases returns the changes to the records of released volumes.
+// followReleases returns the transactions that update the records of released volumes. A record is deleted once its data is gone.
+// If the node that should delete shared data cannot do so, another node gets the task.
 func (t *loop) followReleases(v *store.View) (txns []store.Txn) {
 	for rec := range v.All(store.Volumes) {
 		volume := rec.Value.(*spec.PersistentVolume)

@@ -82,8 +82,9 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
-	// For a pod that runs once on a lost node, Move only marks it as Failed.
-	if p.Pinned() && (!p.RunsOnce() || n.Verdict() != spec.VerdictLost) {
+	// A pinned pod can't move. The exception is a pod that runs once on a lost node, because Move only marks that pod as Failed.
+	onlyFails := p.RunsOnce() && n.Verdict() == spec.VerdictLost
+	if p.Pinned() && !onlyFails {
 		return fmt.Errorf("pod %s %w", name, ErrPinned)
 	}
 	if n.Verdict() == spec.VerdictLost {

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"cmp"
 	"sync"
 	"time"
 
@@ -63,7 +62,7 @@ func (l *Leader) Explain(p *spec.Pod) string {
 		return why
 	}
 	request, set := l.request(p)
-	if why := cmp.Or(set.Blocked, set.Missing); why != "" {
+	if why := set.WaitReason(); why != "" {
 		return why
 	}
 	if l.dryRun.fits(&request) {
@@ -78,7 +77,9 @@ func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	request, set := l.request(p)
 	all := placement.Explain(l.dryRun.nodes(p.Key()), request)
 	for i := range all {
-		all[i].Why = cmp.Or(set.Blocked, set.Missing, all[i].Why)
+		if why := set.WaitReason(); why != "" {
+			all[i].Why = why
+		}
 	}
 	return all
 }

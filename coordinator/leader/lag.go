@@ -15,7 +15,9 @@ const (
 	maxBeatGap = beatInterval + 250*time.Millisecond
 )
 
-// lagMeter adds up the time in which the coordinator could not answer agents promptly. It counts from its first beat.
+// lagMeter adds up the time in which the coordinator could not answer agents promptly. That time is called lag. MeasureLag calls
+// beat at a fixed interval, and a gap of more than maxBeatGap between two beats counts as lag. The time before the first beat
+// does not count.
 type lagMeter struct {
 	now func() time.Duration
 
@@ -47,11 +49,13 @@ func (m *lagMeter) beat() {
 // MeasureLag measures the coordinator's own delay until ctx ends.
 func (l *Leader) MeasureLag(ctx context.Context) error {
 	l.lag.beat()
-	for wake.Sleep(ctx, beatInterval) {
+	for {
+		if !wake.Sleep(ctx, beatInterval) {
+			return nil
+		}
 		l.deps.QueueBehindAgents()
 		if l.deps.Certain() {
 			l.lag.beat()
 		}
 	}
-	return nil
 }

@@ -11,6 +11,27 @@
 // loop.go contains the loop and the steps of a pass. nodes.go collects the signals of nodes and seals their leases. polls.go polls
 // silent nodes, and paths.go tests healthy ones. pods.go decides which pods need a node, and bind.go writes the bindings.
 // commands.go and dryrun.go serve API requests. lag.go measures the coordinator's own delay.
+//
+// # Old bindings
+//
+// Only a pod that was bound as "fenced" has a deadline on its node. A "fast" pod on a lost node can run indefinitely. If a
+// user
+// edited or recreated that pod as "fenced", it could run twice. So if an old instance may still run, the leader keeps its
+// binding
+// as bindings/NS/NAME@EPOCH. While that record exists, no pod of that name is bound as "fenced". The record is removed when
+// the
+// agent with the same data directory reports that the pod is gone, or when a user accepts the risk.
+//
+// Three alternatives were rejected:
+//   - Restarting a pod when its class changes. No other annotation restarts a pod, and most nodes are never lost.
+//   - Giving a running pod a deadline. That needs a new command in the supervisors, which outlive upgrades.
+//   - A new key family for the records. An older coordinator would refuse the store.
+//
+// # Evictions
+//
+// An eviction is one transaction. It includes a rewrite of the state of each affected disruption budget (see [Leader.Evict]). Two
+// concurrent evictions therefore conflict, and the loser counts the healthy pods again. The coordinator does not run a whole drain,
+// because that would need state that survives a restart. The client cordons the node and evicts its pods, as kubectl does.
 package leader
 
 import (
@@ -39,10 +60,13 @@ const (
 	// iteration handle many changes. If an iteration takes longer than minPause, the following delay is equally long. This limits
 	// the loop to half of a CPU.
 	minPause = 20 * time.Millisecond
-	// After a pass, the loop rests restFactor times as long as it took to scan the nodes. So the scans use a tenth of a CPU at most.
-	// They use a fortieth while the leader doubts itself, for example while all agents rewrite their leases after a takeover.
+	// restFactor limits the CPU time for scanning the nodes. After a pass, the loop pauses restFactor times as long as the scan
+	// took, so the scans use at most a tenth of a CPU. restFactorInDoubt applies while the coordinator may be overloaded (see
+	// failover.Plan.Doubt), and limits them to a fortieth. This is the case after a leader change, for example, when all agents
+	// rewrite their leases.
 	restFactor, restFactorInDoubt = 9, 39
-	// maxRest limits that rest, because a stall of the process can make one scan very long.
+	// maxRest limits the pause that results from restFactor. If the process stalls during a scan, the scan seems to take very
+	// long.
 	maxRest = 500 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
@@ -53,7 +77,8 @@ const (
 	pollsPerSecond = 1000
 	// pollBurst is the number of node polls that may start at once.
 	pollBurst = 500
-	// pollCostInDoubt is how many polls each one counts as while the leader doubts itself. This leaves 20 per second.
+	// pollCostInDoubt slows the polls down while the coordinator may be overloaded (see failover.Plan.Doubt). Each poll then
+	// counts as this many toward pollsPerSecond, which allows 20 polls per second.
 	pollCostInDoubt = 50
 	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
@@ -66,7 +91,7 @@ type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// WitnessFunc has the named node run a test, and returns its report. After an error, the report is empty.
+// WitnessFunc asks the node named witness to run a test, and returns its report. After an error, the report is empty.
 type WitnessFunc func(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error)
 
 // Events records events. *event.Recorder implements it.
@@ -98,7 +123,8 @@ type Deps struct {
 	Leases Leases
 	// TestPaths runs a test from this machine.
 	TestPaths func(ctx context.Context, test *spec.PathTest) spec.PathReport
-	// AskInSession needs a witness with NodeInfo.TestsPaths. AskByGossip works with any agent, but only for the mode TestPoll.
+	// AskInSession asks a witness through its session, and works only if the witness has NodeInfo.TestsPaths. AskByGossip asks it
+	// through the gossip. That works with any agent, but only for tests of the mode TestPoll.
 	AskInSession, AskByGossip WitnessFunc
 	// GossipName and GossipAddress identify this coordinator in the gossip.
 	GossipName, GossipAddress string
@@ -108,7 +134,8 @@ type Deps struct {
 	Member func(node string) string
 	// Certain reports whether the coordinator may acknowledge renewals now. MeasureLag counts all other time as lag.
 	Certain func() bool
-	// QueueBehindAgents waits for as long as a message of an agent would.
+	// QueueBehindAgents blocks for as long as an agent's message currently waits to be read. MeasureLag uses it to measure that
+	// delay.
 	QueueBehindAgents func()
 	// Rejoin contacts the known gossip members again. It is called after an outage of the coordinator's network.
 	Rejoin func()
@@ -124,14 +151,16 @@ type Deps struct {
 	RestartsDeferred func(uid string) (why string, known bool)
 	// StandbyChanged is called with the nodes for which StandbyImages has a new result. It may be nil, and must not block.
 	StandbyChanged func(nodes []string)
-	// FenceStorage takes a lost node's access to the shared directory away. It must be idempotent. It is nil if there is no way to do that.
+	// FenceStorage revokes a lost node's access to the shared directory. It must be idempotent. It is nil if no command for that
+	// is configured.
 	FenceStorage func(ctx context.Context, node, address string) error
 	// Restored tracks the waiting period after a restore from a snapshot, during which fenced pods are not bound. It may be nil.
 	Restored *restore.Recovery
-	Suffix   func() string
-	Log      *slog.Logger
-	Metrics  Metrics
-	Traces   Traces
+	// Suffix returns a random suffix for the name of a new pod.
+	Suffix  func() string
+	Log     *slog.Logger
+	Metrics Metrics
+	Traces  Traces
 }
 
 // Metrics records the phase durations of each completed failover.
@@ -163,7 +192,7 @@ type Leader struct {
 	lag    lagMeter
 	// lastWrite is the revision of this leader's latest write.
 	lastWrite atomic.Int64
-	// mayStartEmpty has the UIDs of the unbound pods for which a user has overruled claims.Set.InDoubt.
+	// mayStartEmpty has the UIDs of the unbound pods that a user has allowed to start with empty claims. See acceptEmptyClaims.
 	mayStartEmpty sync.Map
 
 	mu           sync.Mutex
@@ -172,7 +201,6 @@ type Leader struct {
 	delivered    map[int64]time.Duration // when each binding was sent to its agent, by epoch
 	riskAccepted map[int64]bool          // by epoch: true if a user has accepted that the pod may run twice
 	avoid        map[spec.ObjectName]avoided
-	polls        map[string]*nodePoll
 	standby      map[string][]spec.StandbyImage // by node
 	suspects     map[string]string              // by reporter; see Suspect
 	splitGroups  string                         // see Split
@@ -190,8 +218,8 @@ func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
-		polls: map[string]*nodePoll{}, suspects: map[string]string{},
-		dryRun: dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now},
+		suspects: map[string]string{},
+		dryRun:   dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now},
 	}
 }
 
@@ -223,9 +251,16 @@ func (l *Leader) Delivered(_ string, epoch int64) {
 // commit writes t, and records its revision in l.lastWrite.
 func (l *Leader) commit(ctx context.Context, t store.Txn) (int64, error) {
 	rev, err := l.deps.Store.Commit(ctx, t)
-	for was := l.lastWrite.Load(); err == nil && rev > was && !l.lastWrite.CompareAndSwap(was, rev); was = l.lastWrite.Load() {
+	if err != nil {
+		return rev, err
 	}
-	return rev, err
+	// Writes run concurrently and may finish in any order, so keep the highest revision.
+	for {
+		was := l.lastWrite.Load()
+		if rev <= was || l.lastWrite.CompareAndSwap(was, rev) {
+			return rev, nil
+		}
+	}
 }
 
 type writeResult struct {

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// loop is the part of a Leader's state that only Run uses, so it needs no lock.
+// loop is the goroutine of Leader.Run with its own state. API calls cannot reach that state, so it needs no lock. The state that
+// the loop shares with API calls is in Leader.
 type loop struct {
 	*Leader
 	ctx          context.Context
@@ -23,6 +24,7 @@ type loop struct {
 	leaving      map[spec.ObjectName]*failover.Move
 	pacer        failover.Pacer
 	polling      pollGroup
+	polls        map[string]*nodePoll // by node
 	network      *networkTests
 	plan         failover.Plan
 	signals      []failover.Signals        // in the order of index.Nodes
@@ -31,7 +33,8 @@ type loop struct {
 	nextPoll     int                       // index of the node at which pollNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
-	// described has the records from which each entry of signals was built. It is valid until describedUntil.
+	// described has the records from which each entry of signals was built. An entry is built again if its node's records differ
+	// from these. At describedUntil, all entries are built again.
 	described      []fleet.Node
 	describedUntil time.Duration
 	// evacuating is the number of Partitioned nodes whose pods may move.
@@ -64,7 +67,7 @@ type loop struct {
 func (l *Leader) newLoop(ctx context.Context) *loop {
 	return &loop{
 		Leader: l, ctx: ctx, sealers: map[string]*fence.Sealer{}, moves: map[int64]*failover.Move{},
-		leaving:  map[spec.ObjectName]*failover.Move{},
+		leaving: map[spec.ObjectName]*failover.Move{}, polls: map[string]*nodePoll{},
 		podCIDRs: map[string]cidrAllocation{}, workloads: map[string]workloadMemo{}, storageFences: map[string]*storageFence{},
 		polling: pollGroup{rate: rate.NewLimiter(pollsPerSecond, pollBurst)}, network: newNetworkTests(&l.deps, l.cfg.Now),
 	}
@@ -123,7 +126,8 @@ func (t *loop) pass(notified bool) time.Duration {
 	t.scanNodes(now, totalLag-t.totalLag)
 	t.totalLag = totalLag
 	idle := len(t.plan.Status)+len(t.plan.Evacuate)+len(t.moves) == 0
-	unchanged := t.reconciled != nil && v.SameExcept(t.reconciled, store.NodeLeases) // leases matter only in an evacuation
+	// Changes of leases are ignored here. They matter only while a node is evacuated, and the loop is not idle then.
+	unchanged := t.reconciled != nil && v.SameExcept(t.reconciled, store.NodeLeases)
 	if idle && !notified && unchanged && now < t.due {
 		return min(t.plan.Recheck, t.due)
 	}
@@ -162,7 +166,8 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
 	t.due = min(t.due, t.reconcileWorkloads(now, v))
-	t.evictPartitioned(nodes, perNode) // it needs the pods that the workloads hold
+	// This must follow reconcileWorkloads, which decides which pods a rollout keeps on their nodes.
+	t.evictPartitioned(nodes, perNode)
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
 	t.due = min(t.due, t.reconcilePods(now, v))
 	t.releaseClaims(v)

@@ -34,7 +34,9 @@ func (t *loop) allocatePodCIDRs(v *store.View, nodes []*fleet.Node) {
 	for name, g := range t.podCIDRs {
 		// t.podCIDRs reserves a newly allocated CIDR until it appears in the cache. If the node was deleted, the CIDR can no
 		// longer be stored, so the reservation ends too.
-		if known[name] == nil || known[name].Network != nil || g.revision != 0 && g.revision <= v.Revision() {
+		gone := known[name] == nil
+		stored := g.revision != 0 && g.revision <= v.Revision()
+		if gone || known[name].Network != nil || stored {
 			delete(t.podCIDRs, name)
 		}
 	}

@@ -22,10 +22,12 @@ func statusKey(node string) store.Key { return store.Key{Family: store.NodeStatu
 // clusterRef is the object of the events that concern all nodes.
 var clusterRef = spec.ObjectRef{Kind: "Node", Name: "cluster"}
 
-// lateEventInterval is the minimum time between two events CoordinatorLate. Each of them is more work for an overloaded leader.
+// lateEventInterval is the minimum time between two CoordinatorLate events. The leader is overloaded when it records one, and
+// each event adds to its load.
 const lateEventInterval = 10 * time.Minute
 
-// scanNodes updates t.plan and starts the polls that it asks for, and the tests of healthy nodes that are due.
+// scanNodes updates t.plan, and starts the polls that the plan asks for. It also starts the network tests of healthy nodes that
+// are due.
 func (t *loop) scanNodes(now, lag time.Duration) {
 	began := t.cfg.Now()
 	was := t.plan
@@ -36,7 +38,8 @@ func (t *loop) scanNodes(now, lag time.Duration) {
 	t.frozen = t.plan.Frozen
 	t.mu.Unlock()
 	t.pollNodes(now, t.index.Nodes)
-	if !t.plan.Doubt { // returning agents need the CPU time more
+	// Skip the network tests while the coordinator may be overloaded, because reconnecting agents need the CPU time more.
+	if !t.plan.Doubt {
 		t.network.start(t.ctx, now, t.index.View)
 	}
 	factor := time.Duration(restFactor)
@@ -76,7 +79,9 @@ func (t *loop) frozenChanged() {
 // collectSignals gathers the observations from which package failover decides the nodes' verdicts.
 func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 	nodes, perNode := t.index.Nodes, t.index.ByNode
-	if len(t.signals) != len(nodes) || now >= t.describedUntil { // this machine's addresses may change too
+	// Rebuild all signals from time to time, even if no record has changed. Signals.Local depends on this machine's addresses,
+	// which may change.
+	if len(t.signals) != len(nodes) || now >= t.describedUntil {
 		t.signals = slices.Grow(t.signals[:0], len(nodes))[:len(nodes)]
 		t.network.nodes = slices.Grow(t.network.nodes[:0], len(nodes))[:len(nodes)]
 		t.described = make([]fleet.Node, len(nodes))
@@ -103,20 +108,23 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		activity := t.deps.Leases.Activity(n.Name)
 		s.Connected, s.Resumed = activity.Connected, activity.Resumed
 		s.LeaseExpired, s.RestartGrace = activity.Expired, activity.RestartGrace
-		// A machine that shuts down ends its session like an agent that restarts, but it will not be back within the grace.
+		// When a machine shuts down, its session ends in the same way as when only the agent restarts. But the machine will not
+		// be back within the agent grace, so this does not count as an exit of the agent.
 		shuttingDown := n.Info != nil && n.Info.ShuttingDown
 		s.AgentExited = activity.Exited && !shuttingDown
 		s.Member = t.deps.Member(n.Name)
 		if activity.Seen {
 			s.LastSeen = t.cfg.Now() - activity.Ago // read the clock again, because activity.Ago is relative to the current time
 		}
-		if !s.OnTime(now) { // a node that is on time is Ready in any case
+		// The remaining signals matter only for a late node. A node that renews on time is Ready in any case.
+		if !s.OnTime(now) {
 			s.HasPods = slices.ContainsFunc(perNode[n.Name], func(p *fleet.Pod) bool { return !finished(p) })
 			t.readPoll(now, s)
 		}
 		t.network.tracker.Observe(t.network.nodes[i], now, s.LastSeen, factsOf(now, n, s))
 	}
-	// The tracker discards failed tests of nodes that no longer renew, so it needs all facts before the results.
+	// Pass the test results to the tracker only now. It discards the failed tests of nodes that no longer renew, so it must first
+	// have the facts about all nodes.
 	t.updateConnectivity()
 	evacuating := 0
 	for i, state := range t.network.nodes {
@@ -231,7 +239,7 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// reportPaths records an event if the node's blocked paths have a new cause, or none any more.
+// reportPaths records an event if the cause of the node's blocked paths has changed, or if all paths work again.
 func (t *loop) reportPaths(n *fleet.Node, paths *spec.NodePaths) {
 	before := ""
 	if n.Status != nil {

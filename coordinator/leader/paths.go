@@ -20,7 +20,7 @@ import (
 const (
 	// roundsPerSecond limits the tests of healthy nodes. After a takeover, all nodes are due at once.
 	roundsPerSecond = 50
-	// roundTimeout and questionTimeout give a witness one second more than its test may take.
+	// roundTimeout and questionTimeout limit the wait for a witness. Each is one second longer than the witness's test may take.
 	roundTimeout, questionTimeout = 3 * time.Second, 2 * time.Second
 	// maxQuestions limits the questions of a survey that are in flight.
 	maxQuestions = 512
@@ -37,7 +37,8 @@ type networkTests struct {
 	running sync.WaitGroup
 
 	mu sync.Mutex
-	// finished has a function for each test that has ended, which passes its result to the tracker.
+	// finished contains one function for each test that has ended. The function passes the test's result to the tracker. Only the
+	// leader loop may use the tracker, so collect calls these functions later.
 	finished []func()
 }
 
@@ -90,7 +91,7 @@ func (n *networkTests) runRound(ctx context.Context, v *store.View, r *connectiv
 	r.Ports = connectivity.Ports{
 		Guard: portOf(test.GuardAddress), Gossip: portOf(test.GossipAddress), CoordinatorGossip: portOf(n.deps.GossipAddress),
 	}
-	// After an error, a report is empty. That is no evidence, so the errors are of no further use.
+	// The errors below are ignored. A failed request returns an empty report, and the tracker draws no conclusion from that.
 	var asking sync.WaitGroup
 	for i, witness := range r.Witnesses {
 		asking.Go(func() { r.FromWitnesses[i], _ = n.deps.AskInSession(ctx, witness, &test) })
@@ -166,16 +167,16 @@ func portOf(address string) string {
 	return port
 }
 
-// Suspect records that a node has missed the gossip probes of the reporter. It never blocks. Of each reporter, only the last
-// call before a pass of the leader loop counts.
+// Suspect records that the node suspect has not answered the gossip probes of the node reporter. It never blocks. If a reporter
+// calls it several times between two passes of the leader loop, only the last call counts.
 func (l *Leader) Suspect(reporter, suspect string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.suspects[reporter] = suspect
 }
 
-// Split returns a sentence that names the groups, and all their nodes, if the cluster has fallen into groups of which none is a
-// majority. Otherwise it returns "". The caller must not change the list.
+// Split reports whether the network has split the nodes into groups of which none is a majority. If so, it returns a sentence
+// that describes the groups, and a list of all their nodes. Otherwise it returns "". The caller must not change the list.
 func (l *Leader) Split() (groups string, nodes []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -40,7 +39,8 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 			continue
 		}
 		if p.Deleting() && p.Owner != nil && t.index.DirtyOwners[p.Owner.UID] {
-			continue // its owner must first record the pod's last status, or a Job could lose a result
+			// Do not remove the pod yet. Its owner must first record the pod's last status, or a Job could lose a result.
+			continue
 		}
 		if txn := cleanupTxn(p); txn != nil {
 			if fleet.Orphaned(v, p) {
@@ -52,7 +52,8 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 		}
 		extraTxn, ok := t.mayLeave(now, p)
 		switch {
-		case p.Deleting() && finished(p) && onLostNode(v, p): // no agent can report Stopped, and no process is left to wait for
+		case p.Deleting() && finished(p) && onLostNode(v, p):
+			// No agent can report the pod as Stopped. That is not needed, because a finished pod has no processes.
 			ending = append(ending, p)
 			ends = append(ends, removeTxn(p))
 		case p.Deleting() && p.EndsWithNode() && !nodeExists(v, p):
@@ -78,13 +79,19 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 				_, fenced := t.mayLeave(now, user)
 				return fenced
 			})
-			// The other users of a claim follow in later passes. They must not start again if their node returns before that.
+			// The pod is about to take a shared claim to another node. The claim's other users on the lost node move in later
+			// passes. Store a stop request for each of them first, so that they do not start again if their node returns before
+			// they have moved.
 			if i := slices.IndexFunc(leaving, func(user *fleet.Pod) bool { return user.Stop == nil }); i >= 0 {
 				_, err := t.commit(t.ctx, stopTxn(leaving[i], stopMove))
 				t.writeFailed(err, "stop pod "+leaving[i].Key().String())
 				continue
 			}
-			if why := cmp.Or(t.index.WaitReason(p.Pod), set.Blocked, set.Missing); why != "" {
+			why := t.index.WaitReason(p.Pod)
+			if why == "" {
+				why = set.WaitReason()
+			}
+			if why != "" {
 				t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailedScheduling", why)
 				continue
 			}
@@ -100,7 +107,8 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 	return t.bind(now, v, candidates)
 }
 
-// warnOfRepeatedWork warns a Job if its pod is about to move without a last report from its node.
+// warnOfRepeatedWork records a warning for a Job whose pod is about to leave a lost node. The node has not reported the pod's
+// result, so the work may be done twice.
 func (t *loop) warnOfRepeatedWork(p *fleet.Pod) {
 	if p.InJob() && p.Binding != nil {
 		job := spec.ObjectRef{Kind: spec.KindJob, Namespace: p.Namespace, Name: p.Owner.Name, UID: p.Owner.UID}
@@ -123,7 +131,8 @@ func (t *loop) failLost(p *fleet.Pod, extraTxn store.Txn) {
 // onLostNode reports whether a pod is bound to a lost or deleted node.
 func onLostNode(v *store.View, p *fleet.Pod) bool {
 	n, exists := fleet.LookupNode(v, p.Node())
-	return n.Verdict() == spec.VerdictLost || p.Binding != nil && !exists
+	deleted := p.Binding != nil && !exists
+	return deleted || n.Verdict() == spec.VerdictLost
 }
 
 func nodeExists(v *store.View, p *fleet.Pod) bool {
@@ -151,7 +160,8 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	stays := p.ConsentReason() != ""
 	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: stays, Deleting: p.Deleting(), RiskAccepted: accepted}
 	if p.EndsWithNode() && stranded.Class == spec.Stay {
-		stranded.Class = spec.Fast // its deletion need not wait, because its successor runs on the same node
+		// Treat the pod like a "fast" one, so that its deletion does not wait. Its replacement can run only on the same node.
+		stranded.Class = spec.Fast
 	}
 	switch stranded.Departure() {
 	case failover.AfterFence:
@@ -172,21 +182,23 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	return extraTxn, false
 }
 
-// recordHold explains why a pod stays for which heldByRollout is true.
+// recordHold records an event that explains why a pod stays on its failed node. Call it if heldByRollout is true.
 func (t *loop) recordHold(p *fleet.Pod) {
 	t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", fmt.Sprintf(
 		`The pod stays, because its new template may have killed the node: "muster move %s -n %s" tries another`, p.Name, p.Namespace))
 }
 
 func (t *loop) recordWait(p *fleet.Pod) {
-	if why := fleet.Stuck(t.index.View, p); why != "" { // it is empty until the node's verdict is stored
+	// Stuck returns "" until the node's verdict is stored. A later pass then records the event.
+	if why := fleet.Stuck(t.index.View, p); why != "" {
 		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
 	}
 }
 
 // beginVoluntaryMove starts to record a pod's move to another node. It is called once the pod has stopped at the leader's request.
 func (t *loop) beginVoluntaryMove(now time.Duration, p *fleet.Pod) {
-	if p.Deleting() || p.Stop == nil || finished(p) || p.RunsOnce() && p.Started() {
+	cannotRunAgain := p.RunsOnce() && p.Started()
+	if p.Deleting() || p.Stop == nil || finished(p) || cannotRunAgain {
 		return
 	}
 	t.leaving[p.Key()] = &failover.Move{

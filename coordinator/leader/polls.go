@@ -18,7 +18,8 @@ import (
 const (
 	// pollTimeout limits the wait for a witness. Its test takes at most 600 ms.
 	pollTimeout = 1500 * time.Millisecond
-	// maxPollInterval limits the back-off for a Lost node without pods. Its return needs no poll, because it then renews its lease.
+	// maxPollInterval limits the back-off between the polls of a Lost node without pods. The interval can be long, because the
+	// leader notices the node's return by its lease renewals, and not by a poll.
 	maxPollInterval = 30 * time.Second
 )
 
@@ -28,8 +29,10 @@ type pollGroup struct {
 	rate *rate.Limiter
 }
 
-// nodePoll collects the results of all polls of a node since the node was last Ready. It is protected by Leader.mu.
+// nodePoll collects the results of all polls of a node since the node was last Ready. The leader loop and the running poll share
+// it.
 type nodePoll struct {
+	mu      sync.Mutex
 	running bool
 	// last is when the last poll began, and interval is the time from then until the next one.
 	last, interval time.Duration
@@ -37,20 +40,23 @@ type nodePoll struct {
 	witnesses      map[string]failover.Witness
 	// responded is the number of witnesses that responded in the last completed poll. It is -1 until the first poll completes.
 	responded int
-	// responders has their names. The next poll asks them again, and replaces the others.
+	// responders has the names of the witnesses that responded. The next poll asks them again, and replaces the other witnesses.
 	responders []string
-	// chosenAt is when a poll last began without keeping a witness.
+	// chosenAt is when all witnesses were last chosen afresh, without keeping any of the responders.
 	chosenAt time.Duration
 }
 
 // readPoll copies the results of the node's polls to s.
 func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	poll := t.polls[s.Node]
 	if poll == nil {
-		poll = &nodePoll{responded: -1}
+		s.Guard = failover.GuardUnknown
+		s.Responded = -1
+		s.Witnesses = s.Witnesses[:0]
+		return
 	}
+	poll.mu.Lock()
+	defer poll.mu.Unlock()
 	maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.Expired(now) })
 	s.Guard, s.Responded = poll.guard, poll.responded
 	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
@@ -59,9 +65,11 @@ func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
 // pollNodes starts contacting the guard and the witnesses of each node in t.plan.Poll. For all other nodes, it discards the
 // results of earlier polls. Polls are rate-limited, so some nodes may have to wait for the next call.
 func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
-	t.mu.Lock()
-	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool { return t.plan.Poll[node] == 0 && !poll.running })
-	t.mu.Unlock()
+	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool {
+		poll.mu.Lock()
+		defer poll.mu.Unlock()
+		return t.plan.Poll[node] == 0 && !poll.running
+	})
 	cost := 1
 	if t.plan.Doubt {
 		cost = pollCostInDoubt
@@ -76,7 +84,8 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 		}
 		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
 		switch {
-		case evacuated && t.plan.Doubt: // leave the few polls to the other nodes
+		case evacuated && t.plan.Doubt:
+			// Only a few polls are allowed now. Use them for the nodes whose verdict still matters.
 		case t.polling.rate.TokensAt(clock) < float64(cost):
 			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)
 			return
@@ -87,16 +96,16 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 	}
 }
 
-// startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is
-// already being polled or was polled too recently. With backOff, each poll doubles that pause.
+// startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is already
+// being polled or was polled too recently. If backOff is true, each poll doubles the minimum time until the next one.
 func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.Node, backOff bool) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	poll := t.polls[n.Name]
 	if poll == nil {
 		poll = &nodePoll{witnesses: map[string]failover.Witness{}, responded: -1, last: now - failover.PollInterval}
 		t.polls[n.Name] = poll
 	}
+	poll.mu.Lock()
+	defer poll.mu.Unlock()
 	if !backOff || poll.interval == 0 {
 		poll.interval = failover.PollInterval
 	}
@@ -107,10 +116,12 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 	poll.last = now
 	poll.interval = min(2*poll.interval, maxPollInterval)
 	run := pollRun{
-		Leader: t.Leader, poll: poll, began: now, wanted: t.plan.Poll[n.Name], frozen: t.plan.Frozen != "", wake: t.wake,
+		poll: poll, began: now, wanted: t.plan.Poll[n.Name], frozen: t.plan.Frozen != "", wake: t.wake, now: t.cfg.Now,
+		testPaths: t.deps.TestPaths, askInSession: t.deps.AskInSession, askByGossip: t.deps.AskByGossip,
 		test: pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP),
 	}
-	// A freeze may last because the first witnesses were in the wrong zone.
+	// Failover may stay frozen only because the chosen witnesses cannot confirm the loss, for example because they are in the
+	// wrong zone. Choose new witnesses from time to time.
 	if run.frozen && now-poll.chosenAt >= failover.AskAgainAfter {
 		poll.responders = nil
 	}
@@ -137,11 +148,15 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 
 // pollRun is one poll of a node.
 type pollRun struct {
-	*Leader
+	testPaths                 func(ctx context.Context, test *spec.PathTest) spec.PathReport
+	askInSession, askByGossip WitnessFunc
+	now                       func() time.Duration
+
 	poll  *nodePoll
 	began time.Duration
 	test  spec.PathTest
-	// witnesses has those that must be asked. wanted is the number of witnesses that the plan asks for.
+	// witnesses lists the witnesses to ask in this poll. wanted is the number that the plan asks for. It also counts those whose
+	// earlier report is reused.
 	witnesses []connectivity.Witness
 	wanted    int
 	frozen    bool
@@ -173,14 +188,14 @@ func (r *pollRun) complete(ctx context.Context) {
 func (r *pollRun) askGuard(ctx context.Context) {
 	test := r.test
 	test.Paths = []spec.NodePath{spec.PathGuard}
-	report := r.deps.TestPaths(ctx, &test)
+	report := r.testPaths(ctx, &test)
 	r.record(func(poll *nodePoll) { poll.guard = failover.GuardResultOf(&report) })
 }
 
 func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {
-	ask := r.deps.AskByGossip
+	ask := r.askByGossip
 	if w.InSession {
-		ask = r.deps.AskInSession
+		ask = r.askInSession
 	}
 	report, err := ask(ctx, w.Name, &r.test)
 	if err != nil || report == (spec.PathReport{}) {
@@ -190,14 +205,14 @@ func (r *pollRun) askWitness(ctx context.Context, w connectivity.Witness) {
 		poll.responders = append(poll.responders, w.Name)
 		poll.witnesses[w.Name] = failover.Witness{
 			Member: w.Name, Domain: w.Zone, Guard: failover.GuardResultOf(&report),
-			AgentAnswered: report.GossipUDP.Reached() || report.GossipTCP.Reached(), At: r.cfg.Now(),
+			AgentAnswered: report.GossipUDP.Reached() || report.GossipTCP.Reached(), At: r.now(),
 		}
 	})
 }
 
 func (r *pollRun) record(change func(*nodePoll)) {
-	r.mu.Lock()
+	r.poll.mu.Lock()
 	change(r.poll)
-	r.mu.Unlock()
+	r.poll.mu.Unlock()
 	r.wake.Notify()
 }

@@ -5,8 +5,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// evictShutDown moves the pods that a node has stopped for its shutdown. It asks the agent to make each stop final, so that even a fenced
-// pod need not wait for the lease. A pod that must stay or fits nowhere keeps its binding, and with it its data.
+// evictShutDown moves the pods that a node has stopped because it shuts down. It sends a stop request for each pod, so that the
+// agent reports the pod as Stopped. Even a fenced pod can then move without waiting for the lease to expire. A pod that must
+// stay, or that fits on no other node, keeps its binding and therefore its data.
 func (t *loop) evictShutDown(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) {
 	var leaving, waiting []*fleet.Pod
 	for _, n := range nodes {

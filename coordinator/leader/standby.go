@@ -34,7 +34,8 @@ func (l *Leader) StandbyImages(node string) []spec.StandbyImage {
 // have the images.
 func (l *Leader) runStandby(ctx context.Context) {
 	var chosen map[groupKey]string
-	for seen := (&store.View{}); ctx.Err() == nil; {
+	seen := &store.View{}
+	for ctx.Err() == nil {
 		changed := l.deps.Cache.Changed()
 		start := l.cfg.Now()
 		v := l.deps.Cache.View()

@@ -98,8 +98,8 @@ func removeTxn(p *fleet.Pod) store.Txn {
 	return t
 }
 
-// stopThoseThatFit asks the agents to stop those of the waiting pods that fit on another node. Other pods get their room first: the
-// given ones that are already leaving, those without a node, and those that leave a lost node.
+// stopThoseThatFit asks the agents to stop each pod in waiting that fits on another node. It first reserves room for the pods
+// that need a node anyway: those in leaving, those without a node, and those on a lost node.
 func (t *loop) stopThoseThatFit(leaving, waiting []*fleet.Pod, reason string) {
 	if len(waiting) == 0 {
 		return

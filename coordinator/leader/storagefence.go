@@ -18,20 +18,23 @@ const (
 
 // storageFence is a call of Deps.FenceStorage for one loss of a node.
 type storageFence struct {
-	// lease is the revision of the node's sealed lease. The node may have got its access back before a later loss.
+	// lease is the revision of the node's sealed lease. It identifies the loss. Each loss needs a new call, because the node may
+	// have got its access back in between.
 	lease            int64
 	began            time.Duration
 	ended, succeeded atomic.Bool
 }
 
-// storageFenced reports whether the lost node of a pod can no longer write to the shared directory. It starts to take that access away if
-// necessary. The node's sealed lease must have expired, and have the given revision.
+// storageFenced reports whether the lost node of a pod can no longer write to the shared directory. If it still can,
+// storageFenced starts to revoke its access in the background. Call it only after the node's sealed lease has expired, and pass
+// that lease's revision.
 func (t *loop) storageFenced(now time.Duration, p *fleet.Pod, lease int64) bool {
 	if t.deps.FenceStorage == nil {
 		t.recordWait(p)
 		return false
 	}
-	if p.Stop == nil && !p.Deleting() { // if the node returns without its access, the pod must still leave
+	// Store a stop request first. If the node returns after it has lost its access, the pod must still leave it.
+	if p.Stop == nil && !p.Deleting() {
 		if _, err := t.commit(t.ctx, stopTxn(p, stopMove)); t.writeFailed(err, "stop pod "+p.Key().String()) {
 			return false
 		}

@@ -13,8 +13,10 @@ func (t *loop) evictStuck(nodes []*fleet.Node, perNode map[string][]*fleet.Pod) 
 	var reasons []string
 	var txns []store.Txn
 	for _, n := range nodes {
-		// Failover handles the pods of lost nodes.
-		if n.Info == nil || n.Info.CannotStart == "" && len(n.Info.NoSpaceFor) == 0 || n.Verdict() == spec.VerdictLost {
+		if n.Info == nil || n.Verdict() == spec.VerdictLost { // failover handles the pods of lost nodes
+			continue
+		}
+		if n.Info.CannotStart == "" && len(n.Info.NoSpaceFor) == 0 {
 			continue
 		}
 		for _, p := range perNode[n.Name] {

@@ -22,14 +22,15 @@ type workloadMemo struct {
 	due  time.Duration
 	// nodes is the fleet.Index.NodesRevision that the decision has used, or 0 if it does not depend on the nodes.
 	nodes int64
-	// held is the decision's Hold.
+	// held lists the pods that the last decision keeps on their failed nodes. See workload.Decision.Hold.
 	held []*spec.Pod
 }
 
 // workloadInputs contains a workload's store revisions and the state of its restart limiter. The leader compares these values to
 // detect changes. They do not cover the workload's pods.
 type workloadInputs struct {
-	// dependents is the sum of the revisions of the history's records and of the owned workloads.
+	// object and status are the revisions of the workload and of its status. dependents is the sum of the revisions of its
+	// history records and of the workloads that it owns.
 	object, status, dependents int64
 	deferred                   string
 	deferralUnknown            bool
@@ -58,7 +59,7 @@ func (w *storedWorkload) ref() spec.ObjectRef {
 	return spec.ObjectRef{Kind: w.kind.Name, Namespace: w.key.Namespace, Name: w.key.Name, UID: w.ObjectMeta().UID}
 }
 
-// unchanged is the condition that the user has not changed the workload.
+// unchanged returns a condition for a transaction, which holds if the user has not changed the workload.
 func (w *storedWorkload) unchanged() store.Cond { return store.Cond{Key: w.key, Revision: w.object} }
 
 // revisionKey returns the key of the template with the given hash in the workload's history.
@@ -70,7 +71,9 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	all := t.loadWorkloads(v)
-	for node := range t.plan.Status { // pods may move before the index shows the verdict
+	// The pods of a newly lost node may move in this pass, before the index shows the node's verdict. Mark the node as changed,
+	// so that the workloads decide first.
+	for node := range t.plan.Status {
 		if t.plan.Evacuate[node] != "" {
 			t.index.MarkNodeDirty(node)
 		}
@@ -149,7 +152,8 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		Exists: func(o spec.Object) bool { return v.Lookup(store.KeyOf(o)) != nil }, Suffix: t.deps.Suffix, Now: time.Now(),
 		Restoring: t.restoring,
 	}
-	restored, _, _, _ := restore.Load(v) // a term does not start with a damaged record
+	// The error can be ignored, because a term does not start if this record is damaged.
+	restored, _, _, _ := restore.Load(v)
 	in.RestoreTime = restored.RestoreTime
 	for _, job := range w.owned {
 		in.JobRuns = in.JobRuns || slices.ContainsFunc(t.index.ByOwner[job.ObjectMeta().UID], t.runsOnReadyNode)
@@ -191,19 +195,26 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		for _, list := range [][]spec.ContainerStatus{shown.InitContainers, shown.Containers} {
 			for i := range list {
 				c := &list[i]
-				if end := cmp.Or(c.State.Terminated, c.Last.Terminated); end != nil && end.ExitCode != 0 {
+				end := c.State.Terminated
+				if end == nil {
+					end = c.Last.Terminated
+				}
+				if end != nil && end.ExitCode != 0 {
 					one.Failure = fmt.Sprintf("container %s exited with %d (%s)", c.Name, end.ExitCode, end.Reason)
 				}
 				one.Restarts += c.Restarts
 			}
 		}
-		one.Failure = cmp.Or(shown.Message, one.Failure)
+		if shown.Message != "" {
+			one.Failure = shown.Message
+		}
 		in.Pods = append(in.Pods, one)
 	}
 	return in
 }
 
-// provenOn reports whether a pod had been ready for an hour when its node failed, as the canary of a paused rollout may be.
+// provenOn reports whether a pod had been ready for more than an hour when its node failed. Such a pod is unlikely to have caused
+// the failure, even if its template is new. An example is the canary of a paused rollout.
 func provenOn(node *spec.NodeStatus, pod spec.PodStatus) bool {
 	return node != nil && pod.Ready() && node.Since.Sub(pod.Condition(spec.ConditionReady).TransitionTime) > time.Hour
 }

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Exclusive returns the UIDs of the claims that allow only one binding in a round of placement. A second pod must wait until the first
-// binding is stored.
+// Exclusive returns the UIDs of the claims that only one pod may be bound with in a round of placement. The first binding decides
+// where such a claim is, or who may use it. A second pod must therefore wait until that binding is stored.
 func (s *Set) Exclusive() (uids []string) {
 	for _, c := range s.All {
 		if c.Volume == nil || c.onePod() || c.sharedByOneNode() {
@@ -42,7 +42,9 @@ func (c *Claim) NewVolume(node string, info *spec.NodeInfo) *spec.PersistentVolu
 	switch {
 	case c.Spec.Shared():
 		return &spec.PersistentVolume{SharedID: info.Shared.ID}
-	case c.Restored: // the data exists, so no agent may create it
+		// The claim is from a snapshot, and its data already exists. Leave DataDirID empty, so that no agent may create an empty
+		// directory in its place.
+	case c.Restored:
 		return &spec.PersistentVolume{Node: node}
 	}
 	return &spec.PersistentVolume{Node: node, DataDirID: info.DataDirID}

@@ -1,6 +1,7 @@
-// Package claims has the rules for volume claims: where they let a pod run and why they make it wait (this file), what its binding
-// records (bind.go), and which node deletes the data of a deleted claim (release.go). It does no I/O. Package leader collects the facts,
-// and writes the results.
+// Package claims has the rules for volume claims. It does no I/O: package leader collects the facts, and writes the results.
+//
+// claims.go decides on which nodes a pod's claims let it run, or why the pod must wait. bind.go decides what the pod's binding
+// records about its claims. release.go decides which node deletes the data of a deleted claim.
 package claims
 
 import (
@@ -22,12 +23,13 @@ type Claim struct {
 	Lost bool
 	// Rivals has the other bound pods that can still use the claim. It is empty if many nodes may use the claim.
 	Rivals []Rival
-	// Users has all other bound pods that refer to the claim, including finished ones. They delay its deletion, and may be
-	// left out before that.
+	// Users has all other bound pods that refer to the claim, including finished ones. They delay the claim's deletion. The
+	// caller may leave the field empty while the claim is not being deleted.
 	Users []Rival
 	// NodeLost and NodeCordoned describe the DataNode.
 	NodeLost, NodeCordoned bool
-	// Earlier is the data of a forgotten claim with the same name, or zero.
+	// Earlier is the data that a node still has of an earlier claim with the same name, or zero. The store has no record of that
+	// claim, for example because it was created after the snapshot that was restored.
 	Earlier struct{ Node, UID string }
 
 	// The remaining fields matter only without a Volume.
@@ -46,7 +48,8 @@ func (c *Claim) DataNode() string {
 	return c.FoundOn
 }
 
-// Warning names the earlier data of a claim that has already got a new volume. It returns "" for any other claim.
+// Warning returns a message if the claim has got a new volume, although a node still has the data of an earlier claim with the
+// same name. Otherwise it returns "".
 func (c *Claim) Warning() string {
 	if c.Volume == nil || c.Earlier.Node == "" {
 		return ""
@@ -58,7 +61,8 @@ func (c *Claim) Warning() string {
 // Rival is a pod that uses a claim.
 type Rival struct {
 	Name, Node string
-	// Withheld explains why the pod's node does not get the pod. It is empty unless that node has a new agent.
+	// Withheld is set if the pod was bound to a previous agent of its node, and is kept from the current one. It explains why the
+	// pod waits. See fleet.Pod.Withheld.
 	Withheld string
 	// Stuck is true if the pod can't stop without a user's command.
 	Stuck bool
@@ -67,7 +71,7 @@ type Rival struct {
 // Node is a node that may have data.
 type Node struct {
 	Name string
-	// Info is nil until an agent registers. A sequence of nodes omits such a node.
+	// Info is nil until an agent registers the node. Input.Nodes and similar sequences never contain such a node.
 	Info  *spec.NodeInfo
 	Ready bool
 	// Restored is true if Info comes from a snapshot.
@@ -81,7 +85,7 @@ type Input struct {
 	Claims map[string]*Claim
 	// Nodes is sorted by name.
 	Nodes iter.Seq[Node]
-	// MayStartEmpty is true if a user has overruled Set.InDoubt.
+	// MayStartEmpty is true if a user has accepted the risk that Set.InDoubt describes.
 	MayStartEmpty bool
 }
 
@@ -95,12 +99,22 @@ type Set struct {
 	SharedID string
 	// NewVolumes counts the local claims without a Volume.
 	NewVolumes int
-	// Missing and Blocked explain why the pod can't be bound now. Missing is about a claim that does not exist.
+	// Missing and Blocked explain why the pod can't be bound now. Missing is set if a claim does not exist, and Blocked for any
+	// other reason.
 	Missing, Blocked string
 	// Remedy is the end of the message for a pod that does not fit on Node. It may be empty.
 	Remedy string
-	// InDoubt is true if a new claim may have data that the cluster does not know. That blocks the pod, unless a user accepts the risk.
+	// InDoubt is true if a new claim may have data on a node that has not connected since a restore. The pod then waits, unless a
+	// user accepts the risk of starting without that data.
 	InDoubt bool
+}
+
+// WaitReason explains why the pod can't be bound now, or returns "" if its claims allow that.
+func (s *Set) WaitReason() string {
+	if s.Blocked != "" {
+		return s.Blocked
+	}
+	return s.Missing
 }
 
 // Resolve combines the constraints of a pod's claims.
@@ -152,7 +166,9 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 		s.SharedID = c.Volume.SharedID
 	}
 	for _, rival := range c.Rivals {
-		if rival.Withheld != "" { // the node's name may belong to another machine now
+		// The rival was bound to a previous agent, so its node's name may now belong to another machine. Make the pod wait, and
+		// do not send it to that node.
+		if rival.Withheld != "" {
 			why = "is in use by pod " + rival.Name + ": " + rival.Withheld
 		} else if !c.onePod() {
 			node = rival.Node
@@ -232,8 +248,8 @@ func firstNode(nodes iter.Seq[Node], matches func(Node) bool) string {
 	return ""
 }
 
-// commonSharedID returns the ID of the shared directory that most nodes report, or "". New claims go there, because another
-// directory is probably a mount point without its file system.
+// commonSharedID returns the ID of the shared directory that most nodes report, or "". New claims are created there. If a few
+// nodes report another ID, the shared file system is probably not mounted on them.
 func commonSharedID(nodes iter.Seq[Node]) (common string) {
 	counts := map[string]int{}
 	for n := range nodes {

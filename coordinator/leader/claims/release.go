@@ -18,7 +18,8 @@ func (c *Claim) Release() *spec.PersistentVolume {
 	return nil
 }
 
-// Gone reports whether the data of a released volume is gone. deleter is the volume's node, or zero if there is no such node.
+// Gone reports whether the data of a released volume has been deleted. deleter is the node that was told to delete it. It is the
+// zero value if that node does not exist.
 func Gone(uid string, volume *spec.PersistentVolume, deleter Node) bool {
 	local := volume.SharedID == ""
 	if deleter.Info == nil {
@@ -31,7 +32,8 @@ func Gone(uid string, volume *spec.PersistentVolume, deleter Node) bool {
 	return slices.Contains(deleter.Info.Shared.Deleted, uid)
 }
 
-// NextDeleter returns the node that takes over the deletion of a released volume's data, or "" for no change. deleter is as for Gone.
+// NextDeleter chooses another node to delete the data of a released shared volume, if the current one cannot do so. It returns ""
+// if nothing should change. deleter is the current node, as for Gone.
 func NextDeleter(volume *spec.PersistentVolume, deleter Node, nodes iter.Seq[Node]) string {
 	canDelete := func(n Node) bool { return n.Ready && n.Info != nil && n.Info.Shared.ID == volume.SharedID }
 	if volume.SharedID == "" || canDelete(deleter) {
