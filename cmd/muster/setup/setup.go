@@ -3,6 +3,14 @@
 //
 // The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the administrator. They write to the directory
 // SERVER.yaml.d next to it.
+//
+// A user who wants only checks needs no cgroups. So if a new machine fails only the checks for pods, "muster init" and "muster join"
+// continue, and give its agent the setting no-pods. The agent then reports a pod limit of 0. A machine that has already joined may
+// have pods, so the commands fail there unless they get --no-pods. "muster doctor" as root still fails, because scripts use it to
+// ask whether pods can run. Three alternatives were rejected:
+//   - Making the machine an outpost. That needs another token, denies private addresses, and needs a new join to become a node.
+//   - Running pods without limits. One pod could stop the machine, and the checks with it.
+//   - A taint. "muster join" has no right to set one, and a pod that tolerates all taints would still be placed.
 package setup
 
 import (
