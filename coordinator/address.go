@@ -22,13 +22,14 @@ func (r *run) listen() (err error) {
 	if err != nil {
 		return fmt.Errorf("listen for the API: %w", err)
 	}
-	r.apiListener, r.onLoopback = l.(*net.TCPListener), l.Addr().(*net.TCPAddr).IP.IsLoopback()
+	r.apiListener = l.(*net.TCPListener)
+	r.onLoopback = l.Addr().(*net.TCPAddr).IP.IsLoopback()
 	r.onExit(func() { r.apiListener.Close() })
 	if r.httpListener, err = net.Listen("tcp", r.cfg.HTTPListen); err != nil {
 		return fmt.Errorf("listen for HTTPS: %w", err)
 	}
 	r.onExit(func() { r.httpListener.Close() })
-	// The gossip port is bound only when the store answers, and must be free then.
+	// Announce the gossip port now too. It is bound only later, when the store answers, and must still be free then.
 	used := []string{r.apiListener.Addr().String(), r.httpListener.Addr().String(), r.cfg.GossipListen}
 	if r.cfg.Etcd != nil {
 		for _, endpoint := range r.cfg.Etcd.Endpoints {
@@ -92,7 +93,10 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 		// outage, localaddr.Advertised might return the address of a container bridge.
 		find = localaddr.OfDefaultRoute
 	}
-	for wake.Sleep(ctx, addressCheckInterval) {
+	for {
+		if !wake.Sleep(ctx, addressCheckInterval) {
+			return nil
+		}
 		if present, _ := localaddr.State(advertised); present && advertised != loopback {
 			continue
 		}
@@ -100,7 +104,6 @@ func watchAddress(ctx context.Context, advertised netip.Addr) error {
 			return fmt.Errorf("%w: %s, not %s", errAddressChanged, now, advertised)
 		}
 	}
-	return nil
 }
 
 // localAddressTTL is how long the list of this machine's addresses is cached.

@@ -1,10 +1,9 @@
 // Package coordinator assembles and runs muster's control plane: the store and its cache, the gRPC API, the agent sessions, the
 // gossip and the leader loop. The components themselves are in the subpackages.
 //
-// Start with run.go, which has the parts that live as long as the process, in start-up order. term.go has those that live for one term
-// of leadership. storage.go opens etcd, join.go joins other coordinators, and settings.go keeps the cluster's settings in the store.
-// witnesses.go lets the leader check unresponsive nodes through other gossip members. noleader.go reports that no leader is in reach.
-// pings.go opens the port for push checks.
+// Start with run.go, which has the parts that live as long as the process, in start-up order. term.go has those that live for one
+// term of leadership. storage.go opens etcd, join.go joins other coordinators, and settings.go keeps the cluster's settings in
+// the store. noleader.go sends an alert if this coordinator cannot reach a leader. pings.go opens the port for push checks.
 package coordinator
 
 import (
@@ -63,8 +62,9 @@ type Config struct {
 	// Join has the API addresses of an existing cluster, and Token a token with the role "coordinator". Both are used only once.
 	Join  []string
 	Token string
-	// Replace is for coordinators that a program starts, all with the same flags. A join then replaces an unreachable coordinator with the
-	// same name and address, and its Settings replace those of the cluster.
+	// Replace is meant for coordinators that a program starts, all with the same flags. If it is set, joining replaces an
+	// unreachable coordinator that has the same name and address. This coordinator's Settings then also replace those of the
+	// cluster.
 	Replace bool
 	// Settings should begin as the result of DefaultSettings.
 	Settings
@@ -72,10 +72,11 @@ type Config struct {
 	Etcd *etcd.ClientConfig
 	// OpenMetrics allows access to metrics and health checks without authentication.
 	OpenMetrics bool
-	// StorageFenceCommand is a program that takes a lost node's access to the shared directory away, or "". Its arguments are the node's
-	// name and address.
+	// StorageFenceCommand is a program that revokes a lost node's access to the shared directory, or "". Its arguments are the
+	// node's name and address.
 	StorageFenceCommand string
-	// PlannedStart is when "muster dev" started the whole cluster, or zero. The time before it is no MonitoringGap.
+	// PlannedStart is when "muster dev" started the whole cluster, or zero. The cluster was stopped on purpose before that time,
+	// so the pause does not raise the alert MonitoringGap.
 	PlannedStart time.Time
 	// Heap is notified when start-up begins and ends. It may be nil.
 	Heap Heap
@@ -94,8 +95,13 @@ func New(cfg Config) (*Coordinator, error) {
 		return nil, errors.New("--token requires --join")
 	}
 	own := cfg.Settings
-	own.Snapshots.Dir = "" // the store may have an interval for it
-	if err := cmp.Or(own.check(), own.Alerts.Check()); err != nil {
+	// Skip the check of the snapshot directory. It needs an interval, which may come from the cluster's stored settings and not
+	// from these flags.
+	own.Snapshots.Dir = ""
+	if err := own.check(); err != nil {
+		return nil, err
+	}
+	if err := own.Alerts.Check(); err != nil {
 		return nil, err
 	}
 	for _, address := range cfg.Join {
@@ -147,10 +153,12 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		return err
 	}
 	defer dir.Close()
-	for gossipKey := []byte(nil); ; {
+	var gossipKey []byte
+	for {
 		running, restart := context.WithCancelCause(ctx)
 		r := newRun(running, &c.cfg, dir)
-		r.restart, r.lastGossipKey = restart, gossipKey
+		r.restart = restart
+		r.lastGossipKey = gossipKey
 		err := r.startAndServe(running)
 		restart(nil)
 		if err == nil && ctx.Err() == nil && errors.Is(context.Cause(running), errNewKeys) {

@@ -13,11 +13,11 @@ import (
 
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // These files in the data directory have the coordinator's key and certificate, and the CA. The embedded etcd reads them.
@@ -26,11 +26,13 @@ const identityFile, caFile = "identity.pem", "ca.pem"
 // clientFile is the admin's client config in the data directory.
 const clientFile = "client.yaml"
 
-// errOtherCA makes Run restart the coordinator. It happens once, if the store is older than the coordinator's files.
+// errOtherCA means that etcd was started with a CA from the data directory, but the store contains a different one. This happens
+// if the store is older than the coordinator's files. Run then restarts the coordinator once, with the store's CA.
 var errOtherCA = errors.New("the store has another CA than the one with which etcd was started")
 
-// loadCredentials reads the keys in the data directory. The embedded etcd needs a certificate before it starts, but the CA is in its
-// store. So a new coordinator creates a CA first. That becomes the cluster's CA, unless the store or a join brings another.
+// loadCredentials reads the keys in the data directory. The embedded etcd needs a certificate before it starts, but the cluster's
+// CA is stored in etcd. A new coordinator therefore first creates a CA of its own. If the store already has a CA, or the
+// coordinator joins a cluster, that CA replaces the new one.
 func (r *run) loadCredentials() (err error) {
 	if r.secretKey, err = trust.FindSecretKey(r.dir.Path()); err != nil {
 		return err
@@ -58,14 +60,16 @@ func (r *run) setCredentials(c *identity.Credentials) error {
 	return errors.Join(atomicfile.Write(r.path(caFile), identity.EncodePEM(c.Roots()...), 0o600), c.Save(r.path(identityFile)))
 }
 
-// loadAuthority loads the cluster's CA, and issues a new certificate. It needs no quorum, because the others may refuse the old
-// certificate after a long time without power.
+// loadAuthority loads the cluster's CA, and issues a new certificate for this coordinator. It reads the local copy of the store,
+// and does not wait for a quorum. After a long downtime, the old certificate may have expired. The other coordinators would
+// refuse it, so no quorum could form.
 func (r *run) loadAuthority() error {
 	local, err := r.db.Local(r.starting)
 	if err != nil {
 		return err
 	}
-	// The data directory's format says nothing about a store that was copied into it, or that another coordinator has created.
+	// Check the format of the store itself, although the data directory's format is already checked. The store may have been
+	// copied into the directory, or created by another coordinator.
 	if err := trust.CheckFormat(r.starting, local); err != nil {
 		return err
 	}
@@ -73,7 +77,8 @@ func (r *run) loadAuthority() error {
 	if err := r.authority.Load(r.starting, local); err != nil {
 		return err
 	}
-	// A member that still replays its log has an earlier CA, which the others would refuse.
+	// A member of etcd that still replays its log may show a CA from before a rotation. The other coordinators would refuse a
+	// certificate from that CA, so wait until the member has caught up.
 	for r.several && r.cfg.Etcd == nil && r.authority.Behind(r.credentials) {
 		if !wake.Sleep(r.starting, joinRetry) {
 			return r.starting.Err()
@@ -121,7 +126,12 @@ func (r *run) serverTLS() *tls.Config {
 // rotateCertificate calls renew after two thirds of the certificate's lifetime. It also does so if the clock was set back so far that
 // the certificate is not valid yet.
 func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger, renew func() error) error {
-	for failed := false; wake.Sleep(ctx, time.Minute); { // poll, because one long timer would miss clock changes and system suspends
+	failed := false
+	for {
+		// Check once a minute, because one long timer would miss clock changes and system suspends.
+		if !wake.Sleep(ctx, time.Minute) {
+			return nil
+		}
 		if now, cert := time.Now(), h.Get(); failed || now.Before(cert.Leaf.NotBefore) || !now.Before(identity.RenewAt(cert)) {
 			err := renew()
 			failed = err != nil
@@ -130,7 +140,6 @@ func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger
 			}
 		}
 	}
-	return nil
 }
 
 // adminName is the user in client.yaml.

@@ -24,8 +24,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd/etcdtest"
 	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/version"
 )
 
 func TestMain(m *testing.M) {
@@ -88,6 +88,9 @@ func revisionOf(t *testing.T, s store.Store) int64 {
 }
 
 func TestEmbeddedStoreOfFormat1IsRefusedAndUnchanged(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a real etcd several times")
+	}
 	dir := t.TempDir()
 	db := openEmbedded(t, dir)
 	createCluster(t, db, 0)

@@ -18,11 +18,11 @@ import (
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -38,7 +38,7 @@ const (
 
 // knownCluster is what a coordinator must know about the others before it can read the store.
 type knownCluster struct {
-	// Coordinators has the addresses of all, and Address is this one's.
+	// Coordinators lists the API addresses of all coordinators. Address is the API address of this one.
 	Coordinators []string
 	Address      string
 	// Joined is true if the coordinator has joined with a token.
@@ -51,7 +51,8 @@ func (k *knownCluster) several() bool { return len(k.Coordinators) > 1 }
 
 func (r *run) path(name string) string { return filepath.Join(r.dir.Path(), name) }
 
-// loadCluster reads clusterFile and opens the DNS cache. The other coordinators know this one's port, so it replaces port 0.
+// loadCluster reads clusterFile and opens the DNS cache. If the API's port is configured as 0 and there are other coordinators,
+// it selects the port of the previous start, because the others know that port.
 func (r *run) loadCluster() error {
 	data, err := os.ReadFile(r.path(clusterFile))
 	if err == nil {
@@ -76,7 +77,8 @@ func namesToKeep(cfg *Config, coordinators []string) []string {
 
 // saveCluster records the addresses of all coordinators.
 func (r *run) saveCluster(addresses []string) error {
-	if slices.Equal(addresses, r.known.Coordinators) || len(addresses) < 2 && len(r.known.Coordinators) == 0 {
+	alwaysAlone := len(addresses) < 2 && len(r.known.Coordinators) == 0
+	if alwaysAlone || slices.Equal(addresses, r.known.Coordinators) {
 		return nil
 	}
 	r.names.Set(namesToKeep(r.cfg, addresses)...)
@@ -100,8 +102,10 @@ func (r *run) mustJoin() (bool, error) {
 	case join && hasStore && !external && len(r.known.Coordinators) == 0:
 		return false, &RepairError{errors.New("--join is set, but the data directory has a cluster of its own"),
 			"use an empty --data-dir to join, or leave out --join and --token to run that cluster"}
+	case join && external:
+		return !r.known.Joined, nil
 	case join:
-		return external && !r.known.Joined || !external && !hasStore, nil
+		return !hasStore, nil
 	case r.known.several() && !external && !hasStore:
 		return false, &RepairError{errors.New("this coordinator is one of several, but has no store"), rejoinHint(r.cfg.Name)}
 	}
@@ -112,8 +116,9 @@ func rejoinHint(name string) string {
 	return fmt.Sprintf(`run "muster delete coordinator %s", and join again with a new token and an empty data directory`, name)
 }
 
-// join asks the cluster to add this coordinator, and opens the store. It retries until that works or is refused. The key in the
-// request is on disk, so a retry after a crash needs no other use of the token.
+// join asks the cluster to add this coordinator, and opens the store. It retries until it succeeds or the cluster refuses. The
+// request is made with a key that is already on disk. After a crash, the cluster recognizes that key, so the retry does not count
+// as another use of the token.
 func (r *run) join(ctx context.Context) error {
 	if r.cfg.Token == "" {
 		return &RepairError{errors.New("--join needs --token at the first start"), tokenHint}
@@ -147,7 +152,7 @@ func (r *run) join(ctx context.Context) error {
 			if err := r.install(resp); err != nil {
 				return err
 			}
-			// The embedded etcd fails if the members have changed since the response.
+			// The embedded etcd fails to start if the list of members has changed since the response. In that case, join again.
 			if err = r.openStore(ctx, resp.GetCoordinators()); err == nil || r.cfg.Etcd != nil {
 				return err
 			}

@@ -40,7 +40,8 @@ func (r *run) buildTelemetry() (err error) {
 	cfg := telemetry.HTTPSConfig{Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics, Bearer: r.checkBearer}
 	cfg.Verify = r.authority.VerifyConnection
 	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8") // Prometheus needs it even for a follower's empty page
+		// Set the content type on a follower too. Its page is empty, but Prometheus still needs the header.
+		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		if t := r.term.Load(); t != nil {
 			t.checks.ServeHTTP(w, req)
 		}
@@ -51,7 +52,8 @@ func (r *run) buildTelemetry() (err error) {
 		r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet, func() bool { return r.term.Load() != nil }))
 }
 
-// checkBearer checks a token against this coordinator's own copy of the store, because metrics matter most without a quorum.
+// checkBearer checks a token against this coordinator's own copy of the store. It needs no quorum, because operators need the
+// metrics most when the cluster has none.
 func (r *run) checkBearer(ctx context.Context, token string) error {
 	_, err := r.authority.Bearer(ctx, token)
 	return err

@@ -10,18 +10,21 @@ import (
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 const (
-	// settingsFile in the data directory is a copy of the encrypted record settingsKey. alertsFile has the state of NoLeader.
-	settingsFile, alertsFile = "settings.json", "alerts.json"
-	// maxContactAge is how long a leader's heartbeat counts for NoLeader.
+	// settingsFile is a file in the data directory with a copy of the encrypted record settingsKey.
+	settingsFile = "settings.json"
+	// alertsFile is a file in the data directory with the state of the alert NoLeader.
+	alertsFile = "alerts.json"
+	// maxContactAge is how long after the leader's last heartbeat the rule for NoLeader still assumes that there is a leader.
 	maxContactAge = 2 * time.Second
 )
 
-// watchLeader starts the sender of NoLeader. It needs only the data directory, because the store may never open.
+// watchLeader starts the goroutine that sends the alert NoLeader. It uses only files in the data directory, because the store may
+// never open if there is no quorum.
 func (r *run) watchLeader() {
 	settings, err := r.savedSettings()
 	if err != nil {
@@ -42,7 +45,8 @@ func (r *run) watchLeader() {
 	})
 }
 
-// savedSettings returns the settings in settingsFile, with the flags that this coordinator has got since then.
+// savedSettings returns the cluster's settings from settingsFile. If a flag of this coordinator has changed since the file was
+// written, the flag's new value replaces the saved one.
 func (r *run) savedSettings() (Settings, error) {
 	data, err := os.ReadFile(r.path(settingsFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -72,7 +76,8 @@ func (r *run) copySettings(ctx context.Context) error {
 		if err != nil {
 			r.log.Warn("cannot copy the cluster's settings: NoLeader may go to earlier receivers", "err", err)
 		}
-		_ = awaitChange(ctx) // the error only reports the change
+		// The only possible error is errSettingsChanged, which the next iteration handles.
+		_ = awaitChange(ctx)
 	}
 	return nil
 }

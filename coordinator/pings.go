@@ -8,15 +8,16 @@ import (
 	"os"
 
 	"github.com/musterhq/muster/coordinator/api"
-	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/checks/ping"
+	"github.com/musterhq/muster/coordinator/cluster/election"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/datadir"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
-// listenForPings opens the port for the pings of push checks, if it is configured. Early pings wait in the kernel until servePings.
+// listenForPings opens the port for the pings of push checks, if it is configured. Until servePings runs, new connections wait in
+// the kernel's backlog.
 func (r *run) listenForPings() (err error) {
 	if r.cfg.PingListen == "" {
 		return nil
@@ -34,13 +35,15 @@ func (r *run) listenForPings() (err error) {
 	return localaddr.Announce(localaddr.Ports(address.String()), r.onExit)
 }
 
-// servePings does not wait for a quorum.
+// servePings starts the server for the pings of push checks, if it is configured. It does not wait for a quorum.
 func (r *run) servePings() error {
 	if r.pingListener == nil {
 		return nil
 	}
 	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Log: r.log}
-	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil && r.several { // for a lone coordinator, its term has that gap
+	// If there are several coordinators, tell the server since when this one was down and could not receive pings. A lone
+	// coordinator does not need this, because its new term already records the downtime.
+	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil && r.several {
 		deps.Stopped = file.ModTime()
 	}
 	l := (&connlimit.Limit{Total: ping.MaxConnections, PerConn: 1}).Listener(r.pingListener)

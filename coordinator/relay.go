@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"time"
@@ -14,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// relay implements alert.Deps.Relay. It skips a follower whose call fails, such as one of an older build.
+// relay asks the followers, one after another, to send a notification that the leader could not deliver. It skips a follower
+// whose call fails, or that cannot connect to the receiver either. It implements alert.Deps.Relay.
 func (t *term) relay(ctx context.Context, id string, message receiver.Message) *receiver.Error {
 	data, _ := json.Marshal(message) // never fails
 	for _, address := range t.followers.Reachable() {
@@ -46,7 +46,10 @@ func (r *run) serveRelay(ctx context.Context, req *peerv1.RelayRequest) (*peerv1
 	}
 	var message receiver.Message
 	settings, _, err := r.clusterSettings()
-	if err := cmp.Or(err, json.Unmarshal(req.GetMessage(), &message)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(req.GetMessage(), &message); err != nil {
 		return nil, err
 	}
 	failure, err := json.Marshal(settings.Alerts.Send(ctx, req.GetReceiver(), message))

@@ -15,6 +15,7 @@ import (
 )
 
 func TestFollowerStartsWithAnInvalidStoredURLAndSendsForTheLeader(t *testing.T) {
+	t.Parallel()
 	var requests atomic.Int64
 	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if requests.Add(1) > 1 {

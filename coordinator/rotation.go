@@ -13,22 +13,27 @@ import (
 
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/fleet"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // errNewKeys makes Run restart the coordinator gracefully, because the embedded etcd reads its CAs only at the start. The restart also
 // ends all connections that the old CA has authenticated. See decision 67.
 var errNewKeys = errors.New("the cluster has new keys")
 
-// followRotation restarts the coordinator when a rotation has advanced, it is its turn, and all others run.
+// followRotation restarts this coordinator after a rotation of the CA has advanced by a step. The coordinators restart one at a
+// time. Each waits until it is the first in pendingMembers, and until all others answer.
 func (r *run) followRotation(ctx context.Context) error {
-	for wake.Sleep(ctx, time.Second) {
+	for {
+		if !wake.Sleep(ctx, time.Second) {
+			return nil
+		}
 		stored, err := r.authority.Stored(r.cache.View())
 		if err != nil {
 			return err
@@ -36,22 +41,22 @@ func (r *run) followRotation(ctx context.Context) error {
 		if stored.Step() == r.authority.Step() {
 			continue
 		}
-		if pending := r.pendingMembers(stored); len(pending) > 0 && pending[0].ID == r.id && r.peers.AllAnswer(ctx) {
+		if pending := pendingMembers(r.peers.Members(), stored); len(pending) > 0 && pending[0].ID == r.id && r.peers.AllAnswer(ctx) {
 			if _, err := r.issueCertificate(stored); err != nil {
 				r.log.Warn("cannot save a certificate of the new CA", "err", err)
 				continue
 			}
 			r.log.Info("restarting to apply the rotation of the CA", "finished", !stored.Rotating())
 			r.restart(errNewKeys)
-			break
+			return nil
 		}
 	}
-	return nil
 }
 
-// pendingMembers returns the coordinators that have not applied the stored step of a rotation, in the order in which they restart.
-func (r *run) pendingMembers(stored *trust.Authority) []peers.Member {
-	all := slices.DeleteFunc(r.peers.Members(), func(m peers.Member) bool { return m.Version == "" || m.RotationStep >= stored.Step() })
+// pendingMembers returns the coordinators that have not applied the stored step of a rotation, in the order in which they
+// restart. It modifies the slice members.
+func pendingMembers(members []peers.Member, stored *trust.Authority) []peers.Member {
+	all := slices.DeleteFunc(members, func(m peers.Member) bool { return m.Version == "" || m.RotationStep >= stored.Step() })
 	if i := slices.IndexFunc(all, func(m peers.Member) bool { return m.ID == stored.RestartsLast() }); i >= 0 {
 		return slices.Concat(all[:i], all[i+1:], all[i:i+1])
 	}
@@ -61,7 +66,13 @@ func (r *run) pendingMembers(stored *trust.Authority) []peers.Member {
 // credentialService implements CredentialService for one term.
 type credentialService struct {
 	musterv1.UnsafeCredentialServiceServer
-	*term
+	// id identifies this coordinator in the roster.
+	id        string
+	cache     *store.Cache
+	users     *trust.Users
+	tokens    *trust.Authority
+	peers     *peers.Peers
+	followers *peers.Followers
 }
 
 func (s credentialService) ListUsers(context.Context, *musterv1.ListUsersRequest) (*musterv1.ListUsersResponse, error) {
@@ -95,14 +106,14 @@ func (s credentialService) GetRotation(context.Context, *musterv1.GetRotationReq
 }
 
 // rotation returns the progress of the rotation that is under way. All fields are empty if there is none.
-func (t *term) rotation() (*musterv1.GetRotationResponse, error) {
-	view := t.cache.View()
-	stored, err := t.tokens.Stored(view)
+func (s credentialService) rotation() (*musterv1.GetRotationResponse, error) {
+	view := s.cache.View()
+	stored, err := s.tokens.Stored(view)
 	if err != nil {
 		return nil, err
 	}
 	resp := &musterv1.GetRotationResponse{Started: stored.Rotating()}
-	for _, m := range t.pendingMembers(stored) {
+	for _, m := range pendingMembers(s.peers.Members(), stored) {
 		resp.PendingCoordinators = append(resp.PendingCoordinators, m.Name)
 	}
 	if stored.Rotating() {

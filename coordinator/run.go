@@ -27,10 +27,10 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -82,16 +82,19 @@ type run struct {
 	detectedIP   netip.Addr // the advertised IP if it was detected; zero if it was configured
 	addresses    datadir.Addresses
 
-	secretKey   *trust.SecretKey
-	authority   *trust.Authority
-	credentials *identity.Credentials // those of the start; certificate has the current certificate
+	secretKey *trust.SecretKey
+	authority *trust.Authority
+	// credentials are those with which this run started. After a renewal, only the field certificate is current.
+	credentials *identity.Credentials
 	certificate identity.Holder
 	users       *trust.Users
-	// lastGossipKey is the key of the run before this one, or nil. Others may still use it for a short time.
+	// lastGossipKey is the gossip key from before the restart for a rotation, or nil. Other members may still use it for a short
+	// time.
 	lastGossipKey []byte
 
 	db *etcd.Store
-	// several is true if the coordinator started as one of several. It must then answer the others before it can use the store.
+	// several is true if the cluster had other coordinators when this one started. This coordinator must then accept their
+	// connections before it can use the store, because the store needs a quorum.
 	several bool
 	cache   *store.Cache
 	fleet   *fleet.SharedIndex
@@ -100,8 +103,9 @@ type run struct {
 	gate    *dispatch.Gate
 	gossip  *membership.Membership
 
-	// hasPeers is true once peers is set. alertConfig has the receivers of NoLeader, whose sender starts before that.
-	hasPeers    atomic.Bool
+	// hasPeers is true once the field peers is set. The sender of the alert NoLeader starts earlier, and must check this first.
+	hasPeers atomic.Bool
+	// alertConfig contains the receivers of the alert NoLeader.
 	alertConfig atomic.Pointer[alert.Config]
 
 	meters  *telemetry.Metrics
@@ -110,7 +114,7 @@ type run struct {
 	health  telemetry.Health
 	https   *telemetry.HTTPS
 
-	// lastAlive is when the cluster last had a leader, as far as this data directory knew at the start.
+	// lastAlive is when this coordinator last saw a leader before the current start. It comes from datadir.AliveFile.
 	lastAlive time.Time
 	// term is nil unless this coordinator leads and serves. firstTerm is notified when that begins.
 	term      atomic.Pointer[term]
@@ -119,8 +123,9 @@ type run struct {
 
 // startAndServe builds and starts all components, serves until ctx is canceled or a component fails, and shuts down.
 //
-// A lone coordinator accepts connections last, because thousands of agents would slow down its start. One of several accepts them
-// as soon as it can. The others need it for a quorum, and clients must learn that there is none.
+// A lone coordinator accepts connections last, because thousands of agents would slow down its start. If there are several
+// coordinators, each accepts connections as early as it can. The others need it for a quorum, and clients must be told while
+// there is no quorum.
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
 	r.spawn(r.gate.Run)
@@ -190,7 +195,8 @@ func (r *run) stopAndWait() error {
 func (r *run) buildPeers() error {
 	r.cache = store.NewCache(r.db, r.log)
 	r.id = r.directory
-	r.fleet, r.users = fleet.NewSharedIndex(r.cache), trust.NewUsers(r.cache.View)
+	r.fleet = fleet.NewSharedIndex(r.cache)
+	r.users = trust.NewUsers(r.cache.View)
 	r.several = r.known.several()
 	deps := peers.Deps{Cache: r.cache, Relay: r.serveRelay, Log: r.log}
 	if raft := r.db.Member(); raft != nil {
@@ -223,7 +229,8 @@ func (r *run) buildGossip() error {
 	if err != nil {
 		return err
 	}
-	// The second call keeps the last key for a while.
+	// Install the key from before the rotation first, and then the current keys. The second call of SetKeys keeps the replaced
+	// key for a while, so that members that still use it are understood.
 	key := r.authority.GossipKey()
 	if err := errors.Join(r.gossip.SetKeys(key, r.lastGossipKey), r.gossip.SetKeys(key, r.authority.NextGossipKey())); err != nil {
 		return errors.Join(err, r.gossip.Close())
@@ -271,15 +278,21 @@ func (r *run) startWorkers() error {
 	return nil
 }
 
-// keepAliveFile touches datadir.AliveFile while the cluster has a leader. After a start, it shows how long checks were not judged.
+// keepAliveFile touches datadir.AliveFile while the cluster has a leader. After the next start, the file's time shows since when
+// no leader has evaluated the checks.
 func (r *run) keepAliveFile(ctx context.Context) error {
-	for warned := false; r.peers.AwaitLeader(ctx); wake.Sleep(ctx, touchInterval) {
-		if err := os.WriteFile(r.path(datadir.AliveFile), nil, 0o600); err != nil && !warned { // truncation sets the time
+	warned := false
+	for {
+		if !r.peers.AwaitLeader(ctx) {
+			return nil
+		}
+		// The file stays empty. Truncating it updates its modification time.
+		if err := os.WriteFile(r.path(datadir.AliveFile), nil, 0o600); err != nil && !warned {
 			warned = true
 			r.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
 		}
+		wake.Sleep(ctx, touchInterval)
 	}
-	return nil
 }
 
 // register waits for a quorum, and stores this coordinator's addresses and its changes of the settings.
@@ -287,7 +300,8 @@ func (r *run) register() error {
 	if !wake.Wait(r.starting, r.cache.Ready()) {
 		return r.starting.Err()
 	}
-	r.gossip.Rejoin() // it has seeds now
+	// The cache is ready, so the gossip can now get its seeds from the store.
+	r.gossip.Rejoin()
 	if r.several {
 		r.db.ReclaimIfFull(r.starting)
 	}
@@ -301,7 +315,10 @@ func (r *run) register() error {
 		func(ctx context.Context) error { return r.peers.Register(ctx, r.db, self) },
 	} {
 		err := step(r.starting)
-		for (errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown)) && wake.Sleep(r.starting, joinRetry) {
+		for errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrUnknown) {
+			if !wake.Sleep(r.starting, joinRetry) {
+				break
+			}
 			err = step(r.starting)
 		}
 		if errors.Is(err, store.ErrFull) { // the coordinator must start, so that users can delete objects
@@ -318,8 +335,10 @@ func (r *run) register() error {
 	return r.startSnapshots()
 }
 
-// othersListed reports whether the roster has another coordinator. The only coordinator of an external etcd counts only while it leads,
-// because a new data directory must be able to replace a lost one.
+// othersListed reports whether the roster has another coordinator.
+//
+// There is one exception. With an external etcd, the only coordinator may lose its data directory, and start again with a new
+// one. The roster still lists the old one then. That entry counts only while it holds the leadership.
 func (r *run) othersListed() bool {
 	all := r.peers.Members()
 	replaces := r.cfg.Etcd != nil && len(all) == 1 && r.cache.View().Lookup(election.Key) == nil
@@ -355,7 +374,8 @@ func (r *run) announce() error {
 	r.spawn(r.https.Run, r.dir.KeepReserve, func(ctx context.Context) error { return telemetry.NotifySystemd(ctx, &r.health, r.log) })
 	r.spawn(func(ctx context.Context) error { return r.users.Run(ctx, r.cache, usersChanged) })
 	r.spawn(func(ctx context.Context) error { // keep the files current
-		for written := state.GetCoordinators(); ; state, changed = r.peers.State() {
+		written := state.GetCoordinators()
+		for {
 			err := r.saveCluster(state.GetCoordinators())
 			if now := r.users.All()[adminName].Series; now != series || !slices.Equal(written, state.GetCoordinators()) {
 				series = now
@@ -371,6 +391,7 @@ func (r *run) announce() error {
 			case <-changed:
 			case <-usersChanged:
 			}
+			state, changed = r.peers.State()
 		}
 	})
 	if r.cfg.Heap != nil {

@@ -103,6 +103,9 @@ func dial(t *testing.T, address string, client *tls.Config) *grpc.ClientConn {
 
 // This test must not run in parallel, because it measures the memory of the whole process.
 func TestIncompleteUnauthenticatedMessagesUseLittleMemory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("floods a real server")
+	}
 	address, authority := serveTest(t)
 	user, err := authority.IssueUser("ada", identity.RoleAdmin)
 	if err != nil {
@@ -213,6 +216,7 @@ func TestOutpostIsRefusedBeforeItSendsAMessage(t *testing.T) {
 }
 
 func TestOutpostHasFewSmallCallsAndARevokedOneSmallerOnes(t *testing.T) {
+	t.Parallel()
 	valid, revoked := serveOutposts(t)
 	const served = codes.Unimplemented
 	want := func(conn *grpc.ClientConn, size int, code codes.Code, options ...grpc.CallOption) {
@@ -246,6 +250,9 @@ func TestOutpostHasFewSmallCallsAndARevokedOneSmallerOnes(t *testing.T) {
 }
 
 func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens 800 connections, and waits for their timeouts")
+	}
 	address, authority := serveTest(t)
 	var hello recorder
 	_ = tls.Client(&hello, identity.AgentTLS(nil, authority.CA())).HandshakeContext(t.Context())
@@ -270,6 +277,9 @@ func TestFakeAgentsDelayRealAgentsOnlyBriefly(t *testing.T) {
 }
 
 func TestSilentConnectionsDoNotDelayShutdown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the timeout of a shutdown")
+	}
 	var silent []net.Conn
 	defer func() {
 		for _, conn := range silent {

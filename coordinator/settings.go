@@ -27,9 +27,12 @@ import (
 // maxGrace is the largest allowed Settings.AgentGrace.
 const maxGrace = time.Hour
 
-// Settings are the same on all coordinators, so they are in the store. A coordinator stores a setting when its own value differs from
-// the one at its previous start. It also stores those that are given, and that the cluster lacks. A setting goes back to its default when
-// the last coordinator that has it starts without it.
+// Settings must be the same on all coordinators, so they are kept in the store. At its start, a coordinator updates them by these
+// rules:
+//   - If one of its flags has changed since its previous start, it stores the new value.
+//   - If it has a flag for which the cluster has no value yet, it stores that value too.
+//   - If it starts without a flag that it had before, and no other coordinator has that flag, the setting goes back to its
+//     default.
 type Settings struct {
 	// LeaseTTL is the duration of node leases, from 3 s to 10 min.
 	LeaseTTL time.Duration
@@ -60,14 +63,26 @@ func DefaultSettings() Settings {
 	}
 }
 
-// check leaves out Alerts, because a URL that another build has stored must not stop this coordinator.
+// check validates the settings, except for Alerts. Another version may have stored a receiver URL that this version rejects, and
+// that must not keep this coordinator from starting.
 func (s *Settings) check() error {
 	if s.AgentGrace < 0 || s.AgentGrace > maxGrace {
 		return fmt.Errorf("agent grace: %v, must be 0 to %v", s.AgentGrace, maxGrace)
 	}
 	serviceCIDR := cmp.Or(s.ServiceCIDR, netip.MustParsePrefix(servicenet.Default))
-	return cmp.Or(fence.CheckTTL(s.LeaseTTL), s.Snapshots.Check(), s.CheckHistory.Check(), podnet.Check(s.PodCIDR),
-		servicenet.Check(serviceCIDR, s.PodCIDR))
+	if err := fence.CheckTTL(s.LeaseTTL); err != nil {
+		return err
+	}
+	if err := s.Snapshots.Check(); err != nil {
+		return err
+	}
+	if err := s.CheckHistory.Check(); err != nil {
+		return err
+	}
+	if err := podnet.Check(s.PodCIDR); err != nil {
+		return err
+	}
+	return servicenet.Check(serviceCIDR, s.PodCIDR)
 }
 
 func (s *Settings) byFlag() map[string]any {
@@ -89,14 +104,17 @@ func (s Settings) changed() map[string]string {
 		if string(value) == "[]" {
 			value = []byte("null")
 		}
-		if standard, _ := json.Marshal(defaults[flag]); string(value) != string(standard) || s.Given != nil && s.Given(flag) {
+		standard, _ := json.Marshal(defaults[flag]) // never fails
+		given := s.Given != nil && s.Given(flag)
+		if given || string(value) != string(standard) {
 			values[flag] = string(value)
 		}
 	}
 	return values
 }
 
-// hashes hides the values of settings, which may be secret URLs.
+// hashes replaces each value with its hash. Settings can then be compared without revealing them, because they may be secret
+// URLs.
 func hashes(values map[string]string) map[string]string {
 	out := map[string]string{}
 	for flag, value := range values {
@@ -113,17 +131,22 @@ type storedSettings struct {
 	Values map[string]string
 	// Flags has the hashes of each coordinator's own values at its last start, by the ID of its data directory.
 	Flags map[string]map[string]string
-	// Own has the values behind Flags. Older builds don't store it.
+	// Own has the values of which Flags has the hashes. It lacks a coordinator that has not started since this field was
+	// introduced.
 	Own map[string]map[string]string
 
 	revision int64
 }
 
-// merge enters the values with which the coordinator of a data directory starts. It returns the flags that it sets for all, those for
-// which the cluster has another value, and those that go back to their defaults.
+// merge adds the flags of a starting coordinator to s, by the rules on Settings. directory is the ID of that coordinator's data
+// directory, and own has its flags. The results are the names of flags:
+//   - changed: the cluster gets a new value.
+//   - inherited: the cluster keeps a value that differs from the coordinator's own.
+//   - dropped: the setting goes back to its default.
 func (s *storedSettings) merge(directory string, own map[string]string, members []peers.Member) (changed, inherited, dropped []string) {
 	previous, current := s.Flags[directory], hashes(own)
-	listed := map[string]map[string]string{} // a removed coordinator has no say
+	// Keep only the values of current members, so that a removed coordinator no longer affects the settings.
+	listed := map[string]map[string]string{}
 	for _, m := range members {
 		listed[m.Directory] = s.Own[m.Directory]
 	}
@@ -149,7 +172,8 @@ func (s *storedSettings) merge(directory string, own map[string]string, members 
 	return changed, inherited, dropped
 }
 
-// remaining returns a value that one of the coordinators has for a flag, or "". It prefers the cluster's current value.
+// remaining returns the value for a flag that a coordinator has just dropped. It is the value that another coordinator still has,
+// or "" if none has one. If they have different values, it prefers the cluster's current value.
 func (s *storedSettings) remaining(flag string, members []peers.Member) (value string) {
 	for _, m := range members {
 		if hash, ok := s.Flags[m.Directory][flag]; ok && hash == hashes(s.Values)[flag] {
@@ -165,20 +189,22 @@ type sealedSettings struct {
 	Sealed []byte
 }
 
-// readSettings returns the record in the cache. If it fails, the result is empty but has the revision.
+// readSettings returns the stored settings from the cache. After an error, the result has no values. It still has the record's
+// revision, so that the caller can replace the record.
 func (r *run) readSettings() (storedSettings, error) {
 	blob, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey)
 	return r.openSettings(cmp.Or(blob, &spec.Blob{}).Data, revision)
 }
 
-// openSettings decrypts a record. With nil, the result is empty.
+// openSettings decrypts the data of the record settingsKey. If data is nil, it returns empty settings.
 func (r *run) openSettings(data []byte, revision int64) (storedSettings, error) {
 	stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}, revision: revision}
 	if data == nil {
 		return stored, nil
 	}
 	var sealed sealedSettings
-	_ = json.Unmarshal(data, &sealed) // Open fails too
+	// If the data is malformed, sealed stays empty and Open returns an error.
+	_ = json.Unmarshal(data, &sealed)
 	plain, err := r.secretKey.Open(settingsKey.String(), sealed.KeyID, sealed.Sealed)
 	if err == nil {
 		err = json.Unmarshal(plain, &stored)
@@ -230,10 +256,16 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if r.othersListed() { // another coordinator may turn snapshots off
+	// Skip the check of this coordinator's snapshot directory. Another coordinator may have turned snapshots off, and that must
+	// not keep this one from starting.
+	if r.othersListed() {
 		s.Snapshots.Dir = ""
 	}
-	if err := cmp.Or(s.check(), servicenet.CheckStored(s.ServiceCIDR, r.cache.View())); err != nil {
+	err = s.check()
+	if err == nil {
+		err = servicenet.CheckStored(s.ServiceCIDR, r.cache.View())
+	}
+	if err != nil {
 		return &RepairError{errors.New("cannot start"), err.Error()}
 	}
 	plain, _ := json.Marshal(stored) // never fails
@@ -265,8 +297,12 @@ var errSettingsChanged = errors.New("the cluster's settings have changed")
 func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 	stored, readErr := r.readSettings()
 	s, err := r.decode(stored)
+	if readErr != nil {
+		err = readErr
+	}
 	return s, func(ctx context.Context) error {
-		for seen := stored.revision; ; {
+		seen := stored.revision
+		for {
 			changed := r.cache.Changed()
 			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey); revision != seen {
 				now, _ := r.readSettings() // the next caller gets the error
@@ -279,10 +315,11 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 				return nil
 			}
 		}
-	}, cmp.Or(readErr, err)
+	}, err
 }
 
-// checkJoinSettings fails if a joining coordinator has a flag with another value than the cluster. The argument has hashes.
+// checkJoinSettings fails if a flag of a joining coordinator differs from the cluster's setting. given maps the name of each flag
+// to the hash of its value.
 func (r *run) checkJoinSettings(given map[string]string) error {
 	stored, err := r.readSettings()
 	defaults := DefaultSettings()

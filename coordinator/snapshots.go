@@ -70,7 +70,13 @@ func (r *run) newScheduler(schedule snapshot.Schedule) *snapshot.Scheduler {
 func checkSnapshotSpace(dir, storeDir string, size int64) error {
 	var a, b syscall.Stat_t
 	space, err := datadir.SpaceOf(dir)
-	if err := cmp.Or(err, syscall.Stat(dir, &a), syscall.Stat(storeDir, &b)); err != nil {
+	if err == nil {
+		err = syscall.Stat(dir, &a)
+	}
+	if err == nil {
+		err = syscall.Stat(storeDir, &b)
+	}
+	if err != nil {
 		return fmt.Errorf("check the free disk space: %w", err)
 	}
 	if a.Dev == b.Dev && space.Bytes > 0 && space.FreeBytes-size < minFreeBytes {

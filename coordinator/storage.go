@@ -1,7 +1,6 @@
 package coordinator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,20 +19,21 @@ import (
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store/etcd"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/model/wire"
 )
 
 const (
-	// minFreeBytes is the disk space that a new embedded etcd needs, with its reserve. An existing one starts from that reserve.
+	// minFreeBytes is the disk space that a new embedded etcd needs, including the space that the data directory keeps in
+	// reserve. An existing store may start with less, because it can use that reserve.
 	minFreeBytes = 80 << 20
 	// warnFreeBytes is the free disk space below which the coordinator logs a warning.
 	warnFreeBytes = 512 << 20
@@ -41,9 +41,11 @@ const (
 
 func (r *run) etcdDir() string { return r.path("etcd") }
 
-// HasCluster reports whether a coordinator's data directory belongs to a cluster. A restored directory has only the embedded store.
-// With an external etcd, the only proof is the client config, which a coordinator writes when it serves. Keys prove nothing, because
-// a failed join leaves them too.
+// HasCluster reports whether a coordinator's data directory belongs to a cluster. It looks for two signs:
+//   - The embedded store. Directly after a restore, the directory contains nothing else.
+//   - The client config, which a coordinator writes when it begins to serve. With an external etcd, this is the only sign.
+//
+// Key files are no sign, because a failed join leaves them behind too.
 func HasCluster(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, clientFile))
 	return err == nil || etcd.HasLog(filepath.Join(dir, "etcd"))
@@ -64,19 +66,24 @@ func (r *run) joinAndOpenStore() error {
 		defer refuseConnections(r.apiListener)()
 	}
 	if join {
-		defer r.watchLeader() // the wait for a join raises no alert
+		// Start to watch for a leader only after the join, so that a long wait for the join does not raise the alert NoLeader.
+		defer r.watchLeader()
 		return r.join(r.starting)
 	}
 	r.watchLeader()
 	return r.openStore(r.starting, nil)
 }
 
-// refuseConnections closes each new connection until its result is called. Otherwise callers would wait for as long as the store does.
-// Two joining members of etcd would wait for each other, for several seconds.
+// refuseConnections closes each new connection at once, until the caller calls stop. Without it, a peer that connects would wait
+// until the store has opened. Two members that join etcd at the same time would then wait for each other for several seconds.
 func refuseConnections(l *net.TCPListener) (stop func()) {
 	var refusing sync.WaitGroup
 	refusing.Go(func() {
-		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
 			conn.Close()
 		}
 	})
@@ -121,8 +128,9 @@ func (r *run) openStore(ctx context.Context, join []string) (err error) {
 	return nil
 }
 
-// tolerantCodec lets one of several coordinators keep records of kinds that it does not know, and ignore them. Newer coordinators
-// write such records during a rolling upgrade. A lone coordinator refuses them.
+// tolerantCodec decodes a record of an unknown kind as an empty value, if the cluster has several coordinators. During a rolling
+// upgrade, a newer coordinator may write such records, and the older ones must keep running. A lone coordinator still refuses
+// them.
 type tolerantCodec struct {
 	etcd.Codec
 	hasOthers *atomic.Bool
@@ -138,9 +146,12 @@ func (c tolerantCodec) Decode(family string, data []byte) (any, error) {
 
 // writeSnapshot writes a consistent copy of the store to out.
 func (r *run) writeSnapshot(ctx context.Context, out io.Writer) error {
-	settings, _, settingsErr := r.clusterSettings()
+	settings, _, err := r.clusterSettings()
+	if err != nil {
+		return err
+	}
 	generation, err := restore.Generation(r.cache.View())
-	if err := cmp.Or(settingsErr, err); err != nil {
+	if err != nil {
 		return err
 	}
 	h := snapshot.Header{

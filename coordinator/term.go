@@ -39,9 +39,9 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // term contains the components that live for one term of leadership. Each term builds them from the store, so nothing from the time
@@ -77,7 +77,8 @@ type term struct {
 	services  router.Services
 }
 
-// lead runs a term until ctx ends or a component fails. If the settings change, it ends the term, and the next one has them.
+// lead runs one term until ctx ends or a component fails. If the cluster's settings change, it ends the term. The next term then
+// starts with the new settings.
 func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t := &term{run: r, elected: elected, store: elected.Store(), lastLeader: r.peers.LastLeader(ctx), services: router.Services{}}
 	var awaitChange func(context.Context) error
@@ -90,7 +91,8 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if r.cfg.Heap != nil && r.cache.View().Len(store.NodeLeases) > 0 {
 		r.cfg.Heap.BeginTakeover()
 	}
-	t.gossip.Rejoin() // a partition may have preceded this term
+	// A network partition may have caused this election. Contact the gossip members that were out of reach.
+	t.gossip.Rejoin()
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)
 	spawn(ctx, g, t.followers.Run)
@@ -113,11 +115,12 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	})
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
-	// Wait until the stored objects are indexed. Until then, agents only resume their leases.
-	// The calls fail only if the term has ended.
+	// Wait until the stored objects are indexed. Until then, agents can only resume their leases. The two calls of Wait fail only
+	// if the term has ended, which the code below handles.
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
-	_, _ = t.endpoints.Wait(ctx), t.dispatch.Wait(ctx)
+	_ = t.endpoints.Wait(ctx)
+	_ = t.dispatch.Wait(ctx)
 	indexing.Wait()
 
 	if len(r.peers.Addresses()) > 1 {
@@ -147,7 +150,9 @@ func (t *term) buildLeases() (err error) {
 	}
 	if notice := t.restoreNotice(); notice != "" {
 		t.log.Warn("the store was restored from a snapshot", "generation", t.generation, "waits", notice)
-		// Resume no lease of an earlier term. The recovery ends unconfirmed bindings without a seal, so their deadlines must run out.
+		// Do not resume any lease of an earlier term: no lease has a revision below 0. The recovery from the snapshot ends
+		// unconfirmed bindings without sealing their leases. That is safe only if the deadlines from before the restore are never
+		// extended.
 		cfg.Claim = 0
 	}
 	t.leases, err = lease.New(cfg, t.store, t.cache, t.log)
@@ -173,20 +178,24 @@ func (t *term) buildFollowers() {
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
 		Admit: t.admit, Nodes: func() (int, bool) {
 			queued := time.Now()
-			t.gate.Wait() // renewals that wait for this coordinator are on time
+			// Renewals may be waiting at the gate because this coordinator is busy. Wait behind them, and add that time to the
+			// allowed age, so that they do not count as late.
+			t.gate.Wait()
 			return t.leases.Renewing(failover.MaxRenewalAge + time.Since(queued))
 		},
 	})
 }
 
-// handOverForShutdown reports whether another coordinator takes over, and can go on without this one.
+// handOverForShutdown hands the leadership to another coordinator, if the cluster can keep serving without this one. It reports
+// whether that has succeeded.
 func (t *term) handOverForShutdown() bool {
 	return t.followers.List().GetFailuresTolerated() > 0 && t.followers.HandOver(t.work, "it is stopping")
 }
 
 // buildTables builds the in-memory state that the leader, the sessions and the API share.
 func (t *term) buildTables() {
-	t.recorder, t.events = event.New("coordinator", ""), events.New(t.store, t.log)
+	t.recorder = event.New("coordinator", "")
+	t.events = events.New(t.store, t.log)
 	t.probes = probes.New()
 	t.usage = usage.New()
 	t.endpoints = endpoints.New(t.cache)
@@ -331,7 +340,9 @@ func (t *term) buildAPI() *api.API {
 	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)
 	agentv1.RegisterVoterServiceServer(t.services, t.checks)
 	musterv1.RegisterCoordinatorServiceServer(t.services, t.followers)
-	musterv1.RegisterCredentialServiceServer(t.services, credentialService{term: t})
+	musterv1.RegisterCredentialServiceServer(t.services, credentialService{
+		id: t.id, cache: t.cache, users: t.users, tokens: t.tokens, peers: t.peers, followers: t.followers,
+	})
 	peerv1.RegisterPeerServiceServer(t.services, t.followers)
 	return users
 }

@@ -121,6 +121,9 @@ func TestTermEndsInARunningProcessAndTheNextStartsFromNothing(t *testing.T) {
 }
 
 func TestLeaderWaitsForEarlierLeadersOnceTheClusterHasHadSeveral(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the elections of real coordinators")
+	}
 	a := startInProcess(t, "a", nil)
 	if wait := a.nextTerm(t, nil).elected.Wait; wait != 0 {
 		t.Errorf("a lone coordinator waits %v", wait)
