@@ -60,8 +60,8 @@ func (c *syscallList) blockSignals(set uint64) {
 	c.add("set the signal mask", unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, unsafe.Pointer(&set), 0, signalSetSize)
 }
 
-// resetSignals adds the system calls that restore the default action of all signals. Go's signal handlers can't run after a fork.
-// Also, a container must not start with any signal ignored.
+// resetSignals adds the system calls that restore the default action of all signals. This is necessary for two reasons. Go's signal
+// handlers can't run after a fork, and a container must not start with an ignored signal.
 func (c *syscallList) resetSignals() {
 	defaultAction := unsafe.Pointer(new([4]uint64)) // a struct sigaction
 	for s := syscall.Signal(1); s <= 8*signalSetSize; s++ {

@@ -2,7 +2,6 @@ package supervisor
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -58,9 +57,18 @@ func roundTrip(ctx context.Context, conn net.Conn, in io.Reader, kind byte, req 
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	if err := writeFrame(conn, kind, req); err != nil {
-		return frame{}, cmp.Or(ctx.Err(), err)
+		return frame{}, contextErrorOr(ctx, err)
 	}
 	return readResponse(ctx, conn, in)
+}
+
+// contextErrorOr returns the error of ctx if ctx is done, and err otherwise. A cancelled request fails with an I/O timeout, but the
+// caller needs the real cause.
+func contextErrorOr(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return err
 }
 
 // readResponse reads one response. If the response reports a failure, it returns an *Error. If ctx is cancelled, the connection
@@ -70,7 +78,7 @@ func readResponse(ctx context.Context, conn net.Conn, in io.Reader) (frame, erro
 	defer stop()
 	f, err := readFrame(in)
 	if err != nil {
-		return frame{}, cmp.Or(ctx.Err(), err)
+		return frame{}, contextErrorOr(ctx, err)
 	}
 	if f.version < OldestVersion || f.version > Version+2 {
 		return frame{}, ErrVersion
@@ -129,12 +137,13 @@ func (c *Client) Watch(ctx context.Context, changed func(State)) error {
 	}
 	defer conn.Close()
 	f, err := roundTrip(ctx, conn, conn, reqWatch, nil)
-	for ; err == nil; f, err = readResponse(ctx, conn, conn) {
+	for err == nil {
 		var st State
 		if err := unmarshal(f.body, &st); err != nil {
 			return err
 		}
 		changed(st)
+		f, err = readResponse(ctx, conn, conn)
 	}
 	return err
 }
@@ -171,8 +180,8 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 
 // Close closes the connection, which kills the command if it is still running.
 func (e *ExecConn) Close() error {
-	// The supervisor must see the end before the command's terminal hangs up. Closing alone has no effect while a forked child of this
-	// process has a copy of the descriptor.
+	// The supervisor must see the end of the connection before the command's terminal hangs up. Close alone does not guarantee that,
+	// because a forked child of this process may still have a copy of the descriptor. CloseWrite ends the connection for all copies.
 	_ = e.conn.CloseWrite()
 	return e.conn.Close()
 }

@@ -20,17 +20,18 @@ type command struct {
 	dir       string
 	// tty makes stdin the controlling terminal.
 	tty bool
-	// slack is the timer slack in nanoseconds.
-	slack int
+	// timerSlack is how long the kernel may delay the command's timers, in nanoseconds (PR_SET_TIMERSLACK).
+	timerSlack int
 }
 
-// commandHeader starts the file that passes a command to a child of the init process. The header is followed by three lists of
-// pointers, each ending with 0, and then by the strings. In the file, a pointer is an offset from the start.
+// commandHeader is the start of the file that passes a command to a child of the init process. Three lists of pointers follow the
+// header, and each list ends with 0. The strings come last. In the file, a pointer is stored as an offset from the file's start.
 type commandHeader struct {
-	tty, slack uintptr
-	// strings is the offset of the first string. All words from dir up to there are pointers.
+	tty, timerSlack uintptr
+	// strings is the offset of the first string. Every word between the field dir and this offset is a pointer.
 	strings uintptr
-	// files lists the paths to try in order.
+	// dir points to the working directory. argv, env and files point to the three lists. files has the paths at which to look for the
+	// program, in order.
 	dir, argv, env, files uintptr
 }
 
@@ -43,7 +44,7 @@ func (c *command) file() (int, error) {
 	}
 	all := [][]string{c.argv, c.env, c.searchPath()}
 	const head = unsafe.Sizeof(commandHeader{})
-	h := commandHeader{slack: uintptr(c.slack), strings: head + wordSize*uintptr(len(all[0])+len(all[1])+len(all[2])+len(all))}
+	h := commandHeader{timerSlack: uintptr(c.timerSlack), strings: head + wordSize*uintptr(len(all[0])+len(all[1])+len(all[2])+len(all))}
 	h.dir = h.strings
 	if c.tty {
 		h.tty = 1
@@ -95,8 +96,9 @@ func (c *command) startError(p *controlPacket) error {
 	return newError(CodeCannotStart, "exec "+strconv.Quote(c.argv[0])+": "+errno.Error())
 }
 
-// execute replaces the calling process with the command in file, or exits. It sends ctlMain to the socket, and then the cause of
-// a failure. If the supervisor has closed the socket, the command does not start. See init.go for the rules of nosplit functions.
+// execute replaces the calling process with the command in the given file, and never returns. It first sends ctlMain to the socket. If
+// the command can't start, it also sends the cause and exits. If the supervisor has closed the socket, the command does not start. See
+// init.go for the rules of nosplit functions.
 //
 //go:nosplit
 //go:norace
@@ -117,10 +119,12 @@ func (s *initState) execute(file, socket uintptr) {
 		s.check(socket, ctlBadCommand, errno)
 	}
 	_, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0)
-	if errno != unix.EACCES || inRoot() { // see tryWorkingDir
+	// The container's user may lack the permission to enter the working directory. That is no error if tryWorkingDir has already entered
+	// the directory as root. In that case, the current directory is not "/".
+	if errno != unix.EACCES || inRoot() {
 		s.check(socket, ctlBadDir, errno)
 	}
-	raw(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.slack, 0, 0, 0)
+	raw(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, c.timerSlack, 0, 0, 0)
 	raw(unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, address(&s.noSignals), 0, signalSetSize, 0)
 	cause := unix.ENOENT
 	for p := c.files; *at[uintptr](p) != 0; p += wordSize {
@@ -143,7 +147,7 @@ func (s *initState) execute(file, socket uintptr) {
 	s.check(socket, ctlBadCommand, cause)
 }
 
-// inRoot reports whether the working directory is "/". No other path fits in the buffer.
+// inRoot reports whether the working directory is "/". It calls getcwd(2) with a buffer that is too small for any other path.
 //
 //go:nosplit
 //go:norace
@@ -156,7 +160,7 @@ func inRoot() bool {
 // atCWD is AT_FDCWD as an argument of a system call.
 const atCWD = ^uintptr(-unix.AT_FDCWD - 1)
 
-// check exits the process if errno is an error. It first reports the error in a packet of the given kind.
+// check does nothing if errno is 0. Otherwise it sends errno to the socket, in a packet of the given kind, and exits the process.
 //
 //go:nosplit
 //go:norace
@@ -167,8 +171,8 @@ func (s *initState) check(socket uintptr, kind byte, errno syscall.Errno) {
 	}
 }
 
-// exitUnusable ends a command whose file exists but does not run here. As with runc 1.1, the command counts as started:
-// it prints the cause and exits with 1.
+// exitUnusable handles a command whose file exists, but can't be executed in this container. It prints the cause and exits with 1. The
+// command therefore counts as started, as it does with runc 1.1.
 //
 //go:nosplit
 //go:norace

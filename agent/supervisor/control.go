@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"cmp"
 	"errors"
 	"io"
 	"os"
@@ -11,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These are the packet types of a container's control socket, and of the socket of each exec. The type is the packet's first byte.
-// The sockets connect the supervisor with the container's helper processes (see doc.go). Their packets are untrusted, because they
-// have the container's user.
+// These are the packet types of a container's control socket, and of the socket of each exec. The type is the packet's first byte. The
+// sockets connect the supervisor with the container's helper processes (see doc.go). These processes run as the container's user, so the
+// supervisor does not trust their packets.
 const (
 	ctlForked     = 'F' // from the init process: it has started and now waits for ctlGo
 	ctlGo         = 'G' // to the init process: start the container's command
@@ -37,11 +36,11 @@ type resultPacket struct {
 // execFiles lists the descriptors of a ctlExec packet in order. stdin is optional, and defaults to /dev/null.
 type execFiles struct{ socket, command, stdout, stderr, stdin int32 }
 
-// These are the file descriptors of the process that sets up a container. The container's init process keeps the first.
+// These are the file descriptors of the process that sets up a container. The container's init process keeps initCtlFD open.
 const (
 	initCtlFD = 3 + iota
 	initConfFD
-	podPIDsFD // the PID namespace that the pod's containers share, if they do
+	podPIDsFD // the pod's PID namespace, if the containers share it
 	podUsersFD
 	hostPathUsersFD
 )
@@ -56,15 +55,15 @@ type initConfig struct {
 	pids          pidNamespace
 	hostname      string
 	workDir, temp string
-	// slack is how long the kernel may delay the timers of the container's commands, in nanoseconds. The container's init process
+	// timerSlack is how long the kernel may delay the timers of the container's commands, in nanoseconds. The container's init process
 	// uses the constant TimerSlack instead.
-	slack int
+	timerSlack int
 }
 
 func (c *initConfig) fields() []any {
 	return []any{
 		1: &c.StartConfig, 2: (*string)(&c.isolation), 3: &c.hostname, 4: &c.workDir, 5: &c.temp,
-		6: &c.slack, 7: (*int)(&c.pids),
+		6: &c.timerSlack, 7: (*int)(&c.pids),
 	}
 }
 
@@ -83,7 +82,7 @@ func (c *initConfig) read() error {
 
 // command returns a command with the container's working directory and timer slack.
 func (c *initConfig) command(argv, env []string) *command {
-	return &command{argv: argv, env: env, dir: c.WorkingDir, slack: c.slack}
+	return &command{argv: argv, env: env, dir: c.WorkingDir, timerSlack: c.timerSlack}
 }
 
 type exitStatus struct {
@@ -106,7 +105,8 @@ func sendControl(kind byte, text string) {
 	unix.Send(initCtlFD, append([]byte{kind}, text...), unix.MSG_NOSIGNAL)
 }
 
-// controlPair returns a pair of sockets. The first is for the supervisor, and reports the sender of each packet.
+// controlPair returns a pair of connected sockets. The first one is for the supervisor. On that socket, the kernel adds the sender's PID
+// to each packet.
 func controlPair() ([2]int, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
@@ -137,16 +137,19 @@ func (p *controlPacket) exitStatus() exitStatus {
 
 // readControl reads one packet into buf. It fails with EAGAIN if none has arrived, and with io.EOF once the other end is closed.
 func readControl(fd int, buf []byte) (p controlPacket, err error) {
-	// The supervisor must not receive file descriptors from a container, because even closing one could block. The sender's
-	// credentials fill this buffer, so the kernel drops any descriptor.
+	// The supervisor must not receive file descriptors from a container, because even closing one could block. This buffer has room only
+	// for the sender's credentials, so the kernel drops any descriptor that comes with the packet.
 	var oob [unix.SizeofCmsghdr + unix.SizeofUcred]byte
 	var n, oobn int
 	// ECONNRESET means that the peer exited before it had read all our packets. Retry, because the peer's own packets can still be read.
 	for err = unix.ECONNRESET; errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.EINTR); {
 		n, oobn, _, _, err = syscall.Recvmsg(fd, buf, oob[:], unix.MSG_DONTWAIT)
 	}
-	if err != nil || n == 0 {
-		return p, cmp.Or(err, io.EOF)
+	if err != nil {
+		return p, err
+	}
+	if n == 0 {
+		return p, io.EOF
 	}
 	p = controlPacket{kind: buf[0], data: buf[:n]}
 	if messages, _ := unix.ParseSocketControlMessage(oob[:oobn]); len(messages) > 0 {

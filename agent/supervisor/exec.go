@@ -23,7 +23,7 @@ import (
 const (
 	// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
 	maxExecs = 64
-	// maxDrains limits the output pipes of one container that are read for background jobs. Further pipes are closed.
+	// maxDrains limits the output pipes of one container that stay open for background jobs (see release). Further pipes are closed.
 	maxDrains = 2 * maxExecs
 )
 
@@ -83,7 +83,8 @@ func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 			return ExecReply{}, err
 		}
 		defer in.release(c)
-		if in.conf.isolation != IsolationUser { // let the command open /dev/stdout
+		// Give the pipe to the container's user, so that the command can open /dev/stdout.
+		if in.conf.isolation != IsolationUser {
 			unix.Fchown(c.w, in.conf.nodeID(in.conf.UID), in.conf.nodeID(in.conf.GID))
 		}
 	}
@@ -95,24 +96,28 @@ func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 		return ExecReply{}, err
 	}
 	reply, err := run.wait(&out, &errs)
-	if reply.ExitCode == 128+int32(unix.SIGKILL) && in.mainHasExited() { // the container's end has killed the probe, which has not failed
+	// When a container ends, its execs are killed too. Report that the container has ended, so that this does not count as a failed
+	// probe.
+	if reply.ExitCode == 128+int32(unix.SIGKILL) && in.mainHasExited() {
 		return ExecReply{}, in.errEnded()
 	}
 	reply.Stdout, reply.Stderr = out.data, errs.data
 	return reply, err
 }
 
-// mainHasExited reports whether the main process has started to exit. The init process reports that exit only after all execs.
+// mainHasExited reports whether the main process has started to exit. It checks /proc, because the init process reports the exit of the
+// main process only after the exits of all execs.
 func (in *instance) mainHasExited() bool {
 	in.pod.mu.Lock()
 	pid := in.main
 	in.pod.mu.Unlock()
-	_, err := os.Readlink("/proc/" + strconv.Itoa(pid) + "/cwd") // unlike cmdline, this can't block on the process's memory
+	// Read the link cwd and not the file cmdline, because reading cmdline can block on the process's memory.
+	_, err := os.Readlink("/proc/" + strconv.Itoa(pid) + "/cwd")
 	return errors.Is(err, os.ErrNotExist)
 }
 
-// release closes an output pipe. If a background job still has the pipe, release first discards the job's output until it ends.
-// Otherwise, the job would die of SIGPIPE at its next write.
+// release closes an output pipe of a command that has exited. A background job of the command may still write to the pipe, and would die
+// of SIGPIPE if the pipe were closed. In that case, a goroutine discards the job's output, and closes the pipe when the job ends.
 func (in *instance) release(c *capture) {
 	unix.Close(c.w)
 	if c.ended {
@@ -123,7 +128,11 @@ func (in *instance) release(c *capture) {
 	go func() {
 		if in.drains.Add(1) <= maxDrains {
 			buf := make([]byte, 8<<10)
-			for n, err := pipe.Read(buf); err == nil; n, err = pipe.Read(buf) {
+			for {
+				n, err := pipe.Read(buf)
+				if err != nil {
+					break
+				}
 				in.pod.throttleDiscard(n)
 			}
 		}
@@ -132,7 +141,8 @@ func (in *instance) release(c *capture) {
 	}()
 }
 
-// throttleDiscard counts a read of size bytes that were discarded, and waits if the pod is above its rate.
+// throttleDiscard records that size bytes of output were read and discarded. It sleeps if the pod has exceeded its rate limit for
+// discarded output (see DiscardFactor).
 func (p *pod) throttleDiscard(size int) {
 	p.mu.Lock()
 	pause := p.discards.charge(time.Now(), max(readCost, size/DiscardFactor))
@@ -144,7 +154,7 @@ func (p *pod) throttleDiscard(size int) {
 type execProcess struct {
 	in      *instance
 	command *command
-	// socket receives the packets about the command. It hangs up after the last one.
+	// socket receives the packets about the command. The init process closes the other end after the last packet.
 	socket  int
 	marker  string
 	conn    int // the command is killed if this connection closes
@@ -152,7 +162,8 @@ type execProcess struct {
 	start   time.Time
 }
 
-// startExec sends a command to the init process. streams has stdout, stderr and optionally stdin, which the caller must close.
+// startExec asks the init process to start a command. streams has the descriptors for stdout, stderr and optionally stdin. The caller
+// must close them.
 func (in *instance) startExec(req *ExecRequest, conn int, streams ...int) (*execProcess, error) {
 	run := &execProcess{in: in, conn: conn, timeout: req.Timeout, start: time.Now()}
 	run.marker = envExec + "=" + in.rec.Instance + "-" + strconv.FormatInt(execSeq.Add(1), 10)
@@ -172,7 +183,8 @@ func (in *instance) startExec(req *ExecRequest, conn int, streams ...int) (*exec
 	ctl, err := in.ctl.SyscallConn()
 	if err == nil {
 		err = io.ErrClosedPipe
-		ctl.Control(func(fd uintptr) { // do not block, because the init process may be stuck
+		// Send without blocking, because the init process may be stuck.
+		ctl.Control(func(fd uintptr) {
 			files := unix.UnixRights(append([]int{pair[1], file}, streams...)...)
 			err = unix.Sendmsg(int(fd), []byte{ctlExec}, files, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		})
@@ -217,7 +229,9 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 		}
 		// Kill the command if it has timed out or the connection has closed. A timeout counts only if the poll started after the
 		// deadline. This last poll detects a command that exited while the supervisor was stalled.
-		if n == 0 && run.timeout > 0 && left <= 0 || n > 0 && wait[1].Revents != 0 {
+		timedOut := n == 0 && run.timeout > 0 && left <= 0
+		disconnected := n > 0 && wait[1].Revents != 0
+		if timedOut || disconnected {
 			run.kill()
 			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
@@ -238,10 +252,12 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 	return ExecReply{ExitCode: status.code, Duration: time.Since(run.start), CPU: status.cpu}, err
 }
 
-// read returns what the packets on the command's socket report. pid is 0 if the command has not started.
+// read reads the packets on the command's socket, and returns the command's PID and exit status. pid is 0 if the command has not
+// started.
 func (run *execProcess) read() (pid int, status exitStatus, err error) {
 	var buf resultPacket
-	for range 2 { // ctlMain and the result
+	// There are at most two packets: ctlMain, and then the result.
+	for range 2 {
 		switch packet, _ := readControl(run.socket, bytesOf(&buf)); packet.kind {
 		case ctlMain:
 			pid = packet.sender
@@ -258,7 +274,8 @@ func (run *execProcess) read() (pid int, status exitStatus, err error) {
 // command's marker in their environment. It cannot find a daemon that has detached itself and replaced its environment. Such a
 // daemon runs until the container exits.
 func (run *execProcess) kill() {
-	unix.Shutdown(run.socket, unix.SHUT_RD) // if the command has not started yet, it never will
+	// The command may not have started yet. After this call it can't send ctlMain, so it never starts.
+	unix.Shutdown(run.socket, unix.SHUT_RD)
 	pid, _, _ := run.read()
 	if pid == 0 {
 		return

@@ -3,15 +3,12 @@ package supervisor
 import (
 	"context"
 	"errors"
-	"maps"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/proc"
 )
@@ -22,7 +19,8 @@ const guardTimeout = 5 * time.Second
 // podFence stops a pod at its lease deadline. The state machine fence.Supervisor decides what to do, and podFence does it. While
 // any process of the pod runs, a kernel timer is set to kill the pod. The timer is never set later than the lease deadline.
 type podFence struct {
-	pod   *pod
+	slot  int
+	epoch int64
 	page  *MappedPage
 	timer *killTimer
 
@@ -32,17 +30,19 @@ type podFence struct {
 
 // startFence maps the shared memory with the lease deadlines, and sets a timer that kills the pod at its deadline. It fails with
 // CodeFenced if the lease ends in less than fence.MinTimeToStart.
-func startFence(p *pod) (*podFence, error) {
+//
+// When the lease is about to expire, another goroutine calls expired once. That function should stop the containers.
+func startFence(dataDir string, rec *PodRecord, expired func()) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
-	page, err := FetchPage(ctx, p.data)
+	page, err := FetchPage(ctx, dataDir)
 	if err != nil {
 		return nil, errors.New("get the fence page from the guard: " + err.Error())
 	}
-	if p.rec.FenceSlot < 1 || p.rec.FenceSlot >= PageBytes/8/slotWords {
+	if rec.FenceSlot < 1 || rec.FenceSlot >= PageBytes/8/slotWords {
 		return nil, errors.New("fence slot is out of range")
 	}
-	f := &podFence{pod: p, page: page, steps: fence.NewSupervisor(p.rec.Grace)}
+	f := &podFence{slot: rec.FenceSlot, epoch: rec.Epoch, page: page, steps: fence.NewSupervisor(rec.Grace)}
 	if f.timer, err = newKillTimer(); err != nil {
 		return nil, err
 	}
@@ -52,12 +52,12 @@ func startFence(p *pod) (*podFence, error) {
 	if err := f.mayStart(); err != nil {
 		return nil, err
 	}
-	go f.run()
+	go f.run(expired)
 	return f, nil
 }
 
 func (f *podFence) deadline() time.Duration {
-	return f.page.Deadline(f.pod.rec.FenceSlot, f.pod.rec.Epoch)
+	return f.page.Deadline(f.slot, f.epoch)
 }
 
 // advance runs the state machine fence.Supervisor and performs its steps. It returns the first step whose action is fence.Wait or
@@ -68,7 +68,7 @@ func (f *podFence) advance() (fence.Step, error) {
 	for {
 		switch step := f.steps.Next(proc.Boottime(), f.deadline()); step.Action {
 		case fence.Publish:
-			f.page.publish(f.pod.rec.FenceSlot, step.At)
+			f.page.publish(f.slot, step.At)
 		case fence.Arm:
 			if err := f.timer.set(step.At - fence.KillLead); err != nil {
 				return step, err
@@ -91,11 +91,12 @@ func (f *podFence) mayStart() error {
 	return nil
 }
 
-// run keeps the kill timer in sync with the lease deadline. If the lease is about to expire, it sends the stop signal to all containers.
-func (f *podFence) run() {
+// run keeps the kill timer in sync with the lease deadline. If the lease is about to expire, it calls expired and returns.
+func (f *podFence) run(expired func()) {
 	for {
 		step, err := f.advance()
-		if err != nil { // the kill timer may not be set, so the supervisor must kill itself to be safe
+		if err != nil {
+			// The kill timer may not be set, so the pod could outlive its lease. The supervisor must kill itself.
 			unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 		if step.Action == fence.Term {
@@ -103,14 +104,5 @@ func (f *podFence) run() {
 		}
 		time.Sleep(step.Until - proc.Boottime())
 	}
-	p := f.pod
-	p.mu.Lock()
-	p.fenced = true
-	all := slices.Collect(maps.Values(p.newest))
-	p.changedLocked()
-	p.mu.Unlock()
-	for _, in := range all {
-		in.term()
-	}
-	atomicfile.Write(FencedFile, nil, 0o600) // ignore errors: the agent also sees the expired lease in shared memory
+	expired()
 }

@@ -93,8 +93,9 @@ func (h *hider) outermost(path string) string {
 	return path
 }
 
-// hideInVolumes hides muster's own directories inside volumes from the host. It mounts these volumes temporarily under scratch for
-// this work. Their final mount paths are unsafe to use, because the image and the pod's other containers control those paths.
+// hideInVolumes hides muster's own directories inside the volumes that come from the host. To do this, it mounts these volumes
+// temporarily under the directory scratch. It must not work at their final mount paths, because the image and the pod's other containers
+// control those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {
@@ -153,7 +154,9 @@ func (h *hider) hide(top string) error {
 			}
 			// Skip the path if another mount already covers it.
 			seen, err := locate(at, table)
-			if err != nil || seen.mount != m.ID || !inside && seen.inode != d.inode {
+			covered := seen.mount != m.ID
+			otherFile := !inside && seen.inode != d.inode
+			if err != nil || covered || otherFile {
 				continue
 			}
 			if err := maskPath(at); err != nil {

@@ -32,7 +32,8 @@ const (
 
 // fork calls start(), which must create a container's setup process. Call fork only on the main thread.
 //
-// The process runs in the pod's PID namespace, unless the containers share that namespace and would see it there.
+// The new process normally runs in the pod's PID namespace. If the containers share that namespace, they would see the process there, so
+// it runs outside.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -81,7 +82,8 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	return os.NewSyscallError("open the pod's PID namespace", err)
 }
 
-// awaitReady waits up to startTimeout until the holder has its name and catches signals. No container may see it earlier.
+// awaitReady waits until the holder has set its process name and catches signals, at most for startTimeout. Containers must not see the
+// holder before that.
 func (h *holder) awaitReady() error {
 	timeout := unix.NsecToTimeval(startTimeout.Nanoseconds())
 	unix.SetsockoptTimeval(h.lifeline, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout)
@@ -138,7 +140,8 @@ func (h *holder) close() {
 
 // killHolder kills the pod's PID 1, and waits up to killTimeout until the supervisor has reaped it.
 func (p *pod) killHolder() {
-	for end := time.Now().Add(killTimeout); time.Now().Before(end); time.Sleep(time.Millisecond) {
+	end := time.Now().Add(killTimeout)
+	for time.Now().Before(end) {
 		p.mu.Lock()
 		pid := p.holder.pid
 		if pid > 0 {
@@ -148,6 +151,7 @@ func (p *pod) killHolder() {
 		if pid == 0 {
 			return
 		}
+		time.Sleep(time.Millisecond)
 	}
 }
 
@@ -157,7 +161,8 @@ func runHolder() int {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals)
 	os.WriteFile("/proc/self/comm", []byte(pauseName), 0)
-	unix.Write(1, []byte{0}) // see awaitReady
+	// Report to the supervisor that the holder is ready. awaitReady reads this byte.
+	unix.Write(1, []byte{0})
 	go func() {
 		readByte(0)
 		os.Exit(0)

@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"cmp"
 	"errors"
 	"os"
 	"path/filepath"
@@ -181,8 +180,10 @@ func (c *initConfig) mountDev() error {
 	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID, "mode=755,size=64m"); err != nil {
 		return err
 	}
-	// No device cgroup limits the container. So if it may create devices, all its writable file systems are nodev, and each standard
-	// device is a mount without that flag. In a shared PID namespace, another container may create them here, through /proc/PID/root.
+	// No device cgroup limits the container. If the container may create device files, the mount flag nodev must therefore be set on all
+	// its writable file systems, including /dev. To keep the standard devices usable, each of them becomes a separate mount without that
+	// flag. The same applies if the container has no PID namespace of its own, because another container can then create device files
+	// here through /proc/PID/root.
 	mayMknod := c.isolation == IsolationFull && !c.mapped() && (c.DropCapabilities&(1<<unix.CAP_MKNOD) == 0 || c.pids != pidsOfContainer)
 	for _, name := range devices {
 		if err := c.makeDevice("dev/"+name, mayMknod); err != nil {
@@ -217,8 +218,8 @@ func (c *initConfig) mountDev() error {
 	return errors.Join(os.Chown("dev/pts", root, root), os.Chown("dev/mqueue", root, root))
 }
 
-// makeDevice creates the container's own copy of the host's device at the same path. If the agent may not create devices, it
-// mounts the host's device instead.
+// makeDevice creates the container's own copy of the host's device at the same path. If asMount is true, it also mounts the copy on
+// itself. If the agent may not create devices, makeDevice mounts the host's device instead.
 func (c *initConfig) makeDevice(path string, asMount bool) error {
 	var host unix.Stat_t
 	if err := unix.Stat("/"+path, &host); err != nil {
@@ -231,7 +232,8 @@ func (c *initConfig) makeDevice(path string, asMount bool) error {
 		return unix.Mount(path, path, "", unix.MS_BIND, "")
 	}
 	device, err := cloneTree(&Mount{Source: "/" + path})
-	if err == nil && c.isolation == IsolationFull { // prevent chown and chmod; writes to the device still work
+	// A read-only mount prevents chown and chmod of the host's device. Writes to the device still work.
+	if err == nil && c.isolation == IsolationFull {
 		err = setMountAttrs(device, unix.MOUNT_ATTR_RDONLY)
 	}
 	if err != nil {
@@ -241,7 +243,8 @@ func (c *initConfig) makeDevice(path string, asMount bool) error {
 }
 
 func (c *initConfig) mountSys() error {
-	if c.isolation == IsolationUser { // a non-root agent can't mount a new sysfs, so reuse the host's /sys
+	// A non-root agent can't mount a new sysfs, so reuse the host's /sys.
+	if c.isolation == IsolationUser {
 		sys, err := readOnlyTree("/sys")
 		if err != nil {
 			return err
@@ -289,7 +292,8 @@ func (c *initConfig) volumeMounts(mounts []openMount) error {
 	}
 	for _, dir := range c.Image.Volumes {
 		err := makePath(dir, true, maxLinks)
-		if err == nil && c.ReadOnlyRoot { // mount dir on itself, so that it stays writable
+		// The root becomes read-only below. Make dir a separate mount, so that it stays writable.
+		if err == nil && c.ReadOnlyRoot {
 			err = unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, "")
 		}
 		if err != nil {
@@ -370,7 +374,13 @@ func createEmpty(path string, isDir bool) error {
 // calling process must be in new Linux namespaces, as when it sets up a container.
 func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	image := Image{LayerDir: filepath.Join(dir, "layers"), Layers: []string{"1"}, Users: ids}
-	err := cmp.Or(stopPropagation(), os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755), mkdirSticky(filepath.Join(dir, tmpDir)))
+	err := stopPropagation()
+	if err == nil {
+		err = os.MkdirAll(filepath.Join(image.LayerDir, "1"), 0o755)
+	}
+	if err == nil {
+		err = mkdirSticky(filepath.Join(dir, tmpDir))
+	}
 	users := -1
 	if err == nil && ids.Size > 0 {
 		users, err = newUserNamespaceOf(ids.owner(), self, ids.podMap())
@@ -381,7 +391,8 @@ func tryImage(self []string, dir string, isolation Isolation, ids IDRange) int {
 	if err == nil {
 		err = pivotRoot()
 	}
-	if err != nil && !errors.Is(err, unix.ENOSPC) { // ignore a full disk: it does not show whether the machine can run images
+	// Ignore a full disk, because that error does not show whether the machine can run images.
+	if err != nil && !errors.Is(err, unix.ENOSPC) {
 		os.Stdout.WriteString(err.Error())
 	}
 	return 0

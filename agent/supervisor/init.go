@@ -32,8 +32,8 @@ type initPlan struct {
 	mounts syscallList
 	// confine drops the privileges. It runs in both processes.
 	confine syscallList
-	// pause is empty if the first child is the main process. Otherwise, the first child runs these calls and stays as a pause
-	// process (see becomePause). The init process runs awaitPause, and then forks the main process.
+	// pause and awaitPause are empty if the first child is the main process. Otherwise, the first child runs the calls in pause and
+	// becomes the pause process (see becomePause). The init process runs the calls in awaitPause, and then forks the main process.
 	pause, awaitPause syscallList
 	// pauseReady is a pipe that the pause process closes after it has mounted /proc.
 	pauseReady [2]int
@@ -42,7 +42,8 @@ type initPlan struct {
 	commandFile int
 	// null is a descriptor of the container's /dev/null.
 	null int
-	// held has the write end of the command's stdin, if that is a pipe. The init process keeps it open.
+	// held contains the write end of the command's stdin, if stdin is a pipe. The init process keeps it open, so that the command never
+	// reads EOF.
 	held []int
 	// report is a pipe through which the forked processes send a childFailure to the process that sets up the container. If the
 	// command starts successfully, the pipe closes without any data.
@@ -52,7 +53,8 @@ type initPlan struct {
 
 // initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
-	// children has the PID of each child. The index is the socket on which the child's exit is reported: initCtlFD for the main process.
+	// children has the PID of each child. The array index is the descriptor of the socket on which the child's exit is reported. For the
+	// main process, that is initCtlFD.
 	children [4 * maxExecs]int32
 	// signalTo is the PID to which signals are forwarded.
 	signalTo uintptr
@@ -63,7 +65,8 @@ type initState struct {
 	// events lists the polled descriptors: a signalfd and the control socket.
 	events [2]unix.PollFd
 	signal unix.SignalfdSiginfo
-	// message receives a ctlExec packet into kind and request.
+	// message, vector, kind and request are the buffers for recvmsg(2). The type of a ctlExec packet is stored in kind, and its file
+	// descriptors in request.
 	message unix.Msghdr
 	vector  unix.Iovec
 	kind    byte
@@ -95,7 +98,8 @@ func newInitState(maps string, null int) (*initState, error) {
 		return nil, os.NewSyscallError("signalfd", err)
 	}
 	s := (*initState)(unsafe.Pointer(&memory[0]))
-	last := os.Args[len(os.Args)-1] // Go does not copy the arguments, so these strings are the command line itself
+	// Go does not copy the arguments. The strings in os.Args therefore point to the memory that the kernel shows as the command line.
+	last := os.Args[len(os.Args)-1]
 	*s = initState{
 		null: int32(null), pageSize: uintptr(os.Getpagesize()),
 		events:  [2]unix.PollFd{{Fd: int32(signals), Events: unix.POLLIN}, {Fd: initCtlFD, Events: unix.POLLIN}},
@@ -104,7 +108,8 @@ func newInitState(maps string, null int) (*initState, error) {
 		title:   [2]uintptr{address(unsafe.StringData(os.Args[0])), address(unsafe.StringData(last)) + uintptr(len(last))},
 	}
 	ranges := anonymousRanges(maps)
-	// With glibc, exclude nothing from the fork, because the kernel writes the child's thread data into one of these ranges.
+	// In a binary that uses glibc, the kernel writes the child's thread data into one of these ranges. The child of such a binary must
+	// therefore inherit all ranges.
 	if !isDynamic(maps) {
 		ranges = excludeFromFork(ranges, address(unsafe.StringData(maps)))
 	}
@@ -203,8 +208,9 @@ func (p *initPlan) forkChild(s *initState) uintptr {
 	return pid
 }
 
-// forkHidden forks a child whose command line is empty. The container sees the child from now on, and "pgrep -f" must not match
-// it. If the last byte of a command line is not zero, the kernel shows only the text before the first zero.
+// forkHidden forks a child whose command line appears empty. The container can see the child immediately, and "pgrep -f" must not match
+// it. If the last byte of a command line is not zero, the kernel shows only the text before the first zero byte. So forkHidden sets the
+// first byte to zero and the last byte to a space, and the parent restores both after the fork.
 //
 //go:nosplit
 //go:norace
@@ -341,8 +347,12 @@ func (s *initState) handleRequest() {
 	f := &s.request.files
 	*f = execFiles{-1, -1, -1, -1, -1}
 	s.message.Controllen = uint64(unsafe.Sizeof(s.request))
-	if n, _ := raw(unix.SYS_RECVMSG, initCtlFD, address(&s.message), unix.MSG_CMSG_CLOEXEC, 0, 0); n == 0 { // the supervisor has exited
-		for s.subreaper && s.killChildren() {
+	// A result of 0 means that the supervisor has exited. The container must then end too.
+	if n, _ := raw(unix.SYS_RECVMSG, initCtlFD, address(&s.message), unix.MSG_CMSG_CLOEXEC, 0, 0); n == 0 {
+		for s.subreaper {
+			if !s.killChildren() {
+				break
+			}
 		}
 		raw(unix.SYS_EXIT_GROUP, 1, 0, 0, 0, 0)
 	}
@@ -373,9 +383,9 @@ func (s *initState) handleRequest() {
 	}
 }
 
-// killChildren kills the children of the init process and their process groups, and reports whether it has killed one. Their
-// children then belong to the init process, so repeated calls kill all descendants. This works at the pod's limit of processes,
-// where a Go runtime can't start.
+// killChildren kills the children of the init process and their process groups, and reports whether it has killed any. The init process
+// then adopts the children of the killed processes, so repeated calls kill all descendants. killChildren starts no process or thread. It
+// therefore works even if the pod has reached its limit of processes, where a Go program could not start.
 //
 //go:nosplit
 //go:norace
@@ -391,7 +401,8 @@ func (s *initState) killChildren() (killed bool) {
 			for c := address(&at[unix.Dirent](p).Name); '0' <= *at[byte](c) && *at[byte](c) <= '9'; c++ {
 				pid = 10*pid + uintptr(*at[byte](c)-'0')
 			}
-			// This call succeeds only for a child, and so never for 0. The PID of an unreaped child can't be reused.
+			// waitid(2) succeeds only if pid is a child of this process. It fails for 0, the value for entries that are not processes.
+			// Killing the child is safe, because its PID can't be reused before it is reaped.
 			if _, errno := raw(unix.SYS_WAITID, unix.P_PID, pid, 0, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, 0); errno == 0 {
 				raw(unix.SYS_KILL, -pid, uintptr(unix.SIGKILL), 0, 0, 0)
 				_, errno = raw(unix.SYS_KILL, pid, uintptr(unix.SIGKILL), 0, 0, 0)
@@ -400,7 +411,8 @@ func (s *initState) killChildren() (killed bool) {
 		}
 	}
 	raw(unix.SYS_CLOSE, dir, 0, 0, 0, 0)
-	for options := uintptr(0); killed; options = unix.WNOHANG { // wait only for the first child
+	// Reap the killed children. Only the first call blocks, and the later calls reap the children that have already exited.
+	for options := uintptr(0); killed; options = unix.WNOHANG {
 		if pid, errno := raw(unix.SYS_WAIT4, anyChild, 0, options, 0, 0); errno != 0 || pid == 0 {
 			break
 		}
@@ -416,7 +428,8 @@ func (s *initState) send(socket uintptr, kind byte, value uint32) syscall.Errno 
 	return errno
 }
 
-// hangUp ends an exec's socket. Closing alone has no effect while a child that is still starting has a copy of the descriptor.
+// hangUp shuts down and closes the socket of an exec. Closing alone is not enough, because a child that is still starting may have a
+// copy of the descriptor. The supervisor would then not see the end of the connection.
 //
 //go:nosplit
 //go:norace

@@ -1,7 +1,6 @@
 package supervisor
 
 import (
-	"cmp"
 	"errors"
 	"net"
 	"os"
@@ -20,7 +19,15 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// instance is one run of a container.
+// instance is one run of a container. It goes through these states:
+//
+//   - Starting: starting is true and started is open. The agent still sees the previous instance.
+//   - Running: started is closed, startErr is nil and starting is false.
+//   - Exited: exited is closed. The setup and init processes are reaped, but output may still be in the pipes.
+//   - Done: done is closed. The log is complete, and rec has the exit status.
+//
+// If the start fails, started is closed with startErr set, and starting stays true. The agent never sees such an instance: pod.start
+// kills it, waits until it is done, and restores the previous one. In all cases, started is closed before done.
 type instance struct {
 	pod *pod
 	rec ContainerRecord
@@ -91,7 +98,10 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	}
 	if cfg.TerminationLog != "" {
 		file := filepath.Join(dir, TerminationFile)
-		if err := cmp.Or(makePath(file, false, 0), os.Chmod(file, 0o666)); err != nil {
+		if err := makePath(file, false, 0); err != nil {
+			return nil, err
+		}
+		if err := os.Chmod(file, 0o666); err != nil {
 			return nil, err
 		}
 		if cfg.mapped() {
@@ -101,7 +111,7 @@ func (in *instance) prepare(cfg StartConfig) (*initConfig, error) {
 	}
 	cfg.Env = mergeEnv(cfg.Env, p.markerEnv(cfg.Image))
 	return &initConfig{
-		slack: p.slack, StartConfig: cfg, isolation: p.rec.Isolation, pids: p.rec.pids(), hostname: p.rec.Hostname,
+		timerSlack: p.timerSlack, StartConfig: cfg, isolation: p.rec.Isolation, pids: p.rec.pids(), hostname: p.rec.Hostname,
 		workDir: filepath.Join(podDir, WorkDir), temp: filepath.Join(dir, tmpDir),
 	}, in.rec.Write(".")
 }
@@ -153,11 +163,13 @@ func (in *instance) launch(cfg StartConfig) error {
 		opened = append(opened, fds[1])
 	}
 
-	in.oomFile, in.oomBefore = cfg.OOMCount, oomKills(cfg.OOMCount)
+	in.oomFile = cfg.OOMCount
+	in.oomBefore = oomKills(cfg.OOMCount)
 	forked := make(chan error)
 	p.forks <- func() { forked <- in.fork(&cfg, conffd, pair[1], writers) }
 	err = <-forked
-	closeOpened() // close our copies of the child's descriptors, so that we read EOF when the container exits
+	// Close the supervisor's copies of the child's descriptors. Otherwise it would not read EOF when the container exits.
+	closeOpened()
 	if err != nil {
 		in.closePipes()
 		in.ctl.Close()
@@ -175,7 +187,8 @@ func (in *instance) launch(cfg StartConfig) error {
 	return nil
 }
 
-// throttle pauses the reading of an output pipe, unless the container has exited. behind means that the pipe is filling up.
+// throttle pauses the reading of an output pipe, unless the container has exited. behind means that the last read filled the whole
+// buffer, so the container writes faster than the supervisor reads. throttle then sets rec.LogThrottled, at most once per minute.
 func (in *instance) throttle(pause time.Duration, behind bool) {
 	select {
 	case <-in.exited:
@@ -209,7 +222,7 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
 	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. Without it, a busy Go runtime wakes every 20 µs.
-	// The container's own commands use p.slack instead.
+	// The container's own commands use p.timerSlack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID)
 	p.mu.Lock()
@@ -247,9 +260,11 @@ func (in *instance) admit(pid int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if unix.Waitid(unix.P_PID, pid, &unix.Siginfo{}, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil) != nil {
-		return nil // the container's init process has already exited; the process that created it will report the error
+		// The container's init process has already exited. The setup process will report the error.
+		return nil
 	}
-	in.pid, p.children[pid] = pid, in
+	in.pid = pid
+	p.children[pid] = in
 	in.unreaped.Add(1)
 	if in.killed || err != nil {
 		in.killLocked()
@@ -267,7 +282,8 @@ func (in *instance) listen() {
 		return
 	}
 	buf := make([]byte, maxCtl)
-	for i := range 5 { // a container sends at most five control packets; the limit stops it from flooding the socket
+	// A container sends at most five control packets. Reading no more than that stops it from flooding the supervisor.
+	for i := range 5 {
 		var packet controlPacket
 		if conn.Read(func(fd uintptr) bool {
 			packet, err = readControl(int(fd), buf)
@@ -334,7 +350,8 @@ func (in *instance) watch() {
 	switch {
 	case p.fenced:
 		r.Reason = ReasonLeaseExpired
-	case oomKills(in.oomFile) > in.oomBefore: // as in containerd, the victim may be any process, and the exit code does not matter
+	// Any process of the container may have been killed for lack of memory. As in containerd, the exit code does not matter.
+	case oomKills(in.oomFile) > in.oomBefore:
 		r.Reason = ReasonOOMKilled
 	case r.ExitCode == 0:
 		r.Reason = ReasonCompleted
@@ -364,7 +381,8 @@ func (in *instance) finishStart(err error) {
 		in.startErr = err
 		close(in.started)
 		if err == nil {
-			in.starting, in.previous = false, nil
+			in.starting = false
+			in.previous = nil
 			in.pod.changedLocked()
 		}
 		if in.stopRequested {
@@ -456,8 +474,9 @@ func (in *instance) cgroupProcesses() (pids []int) {
 	return pids
 }
 
-// membersLocked returns the processes of a running container in a shared PID namespace. Their parents don't identify them, because
-// all orphans go to the holder. Without a cgroup, they are the candidates that have the container's mount namespace.
+// membersLocked returns the processes of a running container in a shared PID namespace. The parent PID can't identify them, because the
+// holder adopts the orphans of all containers. So membersLocked reads the container's cgroup. If there is no cgroup, it returns the
+// candidates that are in the container's mount namespace.
 func (in *instance) membersLocked(candidates []int) []int {
 	if pids := in.cgroupProcesses(); pids != nil {
 		return pids

@@ -24,12 +24,14 @@ func (in *instance) interact(req *ExecRequest, conn *os.File, connFD int) (ExecR
 		return ExecReply{}, err
 	}
 	streams := []int{files[1], files[2], files[0]}
-	if st := new(unix.Stat_t); unix.Fstat(files[0], st) == nil && st.Rdev == nullDevice { // use the container's own instead of the host's
+	// If the client's stdin is the host's /dev/null, do not pass it on. The command then gets the container's own /dev/null.
+	if st := new(unix.Stat_t); unix.Fstat(files[0], st) == nil && st.Rdev == nullDevice {
 		streams = streams[:2]
 	}
 	run, err := in.startExec(req, connFD, streams...)
 	for _, fd := range files {
-		unix.Close(fd) // so that the client sees EOF when the command exits
+		// Close the supervisor's copy, so that the client sees EOF when the command exits.
+		unix.Close(fd)
 	}
 	if err != nil {
 		return ExecReply{}, err

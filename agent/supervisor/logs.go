@@ -17,14 +17,18 @@ const (
 	// MaxLogFile is the size in bytes at which a log is rotated. One rotated file is kept, so an instance's logs use about twice
 	// this size at most.
 	MaxLogFile = 10 << 20
-	// LogRate limits the bytes per second that a pod adds to its log files, after a burst of LogBurst bytes. It bounds the supervisor's
-	// work, which the pod's CPU limit does not cover. Above the rate, the containers' writes block and no output is lost.
-	LogRate, LogBurst = 4 << 20, 2 * MaxLogFile
-	// entryCost is the most that the log format adds to a line, in bytes. readCost is what one read of a pipe counts for, so that many
-	// small writes are limited too.
-	entryCost, readCost = 40, 1 << 10
-	// DiscardFactor times LogRate and LogBurst limit the output of execs that a pod discards. That takes less work than logging.
-	// The budget is separate, so that a flood of logs does not delay probes.
+	// LogRate limits the bytes per second that a pod adds to its log files. The pod's CPU limit does not cover the supervisor, so this
+	// rate bounds the supervisor's work. Above the rate, the containers' writes block, and no output is lost.
+	LogRate = 4 << 20
+	// LogBurst is the number of bytes that a pod may log at once before LogRate applies.
+	LogBurst = 2 * MaxLogFile
+	// entryCost is the maximum number of bytes that the log format adds to a line.
+	entryCost = 40
+	// readCost is the number of bytes that each read of a pipe adds to the count for LogRate. This also limits a container that makes
+	// many small writes.
+	readCost = 1 << 10
+	// DiscardFactor sets the limit for the output of execs that the supervisor discards. Discarding takes less work than logging, so the
+	// limit is DiscardFactor times LogRate and LogBurst. It is counted separately, so that a flood of logs does not delay probes.
 	DiscardFactor = 8
 )
 
@@ -93,7 +97,10 @@ func (s *logStream) consume(pipe *os.File, buf *readBuffer) {
 	}
 	if err != nil {
 		rc.Control(func(fd uintptr) {
-			for i := 0; i < maxFinalReads && !end && read(fd); i++ {
+			for i := 0; i < maxFinalReads && !end; i++ {
+				if !read(fd) {
+					break
+				}
 			}
 		})
 	}
@@ -113,9 +120,9 @@ type readBuffer struct {
 	budget
 }
 
-// budget limits output to LogRate, after a burst of LogBurst.
+// budget is a rate limiter. It allows a burst of LogBurst bytes, and then LogRate bytes per second.
 type budget struct {
-	// paidUntil is when the output so far would have been complete at LogRate.
+	// paidUntil is the time at which all output so far would be written, if it were written at exactly LogRate.
 	paidUntil time.Time
 }
 
@@ -141,7 +148,8 @@ func (s *logStream) write(now time.Time, b []byte) {
 				line = append(s.part, line...)
 				s.part = nil
 			}
-			s.entry(now, 'F', bytes.TrimSuffix(line, []byte{'\r'})) // a terminal ends lines with CR LF; containerd drops the CR too
+			// A terminal ends each line with CR LF. Drop the CR, as containerd does.
+			s.entry(now, 'F', bytes.TrimSuffix(line, []byte{'\r'}))
 			b = b[i+1:]
 		case len(b) >= room:
 			s.part = append(s.part, b[:room]...)
@@ -259,7 +267,8 @@ func ParseLogEntry(b []byte) (LogEntry, bool) {
 	stream, rest, ok2 := bytes.Cut(rest, []byte{' '})
 	tag, text, ok3 := bytes.Cut(rest, []byte{' '})
 	t, err := time.Parse(time.RFC3339Nano, string(when))
-	if !ok1 || !ok2 || !ok3 || err != nil || len(tag) != 1 || tag[0] != 'F' && tag[0] != 'P' {
+	validTag := len(tag) == 1 && (tag[0] == 'F' || tag[0] == 'P')
+	if !ok1 || !ok2 || !ok3 || err != nil || !validTag {
 		return LogEntry{}, false
 	}
 	return LogEntry{Time: t, Stream: string(stream), Full: tag[0] == 'F', Text: text}, true

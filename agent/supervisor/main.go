@@ -15,7 +15,8 @@ func init() {
 	if len(os.Args) > 1 && os.Args[1] == Subcommand {
 		runtime.LockOSThread()
 	}
-	if len(os.Args) == 1 && os.Args[0] == pausePath { // this command line has no room for a subcommand
+	// The holder of a shared PID namespace has only "/pause" as its command line, so it can't be selected by a subcommand.
+	if len(os.Args) == 1 && os.Args[0] == pausePath {
 		os.Exit(runHolder())
 	}
 }

@@ -51,12 +51,14 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		scratch = privateTmp // the pods directory may be unusable, because the private /tmp can hide it
+		// The pods directory may be below /tmp, where the private /tmp hides it. So use the private /tmp as scratch space.
+		scratch = privateTmp
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
 		}
 	}
-	if err := hidden.hide("/"); err != nil { // hide muster's directories first, or ensureMountPoint could expose their content
+	// Hide muster's directories before creating the mount points. Otherwise ensureMountPoint could expose their content.
+	if err := hidden.hide("/"); err != nil {
 		return err
 	}
 	for _, m := range mounts {
@@ -269,7 +271,11 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 	for i >= 0 && !below(m.parentResolved, earlier[i].resolved) {
 		i--
 	}
-	if i < 0 || earlier[i].ReadOnly && (earlier[i].HostPath || within(earlier[i].Target, CgroupDir)) {
+	if i < 0 {
+		return nil
+	}
+	belongsToNode := earlier[i].HostPath || within(earlier[i].Target, CgroupDir)
+	if earlier[i].ReadOnly && belongsToNode {
 		return nil
 	}
 	dir := strings.TrimPrefix(m.parentResolved, earlier[i].resolved+"/")
@@ -296,8 +302,8 @@ func makeNestedMountPoint(m *openMount, earlier []openMount) error {
 // beneath contains the options that make openat2 fail if a path leads out of the starting directory.
 var beneath = unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_MAGICLINKS}
 
-// openSubPath opens path below dir, and fails if a symlink escapes from dir. It creates missing directories. The function mode
-// derives their mode from that of dir.
+// openSubPath opens path below dir, and fails if a symlink escapes from dir. It creates missing directories. The function mode receives
+// the mode of dir, and returns the mode for the new directories.
 func openSubPath(dir int, path string, mode func(uint32) uint32) (int, error) {
 	fd, err := unix.Openat2(dir, path, &beneath)
 	if !errors.Is(err, unix.ENOENT) {
@@ -357,7 +363,11 @@ func ensureMountPoint(path string, isDir bool, scratch string) error {
 	inTmp := below(path, privateTmp)
 	if !inTmp {
 		// Find the deepest ancestor directory that exists. shadowDir then mounts a writable copy over it.
-		for parent = filepath.Dir(filepath.Clean(path)); unix.Stat(parent, &st) != nil; {
+		parent = filepath.Dir(filepath.Clean(path))
+		for {
+			if unix.Stat(parent, &st) == nil {
+				break
+			}
 			parent = filepath.Dir(parent)
 		}
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {

@@ -45,14 +45,15 @@ func enterNamespaces(rec *PodRecord) error {
 	return mountMemoryDirs(rec.Memory)
 }
 
-// setSysctls sets the parameters of PodRecord.Sysctls. flags are the namespaces that the calling thread has just created. A parameter of
-// any other namespace is an error, because it would change the node.
+// setSysctls sets the parameters of PodRecord.Sysctls. flags lists the namespaces that the calling thread has just created. Each
+// parameter must belong to one of these namespaces. Any other parameter is an error, because setting it would change the node.
 func setSysctls(all []string, flags int) error {
 	for _, s := range all {
 		name, value, _ := strings.Cut(s, "=")
 		path := strings.ReplaceAll(name, ".", "/")
-		if (flags&unix.CLONE_NEWNET == 0 || !strings.HasPrefix(path, "net/ipv4/")) &&
-			(flags&unix.CLONE_NEWIPC == 0 || path != "kernel/shm_rmid_forced") {
+		inOwnNetwork := flags&unix.CLONE_NEWNET != 0 && strings.HasPrefix(path, "net/ipv4/")
+		inOwnIPC := flags&unix.CLONE_NEWIPC != 0 && path == "kernel/shm_rmid_forced"
+		if !inOwnNetwork && !inOwnIPC {
 			return errors.New("sysctl " + name + ": the pod shares this parameter with the node")
 		}
 		if err := os.WriteFile("/proc/sys/"+path, []byte(value), 0); err != nil {

@@ -137,8 +137,8 @@ func (p *MappedPage) Latest() time.Duration {
 	return time.Duration(latest)
 }
 
-// publish sets the deadline that Armed returns. Only the slot's supervisor may call it, and must do so before it sets its kill
-// timer for that deadline.
+// publish sets the deadline that Armed returns. Only the slot's supervisor may call it. The supervisor must publish a deadline before it
+// sets its kill timer for that deadline.
 func (p *MappedPage) publish(slot int, at time.Duration) {
 	atomic.StoreUint64(p.word(slot, wordArmed), uint64(at))
 }

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/sys/dirtree"
 	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/wake"
@@ -42,11 +43,11 @@ type pod struct {
 	fence *podFence // nil for a pod that is not fenced
 	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. If
 	// the forking thread exited, the kernel would send the child its parent death signal (PR_SET_PDEATHSIG).
-	forks chan func()
-	read  readBuffer
-	slack int // the timer slack of containers, in ns
-	conns chan struct{}
-	users []uintptr // descriptors of the pod's user namespaces; see userNamespaces
+	forks      chan func()
+	read       readBuffer
+	timerSlack int // the timer slack of containers, in ns
+	conns      chan struct{}
+	users      []uintptr // descriptors of the pod's user namespaces; see userNamespaces
 
 	mu       sync.Mutex
 	newest   map[string]*instance
@@ -63,7 +64,9 @@ func runPod(self []string, data, dir string) int {
 	ready := os.NewFile(3, "ready")
 	// No signal except SIGKILL ends a supervisor that has containers. The signals must not be set to SIG_IGN, because containers
 	// would inherit that.
-	chld, caught, term := make(chan os.Signal, 1), make(chan os.Signal, 1), make(chan os.Signal, 1)
+	chld := make(chan os.Signal, 1)
+	caught := make(chan os.Signal, 1)
+	term := make(chan os.Signal, 1)
 	signal.Notify(term, unix.SIGTERM)
 	signal.Notify(chld, unix.SIGCHLD)
 	signal.Notify(caught, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT)
@@ -83,15 +86,16 @@ func runPod(self []string, data, dir string) int {
 	return p.loop(chld, caught)
 }
 
-// exitWhenEmpty waits for the signal, and exits the process once no container is running. At the end of a shutdown, systemd sends
-// SIGTERM to all processes and waits for them.
+// exitWhenEmpty waits for SIGTERM, and then exits the process as soon as no container is running. At the end of a shutdown, systemd
+// sends SIGTERM to all processes and waits for them. A supervisor that ignored the signal would delay the shutdown.
 func (p *pod) exitWhenEmpty(term <-chan os.Signal) {
 	<-term
-	for empty := false; !empty; time.Sleep(100 * time.Millisecond) {
+	for empty := false; !empty; {
 		p.mu.Lock()
 		empty = !slices.ContainsFunc(slices.Collect(maps.Values(p.newest)), func(in *instance) bool { return in.starting || in.rec.Running })
 		p.removing = p.removing || empty
 		p.mu.Unlock()
+		time.Sleep(100 * time.Millisecond)
 	}
 	p.remove()
 	p.storeAll()
@@ -128,8 +132,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 		newest: map[string]*instance{}, children: map[int]*instance{}, watchers: map[chan struct{}]bool{},
 		changes: 1,
 	}
-	if p.slack, err = strconv.Atoi(os.Getenv(EnvTimerSlack)); err != nil {
-		if p.slack, err = unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err != nil {
+	if p.timerSlack, err = strconv.Atoi(os.Getenv(EnvTimerSlack)); err != nil {
+		if p.timerSlack, err = unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err != nil {
 			return nil, nil, os.NewSyscallError("get timer slack", err)
 		}
 	}
@@ -140,7 +144,7 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	}
 	fenceKind := ""
 	if rec.FenceSlot > 0 {
-		if p.fence, err = startFence(p); err != nil {
+		if p.fence, err = startFence(data, &rec, p.stopForFence); err != nil {
 			return nil, nil, err
 		}
 		fenceKind = rec.fenceKind()
@@ -153,6 +157,20 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 		return nil, nil, err
 	}
 	return p, l, nil
+}
+
+// stopForFence marks the pod as fenced, and sends the stop signal to all containers. It is called when the lease is about to expire.
+func (p *pod) stopForFence() {
+	p.mu.Lock()
+	p.fenced = true
+	all := slices.Collect(maps.Values(p.newest))
+	p.changedLocked()
+	p.mu.Unlock()
+	for _, in := range all {
+		in.term()
+	}
+	// Ignore a write error, because the agent also sees the expired lease in shared memory.
+	atomicfile.Write(FencedFile, nil, 0o600)
 }
 
 // loop runs on the main thread. It forks and reaps child processes, and retries failed writes of the containers' state files.
@@ -182,7 +200,8 @@ func (p *pod) reap() {
 	for {
 		var ws syscall.WaitStatus
 		var ru syscall.Rusage
-		p.mu.Lock() // reap under the lock, so that p.children never shows a PID that another process has reused
+		// Reap while holding the lock. After the reap, another process can reuse the PID, so p.children must change in the same step.
+		p.mu.Lock()
 		pid, err := syscall.Wait4(-1, &ws, syscall.WNOHANG, &ru)
 		if err != nil || pid <= 0 {
 			p.mu.Unlock()
@@ -394,7 +413,9 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	if !ValidName(cfg.Name) || !ValidName(cfg.Instance) {
 		return ContainerRecord{}, newError(CodeOther, "name or instance: want lower-case letters, digits and dashes")
 	}
-	if cfg.Image == nil && cfg.UID >= 0 && cfg.UID != os.Geteuid() && (os.Geteuid() != 0 || p.rec.Isolation == IsolationUser) {
+	switchesUser := cfg.Image == nil && cfg.UID >= 0 && cfg.UID != os.Geteuid()
+	maySwitchUser := os.Geteuid() == 0 && p.rec.Isolation != IsolationUser
+	if switchesUser && !maySwitchUser {
 		return ContainerRecord{}, newError(CodeUnsupported, "cannot run as uid "+strconv.Itoa(cfg.UID)+": muster runs as uid "+
 			strconv.Itoa(os.Geteuid())+", which may not change users")
 	}
@@ -419,7 +440,8 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 	case p.fenced:
 		p.mu.Unlock()
 		return ContainerRecord{}, newError(CodeFenced, "lease expired")
-	case before != nil && before.starting && before.rec.Attempt == cfg.Attempt: // a restarted agent repeats its request
+	case before != nil && before.starting && before.rec.Attempt == cfg.Attempt:
+		// The agent has restarted and repeats its request. Return the result of the start that is already in progress.
 		p.mu.Unlock()
 		<-before.started
 		p.mu.Lock()
@@ -432,7 +454,8 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		p.mu.Unlock()
 		return ContainerRecord{}, newError(CodeOther, "pod has "+strconv.Itoa(MaxContainers)+" containers already")
 	}
-	in.previous, p.newest[cfg.Name] = before, in
+	in.previous = before
+	p.newest[cfg.Name] = in
 	p.mu.Unlock()
 
 	if err := in.launch(cfg); err != nil {
@@ -564,7 +587,8 @@ func (p *pod) attach(b []byte, c *net.UnixConn) error {
 		return in.errEnded()
 	default:
 	}
-	if in.startErr != nil { // in.ctl may be nil
+	// After a failed start, in.ctl may be nil, so no exec can be sent to the init process.
+	if in.startErr != nil {
 		return newError(CodeNotRunning, "container "+req.name+" did not start")
 	}
 	// Serve a copy of the connection, which does not count against maxConns. Otherwise, execs could keep the agent from connecting

@@ -28,7 +28,8 @@ func CloseInheritedOnExec() {
 	}
 }
 
-// descendants returns the live processes in all that are marked, or that descend from a marked process. It marks them too.
+// descendants returns the PIDs of the live processes in all that are marked, or that descend from a marked process. It also adds these
+// descendants to marked.
 func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 	for grown := true; grown; {
 		grown = false
@@ -50,7 +51,10 @@ func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 // killUntilNone repeatedly calls find and kills the processes that it returns. It reports whether all were gone within the time
 // limit. It requires two empty results in a row, because a single call can miss a process that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
-	for end, wait, none := time.Now().Add(limit), time.Millisecond, 0; ; {
+	end := time.Now().Add(limit)
+	wait := time.Millisecond
+	none := 0
+	for {
 		found := false
 		for pid := range find() {
 			found = true
@@ -87,7 +91,8 @@ func findByEnv(pids []int, timeout time.Duration, want ...string) iter.Seq[int] 
 		buf := make([]byte, maxEnviron)
 		self := os.Getpid()
 		pending := slices.Clone(pids)
-		for end, wait := time.Now().Add(timeout), 100*time.Microsecond; ; wait *= 2 {
+		end := time.Now().Add(timeout)
+		for wait := 100 * time.Microsecond; ; wait *= 2 {
 			again := pending[:0]
 			for _, pid := range pending {
 				if pid == self {
@@ -127,7 +132,8 @@ func environHas(pid int, want []string, buf []byte) (has, sure bool) {
 		}
 		n += k
 	}
-	if n == 0 { // the process is in execve, or its environment is really empty
+	// An empty file has two possible causes: the process is in execve, or its environment is really empty.
+	if n == 0 {
 		s, err := proc.ReadStat(pid)
 		return false, err != nil || !s.HasEnviron
 	}

@@ -63,7 +63,7 @@ type PodRecord struct {
 	// UserNamespace gives the pod a user namespace for the containers that run from an image. The root user of that namespace
 	// owns the volumes.
 	UserNamespace bool
-	// Memory lists the tmpfs directories that end with the supervisor.
+	// Memory lists the pod's tmpfs directories. The supervisor mounts them, and they disappear when it exits.
 	Memory []MemoryDir
 	// Sysctls are kernel parameters of the pod's own namespaces, each as "NAME=VALUE" with dots in NAME. They apply only with IsolationFull.
 	Sysctls []string

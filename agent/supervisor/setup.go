@@ -2,7 +2,6 @@ package supervisor
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"os"
 	"slices"
@@ -34,16 +33,20 @@ func setUp() error {
 	if err := c.read(); err != nil {
 		return err
 	}
-	// All processes of the container inherit this value. Lowering it may need CAP_SYS_RESOURCE; without that, they keep the agent's.
+	// All processes of the container inherit this value. Lowering it may need CAP_SYS_RESOURCE. Without that capability the write fails
+	// with EACCES, and the processes keep the agent's value.
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte(strconv.Itoa(c.OOMScoreAdj)), 0); err != nil && !errors.Is(err, unix.EACCES) {
 		return err
 	}
-	if c.Image != nil && c.Image.AppArmor != "" { // the init process inherits this request, and each of its children applies it at execve
+	// Request the AppArmor profile for the next execve. The init process inherits this request, so the profile applies to each command
+	// that its children execute.
+	if c.Image != nil && c.Image.AppArmor != "" {
 		if err := os.WriteFile("/proc/thread-self/attr/apparmor/exec", []byte("exec "+c.Image.AppArmor), 0); err != nil {
 			return errors.New("select the AppArmor profile " + c.Image.AppArmor + ": " + err.Error())
 		}
 	}
-	maps, err := proc.ReadFile("/proc/self/maps") // read it first, because the mounts may hide /proc
+	// Read the memory map now, because the container's mounts may hide /proc.
+	maps, err := proc.ReadFile("/proc/self/maps")
 	if err != nil {
 		return err
 	}
@@ -53,7 +56,10 @@ func setUp() error {
 	if plan.commandFile, err = main.file(); err != nil {
 		return err
 	}
-	if err := cmp.Or(unix.Pipe2(plan.report[:], unix.O_CLOEXEC), unix.Pipe2(plan.pauseReady[:], unix.O_CLOEXEC)); err != nil {
+	if err := unix.Pipe2(plan.report[:], unix.O_CLOEXEC); err != nil {
+		return os.NewSyscallError("pipe", err)
+	}
+	if err := unix.Pipe2(plan.pauseReady[:], unix.O_CLOEXEC); err != nil {
 		return os.NewSyscallError("pipe", err)
 	}
 	plan.enter.calls = make([]plannedSyscall, 0, 90)
@@ -65,7 +71,8 @@ func setUp() error {
 	if err := c.joinCgroups(&plan.enter); err != nil {
 		return err
 	}
-	// A host command uses the host's devices. Open them before the mounts, because a link in a volume could lead to any file of the host.
+	// A host program uses the host's devices for its input. Open them before creating the mounts, because afterwards a symlink in a
+	// volume could lead to any file of the host. An image has its own devices, so the order is reversed.
 	steps := []func(*initPlan) error{c.openInput, c.isolate}
 	if c.Image != nil {
 		slices.Reverse(steps)
@@ -94,14 +101,17 @@ func (c *initConfig) planPIDs(plan *initPlan) {
 	init := &plan.enter
 	switch c.pids {
 	case pidsOfContainer:
-		// The init process is PID 1 of a namespace around the container's, so the container dies with it. Switching the user clears
-		// the parent death signal. That happens only with IsolationFull, where the holder's death kills the container anyway.
+		// The init process is PID 1 of a namespace that contains the container's namespace, so the container dies with it. The parent
+		// death signal kills the init process when the supervisor dies. Switching the user clears this signal, but that happens only
+		// with IsolationFull. In that mode, the death of the holder kills the container anyway.
 		plan.flags |= unix.CLONE_NEWPID
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 		init.add("make a PID namespace", unix.SYS_UNSHARE, unix.CLONE_NEWPID)
 	case pidsOfPod:
 		init.add("enter the pod's PID namespace", unix.SYS_SETNS, podPIDsFD, unix.CLONE_NEWPID)
-	case pidsOfNode: // the init process must outlive the supervisor, so that it can kill the container's processes; see killChildren
+	case pidsOfNode:
+		// The init process gets no parent death signal here. It must outlive the supervisor, so that it can kill the container's processes
+		// (see killChildren).
 		init.add("become subreaper", unix.SYS_PRCTL, unix.PR_SET_CHILD_SUBREAPER, 1)
 	}
 	if c.pids != pidsOfContainer {
@@ -111,18 +121,20 @@ func (c *initConfig) planPIDs(plan *initPlan) {
 	init.add("wait for the supervisor", unix.SYS_READ, initCtlFD, unsafe.Pointer(new(byte)), 1)
 }
 
-// planStart adds the system calls that keep muster's descriptors, memory and names from the container. The container sees each
-// child of the init process for a moment before the child executes its command.
+// planStart adds the system calls that hide muster's file descriptors, memory and process names from the container. This is necessary
+// because the container sees each child of the init process for a moment, before the child executes its command.
 func (c *initConfig) planStart(plan *initPlan, s *initState) {
 	signals := int(s.events[0].Fd)
 	keep := []int{initCtlFD, plan.commandFile, plan.report[1], signals, plan.null}
-	// Only a non-root agent needs access to the init process, to find it by its environment when there is no PID namespace.
+	// A process that is not dumpable hides its memory and environment from processes without privileges. There is one exception: without
+	// a PID namespace, a non-root agent must read the environment of the init process to find it.
 	dumpable := 0
 	if c.pids == pidsOfNode && c.isolation != IsolationFull {
 		dumpable = 1
 	}
 	plan.enter.add("set the process name", unix.SYS_PRCTL, unix.PR_SET_NAME, "-")
-	for _, calls := range []*syscallList{&plan.enter, &plan.confine} { // switching the user resets the flag
+	// Switching the user resets the dumpable flag, so set the flag both before and after the switch.
+	for _, calls := range []*syscallList{&plan.enter, &plan.confine} {
 		calls.add("protect the init process", unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, dumpable)
 	}
 	unix.CloseOnExec(initCtlFD)
@@ -140,7 +152,8 @@ func (c *initConfig) planStart(plan *initPlan, s *initState) {
 	plan.confine.closeOthers(append(keep, plan.held...)...)
 }
 
-// chownOutput lets the container open /dev/stdout and /dev/stderr. As under containerd, only its user may.
+// chownOutput gives the output pipes to the container's user, so that the container can open /dev/stdout and /dev/stderr. As under
+// containerd, other users in the container can't open them.
 func (c *initConfig) chownOutput(child *syscallList) {
 	for _, fd := range []int{unix.Stdout, unix.Stderr} {
 		child.add("set the owner of the output", unix.SYS_FCHOWN, fd, c.nodeID(c.UID), c.nodeID(c.GID))
@@ -221,11 +234,14 @@ func (c *initConfig) confine(child *syscallList) error {
 	return c.setCapabilities(child)
 }
 
-// tryWorkingDir adds the system calls that enter the working directory with the rights of the container's root user. As under runc,
-// commands then start there even if their user may not enter it. The image must not lead the process through links in /proc.
+// tryWorkingDir adds the system calls that enter the working directory with the permissions of the container's root user. Commands then
+// start in that directory even if their own user may not enter it, as under runc. The path comes from an untrusted image, so the calls
+// do not follow the special links in /proc.
 func (c *initConfig) tryWorkingDir(child *syscallList) {
 	how := &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS}
-	child.add("close the configuration", unix.SYS_CLOSE, initConfFD) // openat2 then returns this descriptor, the lowest free one
+	// The planned calls can't pass results to each other. So close initConfFD first. It is then the lowest free descriptor, openat2
+	// returns it, and fchdir can use that known number.
+	child.add("close the configuration", unix.SYS_CLOSE, initConfFD)
 	child.try(unix.SYS_OPENAT2, unix.AT_FDCWD, c.WorkingDir, unsafe.Pointer(how), unix.SizeofOpenHow)
 	child.try(unix.SYS_FCHDIR, initConfFD)
 }
@@ -247,7 +263,8 @@ func (c *initConfig) installSeccomp(child *syscallList) error {
 }
 
 func (c *initConfig) switchUser(child *syscallList) {
-	own := c.UID < 0 || c.UID == os.Geteuid() && c.GID == os.Getegid()
+	sameIDs := c.UID == os.Geteuid() && c.GID == os.Getegid()
+	own := c.UID < 0 || sameIDs
 	if own && len(c.Groups) == 0 && c.Image == nil {
 		return
 	}
@@ -270,7 +287,8 @@ func (c *initConfig) setCapabilities(child *syscallList) error {
 		return os.NewSyscallError("capget", err)
 	}
 	keep := c.AmbientCapabilities
-	if c.UID == 0 || c.UID < 0 && os.Geteuid() == 0 {
+	inheritsRoot := c.UID < 0 && os.Geteuid() == 0
+	if c.UID == 0 || inheritsRoot {
 		keep = ^c.DropCapabilities
 	}
 	for i := range sets {

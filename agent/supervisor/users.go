@@ -64,17 +64,20 @@ func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	return p.users, nil
 }
 
-// owner returns a host user for this supervisor's user namespaces. It is above the range r, and no other running pod has it.
+// owner returns the host UID that owns this supervisor's user namespaces. The UID is above the range r. It includes the supervisor's
+// PID, so no other running pod has the same one.
 func (r IDRange) owner() int { return r.First + 2*r.Size + os.Getpid() }
 
-// newUserNamespaceOf is like newUserNamespace, but the namespace belongs to the given user. The kernel counts inotify instances and
-// watches, and other objects with a limit per user, for the owner of the namespace. With root as the owner, a pod could use up root's.
+// newUserNamespaceOf is like newUserNamespace, but the namespace belongs to the given user. The kernel has limits per user for some
+// objects, such as inotify instances and watches. It counts the objects in a user namespace for the namespace's owner. If root were the
+// owner, a pod could use up the limits of the node's root user.
 func newUserNamespaceOf(owner int, self []string, ids []syscall.SysProcIDMap) (fd int, err error) {
 	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP: keep the capabilities when the user changes
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // only this thread changes its user, and Go ends it with the goroutine
+		// Only this thread changes its user. The goroutine never unlocks it, so Go terminates the thread when the goroutine returns.
+		runtime.LockOSThread()
 		if err = os.NewSyscallError("keep capabilities", unix.Prctl(unix.PR_SET_SECUREBITS, noSetuidFixup, 0, 0, 0)); err != nil {
 			return
 		}
@@ -82,7 +85,8 @@ func newUserNamespaceOf(owner int, self []string, ids []syscall.SysProcIDMap) (f
 			err = os.NewSyscallError("switch to the owner of the user namespace", errno)
 			return
 		}
-		unix.Prctl(unix.PR_SET_DUMPABLE, 1, 0, 0, 0) // the switch has cleared this flag for the whole process
+		// Changing the user has cleared the dumpable flag of the whole process. Set it again.
+		unix.Prctl(unix.PR_SET_DUMPABLE, 1, 0, 0, 0)
 		fd, err = newUserNamespace(self, ids)
 	}()
 	<-done

@@ -209,7 +209,8 @@ type Mount struct {
 	ReadOnly bool
 	// HostPath means that Source belongs to the node, not to the pod.
 	HostPath bool
-	// Claim means that a HostPath is the data of a volume claim. It stays visible although it is in a directory of muster.
+	// Claim means that Source is the data of a volume claim. HostPath is then true too. The data is inside one of muster's directories,
+	// but it is not hidden from the container.
 	Claim bool
 	// NoExec forbids executing the files of the mount, and also sets nosuid.
 	NoExec bool

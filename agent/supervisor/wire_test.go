@@ -25,7 +25,7 @@ func TestMessagesKeepTheirEncoding(t *testing.T) {
 	}
 	init := initConfig{
 		StartConfig: StartConfig{UID: -1, GID: -1, NoNewPrivileges: true, FallbackToLogs: true},
-		isolation:   IsolationFull, pids: pidsOfNode, hostname: "h", workDir: "/w", temp: "/t", slack: 50,
+		isolation:   IsolationFull, pids: pidsOfNode, hostname: "h", workDir: "/w", temp: "/t", timerSlack: 50,
 	}
 	state := State{Fence: "kernel", Fenced: true, Changes: 5, Containers: []ContainerRecord{
 		{Name: "a", Instance: "0-1", Running: true, Started: time.Unix(5, 7), PID: 4711, Change: 3, Image: "id"},
