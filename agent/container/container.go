@@ -49,8 +49,8 @@ type Runtime interface {
 	Images() Images
 	// Dirs returns the host paths of a pod's directories. They exist once EnsurePod has returned.
 	Dirs(pod PodRef) Dirs
-	// EnsurePod returns the sandbox for the pod's UID and epoch, creating it if necessary. A sandbox with the same UID and
-	// another epoch must be removed first. For a fenced pod without a valid lease, EnsurePod fails with ErrFenced.
+	// EnsurePod returns the sandbox for the pod's UID and epoch, and creates it if necessary. If a sandbox with the same UID and another
+	// epoch exists, the caller must remove that one first. For a fenced pod without a valid lease, EnsurePod fails with ErrFenced.
 	EnsurePod(ctx context.Context, pod PodConfig) (Pod, error)
 	// StartContainer starts a new instance of a container in an existing sandbox. It fails with ErrNotFound if the sandbox or the
 	// image is missing. For a fenced pod, it fails with ErrFenced if the lease expires within a second. If the command cannot be
@@ -90,8 +90,8 @@ type Runtime interface {
 	WriteFiles(ctx context.Context, pod PodRef, volume string, files []File) error
 	// Usage returns a container's CPU and memory usage. It fails with ErrNotRunning if the container has exited.
 	Usage(ctx context.Context, id ContainerID) (Usage, error)
-	// LimitHits returns the limits that a pod has hit. The value of an entry is positive, and changes when the limit is hit again. The
-	// result is empty for an unknown pod. LimitHits does not block.
+	// LimitHits returns the limits that a pod has hit. Each value is a positive number that changes when the pod hits the limit again,
+	// so the caller can detect new hits. The result is empty for an unknown pod. LimitHits does not block.
 	LimitHits(pod PodRef) map[LimitHit]int64
 	// Overhead returns the cumulative CPU time of the runtime's helper processes, such as supervisors. The counter starts at an
 	// arbitrary value and never decreases while the runtime is open.
@@ -155,11 +155,12 @@ type Dirs struct {
 // PodDirInImage is the value of the environment variable MUSTER_POD_DIR in a container that runs from an image.
 const PodDirInImage = "/dev/muster"
 
-// FirstMappedID is the host ID of root in a pod's user namespace, which has spec.UserNamespaceIDs IDs. Neither useradd nor systemd
-// assigns that range. It is the same on all nodes, so files on shared storage keep their owner when a pod moves.
+// FirstMappedID is the host ID of the root user in a pod's user namespace. The namespace uses spec.UserNamespaceIDs host IDs, starting
+// at this one. Neither useradd nor systemd assigns IDs in that range. The range is the same on all nodes, so files on shared storage
+// keep their owner when a pod moves.
 const FirstMappedID = 2_000_000_000
 
-// PodRef identifies one binding of a pod.
+// PodRef identifies one binding of a pod to a node. The pod keeps its UID when it moves, and each binding has a new Epoch.
 type PodRef struct {
 	UID   string
 	Epoch int64
@@ -181,8 +182,9 @@ type PodConfig struct {
 	OwnNetwork bool
 	// HostPID and HostIPC use the node's namespaces instead of the pod's own.
 	HostPID, HostIPC bool
-	// Sysctls are set in this order, each as "net.ipv4.NAME=VALUE" or "kernel.shm_rmid_forced=VALUE". The pod must have its own network
-	// or IPC namespace for them.
+	// Sysctls lists kernel parameters, which are set in the given order. Each has the form "net.ipv4.NAME=VALUE" or
+	// "kernel.shm_rmid_forced=VALUE". The first form needs a pod with its own network namespace, and the second a pod with its own IPC
+	// namespace.
 	Sysctls []string
 	// SharePID puts all containers into one PID namespace.
 	SharePID bool
@@ -193,8 +195,8 @@ type PodConfig struct {
 	Resolv string
 	// Volumes are directories that containers mount by name.
 	Volumes []PodVolume
-	// Inherit lets the sandbox take over the retained volumes and logs of an earlier epoch. Otherwise it takes over only those of
-	// its own epoch.
+	// Inherit selects which retained volumes and logs the new sandbox takes over (see Runtime.StopPod). If it is false, the sandbox
+	// takes only those of its own epoch. If it is true, the sandbox may also take those of an earlier epoch.
 	Inherit bool
 	// Limits apply to the pod's cgroup. Each limit is the sum of the containers' limits. It is zero if any container lacks that limit.
 	Limits Limits
@@ -209,13 +211,13 @@ type File struct {
 	Mode fs.FileMode
 }
 
-// PodVolume is a directory that lives until Runtime.RemovePod, like an emptyDir. By default it starts with mode 0777. A new sandbox
-// keeps its content, owner and mode.
+// PodVolume is a directory that exists until Runtime.RemovePod, like an emptyDir. By default it starts with mode 0777. If the pod gets a
+// new sandbox, the volume keeps its content, owner and mode.
 type PodVolume struct {
 	Name string
 	// Files is true if the volume is written only by Runtime.WriteFiles. It is then empty in each new sandbox.
 	Files bool
-	// Sticky adds the sticky bit to the mode. Under the kubelet, the volumes that it keeps on a tmpfs have that bit.
+	// Sticky adds the sticky bit to the volume's mode. This matches the kubelet, whose volumes on a tmpfs have that bit.
 	Sticky bool
 	// Memory is true if the volume is stored in memory, on a tmpfs. A reboot empties it.
 	Memory bool
@@ -288,8 +290,8 @@ type ContainerConfig struct {
 	// Groups are supplemental groups.
 	Groups []int
 	Limits Limits
-	// OOMScoreAdj is the oom_score_adj of all processes in the container, from -1000 to 1000. If the agent may not set so low a value,
-	// they keep the agent's.
+	// OOMScoreAdj is the oom_score_adj of all processes in the container, from -1000 to 1000. If the agent lacks the permission to set
+	// such a low value, the processes keep the agent's own value.
 	OOMScoreAdj int
 	// AddCapabilities and DropCapabilities change the runtime's default set. Entries are names without the CAP_ prefix, or "ALL".
 	AddCapabilities, DropCapabilities []string
@@ -308,7 +310,8 @@ type ContainerConfig struct {
 type Mount struct {
 	// Source is an absolute host path. It is empty if Volume is set.
 	Source string
-	// Claim means that Source is the data of a volume claim. ContainerConfig.Hidden does not apply to it, and its devices can't be opened.
+	// Claim means that Source is the data of a volume claim. The container sees this data even if it is inside a directory in
+	// ContainerConfig.Hidden. Device files in it can't be opened.
 	Claim bool
 	// Within, if set, is a directory that contains Source. Symlinks in Source must not lead out of that directory.
 	Within string

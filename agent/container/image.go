@@ -67,7 +67,8 @@ type Image struct {
 	InUse bool
 	// Config is set by Find and Pull only.
 	Config ImageConfig
-	// HighOwner describes one file whose user or group is above 65535, or is empty. It is set by Find and Pull only.
+	// HighOwner describes one file of the image whose user or group ID is above 65535. It is empty if the image has no such file. Only
+	// Find and Pull set it.
 	HighOwner string
 }
 

@@ -13,15 +13,16 @@ import (
 
 const unlimited = math.MaxInt64
 
-// Capacity returns the memory in bytes and the number of processes and threads that the agent and its pods can have. These are the
-// machine's, unless a cgroup around the agent or around its pods has a lower limit.
+// Capacity returns how many bytes of memory, and how many processes and threads, the agent and its pods can use. These are normally the
+// values of the machine. If a cgroup that contains the agent or its pods has a lower limit, Capacity returns that limit.
 func (m *Manager) Capacity() (memoryBytes, pids int64) {
 	var info unix.Sysinfo_t
 	_ = unix.Sysinfo(&info) // fails only for an invalid pointer
 	memoryBytes = min(int64(info.Totalram)*int64(info.Unit), m.lowestLimit(Memory, "memory.max", ""),
 		m.lowestLimit(Memory, "memory.stat", "hierarchical_memory_limit"))
-	return memoryBytes, min(readOr(unlimited, "/proc/sys/kernel", "pid_max", ""), readOr(unlimited, "/proc/sys/kernel", "threads-max", ""),
+	pids = min(readOr(unlimited, "/proc/sys/kernel", "pid_max", ""), readOr(unlimited, "/proc/sys/kernel", "threads-max", ""),
 		m.lowestLimit(PIDs, "pids.max", ""))
+	return memoryBytes, pids
 }
 
 // lowestLimit returns the lowest value of a controller's file in this process's cgroup, in Config.Parent, and in their ancestors.

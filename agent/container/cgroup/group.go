@@ -268,11 +268,13 @@ func (g Group) OOMKills() int64 {
 	return readOr(0, dir, file, "oom_kill")
 }
 
-// RefusedForks counts the processes and threads that a limit has refused, or returns 0 if that is unknown. With cgroup v2 since
-// Linux 6.11, the group that has the limit and its ancestors count them. Otherwise the group of the forking process does.
+// RefusedForks returns how often a PID limit has prevented a new process or thread, or 0 if that is unknown. The kernel decides which
+// group counts such an event. With cgroup v2 on Linux 6.11 and later, it is the group that has the limit, and its ancestors. Otherwise
+// it is the group of the process that tried to fork.
 func (g Group) RefusedForks() int64 { return readOr(0, g.Dirs[PIDs], "pids.events", "max") }
 
-// readOr is like readInt, but returns fallback if dir is empty, the file is missing, or it has no number, such as "max".
+// readOr is like readInt, but returns fallback if dir is empty or the file is missing. It also returns fallback if the value is not a
+// number, such as "max".
 func readOr(fallback int64, dir, file, key string) int64 {
 	if n, err := readInt(dir, file, key); err == nil && dir != "" {
 		return n

@@ -70,8 +70,8 @@ func BuildSupervisorWithC(t testing.TB) string {
 	return path
 }
 
-// WriteProgram writes an executable file. It blocks forks during the write: a child of a parallel test would inherit the open file,
-// and the program would fail to start with "text file busy" (go.dev/issue/22315).
+// WriteProgram writes an executable file, and blocks forks during the write. Otherwise, a child process of a parallel test could inherit
+// the open file. The program would then fail to start with "text file busy" (go.dev/issue/22315).
 func WriteProgram(t testing.TB, path string, content []byte) {
 	t.Helper()
 	syscall.ForkLock.RLock()

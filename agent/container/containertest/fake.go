@@ -240,10 +240,12 @@ func (f *Fake) EnsurePod(_ context.Context, cfg container.PodConfig) (container.
 	return p.view(), nil
 }
 
-// takeRetainedLocked returns the retained volumes that a new sandbox takes over, or nil. It also passes on the logs.
+// takeRetainedLocked returns the retained volumes that a new sandbox takes over, or nil. It also moves the retained logs to that
+// sandbox.
 func (f *Fake) takeRetainedLocked(cfg *container.PodConfig) map[string]map[string]string {
 	for ref, old := range f.retained {
-		if ref == cfg.PodRef || cfg.Inherit && ref.UID == cfg.UID {
+		inheritable := cfg.Inherit && ref.UID == cfg.UID
+		if ref == cfg.PodRef || inheritable {
 			delete(f.retained, ref)
 			for _, c := range f.ids {
 				if c.pod == ref {

@@ -667,7 +667,8 @@ func usage(t *testing.T, s *suite) {
 	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
 	// The busy loop uses at most one core. The tolerance allows for the init process's CPU time and for rounding to 10 ms clock ticks.
-	// At is when a measurement began. On a busy machine it can take long, so last.At is no upper bound.
+	// Usage.At is the start of a measurement, and a measurement can take long on a busy machine. So the elapsed time is counted until
+	// now, and not until last.At.
 	if took := time.Since(first.At); !last.At.After(first.At) || last.CPU-first.CPU > took+100*time.Millisecond {
 		t.Errorf("usage went from %+v to %+v within %v", first, last, took)
 	}

@@ -277,7 +277,11 @@ func rootOnlyFeatures(t *testing.T, s *suite) {
 		"volume v in memory":     func(c *container.PodConfig) { c.Volumes = []container.PodVolume{{Name: "v", Memory: true, GID: -1}} },
 	} {
 		err := s.ensure(change)
-		if full && err != nil || !full && !errors.Is(err, container.ErrUnsupported) {
+		var want error
+		if !full {
+			want = container.ErrUnsupported
+		}
+		if !errors.Is(err, want) {
 			t.Errorf("%s, with full isolation %v: %v", what, full, err)
 		}
 		if !full {

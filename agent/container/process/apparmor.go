@@ -10,8 +10,9 @@ import (
 	"strings"
 )
 
-// appArmorName is the AppArmor profile of containers with an image. A process without a profile would get the node's profile for
-// each program that it executes, although the image's file only has the same path.
+// appArmorName is the AppArmor profile of containers that run from an image. When a process without a profile executes a program,
+// AppArmor selects a profile by the program's path. A program in an image could then get a profile that is meant for the node's program
+// at the same path. Giving the container its own profile prevents that.
 const appArmorName = "muster-default"
 
 // appArmorProfile allows everything. The rule "file" also makes all programs inherit the profile.
@@ -28,15 +29,16 @@ type appArmor struct {
 
 var nodeAppArmor = appArmor{sys: "/sys", parser: "/sbin/apparmor_parser"}
 
-// ensureProfile loads the containers' profile unless the kernel has it, and returns its name. It returns "" on a node that has no
-// profiles, because none can attach there.
+// ensureProfile loads the containers' profile if the kernel does not have it yet, and returns its name. If the node has no profiles at
+// all, containers need no protection from them, and ensureProfile returns "".
 func (a appArmor) ensureProfile(ctx context.Context) (string, error) {
 	loaded, _ := os.ReadDir(filepath.Join(a.sys, "kernel/security/apparmor/policy/profiles"))
 	if len(loaded) == 0 {
 		return "", nil
 	}
 	for _, entry := range loaded {
-		if strings.HasPrefix(entry.Name(), appArmorName+".") { // the kernel appends a number
+		// The kernel appends a dot and a number to the name of each profile.
+		if strings.HasPrefix(entry.Name(), appArmorName+".") {
 			return appArmorName, nil
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // cgroupRemoveTimeout is how long to retry removing a pod's cgroups after its processes have exited.
@@ -132,7 +132,8 @@ func (r *Runtime) removeCgroup(p *pod) error {
 		return nil
 	}
 	g := r.cfg.Cgroups.Pod(cgroupName(p))
-	if g.Remove(0) == nil { // usually the cgroups are empty
+	// Fast path: the cgroups are usually empty, so they can be removed immediately.
+	if g.Remove(0) == nil {
 		return nil
 	}
 	if err := g.Kill(killTimeout); err != nil {

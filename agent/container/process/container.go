@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/container/seccomp"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 const idScheme = "process://"
@@ -104,7 +104,8 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	}
 	for _, m := range c.Mounts {
 		if m.Empty {
-			m.Volume = c.Name + ".empty" // the names of the pod's own volumes have no dot
+			// The dot prevents a conflict with the pod's own volumes, whose names can't contain one.
+			m.Volume = c.Name + ".empty"
 			if err := p.makeVolume(container.PodVolume{Name: m.Volume, GID: -1}); err != nil {
 				return cfg, err
 			}
@@ -131,9 +132,12 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	if err := r.setCapabilities(c, &cfg); err != nil {
 		return cfg, err
 	}
-	// Only the flag nodev keeps an image from using the devices that it creates, and the mounts of the node and of other pods lack it.
+	// A container with CAP_MKNOD can create device files. Only the mount flag nodev stops it from using them, and the mounts of the node
+	// and of other pods do not have this flag. A container reaches such mounts through a writable host path, or with hostPID. In these
+	// cases, drop CAP_MKNOD unless the container has added it explicitly.
 	writable := func(m container.Mount) bool { return m.Volume == "" && !m.ReadOnly }
-	if c.Image != "" && !p.rec.UserNamespace && (p.rec.HostPID || slices.ContainsFunc(c.Mounts, writable)) {
+	reachesNodeMounts := p.rec.HostPID || slices.ContainsFunc(c.Mounts, writable)
+	if c.Image != "" && !p.rec.UserNamespace && reachesNodeMounts {
 		cfg.DropCapabilities |= 1 << unix.CAP_MKNOD &^ uint64(spec.CapabilitiesOf(c.AddCapabilities))
 	}
 	if c.SeccompDefault {
@@ -158,7 +162,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	bounding := r.boundingSet(c)
 	cfg.DropCapabilities = ^uint64(bounding)
 	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
-		// Unlike under the kubelet, a user other than root gets the added capabilities (decision 63).
+		// A container that does not run as root also gets the added capabilities, as ambient capabilities. The kubelet does not do this
+		// (decision 63).
 		cfg.AmbientCapabilities = uint64(bounding&spec.CapabilitiesOf(c.AddCapabilities)) & proc.Capabilities()
 	}
 	return nil
@@ -167,7 +172,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 // givesCapabilities reports whether the container can have capabilities. This is always true for a container that runs from an
 // image. For a host program, the agent must be root and must not use IsolationUser.
 func (r *Runtime) givesCapabilities(c *container.ContainerConfig) bool {
-	return c.Image != "" || os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
+	agentIsPrivileged := os.Geteuid() == 0 && r.isolation != supervisor.IsolationUser
+	return c.Image != "" || agentIsPrivileged
 }
 
 // boundingSet returns the container's capability bounding set.
@@ -215,7 +221,8 @@ func (r *Runtime) StopContainer(ctx context.Context, id container.ContainerID, g
 	}
 	defer p.invalidate()
 	lifted := make(chan struct{})
-	liftTimer := time.AfterFunc(grace, func() { // the supervisor sends SIGKILL when the grace period ends
+	// When the grace period ends, the supervisor sends SIGKILL. Lift the CPU limits at that time, so that the processes exit quickly.
+	liftTimer := time.AfterFunc(grace, func() {
 		r.liftCPULimits(p, name)
 		close(lifted)
 	})
@@ -264,15 +271,6 @@ func (p *pod) exec(ctx context.Context, name, instance string, cmd container.Exe
 		return supervisor.ExecReply{}, p.execError(ctx, err)
 	}
 	reply, err := conn.Exec(bounded, req)
-	// Under older supervisors, a process in the container serves exec requests. EPIPE means that it has exited. It is restarted, so
-	// reconnect.
-	if errors.Is(err, unix.EPIPE) {
-		conn.Close()
-		if conn, err = p.client.Attach(bounded, name, instance); err != nil {
-			return supervisor.ExecReply{}, p.execError(ctx, err)
-		}
-		reply, err = conn.Exec(bounded, req)
-	}
 	if _, answered := errors.AsType[*supervisor.Error](err); err == nil || answered {
 		p.releaseConn(name, instance, conn)
 		if err != nil {

@@ -52,7 +52,8 @@ func (p *pod) dial(ctx context.Context, port int) (container.Conn, error) {
 		return nil, fmt.Errorf("%w: %w", container.ErrNotRunning, err)
 	}
 	defer ns.Close()
-	if !p.sup.Alive() { // if the supervisor has died, ns may belong to another process that reuses its PID
+	// Check again, now that ns is open. If the supervisor has just died, ns may belong to another process that has reused its PID.
+	if !p.sup.Alive() {
 		return nil, fmt.Errorf("the pod has ended: %w", container.ErrNotRunning)
 	}
 	var lastErr error

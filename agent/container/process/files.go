@@ -1,7 +1,6 @@
 package process
 
 import (
-	"cmp"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -69,8 +68,8 @@ func (p *pod) chown(path string, gid int) error {
 // etcDir is the subdirectory of a pod's directory that contains etcFiles.
 const etcDir = "etc"
 
-// writeEtc sets the content of one of the pod's etcFiles. It overwrites the file in place and truncates it last, because running
-// containers have mounted it and must never find it empty.
+// writeEtc sets the content of one of the pod's etcFiles. Running containers have mounted the file, and must never find it empty. So
+// writeEtc overwrites the file in place, and only then truncates it to the new length.
 func (p *pod) writeEtc(name, text string) error {
 	path := filepath.Join(p.dir, etcDir, name)
 	_ = os.Chmod(path, 0o644) // a container may have made the file read-only
@@ -79,7 +78,20 @@ func (p *pod) writeEtc(name, text string) error {
 		return err
 	}
 	_, err = f.WriteString(text)
-	return cmp.Or(err, f.Truncate(int64(len(text))), f.Chmod(0o644), f.Close(), p.chown(path, -1))
+	if err == nil {
+		err = f.Truncate(int64(len(text)))
+	}
+	if err == nil {
+		err = f.Chmod(0o644)
+	}
+	if err != nil {
+		f.Close()
+		return err
+	}
+	if err := f.Close(); err != nil {
+		return err
+	}
+	return p.chown(path, -1)
 }
 
 // makeVolume prepares a volume for a new sandbox. An emptyDir from an earlier sandbox stays as it is. Its owner and mode must not be
@@ -94,15 +106,26 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 		if v.GID >= 0 {
 			mode |= fs.ModeSetgid // new files inherit the group
 		}
-		next := dir + ".new" // a crash must not leave a volume with the wrong owner or mode
-		if err := cmp.Or(dirtree.RemoveAll(dir), os.MkdirAll(next, 0o700), p.chown(next, v.GID), os.Chmod(next, mode)); err != nil {
+		if err := dirtree.RemoveAll(dir); err != nil {
+			return err
+		}
+		// Prepare the directory under another name, so that a crash can't leave a volume with the wrong owner or mode.
+		next := dir + ".new"
+		if err := os.MkdirAll(next, 0o700); err != nil {
+			return err
+		}
+		if err := p.chown(next, v.GID); err != nil {
+			return err
+		}
+		if err := os.Chmod(next, mode); err != nil {
 			return err
 		}
 		if err := os.Rename(next, dir); err != nil {
 			return err
 		}
 	}
-	// Only this mode keeps the node's users from a volume's files. An older agent may have created the directory.
+	// A volume is writable for all users, so only the mode of its parent directory keeps the node's users out. Set that mode each time,
+	// because a retained directory may have another one.
 	if err := os.Chmod(filepath.Dir(dir), 0o700); err != nil {
 		return err
 	}
@@ -110,7 +133,8 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 	case v.Memory && v.Files:
 		p.rec.Memory = append(p.rec.Memory, supervisor.MemoryDir{Path: filepath.Join(supervisor.VolumesDir, v.Name), Size: v.SizeLimit})
 	case v.Memory && !isMountPoint(dir):
-		return supervisor.MountMemory(dir, v.SizeLimit) // in the agent's mount namespace, so that it outlives the supervisor
+		// Mount the tmpfs in the agent's mount namespace, so that its content outlives the supervisor.
+		return supervisor.MountMemory(dir, v.SizeLimit)
 	}
 	return nil
 }
@@ -140,8 +164,11 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			return err
 		}
+		if err := p.chown(dir, -1); err != nil {
+			return err
+		}
 		// The pod's containers may run as different users, so use the same mode as /tmp.
-		if err := cmp.Or(p.chown(dir, -1), os.Chmod(dir, 0o777|fs.ModeSticky)); err != nil {
+		if err := os.Chmod(dir, 0o777|fs.ModeSticky); err != nil {
 			return err
 		}
 	}
@@ -150,7 +177,10 @@ func (r *Runtime) createPodDir(p *pod, cfg *container.PodConfig) error {
 			return err
 		}
 	}
-	if err := cmp.Or(os.Mkdir(filepath.Join(p.dir, etcDir), 0o711), p.writeEtc("resolv.conf", cfg.Resolv)); err != nil {
+	if err := os.Mkdir(filepath.Join(p.dir, etcDir), 0o711); err != nil {
+		return err
+	}
+	if err := p.writeEtc("resolv.conf", cfg.Resolv); err != nil {
 		return err
 	}
 	if cfg.Hostname != "" {

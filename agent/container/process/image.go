@@ -9,8 +9,8 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/sys/dirtree"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 // ImageStore is an image store whose layers the runtime can mount.

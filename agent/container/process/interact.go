@@ -39,18 +39,21 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	if cmd.TTY { // containerd sets this value, whatever the client's terminal is
+	// containerd always sets this value, and ignores the type of the client's terminal. muster does the same.
+	if cmd.TTY {
 		req.Env = append([]string{"TERM=xterm"}, req.Env...)
 	}
 	cmdCtx, fail := context.WithCancelCause(ctx) // calling fail kills the command, for example after an output error
 	defer fail(nil)
 	reply, err := conn.Interact(cmdCtx, req, s.child, func() { s.copy(&copies, &cmd, fail) })
 	if err != nil {
-		conn.Close() // this kills the command; closing its terminal would only send SIGHUP
+		// Closing the connection makes the supervisor kill the command. Closing only the terminal would just send SIGHUP.
+		conn.Close()
 	}
 	if err != nil || cmd.TTY {
 		s.commandExited()
-	} else { // like containerd, forward the output of background jobs until they close it
+	} else {
+		// The command may have left background jobs. Like containerd, forward their output until they close the pipes.
 		defer context.AfterFunc(cmdCtx, s.commandExited)()
 	}
 	copies.Wait()
@@ -93,7 +96,8 @@ func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*st
 		err = s.terminal("/", "dev/ptmx", 0, cmd.Sizes)
 	}
 	for i, f := range s.child {
-		if err == nil && (i > 0 || s.in != nil) { // do not chown /dev/null
+		// A command without input has /dev/null as its stdin. The owner of that file must not change.
+		if err == nil && (i > 0 || s.in != nil) {
 			err = f.Chown(int(owner.Uid), int(owner.Gid))
 		}
 	}
@@ -171,7 +175,8 @@ func (s *streams) copy(out *sync.WaitGroup, cmd *container.Interaction, fail con
 		}
 	}
 	if s.in != nil && cmd.Stdin != nil {
-		go s.feed(cmd.Stdin) // do not wait for this goroutine: only the caller can interrupt its Read
+		// Do not wait for this goroutine. It may block in the Read method of cmd.Stdin, which only the caller can interrupt.
+		go s.feed(cmd.Stdin)
 	}
 	for i, to := range []io.Writer{cmd.Stdout, cmd.Stderr}[:len(s.outs)] {
 		out.Go(func() {
@@ -213,7 +218,9 @@ func (s *streams) drain(from *os.File, to io.Writer) error {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := from.Read(buf)
-		if errors.Is(err, os.ErrDeadlineExceeded) { // the command exited, but a background process may keep the pipe open
+		// The deadline means that the command has exited (see commandExited). A background process may keep the pipe open, so read only
+		// the output that is already buffered.
+		if errors.Is(err, os.ErrDeadlineExceeded) {
 			n, err = s.readNonblocking(from, buf)
 		}
 		if n > 0 {

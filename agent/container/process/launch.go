@@ -73,7 +73,10 @@ func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	cmd.Process.Kill()
 	cmd.Process.Wait()
 	if err != nil {
-		return fmt.Errorf("wait for supervisor: %w", cmp.Or(ctx.Err(), err))
+		if ctx.Err() != nil {
+			err = ctx.Err()
+		}
+		return fmt.Errorf("wait for supervisor: %w", err)
 	}
 	code, text, ok := strings.Cut(string(reply), " ")
 	n, cerr := strconv.Atoi(code)
@@ -152,8 +155,8 @@ func SupervisorArgv(dataDir string, fallback []string) (argv []string, note stri
 	return []string{path}, "", nil
 }
 
-// InstallDNS installs the embedded DNS server as SupervisorArgv installs the supervisor, and returns its path. The path is "" if no
-// binary is embedded.
+// InstallDNS installs the embedded binary of the DNS server in dataDir/bin, in the same way as SupervisorArgv. It returns the binary's
+// path, or "" if no binary is embedded.
 func InstallDNS(dataDir string) (string, error) {
 	if len(embedded.DNS) == 0 {
 		return "", nil
@@ -179,13 +182,15 @@ func install(bin, prefix string, binary []byte) (string, error) {
 			return "", err
 		}
 	}
-	if err := os.Chmod(path, 0o755); err != nil { // override the umask, because all users must be able to run the binary
+	// The umask may have removed permissions. Set the mode again, because all users must be able to run the binary.
+	if err := os.Chmod(path, 0o755); err != nil {
 		return "", err
 	}
 	return path, removeUnusedBinaries(bin, prefix, path)
 }
 
-// removeUnusedBinaries removes the binaries with a prefix that no process is running, but always keeps the current binary.
+// removeUnusedBinaries removes the files in the directory bin whose names start with prefix. It keeps the current binary, and each
+// binary that a process is running.
 func removeUnusedBinaries(bin, prefix, current string) error {
 	entries, err := os.ReadDir(bin)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 func TestAllProcessesOfAContainerHaveItsOOMScore(t *testing.T) {

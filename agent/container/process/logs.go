@@ -2,7 +2,6 @@ package process
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -208,8 +207,11 @@ func (l *logReader) next() (supervisor.LogEntry, error) {
 			return supervisor.LogEntry{}, err
 		}
 		moved, err := l.rotated()
-		if err != nil || !moved {
-			return supervisor.LogEntry{}, cmp.Or(err, io.EOF)
+		if err != nil {
+			return supervisor.LogEntry{}, err
+		}
+		if !moved {
+			return supervisor.LogEntry{}, io.EOF
 		}
 		l.part = nil
 		if err := l.advance(); err != nil {

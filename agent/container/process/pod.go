@@ -18,7 +18,15 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// pod is a sandbox that exists or is being created.
+// pod is a sandbox that exists or is being created. It is in one of these states:
+//
+//   - Creating: ready is open. Other callers must wait for it before they read err, rec or sup.
+//   - Failed: ready is closed and err is set. The pod is no longer in Runtime.pods.
+//   - Running: ready is closed, err is nil and dead is false. A goroutine watches the supervisor (see Runtime.watch).
+//   - Dead: dead is true. The supervisor has exited, and the pod's processes have been killed.
+//
+// A pod goes from Creating to Failed or Running, and from Running to Dead. An adopted pod starts as Running. A dead pod stays in
+// Runtime.pods until StopPod has removed its sandbox.
 type pod struct {
 	ref    container.PodRef
 	dir    string
@@ -70,7 +78,9 @@ func (p *pod) isReady() bool {
 
 func checkRef(ref container.PodRef) error {
 	for _, c := range ref.UID {
-		if !(c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '-') {
+		isLetter := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
+		isDigit := c >= '0' && c <= '9'
+		if !isLetter && !isDigit && c != '-' {
 			return fmt.Errorf("pod uid %q: want letters, digits and dashes", ref.UID)
 		}
 	}
@@ -126,7 +136,8 @@ func (r *Runtime) ensure(ctx context.Context, cfg container.PodConfig) (*pod, er
 		delete(r.pods, cfg.UID)
 		r.mu.Unlock()
 	} else {
-		p.watched = true // marks the empty cache as valid; the pod has no containers yet
+		// A new pod has no containers, so its empty cache is correct. Mark the cache as valid.
+		p.watched = true
 		r.watch(p)
 		wake.Notify(r.changes)
 	}
@@ -161,7 +172,12 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 			if kerr := p.sup.Kill(); kerr != nil {
 				return errors.Join(err, kerr)
 			}
-			for end := time.Now().Add(killTimeout); locked(p.dir) && time.Now().Before(end); {
+			// Wait until the killed supervisor has released its lock, because removePodDir needs that lock.
+			end := time.Now().Add(killTimeout)
+			for time.Now().Before(end) {
+				if !locked(p.dir) {
+					break
+				}
 				time.Sleep(time.Millisecond)
 			}
 		}
@@ -235,7 +251,8 @@ func (r *Runtime) adopt(dir string) error {
 		time.Sleep(5 * time.Millisecond)
 	}
 	if err != nil {
-		return r.dirs.removePodDir(dir) // no container was ever started
+		// The supervisor never became ready, so no container was started.
+		return r.dirs.removePodDir(dir)
 	}
 	close(p.ready)
 	r.pods[rec.UID] = p
@@ -264,7 +281,10 @@ func locked(dir string) bool {
 func (r *Runtime) watch(p *pod) {
 	r.wg.Go(func() {
 		pause := 10 * time.Millisecond
-		for r.ctx.Err() == nil && p.sup.Alive() {
+		for r.ctx.Err() == nil {
+			if !p.sup.Alive() {
+				break
+			}
 			err := p.client.Watch(r.ctx, func(st supervisor.State) {
 				p.changed(st)
 				wake.Notify(r.changes)
@@ -311,15 +331,19 @@ func (r *Runtime) cleanUpDeadPod(ctx context.Context, p *pod) error {
 		return nil
 	}
 	r.liftCPULimits(p)
-	for !supervisor.KillPod(ctx, p.rec, killTimeout) {
+	for {
+		if supervisor.KillPod(ctx, p.rec, killTimeout) {
+			break
+		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		r.cfg.Log.Error("processes of a dead pod survived SIGKILL", "pod", p.rec.Name)
 	}
 	reason := supervisor.ReasonSupervisorDied
-	if exists(filepath.Join(p.dir, supervisor.FencedFile)) ||
-		p.rec.FenceSlot > 0 && r.cfg.Fence != nil && r.cfg.Fence.Expired(p.rec.FenceSlot, p.ref.Epoch) {
+	hasFence := p.rec.FenceSlot > 0 && r.cfg.Fence != nil
+	deadlinePassed := hasFence && r.cfg.Fence.Expired(p.rec.FenceSlot, p.ref.Epoch)
+	if deadlinePassed || exists(filepath.Join(p.dir, supervisor.FencedFile)) {
 		reason = supervisor.ReasonLeaseExpired
 	}
 	recs, err := supervisor.ReadContainerRecords(p.dir)
@@ -399,7 +423,10 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 				return err
 			}
 		}
-		for p.sup.Alive() {
+		for {
+			if !p.sup.Alive() {
+				break
+			}
 			if !wake.Sleep(ctx, time.Millisecond) {
 				return ctx.Err()
 			}
@@ -420,7 +447,8 @@ func (r *Runtime) remove(ctx context.Context, p *pod) error {
 			return err
 		}
 	}
-	for { // retry, because the directory may stay locked for a moment after the supervisor has exited
+	// The directory may stay locked for a moment after the supervisor has exited, so retry.
+	for {
 		err := r.dirs.removePodDir(p.dir)
 		if err == nil {
 			break

@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/agent/container/cgroup"
 	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // addPod creates another pod on the fixture's runtime.

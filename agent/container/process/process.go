@@ -6,6 +6,14 @@
 //
 // Start with pod.go for the lifecycle of a sandbox, container.go for starting and stopping containers, and state.go for List.
 // retain.go keeps a pod's data between two sandboxes.
+//
+// # Size limits of disk volumes
+//
+// The runtime does not enforce the size limit of a volume on disk. File system quotas or one file system per volume could do that,
+// but neither is available on every machine. Instead, agent/runner polls [Runtime.DiskUsage], as the kubelet does. It measures a pod
+// that has a limit every 10 s, and earlier if the disk has lost more space than the pod has left. It spends at most 5% of its time on
+// one pod. A pod can therefore exceed its limit between two measurements. A file with several hard links counts once. A tree that is
+// more than 256 directories deep exceeds every limit.
 package process
 
 import (

@@ -78,7 +78,10 @@ func project(root *os.Root, files []container.File) error {
 	if err := root.RemoveAll(newDataLink); err != nil {
 		return err
 	}
-	if err := cmp.Or(root.Symlink(next, newDataLink), adopt(root, newDataLink)); err != nil {
+	if err := root.Symlink(next, newDataLink); err != nil {
+		return err
+	}
+	if err := adopt(root, newDataLink); err != nil {
 		return err
 	}
 	if err := root.Rename(newDataLink, dataLink); err != nil {
@@ -95,14 +98,26 @@ func writeDataDir(root *os.Root, dir string, files []container.File) error {
 	for i := range files {
 		f := &files[i]
 		at := filepath.Join(dir, f.Path)
-		if err := cmp.Or(root.MkdirAll(filepath.Dir(at), 0o755), root.WriteFile(at, f.Data, 0o600), root.Chmod(at, f.Mode.Perm())); err != nil {
+		if err := root.MkdirAll(filepath.Dir(at), 0o755); err != nil {
+			return err
+		}
+		if err := root.WriteFile(at, f.Data, 0o600); err != nil {
+			return err
+		}
+		if err := root.Chmod(at, f.Mode.Perm()); err != nil {
 			return err
 		}
 	}
-	return fs.WalkDir(root.FS(), dir, func(path string, _ fs.DirEntry, err error) error { return cmp.Or(err, adopt(root, path)) })
+	return fs.WalkDir(root.FS(), dir, func(path string, _ fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		return adopt(root, path)
+	})
 }
 
-// adopt gives a file, link or directory the owner and group of its volume. A directory also gets its mode, whatever the umask.
+// adopt gives a file, link or directory the owner and group of its volume. It also sets the mode of a directory, so that the mode does
+// not depend on the umask.
 func adopt(root *os.Root, path string) error {
 	volume, err := root.Stat(".")
 	if err != nil {
@@ -149,7 +164,13 @@ func updateLinks(root *os.Root, data string, files []container.File) error {
 			continue
 		}
 		wanted[top] = true
-		if err := cmp.Or(root.Symlink(filepath.Join(dataLink, top), top), adopt(root, top)); err != nil && !errors.Is(err, fs.ErrExist) {
+		err := root.Symlink(filepath.Join(dataLink, top), top)
+		existed := errors.Is(err, fs.ErrExist)
+		if err != nil && !existed {
+			return err
+		}
+		// If the entry existed before, a failure to change its owner does not stop the update.
+		if err := adopt(root, top); err != nil && !existed {
 			return err
 		}
 	}

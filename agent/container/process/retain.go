@@ -21,10 +21,10 @@ import (
 )
 
 const (
-	// retainedSuffix is appended to the name of a pod's directory while the pod has no sandbox. The rename also makes the guard read
-	// the pods again, because it changes the modification time of their parent directory.
+	// retainedSuffix is appended to the name of a pod's directory while the pod has no sandbox. Renaming the directory also changes the
+	// modification time of its parent. The guard notices that change, and reads the list of pods again.
 	retainedSuffix = ".retained"
-	// lastLogPrefix begins the name of a directory that has the log of an instance from an earlier sandbox.
+	// lastLogPrefix is the prefix of the directories that contain the log of a container instance from an earlier sandbox.
 	lastLogPrefix = "last_"
 )
 
@@ -82,8 +82,9 @@ func (d *podDirs) removePodDir(dir string) error {
 	return d.retain(dir)
 }
 
-// retain deletes everything in a pod's directory except the volumes and each container's last log. It then renames the directory. No
-// process of the pod may be left. retain creates no files, so it works on a full disk. After a crash it can run again.
+// retain deletes everything in a pod's directory except the volumes and each container's last log. It then renames the directory. All
+// processes of the pod must have exited before the call. retain creates no files, so it works on a full disk. It is safe to call it
+// again after a crash.
 func (d *podDirs) retain(dir string) error {
 	ref, ok := parsePodDir(dir)
 	if !ok {
@@ -101,12 +102,14 @@ func (d *podDirs) retain(dir string) error {
 				return name == supervisor.StateFile || name == supervisor.LogFile || name == supervisor.OldLogFile
 			}),
 			os.Rename(from, lastLogDir(dir, c.Name, c.Instance)))
-		if err != nil { // a lost log must not keep the pod from stopping
+		// Only log the error. The pod must stop even if its last log is lost.
+		if err != nil {
 			d.log.Warn("cannot keep the last log", "pod_uid", ref.UID, "container", c.Name, "err", err)
 		}
 	}
 	err = removeEntries(dir, func(name string) bool { return name == supervisor.VolumesDir || strings.HasPrefix(name, lastLogPrefix) })
-	if err != nil || os.Remove(dir) == nil { // Remove succeeds only if there is nothing to retain
+	// os.Remove succeeds only if the directory is empty. In that case there is nothing to retain.
+	if err != nil || os.Remove(dir) == nil {
 		return err
 	}
 	if err := os.Rename(dir, d.retainedDir(ref)); err != nil {
@@ -132,7 +135,9 @@ func removeEntries(dir string, keep func(name string) bool) error {
 func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 	var from container.PodRef
 	for _, ref := range d.retainedPods() {
-		if ref == p.ref || inherit && ref.UID == p.ref.UID && ref.Epoch >= from.Epoch && ref.Epoch < p.ref.Epoch {
+		isEarlierEpoch := ref.UID == p.ref.UID && ref.Epoch < p.ref.Epoch
+		inheritable := inherit && isEarlierEpoch && ref.Epoch >= from.Epoch
+		if ref == p.ref || inheritable {
 			from = ref
 		}
 	}
@@ -140,7 +145,9 @@ func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 		return nil
 	}
 	err := os.Rename(d.retainedDir(from), p.dir)
-	if err == nil || !exists(d.retainedDir(from)) { // after a manual deletion, the next attempt starts with empty volumes
+	// The rename fails if an admin has deleted the retained directory. Forget the directory in that case too, so that the next attempt
+	// starts with empty volumes.
+	if err == nil || !exists(d.retainedDir(from)) {
 		d.setRetained(from, false)
 	}
 	return err

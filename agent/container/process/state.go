@@ -37,7 +37,8 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 		p.mu.Lock()
 		valid := p.cacheValidLocked() && !p.dead
 		p.mu.Unlock()
-		if valid { // served from the cache, so no goroutine is needed
+		// The state comes from the cache without any waiting, so no goroutine is needed.
+		if valid {
 			describe()
 			continue
 		}
@@ -123,7 +124,9 @@ func (p *pod) container(c supervisor.ContainerRecord) container.Container {
 // records returns the pod's containers from the cache, or from the supervisor if the cache is stale.
 func (p *pod) records(ctx context.Context) ([]supervisor.ContainerRecord, error) {
 	p.mu.Lock()
-	last, invalidations, valid := p.cached, p.invalidations, p.cacheValidLocked()
+	last := p.cached
+	invalidations := p.invalidations
+	valid := p.cacheValidLocked()
 	p.mu.Unlock()
 	if valid {
 		return last, nil

@@ -167,7 +167,7 @@ func (p *pod) runningInstance(ctx context.Context, name, instance string) (super
 	}
 	i := slices.IndexFunc(recs, func(c supervisor.ContainerRecord) bool { return c.Name == name && c.Instance == instance })
 	switch {
-	case dead || i >= 0 && !recs[i].Running:
+	case dead, i >= 0 && !recs[i].Running:
 		return supervisor.ContainerRecord{}, container.ErrNotRunning
 	case i < 0:
 		return supervisor.ContainerRecord{}, container.ErrNotFound

@@ -120,7 +120,8 @@ func indexRules(p *specs.LinuxSeccomp, machine *arch.Info) (*rules, error) {
 		}
 		for _, name := range call.Names {
 			number, ok := machine.SyscallNames[name]
-			if !ok && name == "newfstatat" { // go-seccomp-bpf v1.6.0 has another name for this call on arm64
+			// On arm64, the table of go-seccomp-bpf v1.6.0 has another name for this system call.
+			if !ok && name == "newfstatat" {
 				number, ok = machine.SyscallNames["fstatat"]
 			}
 			if !ok {
@@ -187,7 +188,8 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	var body []bpf.Instruction
 	for _, r := range of {
 		var tests []bpf.Instruction
-		for _, arg := range slices.Backward(r.args) { // build backwards, because each check needs the length of the remaining checks
+		// Build the checks from the last to the first. Each check jumps over the later ones, so it must know their length.
+		for _, arg := range slices.Backward(r.args) {
 			t, err := compareArg(arg, len(tests)+1)
 			if err != nil {
 				return nil, fmt.Errorf("call %d: %w", number, err)
