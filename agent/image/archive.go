@@ -95,7 +95,8 @@ func (a *archive) open(name string) (unpack.Blob, error) {
 	if a.dir == nil {
 		return unpack.Blob{}, fmt.Errorf("%.200q in the archive: %w", name[1:], fs.ErrNotExist)
 	}
-	f, err := a.dir.OpenFile(name[1:], os.O_RDONLY|syscall.O_NONBLOCK, 0) // do not block on a named pipe
+	// The file may be a named pipe. O_NONBLOCK prevents the open from blocking in that case.
+	f, err := a.dir.OpenFile(name[1:], os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return unpack.Blob{}, err
 	}

@@ -90,7 +90,8 @@ func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, nam
 	}
 	img, err := s.useLocked(s.index.Names[name.ref.String()])
 	if rec == nil {
-		img.InUse = s.index.Images[meta.id].users > 1 // do not count this function's own Acquire
+		// This function has called Acquire itself. Do not count that call as a use of the image.
+		img.InUse = s.index.Images[meta.id].users > 1
 	}
 	return img, err
 }

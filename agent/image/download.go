@@ -1,7 +1,6 @@
 package image
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -88,7 +87,8 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 		}
 		d.err = d.fetch(ctx, s.layersDir, blob)
 		if resumed && errors.Is(d.err, errMismatch) {
-			d.received.Store(0) // the wrong bytes may be from another server
+			// The kept bytes may have come from another server, and may be the cause of the mismatch. Download the whole blob again.
+			d.received.Store(0)
 			d.err = d.fetch(ctx, s.layersDir, blob)
 		}
 	})
@@ -98,7 +98,10 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 // fetch downloads the part of the blob that d.file lacks, and verifies the whole blob.
 func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) error {
 	start := d.received.Load()
-	if err := cmp.Or(ctx.Err(), unpack.CheckSpace(dir, blob.Size-start)); err != nil {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := unpack.CheckSpace(dir, blob.Size-start); err != nil {
 		return err
 	}
 	body := d.session.BlobFrom(ctx, blob.Digest.String(), start, blob.Size)
@@ -108,7 +111,7 @@ func (d *download) fetch(ctx context.Context, dir string, blob v1.Descriptor) er
 }
 
 // leaveDownload records that one image pull no longer needs d, which may be nil. It cancels the download if no other pull needs it.
-// If keep is true, the received bytes stay for a later pull.
+// If keep is true, the store keeps the received bytes, so that a later pull can resume the download.
 func (s *Store) leaveDownload(d *download, keep bool) {
 	if d == nil {
 		return

@@ -66,11 +66,15 @@ type spool struct {
 func (w *spool) Write(p []byte) (int, error) {
 	check := func(dryRun *room) error {
 		if dryRun != nil {
-			return nil // the length of the stream is unknown
+			// The length of the stream is unknown, so a dry run can't predict whether it fits. Assume that it does.
+			return nil
 		}
 		return unpack.CheckSpace(w.store.layersDir, int64(len(p)))
 	}
-	if err := cmp.Or(w.ctx.Err(), w.store.withSpace(check)); err != nil {
+	if err := w.ctx.Err(); err != nil {
+		return 0, err
+	}
+	if err := w.store.withSpace(check); err != nil {
 		return 0, err
 	}
 	return w.file.Write(p)
@@ -92,7 +96,10 @@ type archivedImage struct {
 func (a *archive) images(defaultName string) (map[string]archivedImage, error) {
 	var layout manifest
 	var saved []savedImage
-	if err := cmp.Or(a.decodeOptional("index.json", &layout), a.decodeOptional("manifest.json", &saved)); err != nil {
+	if err := a.decodeOptional("index.json", &layout); err != nil {
+		return nil, err
+	}
+	if err := a.decodeOptional("manifest.json", &saved); err != nil {
 		return nil, err
 	}
 	named, unnamed := map[string]archivedImage{}, map[string]archivedImage{}

@@ -41,7 +41,10 @@ type importFile struct {
 
 func (s *Store) watchImports(ctx context.Context) {
 	files := s.scanImports(ctx, nil)
-	for wake.Sleep(ctx, scanInterval) {
+	for {
+		if !wake.Sleep(ctx, scanInterval) {
+			return
+		}
 		files = s.scanImports(ctx, files)
 	}
 }
@@ -70,10 +73,11 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 			f = importFile{fingerprint: now}
 		}
 		settled := f.scans > 0 || previous == nil
+		firstTry := settled && f.err == nil
 		retry := errors.Is(f.err, syscall.ENOSPC) && f.scans%retryScans == 0
 		if before[name] == f.fingerprint {
 			loaded[name] = f.fingerprint
-		} else if ctx.Err() == nil && (settled && f.err == nil || retry) {
+		} else if ctx.Err() == nil && (firstTry || retry) {
 			f.err = s.loadImport(ctx, name)
 			if f.err == nil {
 				loaded[name] = f.fingerprint

@@ -49,7 +49,8 @@ type record struct {
 	HighOwner *string
 
 	users int
-	// searching is held during that search, so that pods which start together share it. Lock it before Store.mu.
+	// searching is locked while the image's files are searched for HighOwner. Pods that start at the same time then need only one
+	// search. Lock it before Store.mu.
 	searching sync.Mutex
 }
 
@@ -93,7 +94,8 @@ func (s *Store) load() error {
 	for id, rec := range s.index.Images {
 		if !exists[rec.ConfigFile] || slices.ContainsFunc(rec.Layers, func(l *layer) bool { return !exists[l.Name] }) {
 			s.dropLocked(id)
-			clear(s.index.Imports) // import all archives again, since one of them may contain the dropped image
+			// One of the archives in the import directory may contain the dropped image, so import all of them again.
+			clear(s.index.Imports)
 			continue
 		}
 		delete(leftovers, rec.ConfigFile)

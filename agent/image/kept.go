@@ -6,16 +6,18 @@ import (
 	"time"
 )
 
-// A pull that is interrupted leaves its unpacked layers and its downloads to the next pull. They are not in the index, so they do
-// not survive a restart of the agent.
+// If a pull is interrupted, the store keeps its unpacked layers and its partial downloads, so that the next pull can continue. They are
+// not in the index, so they do not survive a restart of the agent.
 const (
-	// keepFor limits how long they wait for the next pull. It is well above a pod's longest back-off plus the longest Retry-After.
+	// keepFor limits how long the store keeps the layers and downloads of an interrupted pull. It is much longer than the longest time
+	// until the next pull, which is a pod's longest back-off plus the longest Retry-After.
 	keepFor = time.Hour
 	// maxKeptDownloads limits the open files of kept downloads.
 	maxKeptDownloads = 128
 )
 
-// keepLayers adds a reference to those of the layers that are unpacked.
+// keepLayers keeps the unpacked layers of an interrupted pull. It adds a reference to each of them, and skips the layers that are not
+// unpacked yet.
 func (s *Store) keepLayers(layers []*layer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -39,7 +41,8 @@ func (s *Store) takeKept(layers []*layer) (taken []*layer) {
 	return taken
 }
 
-// keepDownload takes over the file of a download that has ended, and reports whether it did so.
+// keepDownload keeps the file of a download that has ended, so that a later pull can resume it. It reports whether the file was kept. If
+// not, the caller must close the file.
 func (s *Store) keepDownload(d *download) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,8 +53,8 @@ func (s *Store) keepDownload(d *download) bool {
 	return keep
 }
 
-// resumeLocked gives a new download the file of a kept one, if there is one. Their access keys must be equal, because the finished
-// layer gets the keys of d.
+// resumeLocked looks for a kept download of the same blob, and moves its file to the new download d. Both downloads must have the same
+// access keys, because the finished layer gets the keys of d.
 func (s *Store) resumeLocked(d *download) {
 	for kept := range s.keptDownloads {
 		if kept.key == d.key && slices.Equal(kept.keys, d.keys) {

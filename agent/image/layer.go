@@ -22,7 +22,8 @@ type layer struct {
 	// Access restricts which image pulls may reuse the layer, by pull secret or repository. It is empty until the layer is unpacked.
 	Access access
 
-	// refs counts the images and the running pulls that need the layer, and its entry in Store.keptLayers.
+	// refs counts the references to the layer. Each image and each running pull that needs the layer has one. An entry in
+	// Store.keptLayers also has one.
 	refs int
 	// unpacking is a lock that is held while the layer is being unpacked. It is a channel so that waiting can be cancelled.
 	unpacking chan struct{}

@@ -120,8 +120,11 @@ func (r *resolver) choose(ctx context.Context, entries []v1.Descriptor) (*metada
 
 // isImage reports whether an entry of an OCI image index is an image or another index. It returns false for attestations and signatures.
 func isImage(d v1.Descriptor) bool {
-	return (d.MediaType.IsImage() || d.MediaType.IsIndex()) && (d.ArtifactType == "" || isConfigType(d.ArtifactType)) &&
-		d.Annotations["vnd.docker.reference.type"] == "" && (d.Platform == nil || d.Platform.OS != "unknown")
+	isManifest := d.MediaType.IsImage() || d.MediaType.IsIndex()
+	isArtifact := d.ArtifactType != "" && !isConfigType(d.ArtifactType)
+	isAttestation := d.Annotations["vnd.docker.reference.type"] != ""
+	hasUnknownOS := d.Platform != nil && d.Platform.OS == "unknown"
+	return isManifest && !isArtifact && !isAttestation && !hasUnknownOS
 }
 
 func isConfigType(mediaType string) bool {
@@ -131,7 +134,12 @@ func isConfigType(mediaType string) bool {
 
 // runsHere reports whether os and arch match this node. An empty value always matches.
 func runsHere(os, arch string) bool {
-	arch = cmp.Or(map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[arch], arch)
+	switch arch {
+	case "x86_64":
+		arch = "amd64"
+	case "aarch64":
+		arch = "arm64"
+	}
 	return (os == "" || os == "linux") && (arch == "" || arch == runtime.GOARCH)
 }
 
@@ -182,7 +190,8 @@ func parseConfig(data []byte, blobs []v1.Descriptor) (*metadata, error) {
 	for _, diffID := range file.RootFS.DiffIDs {
 		meta.diffIDs = append(meta.diffIDs, diffID.String())
 	}
-	if len(blobs) == 0 { // overlayfs needs at least one layer
+	// overlayfs needs at least one layer, so give an image without layers an empty one.
+	if len(blobs) == 0 {
 		meta.blobs, meta.diffIDs = []v1.Descriptor{{}}, []string{digestOf(nil)}
 	}
 	return meta, nil

@@ -57,7 +57,8 @@ type pull struct {
 	queue     downloadQueue
 	// finished is the pull's progress, counting only the layers that are already unpacked.
 	finished container.PullProgress
-	// interrupted is true if a download has failed, and neither the content nor the disk was at fault. The next pull can continue.
+	// interrupted is true if a download has failed for a reason other than wrong content or a full disk. The store then keeps the pull's
+	// layers and downloads, so that the next pull can continue.
 	interrupted bool
 }
 
@@ -108,8 +109,9 @@ func (p *pull) run(ctx context.Context, version string, dryRun *room) (_ contain
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// simulate fails with ENOSPC if the pull needs more than r. It streams the layers, because a manifest lacks their unpacked sizes.
-// It assumes the worst case, in which all downloads end before the first layer is unpacked.
+// simulate is the dry run of a pull. It fails with ENOSPC if the pull needs more space than r has. A manifest does not list the unpacked
+// sizes of the layers, so simulate downloads the layers and measures them without storing them. It assumes the worst case, in which all
+// downloads end before the first layer is unpacked.
 func (p *pull) simulate(ctx context.Context, layers []*layer, r *room) error {
 	var missing []v1.Descriptor
 	for i, blob := range p.meta.blobs {
@@ -140,7 +142,8 @@ func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.k
 func (p *pull) startDownloads(layers []*layer) (missing []int) {
 	p.store.mu.Lock()
 	defer p.store.mu.Unlock()
-	p.downloads, p.queue = make([]*download, len(layers)), newDownloadQueue()
+	p.downloads = make([]*download, len(layers))
+	p.queue = newDownloadQueue()
 	for i, blob := range p.meta.blobs {
 		if layers[i].Access.allows(p.heldKeys()) {
 			continue

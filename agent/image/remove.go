@@ -27,7 +27,8 @@ const (
 	// minUnused is how long an image must be unused before garbage collection may delete it. This gives the agent time to start a
 	// container after Find or Pull has returned the image.
 	minUnused = 2 * time.Minute
-	// overshootBytes is how much of the disk's reserve pulls may use by mistake. Each writer checks the space only once per MiB.
+	// overshootBytes is how far pulls may write into the disk space that must stay free (see unpack.CheckSpace). This can happen because
+	// each writer checks the space only once per MiB.
 	overshootBytes = 16 << 20
 	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
@@ -122,8 +123,9 @@ func (s *Store) diskUse() float64 {
 
 // CollectIfFull deletes unused images if more than 85% of the disk's bytes or inodes are in use. It stops at 80%.
 //
-// An image that is being written may prove too large, and then frees its space again. So the collection is postponed during a
-// write, unless something else uses up the disk's reserve.
+// The collection is postponed while a pull or an import is writing. That image may turn out to be too large, and its space is then freed
+// anyway. There is one exception. Images never use the space that must stay free, so if that space is in use, something else is filling
+// the disk. The collection then runs immediately.
 func (s *Store) CollectIfFull() (postponed bool) {
 	postponed = s.writers.Load() > 0 && unpack.CheckSpace(s.layersDir, -overshootBytes) == nil
 	if !postponed && s.diskUse() > highPercent {
@@ -132,11 +134,15 @@ func (s *Store) CollectIfFull() (postponed bool) {
 	return postponed
 }
 
-// collect deletes unused images until the disk usage is at most targetPercent. It first deletes the work of interrupted pulls.
+// collect deletes unused images until the disk usage is at most targetPercent. It first deletes the layers and downloads that
+// interrupted pulls have left.
 func (s *Store) collect(targetPercent float64) {
 	var images, freedBytes int64
 	s.dropKept(0)
-	for s.diskUse() > targetPercent {
+	for {
+		if s.diskUse() <= targetPercent {
+			break
+		}
 		rec := s.dropLeastRecentlyUsed()
 		if rec == nil {
 			break

@@ -10,16 +10,18 @@ import (
 	"github.com/musterhq/muster/internal/datadir"
 )
 
-// room describes the disk as it would be without the unused images.
+// room describes the free space that the disk would have if all unused images were deleted.
 type room struct {
 	datadir.Space
-	// freed has the layers that only those images need.
+	// freed contains the layers that would be deleted, because only unused images need them.
 	freed map[*layer]bool
 }
 
 func (s *Store) room() *room {
-	space, _ := datadir.SpaceOf(s.layersDir) // after an error, the space counts as unlimited
-	space.FreeInodes = space.Inodes          // an upper bound, because the index does not count the files of a layer
+	// If the space can't be read, the result is the zero value, which counts as unlimited.
+	space, _ := datadir.SpaceOf(s.layersDir)
+	// The index does not record how many files a layer has. So assume the best case, in which all inodes become free.
+	space.FreeInodes = space.Inodes
 	r := &room{space, map[*layer]bool{}}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -36,8 +38,9 @@ func (s *Store) room() *room {
 	return r
 }
 
-// withSpace calls write(nil). If the disk is full, it calls write with a room. That call is a dry run: it stores nothing, and fails
-// with ENOSPC if the room is too small. Only after a successful dry run, withSpace deletes all unused images and retries.
+// withSpace calls write(nil), which stores data on the disk. If the disk is full, withSpace checks whether deleting the unused images
+// would help. For this, it calls write with the room that the deletion would create. That call is a dry run: it stores nothing, and
+// fails with ENOSPC if the room is too small. If the dry run succeeds, withSpace deletes all unused images and calls write(nil) again.
 func (s *Store) withSpace(write func(dryRun *room) error) error {
 	s.deleteLeftovers()
 	s.writers.Add(1)

@@ -72,7 +72,8 @@ type Store struct {
 	// layers contains every layer that a stored image or a running pull needs. The key is layer.ChainID.
 	layers    map[string]*layer
 	downloads map[downloadKey][]*download
-	// keptLayers and keptDownloads are the work of interrupted pulls (see kept.go). Each has the time at which it was kept.
+	// keptLayers and keptDownloads contain what interrupted pulls have left for the next pull (see kept.go). Each value is the time at
+	// which the entry was added.
 	keptLayers    map[*layer]time.Time
 	keptDownloads map[*download]time.Time
 }
@@ -100,7 +101,7 @@ func New(cfg Config) (*Store, error) {
 		layers: map[string]*layer{}, downloads: map[downloadKey][]*download{},
 		keptLayers: map[*layer]time.Time{}, keptDownloads: map[*download]time.Time{},
 	}
-	err = cmp.Or(os.MkdirAll(s.layersDir, 0o755), os.Chmod(cfg.Dir, 0o700), os.Chmod(s.layersDir, 0o755), os.MkdirAll(s.importDir(), 0o755))
+	err = s.createDirs()
 	if err == nil {
 		err = s.load()
 	}
@@ -110,13 +111,30 @@ func New(cfg Config) (*Store, error) {
 	return s, nil
 }
 
+// createDirs creates the store's directories if they are missing, and sets their modes.
+func (s *Store) createDirs() error {
+	if err := os.MkdirAll(s.layersDir, 0o755); err != nil {
+		return err
+	}
+	if err := os.Chmod(s.cfg.Dir, 0o700); err != nil {
+		return err
+	}
+	if err := os.Chmod(s.layersDir, 0o755); err != nil {
+		return err
+	}
+	return os.MkdirAll(s.importDir(), 0o755)
+}
+
 // Run imports the archives in the import directory and collects garbage, until ctx ends. The other methods work even if Run is
 // not called. Before calling Run, call Acquire for the images of running containers, so that they are not deleted.
 func (s *Store) Run(ctx context.Context) error {
 	s.deleteLeftovers()
 	var wg sync.WaitGroup
 	wg.Go(func() { s.watchImports(ctx) })
-	for wake.Sleep(ctx, collectInterval) {
+	for {
+		if !wake.Sleep(ctx, collectInterval) {
+			break
+		}
 		s.dropKept(keepFor)
 		s.CollectIfFull()
 		s.flush()
@@ -137,7 +155,8 @@ func (s *Store) Find(ctx context.Context, name string, auth []container.DockerCo
 	return img, err
 }
 
-// highOwner returns container.Image.HighOwner. It searches at the first use of an image, which an earlier build may have stored.
+// highOwner returns the value for container.Image.HighOwner. It searches the image's files when the image is first used, and caches the
+// result in the image's record.
 func (s *Store) highOwner(ctx context.Context, id string) string {
 	s.mu.Lock()
 	rec := s.index.Images[id]
@@ -150,7 +169,8 @@ func (s *Store) highOwner(ctx context.Context, id string) string {
 	if rec.HighOwner == nil {
 		owner, err := unpack.FindHighOwner(ctx, s.layersDir, topFirst(rec.Layers))
 		if err != nil {
-			return "" // only a warning is lost, and the next use searches again
+			// The result is used only for a warning, so ignore the error. The next use of the image searches again.
+			return ""
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()

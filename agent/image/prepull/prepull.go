@@ -118,7 +118,8 @@ func (p *Puller) next() *entry {
 // ensure pulls an image unless it is stored, and returns the time until the next check.
 func (p *Puller) ensure(ctx context.Context, e *entry) time.Duration {
 	stored, err := p.store.Find(ctx, e.Name, e.Auth)
-	if err == nil && (e.ImageID == "" || e.pulled || e.ImageID == stored.ID || slices.Contains(stored.Digests, e.ImageID)) {
+	isWantedImage := e.ImageID == "" || e.ImageID == stored.ID || slices.Contains(stored.Digests, e.ImageID)
+	if err == nil && (isWantedImage || e.pulled) {
 		return touchEvery
 	}
 	if _, err := p.store.Pull(ctx, e.Name, e.Auth, nil); err != nil {
@@ -129,7 +130,8 @@ func (p *Puller) ensure(ctx context.Context, e *entry) time.Duration {
 		e.backoff = min(max(2*e.backoff, minBackoff), maxBackoff)
 		return e.backoff
 	}
-	e.pulled, e.backoff = true, 0
+	e.pulled = true
+	e.backoff = 0
 	p.event(false, "PulledAhead", fmt.Sprintf("Pulled image %q for pods that may move here", e.Name))
 	return touchEvery
 }

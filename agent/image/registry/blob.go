@@ -47,7 +47,7 @@ type blobReader struct {
 	failures int
 	// noRange is true if the answer to the last range request was unusable. The next request is then for the whole blob.
 	noRange bool
-	// checkedOffset and checkedAt are the point from which the speed is measured.
+	// checkedOffset and checkedAt are the offset and the time at which the current measurement of the download speed started.
 	checkedOffset int64
 	checkedAt     time.Time
 }
@@ -84,15 +84,18 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 		r.checkedOffset = r.offset
 		r.checkedAt = time.Now()
 	}
-	// A proxy may end a response early without an error. The blob is really shorter only if another request adds nothing.
+	// A proxy may end a response early without an error. So an EOF before the expected size does not end the download yet. The blob
+	// counts as shorter than expected only if the next request brings no new data.
 	ended := err == io.EOF //nolint:errorlint // a wrapped io.EOF is a broken connection
-	switch {
-	case ended && (r.offset >= r.size || r.failures > 0), !isTemporary(err), r.failures == maxAttempts:
+	atEnd := ended && (r.offset >= r.size || r.failures > 0)
+	if atEnd || !isTemporary(err) || r.failures == maxAttempts {
 		return n, err
-	case time.Since(r.checkedAt) < cfg.StallTimeout:
-	case r.failures > 0:
-		return n, err
-	default:
+	}
+	if time.Since(r.checkedAt) >= cfg.StallTimeout {
+		// The download is too slow. If the last request brought no data, its error explains the cause best.
+		if r.failures > 0 {
+			return n, err
+		}
 		return n, cfg.timeoutError(r.offset - r.checkedOffset)
 	}
 	wake.Sleep(r.ctx, resumeDelay+time.Duration(r.failures)*cfg.RetryDelay)
@@ -118,7 +121,8 @@ func (r *blobReader) open() error {
 	r.body = resp.Body
 	var start int64
 	_, err = fmt.Sscanf(resp.Header.Get("Content-Range"), "bytes %d-", &start)
-	if err != nil && resp.StatusCode == http.StatusPartialContent || start < 0 || start > r.offset {
+	rangeUnknown := err != nil && resp.StatusCode == http.StatusPartialContent
+	if rangeUnknown || start < 0 || start > r.offset {
 		r.noRange = true
 		return errWrongRange
 	}

@@ -40,8 +40,12 @@ type Config struct {
 	Insecure []string
 	// StallTimeout ends a request that receives no data, or less than 1 KiB per second, for this long. The default is one minute.
 	StallTimeout time.Duration
-	// RetryDelay is the pause after a request that brought no data. It grows with each further one. The default is 500 ms.
+	// RetryDelay is the pause after a request that brought no data. The pause grows with each further such request.
+	// The default is 500 ms.
 	RetryDelay time.Duration
+
+	// lookupIP resolves a host name. The default is net.DefaultResolver.LookupIP.
+	lookupIP func(ctx context.Context, network, host string) ([]net.IP, error)
 }
 
 // minBytes returns the number of bytes that must arrive within each StallTimeout.
@@ -69,6 +73,9 @@ type Client struct {
 func New(cfg Config) (*Client, error) {
 	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, time.Minute)
 	cfg.RetryDelay = cmp.Or(cfg.RetryDelay, 500*time.Millisecond)
+	if cfg.lookupIP == nil {
+		cfg.lookupIP = net.DefaultResolver.LookupIP
+	}
 	c := &Client{cfg: cfg, proxy: httpproxy.FromEnvironment().ProxyFunc(), pauses: map[sessionKey]pause{}}
 	for _, host := range cfg.Insecure {
 		if m := referencePattern().FindStringSubmatch(host + "/name:tag"); m == nil || m[1] != host {
@@ -226,7 +233,8 @@ func (a attempts) tryCredentials(e endpoint, wait time.Duration, try func(*Sessi
 		}
 		// Prefer any other error to "unauthorized". For example, if one credential is rejected and another gets "not found", the
 		// second error is more helpful.
-		if refusal == nil || isUnauthorized(refusal) && !isUnauthorized(err) {
+		moreHelpful := isUnauthorized(refusal) && !isUnauthorized(err)
+		if refusal == nil || moreHelpful {
 			refusal = err
 		}
 	}

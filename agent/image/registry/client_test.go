@@ -195,8 +195,6 @@ func TestTokenServiceAtAPrivateAddressNeedsAPrivateRegistry(t *testing.T) {
 		}
 	})
 	proxyTo(t, server)
-	original := lookupIP
-	defer func() { lookupIP = original }()
 	for _, c := range []struct{ registry, realm, flag, want string }{
 		{"10.0.0.5", "10.0.0.5", host, "served"},
 		{"10.0.0.5", "192.168.0.1:5001", host, "served"},
@@ -213,8 +211,8 @@ func TestTokenServiceAtAPrivateAddressNeedsAPrivateRegistry(t *testing.T) {
 		{"192.0.2.1", "10.0.0.5", "10.0.0.5", "served"},
 	} {
 		realm = c.realm
-		lookupIP = func(context.Context, string, string) ([]net.IP, error) { return []net.IP{net.ParseIP(c.registry)}, nil }
-		expect(t, Config{Insecure: []string{host, c.flag}}, host, c.want)
+		lookupIP := func(context.Context, string, string) ([]net.IP, error) { return []net.IP{net.ParseIP(c.registry)}, nil }
+		expect(t, Config{Insecure: []string{host, c.flag}, lookupIP: lookupIP}, host, c.want)
 	}
 }
 

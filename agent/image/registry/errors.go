@@ -23,7 +23,7 @@ type statusError struct {
 	// detail is the server's own message, if any.
 	detail    string
 	anonymous bool
-	// retryAt is the time before which the server wants no request, or zero if it has sent no Retry-After.
+	// retryAt is the earliest time for the next request, from the header Retry-After. It is zero if the server has not sent that header.
 	retryAt time.Time
 }
 
@@ -53,8 +53,14 @@ func isUnauthorized(err error) bool {
 // isTemporary reports whether a failed request may succeed if it is repeated soon.
 func isTemporary(err error) bool {
 	status, ok := errors.AsType[*statusError](err)
-	return !ok || status.retryAt.IsZero() &&
-		(status.code >= http.StatusInternalServerError || status.code == http.StatusTooManyRequests || status.code == http.StatusRequestTimeout)
+	if !ok {
+		return true
+	}
+	if !status.retryAt.IsZero() {
+		return false
+	}
+	code := status.code
+	return code >= http.StatusInternalServerError || code == http.StatusTooManyRequests || code == http.StatusRequestTimeout
 }
 
 // explain rewrites a request's error for users. It drops response bodies and URLs, which may contain secrets.

@@ -150,7 +150,8 @@ func (c *Client) newEndpoint(dir, address string, s hostSettings) (e endpoint, e
 		address = "https://" + address
 	}
 	u, err := url.Parse(address)
-	if err != nil || u.Host == "" || u.User != nil || u.Scheme != "https" && u.Scheme != "http" {
+	isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http")
+	if !isHTTP || u.Host == "" || u.User != nil {
 		return e, errors.New("the server's address must be https://HOST[:PORT][/PATH]")
 	}
 	if u.Scheme == "http" && !c.allowsHTTP(u) {

@@ -14,13 +14,15 @@ import (
 const (
 	// maxRetryAfter limits the pause that a server can demand, so that one wrong header can't block an image for days.
 	maxRetryAfter = 15 * time.Minute
-	// maxWait is the longest pause that a pull waits for. With a longer pause the pull fails, so that the user sees the reason.
+	// maxWait limits how long a pull waits because of Retry-After. If the server demands a longer pause, the pull fails, so that the
+	// user sees the reason.
 	maxWait = 30 * time.Second
-	// maxMirrorWait replaces maxWait if another server remains to be tried.
+	// maxMirrorWait applies instead of maxWait if the pull can still try another server.
 	maxMirrorWait = 2 * time.Second
 )
 
-// pause is the demand of a Retry-After header. It applies to all sessions that are Equal, also those of later pulls.
+// pause is a time during which a server wants no requests, as stated in a Retry-After header. It applies to all sessions with the same
+// server, repository and credential, including the sessions of later pulls.
 type pause struct {
 	// code is the status of the response.
 	code  int
@@ -38,7 +40,8 @@ func retryAfter(resp *http.Response) (time.Duration, bool) {
 		return min(time.Duration(seconds)*time.Second, maxRetryAfter), true
 	}
 	until, err := http.ParseTime(value)
-	now, dateErr := http.ParseTime(resp.Header.Get("Date")) // the server's clock may differ from the node's
+	// The server's clock may differ from the node's, so compare the date with the server's own time.
+	now, dateErr := http.ParseTime(resp.Header.Get("Date"))
 	if dateErr != nil {
 		now = time.Now()
 	}

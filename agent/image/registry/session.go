@@ -140,6 +140,7 @@ func (s *Session) send(ctx context.Context, method string, u *url.URL, byteRange
 func lacksTLS(err error) bool {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	op, _ := errors.AsType[*net.OpError](err)
+	// crypto/tls has no exported type for an alert from the server. It marks such an error only with this name of the operation.
 	alert := op != nil && op.Op == "remote error"
 	return !untrusted && !alert && !errors.Is(err, errDowngrade) && !errors.Is(err, errStalled)
 }
@@ -211,7 +212,9 @@ func bearerChallenge(header http.Header) map[string]string {
 			parameters := map[string]string{}
 			for _, m := range challengeParameter().FindAllStringSubmatch(rest, 16) {
 				key := strings.ToLower(m[1])
-				parameters[key] = cmp.Or(parameters[key], m[2], m[3])
+				if parameters[key] == "" {
+					parameters[key] = m[2] + m[3] // the value is either quoted or bare, so one of the two is empty
+				}
 			}
 			return parameters
 		}
@@ -225,7 +228,7 @@ func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.Au
 	// service's host as if it were the registry's host.
 	trusted := server.Host
 	if realm, err := url.Parse(challenge["realm"]); err == nil && realm.Host != server.Host && isInternal(realm) {
-		if !isLoopback(server) && !s.client.isInsecure(realm) && !inSameNetwork(ctx, server, realm) {
+		if !isLoopback(server) && !s.client.isInsecure(realm) && !s.client.inSameNetwork(ctx, server, realm) {
 			return "", fmt.Errorf("the registry is not known to be in a private network, but its token service %.100q is; "+
 				"to allow that, start the agent with --insecure-registry %.100[1]s", realm.Host)
 		}
@@ -239,7 +242,8 @@ func (s *Session) fetchToken(ctx context.Context, server *url.URL, auth authn.Au
 	token, err := transport.Exchange(ctx, host, authn.FromConfig(auth), roundTripper(s.roundTrip), scopes,
 		&transport.Challenge{Scheme: "bearer", Parameters: challenge, Insecure: server.Scheme == "http"})
 	if err != nil && token != nil {
-		return "", errors.New("the registry's token service sent no token") // omit err: it quotes the whole response
+		// Do not include err, because it quotes the whole response, which may contain secrets.
+		return "", errors.New("the registry's token service sent no token")
 	}
 	if err != nil {
 		return "", fmt.Errorf("get a token: %w", err)
@@ -253,18 +257,19 @@ func isInternal(u *url.URL) bool {
 	return ip != nil && (ip.IsPrivate() || !ip.IsGlobalUnicast())
 }
 
-// inSameNetwork reports whether a server has a private or loopback address that suits its token service. It resolves the
-// server's name, because a registry is often set up with its address and used by its name.
-func inSameNetwork(ctx context.Context, server, realm *url.URL) bool {
-	addresses, _ := lookupIP(ctx, "ip", server.Hostname())
-	private := net.ParseIP(realm.Hostname()).IsPrivate()
+// inSameNetwork reports whether a registry server may use a token service at an internal address. A server with a private address
+// may use a private token service. A server on loopback may also use one on loopback. The method resolves the server's name, because
+// clients often use the name of a registry whose token service is configured by IP address.
+func (c *Client) inSameNetwork(ctx context.Context, server, realm *url.URL) bool {
+	addresses, _ := c.cfg.lookupIP(ctx, "ip", server.Hostname())
+	realmIsPrivate := net.ParseIP(realm.Hostname()).IsPrivate()
 	return slices.ContainsFunc(addresses, func(ip net.IP) bool {
-		return ip.IsPrivate() && private || ip.IsLoopback() && (private || isLoopback(realm))
+		if ip.IsLoopback() {
+			return realmIsPrivate || isLoopback(realm)
+		}
+		return ip.IsPrivate() && realmIsPrivate
 	})
 }
-
-// lookupIP is replaced in tests.
-var lookupIP = net.DefaultResolver.LookupIP
 
 type roundTripper func(*http.Request) (*http.Response, error)
 
@@ -306,7 +311,8 @@ type timedBody struct {
 	body   io.ReadCloser
 	cfg    *Config
 	cancel context.CancelCauseFunc
-	// received and waited are the bytes and the time since the body last reached the minimum.
+	// received counts the bytes, and waited counts the time spent in Read. Both start again at zero whenever received reaches
+	// Config.minBytes.
 	received int64
 	waited   time.Duration
 }

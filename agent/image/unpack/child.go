@@ -39,7 +39,8 @@ func init() {
 		if json.NewEncoder(os.Stdout).Encode(resp) != nil {
 			unix.Exit(1)
 		}
-		unix.Exit(0) // not os.Exit: with -cover or -race, it runs exit hooks, which must not run in the chroot
+		// Do not call os.Exit. In a build with -cover or -race it runs exit hooks, and these must not run inside the chroot.
+		unix.Exit(0)
 	}()
 	select {}
 }
@@ -68,7 +69,8 @@ func serve() (resp response, err error) {
 	return resp, err
 }
 
-// checkOwner is an fs.WalkDirFunc. It sets HighOwner and ends the walk if a pod's user namespace lacks the file's user or group.
+// checkOwner is an fs.WalkDirFunc. A pod's user namespace has only the IDs 0 to 65535. If the file's user or group ID is higher,
+// checkOwner sets HighOwner and ends the walk.
 func (r *response) checkOwner(name string, _ os.DirEntry, _ error) error {
 	var st unix.Stat_t
 	if unix.Lstat(name, &st) != nil || max(st.Uid, st.Gid) <= math.MaxUint16 {

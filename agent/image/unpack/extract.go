@@ -96,14 +96,16 @@ func (e *extractor) apply(h *tar.Header, content io.Reader) error {
 	linksToDevice := h.Typeflag == tar.TypeLink && e.added[path.Clean("/"+h.Linkname)] == tar.TypeChar
 	if h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock || linksToDevice {
 		e.markAdded(name, tar.TypeChar)
-		return os.RemoveAll(name) // skip the device file, but still remove any file that a lower layer has at this path
+		// Do not create the device file. But remove any file that a lower layer has at this path.
+		return os.RemoveAll(name)
 	}
 	e.markAdded(name, h.Typeflag)
 	err = e.create(name, h, content)
 	if errors.Is(err, unix.EEXIST) {
 		err = e.replace(name, h, content)
 	}
-	if err != nil || h.Typeflag == tar.TypeLink { // a hard link has the attributes of its target
+	// A hard link shares the attributes of its target, so they need not be set.
+	if err != nil || h.Typeflag == tar.TypeLink {
 		return err
 	}
 	return e.setAttributes(name, h)
@@ -123,7 +125,9 @@ func (e *extractor) resolveDir(name string) (string, error) {
 		var part string
 		part, name, _ = strings.Cut(name, "/")
 		next := path.Join(dir, part)
-		if rest, ok := strings.CutPrefix(e.lastDir, next); next == "/" || ok && (rest == "" || rest[0] == '/') {
+		rest, isPrefix := strings.CutPrefix(e.lastDir, next)
+		alreadyResolved := isPrefix && (rest == "" || rest[0] == '/')
+		if next == "/" || alreadyResolved {
 			dir = next
 			continue
 		}
@@ -186,10 +190,15 @@ func (e *extractor) create(name string, h *tar.Header, content io.Reader) error 
 // contents are kept.
 func (e *extractor) replace(name string, h *tar.Header, content io.Reader) error {
 	if h.Typeflag == tar.TypeLink && path.Clean("/"+h.Linkname) == path.Clean("/"+h.Name) {
-		return nil // if GNU tar is given the same file twice, it stores the second entry as a hard link to the first
+		// The entry is a hard link to itself. GNU tar writes such an entry if it is given the same file twice.
+		return nil
 	}
-	if info, err := os.Lstat(name); err != nil || info.IsDir() && h.Typeflag == tar.TypeDir {
+	info, err := os.Lstat(name)
+	if err != nil {
 		return err
+	}
+	if info.IsDir() && h.Typeflag == tar.TypeDir {
+		return nil
 	}
 	if err := os.RemoveAll(name); err != nil {
 		return err
@@ -198,7 +207,8 @@ func (e *extractor) replace(name string, h *tar.Header, content io.Reader) error
 }
 
 func (e *extractor) writeFile(name string, size int64, content io.Reader) error {
-	fd, err := unix.Open(name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o600) // os.OpenFile costs five more system calls
+	// Use unix.Open, because os.OpenFile makes five more system calls for each file.
+	fd, err := unix.Open(name, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -257,9 +267,9 @@ func (e *extractor) setAttributes(name string, h *tar.Header) error {
 // keepsXattr reports whether an image may set the named extended attribute. Attributes that control overlayfs or the node's
 // security modules are not allowed.
 func (e *extractor) keepsXattr(attr string) bool {
-	return attr == "security.capability" ||
-		strings.HasPrefix(attr, "user.") && !strings.HasPrefix(attr, "user.overlay.") ||
-		strings.HasPrefix(attr, "system.posix_acl_") && !e.rootless
+	isUserAttr := strings.HasPrefix(attr, "user.") && !strings.HasPrefix(attr, "user.overlay.")
+	isAllowedACL := strings.HasPrefix(attr, "system.posix_acl_") && !e.rootless
+	return attr == "security.capability" || isUserAttr || isAllowedACL
 }
 
 func setTime(name string, t time.Time) error {

@@ -34,11 +34,12 @@ func fits(s datadir.Space, bytes int64) bool {
 	return (s.Bytes == 0 || bytes <= Usable(s)) && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
 }
 
-// Usable returns the free bytes without the reserve. The result is negative if a part of the reserve is in use.
+// Usable returns the free bytes that images may use. It subtracts the reserve, which is the space that must stay free (see CheckSpace).
+// The result is negative if a part of the reserve is already in use.
 func Usable(s datadir.Space) int64 { return s.FreeBytes - min(s.Bytes/10, maxReserveBytes) }
 
-// Simulate subtracts from space what Apply would use for a layer, and writes nothing. It returns syscall.ENOSPC at the first file
-// that does not fit.
+// Simulate is a dry run of Apply. It writes nothing, and subtracts the bytes and inodes that the layer would need from space. It returns
+// syscall.ENOSPC at the first file that does not fit.
 func Simulate(blob io.Reader, space *datadir.Space) error {
 	plain, err := Decompress(blob)
 	if err != nil {
@@ -58,7 +59,8 @@ func Simulate(blob io.Reader, space *datadir.Space) error {
 			h.Size = blockBytes
 		}
 		space.FreeBytes -= inodeBytes + wholeBlocks(h.Size)
-		space.FreeInodes-- // this wraps around only on a file system without a limit
+		// A file system without an inode limit reports 0 free inodes. Only there can this subtraction wrap around, which is harmless.
+		space.FreeInodes--
 	}
 	return unix.ENOSPC
 }
