@@ -169,7 +169,8 @@ func (c *Client) connect(ctx context.Context) error {
 	c.info = Info{PID: pid, Addr: f[2], Node: node}
 	c.rec = rec
 	if c.page == nil || !c.page.Same(page) {
-		c.page = page // do not unmap the old shared memory, because other goroutines may still write to it
+		// Do not unmap the old shared memory, because other goroutines may still write to it.
+		c.page = page
 	} else {
 		page.Close()
 	}

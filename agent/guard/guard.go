@@ -17,9 +17,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/agent/supervisor"
+	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/sys/connlimit"
-	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
@@ -235,7 +235,8 @@ func liveSupervisors(dataDir string) (alive []supervisor.ProcessRecord) {
 // InUse reports whether the guard or a supervisor of a data directory is alive.
 func InUse(dataDir string) bool {
 	rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile))
-	return err == nil && rec.Alive() || len(liveSupervisors(dataDir)) > 0
+	guardAlive := err == nil && rec.Alive()
+	return guardAlive || len(liveSupervisors(dataDir)) > 0
 }
 
 // watch is the guard's main loop. It periodically calls enforce to kill fenced pods whose lease has expired. It returns the exit
@@ -295,12 +296,16 @@ func (s *server) relisten(addr string) error {
 	}
 	old := s.listen
 	h, p, err := net.SplitHostPort(old.Addr().String())
+	samePort := port == "0" || port == p
+	bothWildcard := host == "" && net.ParseIP(h).IsUnspecified()
+	sameAddress := samePort && (host == h || bothWildcard)
 	switch {
 	case err != nil:
 		return err
-	case addr == s.listenAddr || (port == "0" || port == p) && (host == h || host == "" && net.ParseIP(h).IsUnspecified()):
+	case addr == s.listenAddr || sameAddress:
 		return nil
-	case port == p: // two listeners on the same port can conflict, so close the old listener first
+	case port == p:
+		// Two listeners on the same port can conflict, so close the old listener first.
 		old.Close()
 		s.listen = nil
 		if err := s.listenLocked(addr); err != nil {
@@ -403,7 +408,10 @@ func (s *server) serve(l *net.UnixListener) {
 					c.Close()
 					<-clients
 				}()
-				for s.request(c) {
+				for {
+					if !s.request(c) {
+						return
+					}
 				}
 			}()
 		default:

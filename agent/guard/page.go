@@ -54,7 +54,9 @@ func pageOf(s supervisor.ProcessRecord) int {
 		if err != nil {
 			continue
 		}
-		if s.Alive() && supervisor.CheckPage(fd) == nil { // check Alive after opening the file, to detect a reused PID
+		// Check Alive after opening the file. If the supervisor has died, the file may belong to another process that has reused its
+		// PID.
+		if s.Alive() && supervisor.CheckPage(fd) == nil {
 			return fd
 		}
 		unix.Close(fd)

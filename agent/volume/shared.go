@@ -18,29 +18,32 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
-	// checkInterval is how often the agent looks at the shared directory.
+	// checkInterval is how often the agent checks that the shared directory is available.
 	checkInterval = 2 * time.Second
-	// checkTimeout is how long the directory may be silent before the node gets no more pods with shared claims.
+	// checkTimeout is how long a check of the shared directory may block. After that, the node reports a problem, and gets no more pods
+	// with shared claims.
 	checkTimeout = 10 * time.Second
-	// idFile is the name of the file that identifies a shared directory. It has the ID, and in a second line its own inode number.
+	// idFile is the name of the file that identifies a shared directory. Its first line is a random ID. Its second line is the file's
+	// own inode number, which makes it possible to detect a copy of the directory.
 	idFile = "muster-id"
 )
 
 var idContent = regexp.MustCompile(`^([A-Z2-7]{26})\n(?:(\d+)\n)?$`)
 
-// directFileSystems have no client cache: all their users share one kernel. The last one is ZFS.
+// directFileSystems lists the types of local file systems. All their users share one kernel, so no write can wait in the cache of a
+// network client. The last entry is ZFS.
 var directFileSystems = []uint32{
 	unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, 0x2fc12fc1,
 }
 
-// Shared is the directory of the storage class "shared". Its methods are safe for concurrent use. A nil *Shared is a node without one.
-// Open, Sync and Remove block for as long as the file server does not answer.
+// Shared is the directory of the storage class "shared". Its methods are safe for concurrent use. On a node without such a directory,
+// the *Shared is nil, and its methods can still be called. Open, Sync and Remove block for as long as the file server does not respond.
 type Shared struct {
 	dir, seen string
 	changed   func()
@@ -50,8 +53,8 @@ type Shared struct {
 	state spec.SharedStorage
 }
 
-// NewShared returns the shared directory dir. The file seen, on the node's own disk, records that dir has had an ID. changed is called when
-// the result of State has changed, and must not block.
+// NewShared returns a Shared for the directory dir. seen is the path of a file on the node's own disk. That file records that the node
+// has already found an ID in dir. The function changed is called when the result of State has changed, and must not block.
 func NewShared(dir, seen string, changed func()) *Shared {
 	s := &Shared{dir: dir, seen: seen, changed: changed, state: spec.SharedStorage{Problem: dir + " has not answered yet"}}
 	s.store.Dir = filepath.Join(dir, "volumes")
@@ -81,7 +84,8 @@ func (s *Shared) update(change func(*spec.SharedStorage)) {
 	}
 }
 
-// Run keeps State up to date until ctx ends. It does not wait for a check that hangs, because the kernel can't cancel one.
+// Run keeps State up to date until ctx ends. A check can hang in a system call that can't be cancelled. Run does not wait for such a
+// check when ctx ends.
 func (s *Shared) Run(ctx context.Context) error {
 	for s != nil && ctx.Err() == nil {
 		done := make(chan struct{})
@@ -96,7 +100,8 @@ func (s *Shared) Run(ctx context.Context) error {
 		go func() {
 			defer close(done)
 			var disk unix.Statfs_t
-			err := unix.Statfs(s.dir, &disk) // unlike a read, this always asks the server
+			// A read may be served from the client's cache. statfs(2) always contacts the file server, so it detects an outage.
+			err := unix.Statfs(s.dir, &disk)
 			id, idErr := s.identify()
 			silent.Stop()
 			if err = errors.Join(idErr, err); err != nil {
@@ -112,8 +117,8 @@ func (s *Shared) Run(ctx context.Context) error {
 	return nil
 }
 
-// identify returns the directory's ID. It gives the directory one only if this node has never seen one, because an empty directory may be
-// a mount point without its file system.
+// identify returns the directory's ID. If the directory has no ID, it may be new, or it may be a mount point whose file system is not
+// mounted. So identify creates an ID only if this node has never seen one there.
 func (s *Shared) identify() (string, error) {
 	path := filepath.Join(s.dir, idFile)
 	_, err := os.Stat(path)
@@ -132,7 +137,8 @@ func (s *Shared) identify() (string, error) {
 	}
 	defer file.Close()
 	text := make([]byte, 100)
-	n, _ := file.Read(text) // an error leaves the text invalid
+	// After a read error the text does not match idContent, so the error is reported below.
+	n, _ := file.Read(text)
 	match := idContent.FindStringSubmatch(string(text[:n]))
 	switch {
 	case match == nil:
@@ -147,11 +153,12 @@ func (s *Shared) identify() (string, error) {
 
 func inodeOf(file *os.File) string {
 	var stat syscall.Stat_t
-	_ = syscall.Fstat(int(file.Fd()), &stat) // inode 0 matches no file
+	// After an error the inode number is 0, which matches no file.
+	_ = syscall.Fstat(int(file.Fd()), &stat)
 	return strconv.FormatUint(stat.Ino, 10)
 }
 
-// createID writes the file with the ID, unless another node is faster.
+// createID creates the file with a new ID. If another node has created the file first, createID keeps that file.
 func createID(path string) error {
 	draft, err := os.CreateTemp(filepath.Dir(path), idFile+"-")
 	if err != nil {
@@ -183,13 +190,17 @@ func (s *Shared) Open(id string) (*Store, error) {
 	return &s.store, err
 }
 
-// Sync returns when the kernel has no more cached writes for the directory. It has either sent them, or dropped them after an error.
+// Sync blocks until the kernel has no more cached writes for the directory. The kernel has then either sent them to the file server, or
+// dropped them after an error.
 func (s *Shared) Sync() {
-	if state := s.State(); s == nil || state.ID != "" && !state.LateWrites {
+	state := s.State()
+	isDirect := state.ID != "" && !state.LateWrites
+	if s == nil || isDirect {
 		return
 	}
 	if dir, err := os.Open(s.dir); err == nil {
-		_ = unix.Syncfs(int(dir.Fd())) // the pod's own fsync has reported such an error
+		// Ignore a write error. A pod that needs to know about it gets it from its own fsync.
+		_ = unix.Syncfs(int(dir.Fd()))
 		dir.Close()
 	}
 }
@@ -203,7 +214,8 @@ func (s *Shared) Remove(uids []string) (err error) {
 	was := s.State()
 	for _, uid := range uids[:min(len(uids), spec.MaxNodeVolumes)] {
 		if !slices.Contains(was.Deleted, uid) {
-			if was.ID == "" { // the directory may hang
+			// The last check of the directory has failed. Do not access the directory, because the call could hang.
+			if was.ID == "" {
 				return errors.New(was.Problem)
 			}
 			if _, err = s.Open(was.ID); err == nil {

@@ -1,5 +1,6 @@
-// Package volume keeps the directories of volume claims: a [Store] on the node's disk, and [Shared] for all nodes. It never
-// replaces a missing directory with an empty one, and it deletes a directory only when it is told to. agent/runner decides when.
+// Package volume manages the directories of volume claims. A [Store] has the claims on the node's disk, and [Shared] has those that all
+// nodes can use. The package never replaces a missing directory with an empty one. It deletes a directory only on request, and
+// agent/runner decides when to request that.
 package volume
 
 import (
@@ -16,25 +17,26 @@ import (
 	"sync"
 	"syscall"
 
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/sys/dirtree"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Store has one directory per claim, named by the claim's UID. Its methods are safe for concurrent use.
 type Store struct {
 	// Dir contains the directories. An admin may mount another file system there.
 	Dir string
-	// Ledger has a file for each directory that exists or has existed, with the claim's name. It must be outside Dir, so that the
-	// store notices a file system that is not mounted.
+	// Ledger is a directory that records which claims have had data in Dir. It has one file per claim, which contains the claim's name.
+	// Ledger must be outside Dir. If the file system of Dir is not mounted, the store can then notice that data is missing.
 	Ledger string
 	// Changed is called when the result of List has changed. It must not block.
 	Changed func()
 
-	shared bool // other nodes use Dir too
+	// shared is true if other nodes use Dir too.
+	shared bool
 
 	mu sync.Mutex // serializes the creation of directories
-	// grouped has, by a claim's UID, the last Owner whose FSGroup was applied.
+	// grouped maps a claim's UID to the last Owner whose FSGroup was applied to the claim's files.
 	grouped sync.Map
 }
 
@@ -52,7 +54,8 @@ func (s *Store) pathOf(uid string) (string, error) {
 // deleting is the suffix of a directory that is being deleted.
 const deleting = ".deleting"
 
-// Protect creates Dir if necessary, and closes it to other users of the node. The claims' own directories are writable for all.
+// Protect creates Dir if necessary, and denies the node's other users access to it. This is necessary because the claims' own
+// directories are writable for all users.
 func (s *Store) Protect() error {
 	return errors.Join(os.MkdirAll(s.Dir, 0o700), os.Chmod(s.Dir, 0o700))
 }
@@ -71,20 +74,22 @@ func (s *Store) list(limit int) map[string]string {
 	claims := map[string]string{}
 	for _, e := range entries {
 		if uid := strings.TrimSuffix(e.Name(), deleting); validUID.MatchString(uid) && len(claims) < limit {
-			name, _ := os.ReadFile(filepath.Join(s.Ledger, uid)) // an admin may have put the directory here
+			// If an admin has put the directory here, the ledger has no file for it. The claim's name is then empty.
+			name, _ := os.ReadFile(filepath.Join(s.Ledger, uid))
 			claims[uid] = strings.TrimSpace(string(name))
 		}
 	}
 	return claims
 }
 
-// Owner has the IDs on disk for a directory. -1 leaves an ID unchanged.
+// Owner has the user and group IDs for a claim's directory, as they are stored on disk. The value -1 leaves an ID unchanged.
 type Owner struct {
-	// Root is the ID of the pod's root. It owns a new directory.
+	// Root is the host ID of the pod's root user. It becomes the user and group of a new directory.
 	Root int
-	// FSGroup gets access to all files.
+	// FSGroup is the group that gets read and write access to all files.
 	FSGroup int
-	// Pod identifies the pod's instance if FSGroup must be applied once for each pod. If it is empty, the top directory decides.
+	// Pod identifies the pod's instance. If it is set, FSGroup is applied to all files once for each instance. If it is empty, FSGroup
+	// is applied only if the top directory has the wrong group or mode.
 	Pod string
 }
 
@@ -111,11 +116,12 @@ func (s *Store) Prepare(namespace string, v spec.AssignedVolume, owner Owner) (s
 	return path, nil
 }
 
-// ensure creates the directory if it is allowed to, and adds it to the ledger.
+// ensure creates the claim's directory if it is missing and may be created (see Prepare). It then records the claim in the ledger.
 func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.Protect(); err != nil { // a file system may have been mounted since the agent's start
+	// An admin may have mounted another file system on Dir since the agent started, so set the mode again.
+	if err := s.Protect(); err != nil {
 		return err
 	}
 	entry := filepath.Join(s.Ledger, v.UID)
@@ -139,8 +145,8 @@ func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) erro
 	return errors.Join(atomicfile.SyncParent(s.Ledger), atomicfile.WriteDurable(entry, []byte(claim+"\n"), 0o600))
 }
 
-// checkNoEarlierData fails if a shared directory has data of another claim with the same name, as after a restore from an older snapshot.
-// For local claims, the leader checks that.
+// checkNoEarlierData fails if a shared directory has the data of another claim with the same name. This can happen after the cluster was
+// restored from an older snapshot. For claims on the node's disk, the leader does this check.
 func (s *Store) checkNoEarlierData(claim, uid string) error {
 	if !s.shared {
 		return nil
@@ -154,8 +160,9 @@ func (s *Store) checkNoEarlierData(claim, uid string) error {
 	return nil
 }
 
-// create creates the directory under another name first, so that it never appears with a wrong owner or mode. A shared directory is
-// created in place, because a rename could replace the one that another node has just created.
+// create creates a claim's directory. It prepares the directory under another name and then renames it, so that the directory never
+// appears with a wrong owner or mode. In a shared store it creates the directory in place, because a rename could replace a directory
+// that another node has just created.
 func (s *Store) create(path string, root int) error {
 	draft := path
 	if !s.shared {
@@ -174,20 +181,25 @@ func (s *Store) create(path string, root int) error {
 	return errors.Join(err, atomicfile.SyncParent(path), atomicfile.SyncParent(s.Dir))
 }
 
-// groupDirBits lets a directory's group do everything in it, and makes it the group of new files.
+// groupDirBits gives a directory's group full access to it. The setgid bit makes new files inherit that group.
 const groupDirBits = fs.ModeSetgid | 0o770
 
 // maxDepth limits how deep giveTree descends, because each level needs open files.
 const maxDepth = 256
 
-// giveToGroup lets a group read and write all files. Unless always is true, it does nothing if the top directory is already right.
-// That directory changes last, so an interrupted run is repeated.
+// giveToGroup lets a group read and write all files below path. If always is false and the top directory already has the right group and
+// mode, it does nothing. It changes the top directory last, so that the next call repeats an interrupted run.
 func giveToGroup(path string, gid int, always bool) error {
 	info, err := os.Stat(path)
-	if err != nil || !always && int(info.Sys().(*syscall.Stat_t).Gid) == gid && info.Mode()&groupDirBits == groupDirBits {
+	if err != nil {
 		return err
 	}
-	root, err := os.OpenRoot(path) // another pod may use the directory, and could replace a file with a link
+	alreadyGiven := int(info.Sys().(*syscall.Stat_t).Gid) == gid && info.Mode()&groupDirBits == groupDirBits
+	if alreadyGiven && !always {
+		return nil
+	}
+	// Another pod may be using the directory, and could replace a file with a symlink. os.Root keeps all changes inside the directory.
+	root, err := os.OpenRoot(path)
 	if err != nil {
 		return err
 	}
@@ -195,7 +207,8 @@ func giveToGroup(path string, gid int, always bool) error {
 	return giveTree(root, ".", gid, 0)
 }
 
-// giveTree gives the named file in dir to a group, after its content if it is a directory. A file may vanish at any time.
+// giveTree gives the named file in dir to a group. If the file is a directory, its content is changed first. Running pods may delete
+// files at any time, so a missing file is no error.
 func giveTree(dir *os.Root, name string, gid, depth int) error {
 	info, err := dir.Lstat(name)
 	bits := fs.FileMode(0o660)
@@ -219,7 +232,8 @@ func giveContent(parent *os.Root, name string, gid, depth int) error {
 	if depth == maxDepth {
 		return fmt.Errorf("%s is more than %d directories deep", name, maxDepth)
 	}
-	dir, err := parent.OpenRoot(name + "/.") // with the dot, only a directory can be opened
+	// A pod may have replaced the directory with another kind of file. With the suffix "/.", the call opens only a directory.
+	dir, err := parent.OpenRoot(name + "/.")
 	if err != nil {
 		return err
 	}
@@ -260,7 +274,7 @@ func (s *Store) Usage(ctx context.Context, uid string) (used dirtree.Usage) {
 	return used
 }
 
-// Remove deletes a claim's directory. It renames the directory first, so that no pod can get half of the data.
+// Remove deletes a claim's directory. It renames the directory first, so that no pod can mount partly deleted data.
 func (s *Store) Remove(uid string) error {
 	path, err := s.pathOf(uid)
 	if err != nil {
