@@ -4,6 +4,9 @@
 // A [Manager] owns one agent's root cgroup, by default /muster/HASH. HASH is derived from the agent's data directory, so several
 // agents can share a machine. Each pod has the [Group] /muster/HASH/UID-EPOCH, with one child per container. Processes must go
 // into the containers' groups, because cgroup v2 allows them only in leaves. agent/supervisor puts them there.
+//
+// The library opencontainers/cgroups writes the limits and lists the processes. Decision 1 explains why the rest is muster's own
+// code. agent/supervisor must not import this package, because its binary must stay small.
 package cgroup
 
 import (

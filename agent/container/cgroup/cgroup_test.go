@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/opencontainers/cgroups"
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/internal/sys/proc"
@@ -65,6 +66,9 @@ const dataDir = "/var/lib/of a test"
 
 func newTree(t *testing.T, offered string) tree {
 	t.Helper()
+	// Without this mode, the library refuses files that are not on a cgroup file system.
+	cgroups.TestMode = true
+	t.Cleanup(func() { cgroups.TestMode = false })
 	dir := t.TempDir()
 	tr := tree{t, filepath.Join(dir, "sys fs"), Config{DataDir: dataDir, Mountinfo: filepath.Join(dir, "mountinfo")}}
 	tr.file(dir, "mountinfo", "23 1 0:1 / / rw - ext4 /dev/x rw\nnonsense\n"+
@@ -172,6 +176,35 @@ func TestVersion2WritesItsLimits(t *testing.T) {
 	}
 	if err := container.Limit(Limits{MilliCPU: 500}); err != nil || tr.text(container.Unified, "cpu.weight") != "20" {
 		t.Errorf("a limit without a request has weight %s, %v; want 20", tr.text(container.Unified, "cpu.weight"), err)
+	}
+}
+
+// A kernel without swap accounting has no memory.memsw files. With cgroup v1, opencontainers/cgroups v0.1.2 fails there if it is
+// given a swap limit (setMemoryAndSwap in fs/memory.go). With cgroup v2, it ignores the missing file.
+func TestVersion1LimitsSwapOnlyIfTheKernelAccountsForIt(t *testing.T) {
+	const swapFile = "memory.memsw.limit_in_bytes"
+	for _, hasSwapFile := range []bool{true, false} {
+		tr := newTree(t, "")
+		dir := t.TempDir()
+		tr.file(dir, "memory.limit_in_bytes", "9223372036854771712")
+		if hasSwapFile {
+			tr.file(dir, swapFile, "9223372036854771712")
+		}
+		g := Group{Dirs: map[string]string{Memory: dir}}
+		if err := g.Limit(Limits{MemoryBytes: 64 << 20}); err != nil {
+			t.Fatal(err)
+		}
+		if got := tr.text(dir, "memory.limit_in_bytes"); got != "67108864" {
+			t.Errorf("the memory limit is %s, want 67108864", got)
+		}
+		// In its test mode, the library creates a missing file instead of failing.
+		want := ""
+		if hasSwapFile {
+			want = "67108864"
+		}
+		if got, _ := os.ReadFile(filepath.Join(dir, swapFile)); string(got) != want {
+			t.Errorf("with swap accounting %v, %s has %q, want %q", hasSwapFile, swapFile, got, want)
+		}
 	}
 }
 

@@ -13,6 +13,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencontainers/cgroups"
+	"github.com/opencontainers/cgroups/fs"
+	"github.com/opencontainers/cgroups/fs2"
 	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/internal/sys/proc"
@@ -123,61 +126,69 @@ func (g Group) limit(l Limits, isNew bool) error {
 			return fmt.Errorf("%s needs the cgroup controller %s: %w", wanted.text, wanted.controller, ErrUnavailable)
 		}
 	}
+	// A failure of one controller must not keep the others from getting their limits.
+	return errors.Join(g.limitCPU(l, isNew), g.limitMemory(l.MemoryBytes, isNew), g.limitPIDs(l.PIDs, isNew))
+}
+
+// noLimit removes a limit if it is used in cgroups.Resources. The value 0 leaves a limit unchanged there.
+const noLimit = -1
+
+// limitCPU sets the group's CPU weight and quota.
+func (g Group) limitCPU(l Limits, isNew bool) error {
+	// The library has its own conversion from shares to a weight. It gives other values than Weight, so pass both numbers.
 	shares := Shares(cmp.Or(l.CPURequest, l.MilliCPU))
-	var cpuQuota int64
+	r := &cgroups.Resources{CpuShares: uint64(shares), CpuWeight: uint64(Weight(shares))}
 	if l.MilliCPU > 0 {
-		cpuQuota = quota(l.MilliCPU)
+		r.CpuPeriod = periodMicros
+		r.CpuQuota = quota(l.MilliCPU)
+	} else if !isNew {
+		r.CpuPeriod = periodMicros
+		r.CpuQuota = noLimit
 	}
-	number := func(v int64, none string) string {
-		if v == 0 {
-			return none
-		}
-		return strconv.FormatInt(v, 10)
+	return g.set(CPU, new(fs.CpuGroup).Set, r)
+}
+
+// limitMemory sets the group's memory limit, and disables swap for a group that has a limit.
+func (g Group) limitMemory(bytes int64, isNew bool) error {
+	dir := g.Dirs[Memory]
+	nothingToChange := isNew && bytes == 0
+	if dir == "" || nothingToChange {
+		return nil
 	}
-	var errs []error
-	set := func(c, file, value string) { errs = append(errs, write(g.Dirs[c], file, value)) }
-	// The swap files do not exist if the kernel has no swap accounting.
-	setSwap := func(file, value string) {
-		if err := write(g.Dirs[Memory], file, value); !errors.Is(err, os.ErrNotExist) {
-			errs = append(errs, err)
-		}
+	// MemorySwap limits the sum of memory and swap. If it equals Memory, no swap is left.
+	r := &cgroups.Resources{Memory: cmp.Or(bytes, noLimit)}
+	// The swap files do not exist if the kernel has no swap accounting. The library allows for that only with cgroup v2.
+	if dir == g.Unified || cgroups.PathExists(filepath.Join(dir, "memory.memsw.limit_in_bytes")) {
+		r.MemorySwap = r.Memory
 	}
-	matters := func(value int64) bool { return value > 0 || !isNew }
-	switch dir := g.Dirs[CPU]; {
-	case dir == "":
-	case dir == g.Unified:
-		set(CPU, "cpu.weight", strconv.FormatInt(Weight(shares), 10))
-		if matters(cpuQuota) {
-			set(CPU, "cpu.max", fmt.Sprintf("%s %d", number(cpuQuota, "max"), periodMicros))
-		}
-	default:
-		set(CPU, "cpu.shares", strconv.FormatInt(shares, 10))
-		if matters(cpuQuota) {
-			set(CPU, "cpu.cfs_period_us", strconv.Itoa(periodMicros))
-			set(CPU, "cpu.cfs_quota_us", number(cpuQuota, "-1"))
-		}
+	return g.set(Memory, new(fs.MemoryGroup).Set, r)
+}
+
+// limitPIDs sets the group's limit of processes and threads.
+func (g Group) limitPIDs(pids int64, isNew bool) error {
+	if isNew && pids == 0 {
+		return nil
 	}
-	switch dir := g.Dirs[Memory]; {
-	case dir == "" || !matters(l.MemoryBytes):
-	case dir == g.Unified:
-		set(Memory, "memory.max", number(l.MemoryBytes, "max"))
-		if l.MemoryBytes > 0 {
-			setSwap("memory.swap.max", "0")
-		} else {
-			setSwap("memory.swap.max", "max")
-		}
-	default:
-		// The limit for memory plus swap (memsw) must never be below the memory limit, so remove the memsw limit first.
-		if !isNew {
-			setSwap("memory.memsw.limit_in_bytes", "-1")
-		}
-		set(Memory, "memory.limit_in_bytes", number(l.MemoryBytes, "-1"))
-		setSwap("memory.memsw.limit_in_bytes", number(l.MemoryBytes, "-1"))
+	return g.set(PIDs, new(fs.PidsGroup).Set, &cgroups.Resources{PidsLimit: new(cmp.Or(pids, noLimit))})
+}
+
+// set writes the settings in r to the files of one controller. It does nothing if the controller is unavailable.
+//
+// The library's managers use one cgroup version for all controllers, but a hybrid machine can have controllers of both versions. So
+// set chooses the version for each controller. setV1 is the library's function for the controller in cgroup v1.
+func (g Group) set(controller string, setV1 func(dir string, r *cgroups.Resources) error, r *cgroups.Resources) error {
+	dir := g.Dirs[controller]
+	if dir == "" {
+		return nil
 	}
-	if g.Dirs[PIDs] != "" && matters(l.PIDs) {
-		set(PIDs, "pids.max", number(l.PIDs, "max"))
+	if dir != g.Unified {
+		return setV1(dir, r)
 	}
-	return errors.Join(errs...)
+	v2, err := fs2.NewManager(&cgroups.Cgroup{}, dir)
+	if err != nil {
+		return err
+	}
+	return v2.Set(r)
 }
 
 // Unlimit removes the CPU limits of the group and of the named children. If no names are given, it does this for all children.

@@ -3,49 +3,29 @@ package cgroup
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
+	"github.com/opencontainers/cgroups"
 	"golang.org/x/sys/unix"
 )
 
 // Processes returns the sorted PIDs of the live processes in the group and its descendants. Processes outside this PID
 // namespace appear as 0.
 func (g Group) Processes() ([]int, error) {
-	seen := map[int]bool{}
+	var all []int
 	for _, dir := range g.uniqueDirs() {
-		if err := processes(dir, seen); err != nil {
+		pids, err := cgroups.GetAllPids(dir)
+		if err != nil && !isGone(err) {
 			return nil, fmt.Errorf("read processes of cgroup: %w", err)
 		}
+		all = append(all, pids...)
 	}
-	return slices.Sorted(maps.Keys(seen)), nil
-}
-
-func processes(dir string, into map[int]bool) error {
-	text, err := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
-	if err != nil {
-		if isGone(err) {
-			return nil
-		}
-		return err
-	}
-	for word := range strings.FieldsSeq(string(text)) {
-		pid, err := strconv.Atoi(word)
-		if err != nil {
-			return err
-		}
-		into[pid] = true
-	}
-	children, err := childNames(dir)
-	for _, name := range children {
-		err = errors.Join(err, processes(filepath.Join(dir, name), into))
-	}
-	return err
+	slices.Sort(all)
+	return slices.Compact(all), nil
 }
 
 // Kill kills all processes in the group and its descendants, including those that fork during the call. It fails with ErrBusy
