@@ -331,6 +331,9 @@ func TestKilledGuardIsReplacedAndThePageStays(t *testing.T) {
 }
 
 func TestGuardOfAnotherBuildIsReplaced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits 5 s for the first ping")
+	}
 	t.Parallel()
 	dir, old := t.TempDir(), filepath.Join(t.TempDir(), "supervisor")
 	program, err := os.ReadFile(containertest.BuildSupervisor(t))

@@ -122,6 +122,9 @@ func TestImportDirectoryLoadsEachVersionOnce(t *testing.T) {
 }
 
 func TestRunImportsArchivesAndSavesTheLastUse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for scans of the import directory")
+	}
 	t.Parallel()
 	s := newStore(t)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -182,6 +182,9 @@ func TestDockerImagesWithNoOrManyLayersMount(t *testing.T) {
 }
 
 func TestOwnersAbove65535AreReported(t *testing.T) {
+	if testing.Short() {
+		t.Skip("unpacks and searches several images")
+	}
 	if os.Geteuid() != 0 {
 		t.Skip("only a root agent keeps the owners of an image")
 	}

@@ -54,9 +54,12 @@ func BuildSupervisor(t testing.TB) string {
 }
 
 // BuildSupervisorWithC builds the supervisor binary with cgo, as "go install" does by default, and returns its path. Without a C
-// compiler it skips the test, unless CI is set.
+// compiler it skips the test, unless CI is set. It also skips the test with -short.
 func BuildSupervisorWithC(t testing.TB) string {
 	t.Helper()
+	if testing.Short() {
+		t.Skip("compiles and links with cgo")
+	}
 	if _, err := exec.LookPath("cc"); err != nil && os.Getenv("CI") == "" {
 		t.Skip("there is no C compiler")
 	}

@@ -143,6 +143,9 @@ func succeedsIf(f func(*containertest.Inside) bool) containertest.Behaviour {
 func TestFakeConforms(t *testing.T) { containertest.Run(t, newFake) }
 
 func TestFakeOfEachIsolationConforms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats the conformance suite, which waits in real time")
+	}
 	for _, isolation := range []string{"user", "none"} {
 		t.Run(isolation, func(t *testing.T) {
 			containertest.Run(t, func(t *testing.T) (container.Runtime, containertest.Programs) {

@@ -56,9 +56,6 @@ func userNamespace(c *container.PodConfig) { c.UserNamespace = os.Geteuid() == 0
 // newImageFixture returns a fixture whose containers run as root in a BusyBox image.
 func newImageFixture(t *testing.T, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("unpacks an image, which is slow under the race detector; TestImagesConform runs there")
-	}
 	b := newFixtureOf(t, shape, append(change, func(c *process.Config) { c.Images = openStore(t, filepath.Join(c.DataDir, "images")) })...)
 	b.removeOnCleanup()
 	needsImages(t, b)

@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -23,9 +25,52 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
+// quickTests lists the tests with real containers that also run with -short. Each real pod costs about 0.1 s of CPU time, and this
+// package starts hundreds of them. The listed tests are cheap, and together they reach most of the package's code.
+var quickTests = []string{
+	"TestDevHasTheStandardDevices",
+	"TestDialReachesOnlyThePodsLoopback",
+	"TestDialWithoutNetworkNamespaceUsesPodIP",
+	"TestErrorNamesUnsupportedFeature",
+	"TestFencedPodNeedsAGuard",
+	"TestHitsOfCgroupLimitsAreCounted",
+	"TestInfoExplainsWhyImagesAreUnavailable",
+	"TestNewRemovesIncompletePods",
+	"TestNothingStartsWithoutValidLease",
+	"TestPlainProcessesConform/UsageReportsCPUAndMemory",
+	"TestProcessWithCgroupsConforms/EnsurePodIsIdempotentByUIDAndEpoch",
+	"TestProcessWithCgroupsConforms/ExecNeedsARunningContainer",
+	"TestProcessWithCgroupsConforms/ExecReportsTimeout",
+	"TestProcessWithCgroupsConforms/ExecReturnsExitCodeAndOutputs",
+	"TestProcessWithCgroupsConforms/InteractEndsWithItsContext",
+	"TestProcessWithCgroupsConforms/InteractOnATerminal",
+	"TestProcessWithCgroupsConforms/LogsAreInOrderAndTailed",
+	"TestProcessWithCgroupsConforms/OnlyAnHeirGetsTheVolumesOfAnEarlierEpoch",
+	"TestProcessWithCgroupsConforms/OverheadNeverFalls",
+	"TestProcessWithCgroupsConforms/RootOnlyFeaturesAreUnsupportedOtherwise",
+	"TestProcessWithCgroupsConforms/SecondStopShortensTheFirst",
+	"TestProcessWithCgroupsConforms/UsageNeedsARunningContainer",
+	"TestProcessWithCgroupsConforms/VolumesAreMeasured",
+	"TestReusedPIDIsNotMistakenForSupervisor",
+	"TestSupervisorDeathKillsAllProcesses",
+	"TestSuspendedSupervisorMakesListIncomplete",
+	"TestTerminationMessageIsPrivateAndReported/Host",
+	"TestWriteFilesKeepsNestedMounts",
+}
+
+// skipUnlessQuick skips the test with -short, unless the test or its top-level test is in quickTests.
+func skipUnlessQuick(t testing.TB) {
+	t.Helper()
+	topLevel, _, _ := strings.Cut(t.Name(), "/")
+	if testing.Short() && !slices.Contains(quickTests, t.Name()) && !slices.Contains(quickTests, topLevel) {
+		t.Skip("starts real containers, and is not in quickTests")
+	}
+}
+
 // start returns a runtime that uses dir as its data directory. The runtime is closed when the test ends.
 func start(t testing.TB, dir string, change ...func(*process.Config)) *process.Runtime {
 	t.Helper()
+	skipUnlessQuick(t)
 	cfg := process.Config{
 		DataDir: dir, SupervisorArgv: []string{containertest.BuildSupervisor(t)},
 		Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
