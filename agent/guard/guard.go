@@ -273,7 +273,10 @@ func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
 		p := &pods[i]
-		if p.sup.Fence == supervisor.FenceBestEffort && (!p.sup.Alive() || s.mem.Expired(p.FenceSlot, p.Epoch)) {
+		if p.sup.Fence != supervisor.FenceBestEffort {
+			continue
+		}
+		if !p.sup.Alive() || s.mem.Expired(p.FenceSlot, p.Epoch) {
 			p.sup.Kill()
 			expired = append(expired, p)
 		}

@@ -75,7 +75,8 @@ func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, nam
 		})
 		wake.Notify(s.changes)
 	}
-	if rec != nil && (err != nil || !isNew) {
+	addedToIndex := err == nil && isNew
+	if rec != nil && !addedToIndex {
 		s.deleteFiles(rec.ConfigFile)
 	}
 	if err != nil {

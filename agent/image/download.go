@@ -129,7 +129,11 @@ func (s *Store) leaveDownload(d *download, keep bool) {
 	s.mu.Unlock()
 	d.cancel()
 	<-d.done
-	if d.file != nil && (!keep || !s.keepDownload(d)) {
+	if d.file == nil {
+		return
+	}
+	kept := keep && s.keepDownload(d)
+	if !kept {
 		d.file.Close()
 	}
 }

@@ -140,7 +140,9 @@ func runsHere(os, arch string) bool {
 	case "aarch64":
 		arch = "arm64"
 	}
-	return (os == "" || os == "linux") && (arch == "" || arch == runtime.GOARCH)
+	osMatches := os == "" || os == "linux"
+	archMatches := arch == "" || arch == runtime.GOARCH
+	return osMatches && archMatches
 }
 
 func (r *resolver) readImage(ctx context.Context, m manifest) (*metadata, error) {

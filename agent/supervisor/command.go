@@ -87,10 +87,11 @@ func (c *command) searchPath() (files []string) {
 // startError converts a ctlBadDir or ctlBadCommand packet to an error.
 func (c *command) startError(p *controlPacket) error {
 	errno := syscall.Errno(p.result().value)
+	notFound := errno == unix.ENOENT || errno == unix.EACCES || errno == unix.ENOTDIR
 	switch {
 	case p.kind == ctlBadDir:
 		return newError(CodeCannotStart, "working directory "+c.dir+": "+errno.Error())
-	case !strings.Contains(c.argv[0], "/") && (errno == unix.ENOENT || errno == unix.EACCES || errno == unix.ENOTDIR):
+	case !strings.Contains(c.argv[0], "/") && notFound:
 		return newError(CodeCannotStart, "exec "+strconv.Quote(c.argv[0])+": executable file not found in $PATH")
 	}
 	return newError(CodeCannotStart, "exec "+strconv.Quote(c.argv[0])+": "+errno.Error())

@@ -215,7 +215,8 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 		var limit *unix.Timespec
 		left := run.timeout - time.Since(run.start)
 		first := polled < len(wait)
-		if first && (run.timeout == 0 || left > outputPollDelay) {
+		timeoutIsLater := run.timeout == 0 || left > outputPollDelay
+		if first && timeoutIsLater {
 			left = outputPollDelay
 		}
 		if run.timeout > 0 || first {

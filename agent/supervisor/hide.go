@@ -143,7 +143,8 @@ func (h *hider) hide(top string) error {
 			}
 			at := m.Point
 			inside := within(m.Root, d.root) && m.Root != d.root
-			if inside && (!h.data[d.path] || within(m.Root, h.pod.root)) {
+			staysVisible := !h.data[d.path] || within(m.Root, h.pod.root)
+			if inside && staysVisible {
 				continue
 			}
 			if !inside {

@@ -119,7 +119,8 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 			err = nil
 		}
 	}
-	if err == nil && (!m.HostPath || m.Claim) && c.Image != nil {
+	isVolumeData := !m.HostPath || m.Claim
+	if err == nil && isVolumeData && c.Image != nil {
 		err = setMountAttrs(fd, unix.MOUNT_ATTR_NODEV)
 	}
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err

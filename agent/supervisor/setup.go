@@ -218,7 +218,8 @@ func (c *initConfig) confine(child *syscallList) error {
 		// To save system calls, skip capabilities that are already missing from the bounding set. Skip none if the child enters a
 		// user namespace (c.mapped), because that gives it all capabilities again.
 		has, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(n), 0, 0, 0)
-		if c.DropCapabilities&(1<<n) != 0 && err == nil && (has == 1 || c.mapped()) {
+		childHasIt := has == 1 || c.mapped()
+		if c.DropCapabilities&(1<<n) != 0 && err == nil && childHasIt {
 			child.add("drop a capability", unix.SYS_PRCTL, unix.PR_CAPBSET_DROP, n)
 		}
 	}

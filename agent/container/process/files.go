@@ -47,8 +47,13 @@ const (
 //   - A container that runs from an image gets the host's /dev/shm only with hostIPC.
 //   - A container that runs a host program gets no mount if the mount would hide the agent's data directory.
 func (p *pod) shmMount(inImage bool) []supervisor.Mount {
+	if !inImage {
+		hidesDataDir := strings.HasPrefix(p.dir, hostShm+"/")
+		if hidesDataDir || !exists(hostShm) {
+			return nil
+		}
+	}
 	switch own := filepath.Join(p.dir, shmDir); {
-	case !inImage && (!exists(hostShm) || strings.HasPrefix(p.dir, hostShm+"/")):
 	case exists(own):
 		return []supervisor.Mount{{Source: own, Target: hostShm, NoExec: true}}
 	case !inImage || p.rec.HostIPC:

@@ -97,7 +97,8 @@ func openStreams(cmd *container.Interaction, c *supervisor.ContainerRecord) (*st
 	}
 	for i, f := range s.child {
 		// A command without input has /dev/null as its stdin. The owner of that file must not change.
-		if err == nil && (i > 0 || s.in != nil) {
+		isDevNull := i == 0 && s.in == nil
+		if err == nil && !isDevNull {
 			err = f.Chown(int(owner.Uid), int(owner.Gid))
 		}
 	}

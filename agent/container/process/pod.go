@@ -196,13 +196,15 @@ func (r *Runtime) create(ctx context.Context, p *pod, cfg container.PodConfig) e
 // checkSupported returns an error that names the first feature of cfg that is unavailable on this machine.
 func (r *Runtime) checkSupported(cfg *container.PodConfig) error {
 	full := r.isolation == supervisor.IsolationFull
+	hasPodNetwork := full && r.cfg.Network != nil
+	canMapUsers := full && !cfg.HostPID
 	for _, x := range []struct {
 		bad  bool
 		what string
 	}{
-		{cfg.OwnNetwork && (!full || r.cfg.Network == nil), "a pod network namespace"},
+		{cfg.OwnNetwork && !hasPodNetwork, "a pod network namespace"},
 		{cfg.SharePID && !full, "a shared PID namespace"},
-		{cfg.UserNamespace && (!full || cfg.HostPID), "a pod user namespace"},
+		{cfg.UserNamespace && !canMapUsers, "a pod user namespace"},
 		{cfg.HostIPC && !full, "hostIPC"},
 		{len(cfg.Sysctls) > 0 && !full, "sysctls"},
 	} {

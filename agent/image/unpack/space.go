@@ -31,7 +31,8 @@ func CheckSpace(dir string, bytes int64) error {
 }
 
 func fits(s datadir.Space, bytes int64) bool {
-	return (s.Bytes == 0 || bytes <= Usable(s)) && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
+	bytesFit := s.Bytes == 0 || bytes <= Usable(s)
+	return bytesFit && s.FreeInodes >= min(s.Inodes/10, maxReserveInodes)
 }
 
 // Usable returns the free bytes that images may use. It subtracts the reserve, which is the space that must stay free (see CheckSpace).
