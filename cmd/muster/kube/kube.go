@@ -1,38 +1,50 @@
-// Package kube sends requests to the API server of Kubernetes. It takes only the credentials from client-go, whose typed clients are
+// Package kube reads and patches objects of Kubernetes. It uses client-go's dynamic client and pager, because the typed clientset is
 // too large for the binary. Callers declare the few fields that they read.
+//
+// Each request has a limit of 30 s and 64 MiB. It is never retried, and redirects are not followed. A response with a status other
+// than 2xx gives a [StatusError]. transport.go enforces these rules.
 package kube
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
-	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/client-go/tools/pager"
 )
 
-const (
-	// requestTimeout limits one request, because a frozen server still accepts connections.
-	requestTimeout = 30 * time.Second
-	// maxBytes limits one response, and all pages of a list together.
-	maxBytes = 64 << 20
+// Resource names a type of object by its API group, version and plural name.
+type Resource = schema.GroupVersionResource
+
+// The resources that muster uses.
+var (
+	Nodes      = Resource{Version: "v1", Resource: "nodes"}
+	Secrets    = Resource{Version: "v1", Resource: "secrets"}
+	Services   = Resource{Version: "v1", Resource: "services"}
+	Ingresses  = Resource{Group: "networking.k8s.io", Version: "v1", Resource: "ingresses"}
+	Gateways   = Resource{Group: "gateway.networking.k8s.io", Version: "v1", Resource: "gateways"}
+	HTTPRoutes = Resource{Group: "gateway.networking.k8s.io", Version: "v1", Resource: "httproutes"}
 )
 
 // Client is safe for concurrent use. It reads a service account's token again when the kubelet renews it.
 type Client struct {
-	// Namespace is that of the kubeconfig's context, or of the pod.
+	// Namespace is the namespace of the kubeconfig's context. In a pod without a kubeconfig, it is the pod's namespace.
 	Namespace string
 
-	server *url.URL
-	http   *http.Client
+	rest    rest.Interface
+	dynamic dynamic.Interface
 }
 
 // New makes a client from the file kubeconfig. If that is "", it tries $KUBECONFIG, ~/.kube/config and the pod's service account,
@@ -40,7 +52,8 @@ type Client struct {
 func New(kubeconfig string) (*Client, error) {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = kubeconfig
-	rules.MigrationRules = nil // They write to the home directory.
+	// The default rules copy a config file from an old location to ~/.kube/config. muster must not write to the home directory.
+	rules.MigrationRules = nil
 	loader := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, nil)
 	cfg, err := loader.ClientConfig()
 	if clientcmd.IsEmptyConfig(err) {
@@ -49,110 +62,112 @@ func New(kubeconfig string) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read kubeconfig: %w", err)
 	}
-	cfg.UserAgent = "muster"
-	namespace, _, namespaceErr := loader.Namespace()
-	server, _, serverErr := rest.DefaultServerUrlFor(cfg)
-	transport, err := rest.TransportFor(cfg)
-	if err := cmp.Or(namespaceErr, serverErr, err); err != nil {
+	namespace, _, err := loader.Namespace()
+	if err != nil {
 		return nil, fmt.Errorf("read kubeconfig: %w", err)
 	}
-	// The transport would send the token to the target of a redirect.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &Client{namespace, server, &http.Client{Transport: transport, CheckRedirect: stay, Timeout: requestTimeout}}, nil
-}
-
-// StatusError is a response with a status other than 2xx.
-type StatusError struct {
-	// Code is the HTTP status.
-	Code int
-	// Message is the server's explanation. It may be empty.
-	Message string
-}
-
-// Error returns a text such as "404 Not Found: secrets "a" not found".
-func (e *StatusError) Error() string {
-	return strings.TrimSuffix(fmt.Sprintf("%d %s: %.500s", e.Code, http.StatusText(e.Code), e.Message), ": ")
-}
-
-// Code returns the HTTP status of a StatusError in err, or 0.
-func Code(err error) int {
-	if status, ok := errors.AsType[*StatusError](err); ok {
-		return status.Code
+	client, err := newRESTClient(cfg)
+	if err != nil {
+		return nil, fmt.Errorf("read kubeconfig: %w", err)
 	}
-	return 0
+	return &Client{Namespace: namespace, rest: client, dynamic: dynamic.New(client)}, nil
 }
 
-// Do sends one request to a path such as "/api/v1/nodes", and decodes the response's JSON into result. body and result may be
-// nil. The body is sent as JSON, and with PATCH as a merge patch. The request has 30 s and 64 MiB, and is not retried.
-// A status other than 2xx gives a StatusError.
-func (c *Client) Do(ctx context.Context, method, path string, body, result any) error {
-	if err := c.do(ctx, method, path, nil, body, result, new(int64(maxBytes))); err != nil {
-		return fmt.Errorf("%s %s: %w", method, path, err)
+// Get decodes the JSON of an object in c.Namespace into result.
+func (c *Client) Get(ctx context.Context, resource Resource, name string, result any) error {
+	object, err := c.dynamic.Resource(resource).Namespace(c.Namespace).Get(withByteLimit(ctx), name, metav1.GetOptions{})
+	if err == nil {
+		err = convert(object, result)
 	}
-	return nil
+	return requestError(http.MethodGet, pathOf(resource, c.Namespace)+"/"+name, err)
 }
 
-// do subtracts the bytes of the response from budget.
-func (c *Client) do(ctx context.Context, method, path string, query url.Values, body, result any, budget *int64) (err error) {
-	var data []byte
-	if body != nil {
-		if data, err = json.Marshal(body); err != nil {
+// Patch encodes patch as JSON, and applies it to an object in c.Namespace as a merge patch.
+func (c *Client) Patch(ctx context.Context, resource Resource, name string, patch any) error {
+	data, err := json.Marshal(patch)
+	if err == nil {
+		objects := c.dynamic.Resource(resource).Namespace(c.Namespace)
+		_, err = objects.Patch(withByteLimit(ctx), name, types.MergePatchType, data, metav1.PatchOptions{})
+	}
+	return requestError(http.MethodPatch, pathOf(resource, c.Namespace)+"/"+name, err)
+}
+
+// CheckAPI asks whether the server has the API group and version of a resource. If it does not, the error has the code 404. Every
+// user may ask this, even without rights for the resource.
+func (c *Client) CheckAPI(ctx context.Context, resource Resource) error {
+	err := c.rest.Get().AbsPath(apiPath(resource)).Do(withByteLimit(ctx)).Error()
+	return requestError(http.MethodGet, apiPath(resource), err)
+}
+
+// List returns all objects in a namespace that match the label selector. The namespace and the selector may be "", which matches all
+// objects. List reads pages of 500 objects, and at most 64 MiB in all. If one page fails, it returns no objects. A namespace that does
+// not exist gives an empty list, and no error.
+func List[T any](ctx context.Context, c *Client, resource Resource, namespace, selector string) ([]T, error) {
+	pages := pager.New(func(ctx context.Context, options metav1.ListOptions) (runtime.Object, error) {
+		page, err := c.dynamic.Resource(resource).Namespace(namespace).List(ctx, options)
+		if err != nil && !runtime.IsMissingKind(err) {
+			return nil, err
+		}
+		// The dynamic client accepts an object of any kind as an empty list. Callers would then think that all objects are gone.
+		if err != nil || !strings.HasSuffix(page.GetKind(), "List") {
+			return nil, errors.New("the response is not a list")
+		}
+		return page, nil
+	})
+	// A page needs much more memory than the few fields in T, so the pager must not collect pages in advance.
+	pages.PageBufferSize = 0
+	var items []T
+	err := pages.EachListItem(withByteLimit(ctx), metav1.ListOptions{LabelSelector: selector}, func(object runtime.Object) error {
+		var item T
+		if err := convert(object, &item); err != nil {
 			return err
 		}
-	}
-	target := c.server.JoinPath(path)
-	target.RawQuery = query.Encode()
-	req, err := http.NewRequestWithContext(ctx, method, target.String(), bytes.NewReader(data))
+		items = append(items, item)
+		return nil
+	})
 	if err != nil {
-		return err
+		return nil, requestError("list", pathOf(resource, namespace), err)
 	}
-	req.Header.Set("Accept", "application/json")
-	req.Header.Set("Content-Type", "application/json")
-	if method == http.MethodPatch {
-		req.Header.Set("Content-Type", "application/merge-patch+json")
-	}
-	resp, err := c.http.Do(req)
+	return items, nil
+}
+
+// convert stores the fields of an unstructured object in result, by the rules of encoding/json.
+func convert(object runtime.Object, result any) error {
+	data, err := json.Marshal(object)
 	if err != nil {
-		return errors.Unwrap(err) // Without the URL, which repeats the path.
-	}
-	defer resp.Body.Close()
-	data, err = io.ReadAll(io.LimitReader(resp.Body, *budget+1))
-	*budget -= int64(len(data))
-	switch {
-	case resp.StatusCode/100 != 2:
-		var status struct{ Message string }
-		_ = json.Unmarshal(data, &status) // A proxy's error is no JSON.
-		return &StatusError{resp.StatusCode, status.Message}
-	case *budget < 0:
-		return fmt.Errorf("the response is larger than %d MiB", maxBytes>>20)
-	case err != nil || result == nil:
 		return err
 	}
 	return json.Unmarshal(data, result)
 }
 
-// List returns all objects at path that match the label selector, which may be "". It reads pages of 500, and at most 64 MiB in all.
-// If one page fails, it returns no objects. A namespace that does not exist gives an empty list, and no error.
-func List[T any](ctx context.Context, c *Client, path, selector string) ([]T, error) {
-	var items []T
-	budget := int64(maxBytes)
-	query := url.Values{"limit": {"500"}, "labelSelector": {selector}}
-	for {
-		var page struct {
-			Kind     string
-			Metadata struct{ Continue string }
-			Items    []T
-		}
-		if err := c.do(ctx, http.MethodGet, path, query, nil, &page, &budget); err != nil {
-			return nil, fmt.Errorf("list %s: %w", path, err)
-		}
-		if !strings.HasSuffix(page.Kind, "List") {
-			return nil, fmt.Errorf("list %s: the response is not a list", path)
-		}
-		items = append(items, page.Items...)
-		if page.Metadata.Continue == "" {
-			return items, nil
-		}
-		query.Set("continue", page.Metadata.Continue)
+// requestError adds the verb and the path of a request to its error. It returns nil if err is nil.
+func requestError(verb, path string, err error) error {
+	if err == nil {
+		return nil
 	}
+	// A url.Error contains the URL, which would repeat the path.
+	if urlErr, ok := errors.AsType[*url.Error](err); ok {
+		err = urlErr.Err
+	}
+	// This error of client-go quotes the whole response, which may be the data of a Secret.
+	if runtime.IsMissingKind(err) {
+		err = errors.New("the response is not an object")
+	}
+	return fmt.Errorf("%s %s: %w", verb, path, err)
+}
+
+// apiPath returns the path of a resource's API, such as "/api/v1" or "/apis/networking.k8s.io/v1".
+func apiPath(resource Resource) string {
+	if resource.Group == "" {
+		return "/api/" + resource.Version
+	}
+	return path.Join("/apis", resource.Group, resource.Version)
+}
+
+// pathOf returns the path of a resource's objects in a namespace, or in all namespaces if namespace is "".
+func pathOf(resource Resource, namespace string) string {
+	if namespace == "" {
+		return path.Join(apiPath(resource), resource.Resource)
+	}
+	return path.Join(apiPath(resource), "namespaces", namespace, resource.Resource)
 }

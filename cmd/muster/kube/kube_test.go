@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/musterhq/muster/cmd/muster/kube"
@@ -33,58 +34,113 @@ func serve(t *testing.T, handler http.HandlerFunc) *kube.Client {
 	return c
 }
 
+// item is an object of the tests' lists.
+type item struct{ N int }
+
 func TestPatchSendsTheTokenAndAMergePatch(t *testing.T) {
+	requests := make(chan string, 1)
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		fmt.Fprintf(w, "%q", fmt.Sprintln(r.URL, r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body)))
+		requests <- fmt.Sprintln(r.Method, r.URL, r.UserAgent(), r.Header.Get("Authorization"), r.Header.Get("Content-Type"), string(body))
+		fmt.Fprint(w, `{"kind": "Secret"}`)
 	})
-	var got string
-	err := c.Do(t.Context(), http.MethodPatch, "/api/v1/namespaces/"+c.Namespace+"/secrets/a", []int{1}, &got)
-	if want := "/prefix/api/v1/namespaces/shop/secrets/a Bearer secret application/merge-patch+json [1]\n"; err != nil || got != want {
-		t.Errorf("got %q, %v; want %q", got, err, want)
+	if err := c.Patch(t.Context(), kube.Secrets, "a", []int{1}); err != nil {
+		t.Fatal(err)
+	}
+	want := "PATCH /prefix/api/v1/namespaces/shop/secrets/a muster Bearer secret application/merge-patch+json [1]\n"
+	if got := <-requests; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// If a response has no kind, the error of client-go 0.37 quotes all of it (runtime.NewMissingKindErr in apimachinery).
+func TestGetDecodesAnObjectAndNeverQuotesABadOne(t *testing.T) {
+	responses := map[string]string{"good": `{"kind": "Secret", "n": 7}`, "bad": `{"n": 7}`}
+	c := serve(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, responses[filepath.Base(r.URL.Path)]) })
+	var got item
+	if err := c.Get(t.Context(), kube.Secrets, "good", &got); err != nil || got.N != 7 {
+		t.Errorf("got %v, %v", got, err)
+	}
+	const want = "GET /api/v1/namespaces/shop/secrets/bad: the response is not an object"
+	if err := c.Get(t.Context(), kube.Secrets, "bad", &got); fmt.Sprint(err) != want {
+		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
 func TestListReadsEveryPage(t *testing.T) {
 	pages := map[string]string{
-		"":  `{"kind": "NodeList", "metadata": {"continue": "a"}, "items": [1, 2]}`,
+		"":  `{"kind": "NodeList", "metadata": {"continue": "a"}, "items": [{"n": 1}, {"n": 2}]}`,
 		"a": `{"kind": "NodeList", "metadata": {"continue": "b"}, "items": []}`,
-		"b": `{"kind": "NodeList", "metadata": {}, "items": [3]}`,
+		"b": `{"kind": "NodeList", "metadata": {}, "items": [{"n": 3}]}`,
 	}
-	c := serve(t, func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, pages[r.FormValue("continue")]) })
-	if got, err := kube.List[int](t.Context(), c, "/api/v1/nodes", ""); err != nil || !slices.Equal(got, []int{1, 2, 3}) {
+	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.FormValue("limit") != "500" || r.FormValue("labelSelector") != "a=b" {
+			t.Errorf("got the query %s, want a limit of 500 and the selector", r.URL.RawQuery)
+		}
+		fmt.Fprint(w, pages[r.FormValue("continue")])
+	})
+	if got, err := kube.List[item](t.Context(), c, kube.Nodes, "", "a=b"); err != nil || !slices.Equal(got, []item{{1}, {2}, {3}}) {
 		t.Errorf("got %v, %v", got, err)
 	}
 }
 
+// listWithSecondPage lists Nodes from a server that has a good first page, and passes all later requests to the handler.
+func listWithSecondPage(t *testing.T, handler http.HandlerFunc) ([]item, error) {
+	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.RawQuery == "limit=500" {
+			fmt.Fprint(w, `{"kind": "NodeList", "metadata": {"continue": "a"}, "items": [{"n": 1}]}`)
+			return
+		}
+		handler(w, r)
+	})
+	return kube.List[item](t.Context(), c, kube.Nodes, "", "")
+}
+
+// By default, client-go 0.37 follows redirects with the token, and retries after Retry-After or a broken connection (rest/request.go).
+// Its dynamic client also reads an object of any kind as an empty list (UnstructuredList in apimachinery).
 func TestAFailedPageFailsTheList(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves too many bytes for the race detector")
-	}
-	endless := `{"kind": "NodeList", "metadata": {"continue": "a"}}` + strings.Repeat(" ", 8<<20)
+	const brokenConnection = 0
 	for _, tc := range []struct {
 		code       int
 		body, want string
 	}{
-		{410, `{"kind": "Status", "message": "too old"}`, "410 Gone: too old"},
-		{502, `<html>`, "502 Bad Gateway"},
+		{410, `{"kind": "Status", "reason": "Expired", "message": "too old"}`, "list /api/v1/nodes: 410 Gone: too old"},
+		{502, `<html>`, "list /api/v1/nodes: 502 Bad Gateway"},
+		{429, ``, "429 Too Many Requests"},
 		{302, ``, "302 Found"},
 		{200, `{}`, "not a list"},
+		{200, `{"kind": "Node"}`, "not a list"},
 		{200, `{"kind": "NodeList", "items": [`, "unexpected end"},
-		{200, endless, "larger than 64 MiB"},
+		{brokenConnection, ``, "list /api/v1/nodes: "},
 	} {
-		c := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			if r.FormValue("continue") == "" {
-				fmt.Fprint(w, `{"kind": "NodeList", "metadata": {"continue": "a"}, "items": [1]}`)
-				return
+		var requests atomic.Int32
+		got, err := listWithSecondPage(t, func(w http.ResponseWriter, _ *http.Request) {
+			requests.Add(1)
+			if tc.code == brokenConnection {
+				panic(http.ErrAbortHandler)
 			}
 			w.Header().Set("Location", "/elsewhere")
+			w.Header().Set("Retry-After", "0")
 			w.WriteHeader(tc.code)
 			fmt.Fprint(w, tc.body)
 		})
-		got, err := kube.List[int](t.Context(), c, "/api/v1/nodes", "")
 		if got != nil || err == nil || !strings.Contains(err.Error(), tc.want) || tc.code != 200 && kube.Code(err) != tc.code {
 			t.Errorf("got %v, %v; want an error with %q", got, err, tc.want)
 		}
+		// If a connection breaks when it is reused, net/http itself repeats a GET once on a new connection.
+		if n := requests.Load(); n > 2 || n > 1 && tc.code != brokenConnection {
+			t.Errorf("status %d: the server got %d requests for the page", tc.code, n)
+		}
+	}
+}
+
+func TestAllPagesShareTheLimitOfBytes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("decodes 64 MiB of JSON")
+	}
+	endless := `{"kind": "NodeList", "metadata": {"continue": "a"}}` + strings.Repeat(" ", 8<<20)
+	got, err := listWithSecondPage(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, endless) })
+	if want := "list /api/v1/nodes: the response is larger than 64 MiB"; got != nil || fmt.Sprint(err) != want {
+		t.Errorf("got %v, %v; want %q", got, err, want)
 	}
 }

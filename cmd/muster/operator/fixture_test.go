@@ -72,6 +72,7 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer f.mu.Unlock()
 	name := path.Base(r.URL.Path)
 	var secret struct {
+		Kind     string `json:"kind"`
 		Metadata struct{ ResourceVersion string }
 		Data     secretData
 	}
@@ -82,6 +83,7 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"kind": "NodeList", "items": %s}`, f.nodes)
 	case r.Method == http.MethodGet:
 		secret.Metadata.ResourceVersion, secret.Data = strconv.Itoa(f.version), f.secrets[name]
+		secret.Kind = "Secret"
 		_ = json.NewEncoder(w).Encode(secret)
 	case json.NewDecoder(r.Body).Decode(&secret) != nil || secret.Metadata.ResourceVersion != strconv.Itoa(f.version):
 		w.WriteHeader(http.StatusConflict)
@@ -92,6 +94,7 @@ func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		maps.DeleteFunc(merged, func(_ string, value []byte) bool { return value == nil })
 		f.secrets[name] = merged
 		f.version++
+		fmt.Fprint(w, `{"kind": "Secret"}`)
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/agent"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 func (op *operator) mustRenew(t *testing.T) {

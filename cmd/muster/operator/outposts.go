@@ -50,7 +50,7 @@ func (op *operator) followNodes(ctx context.Context) error {
 		}
 	}
 	// The Nodes are listed second, so that the list has the Node of a new outpost.
-	nodes, err := kube.List[node](ctx, op.kube, "/api/v1/nodes", "")
+	nodes, err := kube.List[node](ctx, op.kube, kube.Nodes, "", "")
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"net/http"
 	"slices"
 	"time"
 
@@ -37,14 +36,13 @@ func editSecret(ctx context.Context, api *kube.Client, name string, edit func(se
 		} `json:"metadata"`
 		Data secretData `json:"data"`
 	}
-	path := "/api/v1/namespaces/" + api.Namespace + "/secrets/" + name
-	if err := api.Do(ctx, http.MethodGet, path, nil, &secret); err != nil {
+	if err := api.Get(ctx, kube.Secrets, name, &secret); err != nil {
 		return err
 	}
 	if secret.Data, err = edit(secret.Data); err != nil || len(secret.Data) == 0 {
 		return err
 	}
-	return api.Do(ctx, http.MethodPatch, path, secret, nil)
+	return api.Patch(ctx, kube.Secrets, name, secret)
 }
 
 // renewSecrets replaces the tokens and client configs that are missing, invalid or old. The previous ones stay valid, because pods

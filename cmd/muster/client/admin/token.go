@@ -16,8 +16,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 func tokenCommand(o *command.Options) *cobra.Command {

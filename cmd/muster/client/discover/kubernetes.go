@@ -19,16 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-const gatewayGroup = "gateway.networking.k8s.io"
-
-const gatewayAPI = "/apis/" + gatewayGroup + "/v1"
-
-// resources has the API and the plural of each kind that can be a source.
-var resources = map[string]struct{ api, plural string }{
-	"httproute": {gatewayAPI, "httproutes"},
-	"ingress":   {"/apis/networking.k8s.io/v1", "ingresses"},
-	"service":   {"/api/v1", "services"},
-}
+// resources maps each value of --kinds to its resource.
+var resources = map[string]kube.Resource{"httproute": kube.HTTPRoutes, "ingress": kube.Ingresses, "service": kube.Services}
 
 // kubeObject has the fields that matter of HTTPRoutes, Gateways, Ingresses and Services.
 type kubeObject struct {
@@ -100,7 +92,7 @@ An object may have the annotations muster.dev/probe: "false", muster.dev/path an
 	f.StringSliceVar(&k.kinds, "kinds", nil, "any of httproute, ingress and service (default: ingress, and httproute if the cluster has it)")
 	return withSource(env, cmd, func([]string) (_ source, err error) {
 		for _, kind := range k.kinds {
-			if resources[kind].api == "" {
+			if _, isKnown := resources[kind]; !isKnown {
 				return nil, fmt.Errorf("--kinds %q: want httproute, ingress or service", kind)
 			}
 		}
@@ -112,13 +104,6 @@ An object may have the annotations muster.dev/probe: "false", muster.dev/path an
 	})
 }
 
-func (k *kubernetes) list(ctx context.Context, api, namespace, plural, selector string) ([]kubeObject, error) {
-	if namespace != "" {
-		api += "/namespaces/" + namespace
-	}
-	return kube.List[kubeObject](ctx, k.client, api+"/"+plural, selector)
-}
-
 func (k *kubernetes) read(ctx context.Context, r *round) error {
 	k.gateways = map[string][]kubeObject{}
 	count := 0
@@ -126,7 +111,7 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 		if !slices.Contains(k.kinds, kind) && (len(k.kinds) > 0 || kind == "service") {
 			continue
 		}
-		objects, err := k.list(ctx, resource.api, k.namespace, resource.plural, k.selector)
+		objects, err := kube.List[kubeObject](ctx, k.client, resource, k.namespace, k.selector)
 		if err != nil && (kind != "httproute" || !k.mayLackRoutes(ctx, r, err)) {
 			return err
 		}
@@ -144,7 +129,7 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 // mayLackRoutes reports whether a failed list of HTTPRoutes only means that the cluster has never had them.
 func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) bool {
 	if kube.Code(err) == http.StatusForbidden { // The server checks the rights first, but every user may ask which APIs exist.
-		err = k.client.Do(ctx, http.MethodGet, gatewayAPI, nil, nil)
+		err = k.client.CheckAPI(ctx, kube.HTTPRoutes)
 	}
 	for name := range r.stored {
 		if strings.HasPrefix(name, r.name+".httproute.") {
@@ -265,7 +250,7 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 	var listeners []listener
 	hasGateway := false
 	for _, ref := range route.Spec.ParentRefs {
-		if cmp.Or(ref.Group, gatewayGroup) != gatewayGroup || cmp.Or(ref.Kind, "Gateway") != "Gateway" {
+		if cmp.Or(ref.Group, kube.Gateways.Group) != kube.Gateways.Group || cmp.Or(ref.Kind, "Gateway") != "Gateway" {
 			continue
 		}
 		hasGateway = true
@@ -274,7 +259,7 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 			scope = namespace
 		}
 		if _, isListed := k.gateways[scope]; !isListed {
-			gateways, err := k.list(ctx, gatewayAPI, scope, "gateways", "")
+			gateways, err := kube.List[kubeObject](ctx, k.client, kube.Gateways, scope, "")
 			if kube.Code(err) == http.StatusForbidden && scope != k.namespace { // The route's owner has chosen that namespace.
 				r.reject(o, err.Error())
 				return nil
