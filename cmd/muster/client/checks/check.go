@@ -46,6 +46,9 @@ func Try(ctx context.Context, o *command.Options, c *object.Client, req *musterv
 
 var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}
 
+// resultWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.
+var resultWidths = []int{12, 12, 7, 8, 30}
+
 func resultCells(r *musterv1.CheckResult) []string {
 	a := r.GetAttempt()
 	return []string{
@@ -155,7 +158,7 @@ func Tail(ctx context.Context, o *command.Options, c *object.Client, name string
 		if o.Output == "json" {
 			return printResults(o, m.GetResults())
 		}
-		_, err := fmt.Fprint(o.Env.Stdout, output.Align(append(header, output.Map(m.GetResults(), resultCells)...), []int{12, 12, 7, 8, 30, 0}))
+		_, err := fmt.Fprint(o.Env.Stdout, output.AlignTo(append(header, output.Map(m.GetResults(), resultCells)...), resultWidths))
 		header = nil
 		return err
 	})

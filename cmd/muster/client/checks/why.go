@@ -79,7 +79,7 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, notes []string) {
 		}
 	}
 	if len(rows) > 0 {
-		fmt.Fprint(out, "\n", output.Align(rows, output.WidthsOf(rows)))
+		fmt.Fprint(out, "\n", output.Align(rows))
 	}
 	for _, note := range notes {
 		fmt.Fprintln(out, note)

@@ -203,7 +203,7 @@ func (d *description) table(name string, header []string, rows [][]string) {
 	}
 	d.head(0, name)
 	rows = slices.Insert(rows, 0, header)
-	for line := range strings.Lines(output.Align(rows, output.WidthsOf(rows))) {
+	for line := range strings.Lines(output.Align(rows)) {
 		d.b.WriteString("  " + strings.TrimRight(line, " \n") + "\n")
 	}
 }

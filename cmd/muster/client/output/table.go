@@ -5,7 +5,8 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"unicode/utf8"
+
+	"github.com/liggitt/tabwriter"
 
 	"github.com/musterhq/muster/internal/excerpt"
 )
@@ -19,38 +20,54 @@ func Map[T, U any](in []T, of func(T) U) []U {
 	return out
 }
 
+// columnGap is the number of spaces between two columns, as in kubectl.
+const columnGap = 3
+
 // Table prints a table whose rows are not API objects.
 func Table(out io.Writer, header []string, rows [][]string) error {
-	lines := append([][]string{header}, rows...)
-	_, err := io.WriteString(out, Align(lines, WidthsOf(lines)))
+	_, err := io.WriteString(out, Align(append([][]string{header}, rows...)))
 	return err
 }
 
-// WidthsOf returns the width of each column. lines must not be empty.
-func WidthsOf(lines [][]string) []int {
-	widths := make([]int, len(lines[0]))
-	for _, l := range lines {
-		for i, cell := range l {
-			widths[i] = max(widths[i], utf8.RuneCountInString(cell))
-		}
-	}
-	return widths
+// Align formats lines of cells as a table. Each column is as wide as its longest cell. The last cell of a line is not padded.
+func Align(lines [][]string) string {
+	text, _ := align(lines, nil)
+	return text
 }
 
-// Align pads the cells to the given widths and separates them by three spaces. The last cell of a line is not padded.
-func Align(lines [][]string, widths []int) string {
+// AlignTo is like Align, but for a stream of lines, whose later cells are not known yet. The columns have the given widths. A cell
+// that is too long shifts only the rest of its own line.
+func AlignTo(lines [][]string, widths []int) string {
+	withGaps := Map(widths, func(width int) int { return width + columnGap })
 	var b strings.Builder
-	for _, l := range lines {
-		for i, cell := range l {
-			b.WriteString(cell)
-			if i < len(l)-1 {
-				b.WriteString(strings.Repeat(" ", max(0, widths[i]-utf8.RuneCountInString(cell))+3))
-			}
-		}
-		b.WriteByte('\n')
+	for _, line := range lines {
+		text, _ := align([][]string{line}, withGaps)
+		b.WriteString(text)
 	}
 	return b.String()
 }
+
+// WidthsOf returns the widths that Align would choose for the lines. The last column needs no width.
+func WidthsOf(lines [][]string) []int {
+	_, withGaps := align(lines, nil)
+	return Map(withGaps, func(width int) int { return width - columnGap })
+}
+
+// align formats lines with tabwriter, and also returns the widths of the columns. All widths include columnGap. minWidths may be nil.
+func align(lines [][]string, minWidths []int) (text string, widths []int) {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, columnGap, ' ', tabwriter.RememberWidths|tabwriter.StripEscape).SetRememberedWidths(minWidths)
+	for _, line := range lines {
+		fmt.Fprintln(w, strings.Join(Map(line, escapeCell), "\t"))
+	}
+	// A strings.Builder never fails.
+	_ = w.Flush()
+	return b.String(), w.RememberedWidths()
+}
+
+// escapeCell makes tabwriter copy a cell unchanged, even if it has a tab or a newline. The byte 0xff marks the start and the end of
+// such a text. It does not occur in valid UTF-8.
+func escapeCell(cell string) string { return "\xff" + strings.ToValidUTF8(cell, "\uFFFD") + "\xff" }
 
 // Fields prints "key: value" lines, with the values starting at the given column.
 func Fields(out io.Writer, column int, fields [][2]string) error {

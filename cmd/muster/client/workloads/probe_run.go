@@ -235,7 +235,7 @@ func trialLines(o *command.Options, trials []trial) func(trial, *spec.Attempt) e
 	lines := [][]string{header}
 	return func(t trial, a *spec.Attempt) error {
 		lines = append(lines, cells(t, a.Outcome.String(), display.ShortDuration(a.Duration).String(), excerpt.OneLine(a.Output)))
-		_, err := io.WriteString(o.Env.Stdout, output.Align(lines, widths))
+		_, err := io.WriteString(o.Env.Stdout, output.AlignTo(lines, widths))
 		lines = nil
 		return err
 	}

@@ -58,7 +58,7 @@ func tailProbes(ctx context.Context, o *command.Options, c *object.Client, req *
 }
 
 // attemptWidths are column widths that fit typical values. They are fixed because the rows of a stream are not known in advance.
-var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8, 0}
+var attemptWidths = []int{12, 12, 9, 7, 7, 8, 8, 8}
 
 // attemptLines returns a function that prints one line per probe attempt. If the output is a table, the function also prints the
 // header on its first call.
@@ -70,7 +70,7 @@ func attemptLines(out io.Writer, format string) func([]*musterv1.ProbeAttempt) e
 	}
 	header := [][]string{attemptHeader}
 	return func(attempts []*musterv1.ProbeAttempt) error {
-		_, err := io.WriteString(out, output.Align(append(header, output.Map(attempts, attemptCells)...), attemptWidths))
+		_, err := io.WriteString(out, output.AlignTo(append(header, output.Map(attempts, attemptCells)...), attemptWidths))
 		header = nil
 		return err
 	}

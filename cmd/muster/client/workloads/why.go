@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/checks"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -74,16 +74,16 @@ func printDiagnosis(out io.Writer, s *musterv1.PodDiagnosis) error {
 	if len(s.GetSteps()) > 0 {
 		fmt.Fprintln(out)
 	}
-	w := tabwriter.NewWriter(out, 0, 8, 3, ' ', 0)
+	var rows [][]string
 	for _, step := range s.GetSteps() {
 		at, ago := "", ""
 		if step.GetTime() != nil {
 			at = stepTime(step.GetTime(), s)
 			ago = agoText(s.GetTime().AsTime().Sub(step.GetTime().AsTime()))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", at, ago, cmp.Or(step.GetContainer(), "-"), excerpt.OneLine(step.GetText()))
+		rows = append(rows, []string{at, ago, cmp.Or(step.GetContainer(), "-"), excerpt.OneLine(step.GetText())})
 	}
-	if err := w.Flush(); err != nil {
+	if _, err := io.WriteString(out, output.Align(rows)); err != nil {
 		return err
 	}
 	if len(s.GetNotes()) > 0 {

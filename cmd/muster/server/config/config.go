@@ -19,8 +19,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"text/tabwriter"
 
+	"github.com/liggitt/tabwriter"
 	"github.com/spf13/pflag"
 	"sigs.k8s.io/yaml"
 
