@@ -14,7 +14,6 @@ import (
 	"os"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 )
@@ -27,8 +26,6 @@ type Env struct {
 	Environ        func() []string
 	// Exec re-executes the program with the given environment variables. It returns only on failure. It is nil in tests.
 	Exec func(env []string) error
-	// DrainInterval is the pause before "muster drain" checks the node again and retries evictions. Zero means one second.
-	DrainInterval time.Duration
 }
 
 // ProcessEnv returns the environment of the current process.

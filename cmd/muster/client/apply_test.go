@@ -17,7 +17,6 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
 )
@@ -26,7 +25,7 @@ func TestLargeFilesAreReadAndLargeDocumentsRefused(t *testing.T) {
 	if testing.Short() {
 		t.Skip("46 MiB of YAML take half a minute under the race detector")
 	}
-	s := newShell(t, newFake())
+	s := newShell(t, newCluster(t))
 	pod := func(name string, size int) string {
 		return fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: %s}\nspec: {containers: [{name: c, command: [x]}]}\n# %s\n",
 			name, strings.Repeat("x", size))
@@ -125,7 +124,7 @@ func TestBatchEndsAtNewKindOrRepeatedName(t *testing.T) {
 }
 
 func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
-	s := newShell(t, aCluster())
+	s := newShell(t, aCluster(t))
 	for _, what := range []string{"pods", "pod/web", "deployments"} {
 		for _, format := range []string{"yaml", "json"} {
 			text := s.ok("get", what, "-o", format)
@@ -147,7 +146,7 @@ func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
 }
 
 func TestAPodOfADeploymentIsNotReplaced(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	p := webPod("owned", "n1", true)
 	p.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "uid-site"}
 	f.setPod(p)
@@ -178,18 +177,15 @@ func TestApplyWithoutReplicasKeepsScale(t *testing.T) {
 	}
 }
 
-// realShell starts a real coordinator and returns a shell whose commands connect to it.
+// realShell starts an empty cluster, in which deleted pods never stop. It returns a shell whose commands connect to it.
 func realShell(t *testing.T) *shell {
 	return shellWithAlerter(t, fixedAlerter{receivers: working("webhook", "default")})
 }
 
 func shellWithAlerter(t *testing.T, alerter fixedAlerter) *shell {
-	conf := clientconfig.Config{Contexts: []clientconfig.Context{startReal(t, alerter)}}
-	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": filepath.Join(t.TempDir(), "client.yaml")}}
-	if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
-		t.Fatal(err)
-	}
-	return s
+	c := clusterWithAlerter(t, alerter)
+	set(c, &c.deleteAfter, -1)
+	return newShell(t, c)
 }
 
 func TestReplaceChangesEveryImmutableField(t *testing.T) {
@@ -236,7 +232,7 @@ func TestReplaceReportsDeletionAfterTimeout(t *testing.T) {
 func TestManifestsFromAnUntrustedServerAreRefused(t *testing.T) {
 	server := httptest.NewTLSServer(http.NotFoundHandler())
 	defer server.Close()
-	s := newShell(t, newFake())
+	s := newShell(t, newCluster(t))
 	for _, verb := range []string{"apply", "diff", "delete"} {
 		if a := s.run(verb, "-f", server.URL+"/app.yaml"); a.status == 0 || !strings.Contains(a.stderr, "certificate") {
 			t.Errorf("%s from an untrusted server: exit %d, %q", verb, a.status, a.stderr)

@@ -10,9 +10,13 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/coordinator/leader"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -29,12 +33,12 @@ type shell struct {
 	env map[string]string
 }
 
-// newShell returns a shell whose commands connect to the fake coordinator f. If f is nil, there is no client config.
-func newShell(t *testing.T, f *fake) *shell {
+// newShell returns a shell whose commands connect to the cluster f. If f is nil, there is no client config.
+func newShell(t *testing.T, f *cluster) *shell {
 	t.Helper()
 	s := &shell{t, map[string]string{"HOME": t.TempDir()}}
 	if f != nil {
-		conf := clientconfig.Config{Contexts: []clientconfig.Context{f.start(t)}}
+		conf := clientconfig.Config{Contexts: []clientconfig.Context{f.target}}
 		s.env["MUSTER_CONFIG"] = filepath.Join(t.TempDir(), "client.yaml")
 		if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
 			t.Fatal(err)
@@ -64,7 +68,7 @@ func (s *shell) runWith(stdin string, args ...string) result {
 	defer cancel()
 	var stdout, stderr bytes.Buffer
 	status := Main(ctx, args, cli.Env{Stdin: strings.NewReader(stdin), Stdout: &stdout, Stderr: &stderr,
-		Getenv: func(k string) string { return s.env[k] }, Environ: s.environ, DrainInterval: 20 * time.Millisecond})
+		Getenv: func(k string) string { return s.env[k] }, Environ: s.environ})
 	if ctx.Err() != nil {
 		s.t.Fatalf("muster %s did not return", strings.Join(args, " "))
 	}
@@ -95,7 +99,7 @@ func TestUnsupportedTypesAreRejectedByName(t *testing.T) {
 }
 
 func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
-	s := newShell(t, newFake())
+	s := newShell(t, newCluster(t))
 	for line, want := range map[string]string{
 		"probe":                               "a command is missing",
 		"get":                                 "a type is missing",
@@ -212,14 +216,14 @@ func TestConfigExportDoesNotFollowLinksOutOfTheDirectory(t *testing.T) {
 	if err := os.Symlink(outside, filepath.Join(dir, "key.pem")); err != nil {
 		t.Fatal(err)
 	}
-	a := newShell(t, newFake()).run("config", "export", dir)
+	a := newShell(t, newCluster(t)).run("config", "export", dir)
 	if _, err := os.Stat(outside); err == nil || a.status != 1 {
 		t.Errorf("the link was followed: %+v", a)
 	}
 }
 
 func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
-	s := newShell(t, newFake())
+	s := newShell(t, newCluster(t))
 	if out := s.ok("config", "view"); strings.Contains(out, "PRIVATE KEY") || !strings.Contains(out, "BEGIN CERTIFICATE") {
 		t.Errorf("config view: %s", out)
 	}
@@ -249,10 +253,10 @@ func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 }
 
 func TestConnectionErrorsSuggestNextStep(t *testing.T) {
-	f := newFake()
-	target := f.start(t)
+	f := newCluster(t)
+	target := f.target
 	s := newShell(t, nil)
-	set := func(c clientconfig.Context) {
+	use := func(c clientconfig.Context) {
 		s.env["MUSTER_CONFIG"] = filepath.Join(t.TempDir(), "c.yaml")
 		conf := clientconfig.Config{Contexts: []clientconfig.Context{c}}
 		if err := conf.Save(s.env["MUSTER_CONFIG"]); err != nil {
@@ -261,27 +265,29 @@ func TestConnectionErrorsSuggestNextStep(t *testing.T) {
 	}
 	down := target
 	down.Server = "127.0.0.1:1"
-	set(down)
+	use(down)
 	if a := s.run("status"); a.status != 1 ||
 		a.stderr != `cannot reach 127.0.0.1:1 (context "test"): connection refused: check that the coordinator is running, `+
 			`start a cluster with "muster `+
 			`dev", or pass --context`+"\n" {
 		t.Errorf("closed port: %d %q", a.status, a.stderr)
 	}
-	other := newFake().start(t)
+	other := newCluster(t).target
 	other.Server = target.Server
-	set(other)
+	use(other)
 	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr,
 		"does not accept this context's certificates, or is another cluster") || strings.Count(a.stderr, "\n") != 1 {
 		t.Errorf("another cluster's certificates: %d %q", a.status, a.stderr)
 	}
 	broken := target
 	broken.Key = "x"
-	set(broken)
+	use(broken)
 	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr, `context "test": certificate and key`) {
 		t.Errorf("a broken key: %d %q", a.status, a.stderr)
 	}
-	set(target)
+	use(target)
+	fail[*musterv1.GetStatusRequest](f, status.Error(codes.Internal, "internal error"))
+	fail[*musterv1.GetEventRequest](f, status.Error(codes.Unimplemented, "unknown method"))
 	if a := s.run("status"); a.status != 1 || !strings.Contains(a.stderr, "failed: internal error: see its log for the cause") {
 		t.Errorf("an internal error: %d %q", a.status, a.stderr)
 	}
@@ -291,19 +297,19 @@ func TestConnectionErrorsSuggestNextStep(t *testing.T) {
 }
 
 func TestAPodIsNotCalledMissingBecauseItsLookupFailed(t *testing.T) {
-	f := newFake()
-	f.unaryErr = errors.New("the store is busy")
+	f := newCluster(t)
+	fail[proto.Message](f, errors.New("the store is busy"))
 	if a := newShell(t, f).run("logs", "nope"); a.status != 1 || strings.Contains(a.stderr, "not found in namespace") {
 		t.Errorf("exit %d, %q", a.status, a.stderr)
 	}
 }
 
 func TestAPIErrorsSuggestNextStep(t *testing.T) {
-	f := newFake()
+	f := newCluster(t)
 	p := webPod("web", "n1", true)
 	p.FailoverClass = musterv1.FailoverClass_FAILOVER_CLASS_STAY
 	f.setPod(p)
-	f.nodes = []*musterv1.Node{{Meta: &musterv1.ObjectMeta{Name: "n1"}}}
+	f.setNode(readyNode())
 	s := newShell(t, f)
 	for line, want := range map[string]string{
 		"get pod nope":                     `pod "nope" not found in namespace "default": "muster get pods -A" lists them`,
@@ -314,8 +320,8 @@ func TestAPIErrorsSuggestNextStep(t *testing.T) {
 		"logs nope":                        `pod "nope" not found`,
 		"move nope":                        `pod "nope" not found`,
 		"cordon nope":                      `node "nope" not found`,
-		"delete node n1":                   "node n1 is in use: stop its agent, let its pods move if it has any, and delete it again",
-		"move web":                         "the old instance may still run: pass --accept-risk",
+		"delete node n1":                   "n1 has a connected agent (--force disconnects it): stop its agent, let its pods move if it has any, and delete it again",
+		"move web":                         leader.ErrSecondInstanceRisk.Error() + ": pass --accept-risk",
 		"resume":                           "failover is not frozen",
 		"token revoke nope":                `no token "nope": "muster token list" shows the ids`,
 		"scale deployment/no --replicas 1": `deployment "no" not found`,

@@ -11,10 +11,9 @@ import (
 )
 
 func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	late := webPod("a-late", "", false)
 	late.Meta.Labels = map[string]string{"app": "late", "example.com/tier": "back"}
-	late.Status = &musterv1.PodStatus{Phase: musterv1.PodPhase_POD_PHASE_PENDING}
 	f.setPod(late)
 	s := newShell(t, f)
 	names := func(args ...string) string {
@@ -36,17 +35,17 @@ func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
 		}
 	}
 	sameWords(t, "--show-labels", s.ok("get", "pods", "--show-labels"), "NAME READY STATUS RESTARTS AGE LABELS",
-		"a-late 0/1 Pending 0 15m app=late,example.com/tier=back", "web 1/1 Running 2 (12m ago) 15m app=web",
+		"a-late 0/1 Pending,Unschedulable 0 15m app=late,example.com/tier=back", "web 1/1 Running 2 (12m ago) 15m app=web",
 		"web2 0/1 Running 2 (12m ago) 15m app=web")
 	sameWords(t, "-L", s.ok("get", "pods", "a-late", "-L", "app,example.com/tier"),
-		"NAME READY STATUS RESTARTS AGE APP TIER", "a-late 0/1 Pending 0 15m late back")
+		"NAME READY STATUS RESTARTS AGE APP TIER", "a-late 0/1 Pending,Unschedulable 0 15m late back")
 	sameWords(t, "--no-headers", s.ok("get", "pods", "web", "--no-headers"), "web 1/1 Running 2 (12m ago) 15m")
-	sameWords(t, "get all", s.ok("get", "all"), "NAME READY STATUS RESTARTS AGE", "pod/a-late 0/1 Pending 0 15m",
+	sameWords(t, "get all", s.ok("get", "all"), "NAME READY STATUS RESTARTS AGE", "pod/a-late 0/1 Pending,Unschedulable 0 15m",
 		"pod/web 1/1 Running 2 (12m ago) 15m", "pod/web2 0/1 Running 2 (12m ago) 15m",
 		"", "NAME READY UP-TO-DATE AVAILABLE AGE", "deployment/site 2/3 3 2 60m")
 	sameWords(t, "custom-columns",
 		s.ok("get", "pods", "-o", "custom-columns=NAME:.metadata.name,NODE:.spec.nodeName,READY:.status.containerStatuses[*].ready"),
-		"NAME NODE READY", "a-late <none> <none>", "web n1 true", "web2 n2 false")
+		"NAME NODE READY", "a-late <none> false", "web n1 true", "web2 n2 false")
 	sameWords(t, "custom-columns of any kind", s.ok("get", "probes", "-o", "custom-columns=P:.pod.name,V:{.verdict}", "--no-headers"),
 		"web failure", "web unknown")
 	file := filepath.Join(t.TempDir(), "template")
@@ -102,7 +101,7 @@ func TestSortComparesValuesByType(t *testing.T) {
 }
 
 func TestWatchPrintsObjectOnceAfterItStopsMatching(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "-w", "--field-selector", "status.phase=Running", "--no-headers")
 	defer stop()
@@ -111,12 +110,9 @@ func TestWatchPrintsObjectOnceAfterItStopsMatching(t *testing.T) {
 	failed.Status.Phase = musterv1.PodPhase_POD_PHASE_FAILED
 	f.setPod(failed)
 	eventually(t, stdout, `(?m)^web +0/1`)
-	failed.Meta.Revision++
+	failed.Status.Containers[0].Restarts++
 	f.setPod(failed) // no longer matches the field selector
-	f.mu.Lock()
-	delete(f.pods, "default/web2")
-	f.changedLocked()
-	f.mu.Unlock()
+	f.removePod("web2")
 	eventually(t, stdout, `(?m)^web2 +0/1 +Running[^\n]*\nweb +0/1[^\n]*\nweb2 +0/1 +Running`)
 	if n := strings.Count(stdout.String(), "\nweb "); n != 1 {
 		t.Errorf("web was printed %d times after its first row:\n%s", n, stdout)
@@ -124,13 +120,13 @@ func TestWatchPrintsObjectOnceAfterItStopsMatching(t *testing.T) {
 }
 
 func TestWatchOnlyOmitsInitialList(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "--watch-only", "-o", "name")
 	defer stop()
 	for n := 0; !strings.Contains(stdout.String(), "pod/new"); n++ {
 		p := webPod("new", "n1", true)
-		p.Meta.Revision = int64(n) // keep changing the pod, because the watch starts at an unknown time
+		p.Status.Containers[0].Restarts = int32(n) // keep changing the pod, because the watch starts at an unknown time
 		f.setPod(p)
 		eventually(t, stdout, "")
 	}

@@ -1,12 +1,17 @@
 package client
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -38,81 +43,8 @@ func sameWords(t *testing.T, what, got string, want ...string) {
 	}
 }
 
-func aCluster() *fake {
-	f := newFake()
-	f.setPod(webPod("web", "n1", true))
-	f.setPod(webPod("web2", "n2", false))
-	other := webPod("db", "n1", true)
-	other.Meta.Namespace, other.Meta.Labels = "data", map[string]string{"app": "db"}
-	f.setPod(other)
-	three := int32(3)
-	f.deployments["default/site"] = &musterv1.Deployment{
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "site", Uid: "uid-site", CreateTime: ago(time.Hour)},
-		Spec: &musterv1.DeploymentSpec{
-			Replicas: &three, Selector: &musterv1.LabelSelector{MatchLabels: map[string]string{"app": "web"}},
-			Template: &musterv1.PodTemplate{Labels: map[string]string{"app": "web"}, Spec: &musterv1.PodSpec{
-				RestartPolicy: musterv1.RestartPolicy_RESTART_POLICY_ALWAYS,
-				Containers:    []*musterv1.Container{{Name: "main", Command: []string{"serve"}}},
-			}},
-		},
-		Status: &musterv1.DeploymentStatus{Replicas: 3, ReadyReplicas: 2, UpdatedReplicas: 3, AvailableReplicas: 2,
-			Conditions: []*musterv1.Condition{{Type: "Available", Status: musterv1.ConditionStatus_CONDITION_STATUS_FALSE}}},
-	}
-	f.nodes = []*musterv1.Node{
-		{Meta: &musterv1.ObjectMeta{Name: "n1", CreateTime: ago(time.Hour)}, Pods: 2, SessionUp: true,
-			Info: &musterv1.NodeInfo{Isolation: musterv1.Isolation_ISOLATION_FULL, Address: "10.0.0.1", Version: "0.1.0"},
-			Status: &musterv1.NodeStatus{
-				Verdict: musterv1.NodeVerdict_NODE_VERDICT_READY, Member: musterv1.MemberState_MEMBER_STATE_ALIVE, Since: ago(time.Minute),
-			},
-			Lease: &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_OPEN}},
-		{Meta: &musterv1.ObjectMeta{Name: "n2", CreateTime: ago(time.Hour)}, Unschedulable: true,
-			Status: &musterv1.NodeStatus{
-				Verdict: musterv1.NodeVerdict_NODE_VERDICT_LOST, Member: musterv1.MemberState_MEMBER_STATE_DEAD,
-				Cause: "dead in gossip, no renewals", Since: ago(time.Minute),
-			},
-			Lease: &musterv1.NodeLease{State: musterv1.LeaseState_LEASE_STATE_SEALED}},
-	}
-	f.events = []*musterv1.Event{{
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "web.1"}, Type: musterv1.EventType_EVENT_TYPE_WARNING,
-		Reason: "Unhealthy", Message: "Liveness probe failed:\nno",
-		Involved: &musterv1.ObjectReference{Kind: "Pod", Namespace: "default", Name: "web"}, Count: 3,
-		FirstTime: minutesAgo(14), LastTime: minutesAgo(11), Source: musterv1.EventSource_EVENT_SOURCE_AGENT, Node: "n1",
-	}, {
-		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "n2.1"},
-		Type: musterv1.EventType_EVENT_TYPE_NORMAL, Reason: "Lost", Message: "lost",
-		Involved: &musterv1.ObjectReference{Kind: "Node", Name: "n2"}, Count: 1, LastTime: minutesAgo(11),
-	}}
-	attempt := &musterv1.ProbeAttempt{
-		Time: timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), Container: "main",
-		Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Instance: "process://1",
-		Outcome: musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE, Result: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Duration: seconds(0.0012),
-		Cpu: seconds(0.00005), Output: "HTTP probe failed with statuscode: 500\n<&>",
-	}
-	f.results = []*musterv1.ProbeAttempt{attempt}
-	f.probes = []*musterv1.ProbeState{
-		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main",
-			Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS, Handler: musterv1.ProbeHandler_PROBE_HANDLER_HTTP_GET, Node: "n1",
-			Verdict: musterv1.ProbeResult_PROBE_RESULT_FAILURE, Since: minutesAgo(13), RunLength: 4, Last: attempt, Period: seconds(1)},
-		{Pod: &musterv1.ObjectReference{Namespace: "default", Name: "web", Uid: "uid-web"}, Container: "main",
-			Kind: musterv1.ProbeKind_PROBE_KIND_READINESS, Handler: musterv1.ProbeHandler_PROBE_HANDLER_EXEC,
-			Verdict: musterv1.ProbeResult_PROBE_RESULT_UNKNOWN, Since: minutesAgo(13), Period: seconds(0.2), ErroredReason: "no such file"},
-	}
-	f.failovers = []*musterv1.Failover{{
-		Id: "f1", Cause: musterv1.FailoverCause_FAILOVER_CAUSE_LOST, Class: musterv1.FailoverClass_FAILOVER_CLASS_FENCED, Namespace: "default",
-		Pod: "web", Uid: "uid-web", From: "n2", To: "n1", Time: minutesAgo(12),
-		Phases: &musterv1.FailoverPhases{Detect: seconds(1.5), Confirm: seconds(0.25), Fence: seconds(4), Place: seconds(0.001)},
-	}}
-	f.status = &musterv1.GetStatusResponse{
-		Version: "0.1.0", ClusterId: "c1", Leader: "coordinator-1", Revision: 42,
-		Nodes: map[string]int32{"Ready": 1, "Lost": 1}, Pods: map[string]int32{"Running": 3}, PodStates: map[string]int32{"Running": 3},
-		Frozen: true, FrozenReason: "2 of 2 nodes are silent", Writable: true, LeaseTtl: seconds(5),
-		Warnings: []string{"the disk is nearly full"},
-	}
-	return f
-}
-
 func TestTablesShowWhatKubectlShows(t *testing.T) {
-	s := newShell(t, aCluster())
+	s := newShell(t, aCluster(t))
 	sameWords(t, "get pods", s.ok("get", "pods"),
 		"NAME READY STATUS RESTARTS AGE", "web 1/1 Running 2 (12m ago) 15m", "web2 0/1 Running 2 (12m ago) 15m")
 	sameWords(t, "get pods -A -o wide", s.ok("get", "po", "-A", "-o", "wide"),
@@ -125,7 +57,7 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	sameWords(t, "get deploy", s.ok("get", "deploy", "-owide"),
 		"NAME READY UP-TO-DATE AVAILABLE AGE CONTAINERS SELECTOR LIMITER", "site 2/3 3 2 60m main app=web on")
 	sameWords(t, "get nodes", s.ok("get", "nodes"),
-		"NAME STATUS LEASE PODS ISOLATION AGE", "n1 Ready open 2 full 60m", "n2 Lost,SchedulingDisabled sealed 0 <none> 60m")
+		"NAME STATUS LEASE PODS ISOLATION AGE", "n1 Ready open 2 full 60m", "n2 Lost,SchedulingDisabled sealed 1 <none> 60m")
 	sameWords(t, "get events", s.ok("get", "events"),
 		"LAST SEEN TYPE REASON OBJECT MESSAGE", "11m Warning Unhealthy pod/web Liveness probe failed: no", "11m Normal Lost node/n2 lost")
 	sameWords(t, "get events --for", s.ok("get", "events", "--for", "node/n2"),
@@ -140,9 +72,12 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	sameWords(t, "get failovers", s.ok("get", "failovers"),
 		"POD CLASS FROM TO CAUSE DETECT CONFIRM FENCE PLACE DELIVER START READY TOTAL AGE",
 		"web fenced n2 n1 Lost 1.5s 250ms 4s 1ms - - - 5.751s 12m")
-	unseen := newFake()
+	unseen := newCluster(t)
 	second := durationpb.New(time.Second)
-	unseen.failovers = []*musterv1.Failover{{Pod: "web", Phases: &musterv1.FailoverPhases{Confirm: second, Fence: second}}}
+	unseen.setFailover(&musterv1.Failover{
+		Id: "f1", Cause: musterv1.FailoverCause_FAILOVER_CAUSE_LOST, Class: musterv1.FailoverClass_FAILOVER_CLASS_FENCED,
+		Namespace: "default", Pod: "web", Phases: &musterv1.FailoverPhases{Confirm: second, Fence: second},
+	})
 	if got := newShell(t, unseen).ok("get", "failovers"); !strings.Contains(got, " >2s ") {
 		t.Errorf("a failover whose start is unknown: %s", got)
 	}
@@ -173,7 +108,7 @@ func decode[T any](t *testing.T, text string) T {
 }
 
 func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	list := decode[map[string]any](t, s.ok("get", "probes", "-o", "json"))
 	if list["apiVersion"] != "v1" || list["kind"] != "List" || list["metadata"].(map[string]any)["resourceVersion"] == nil {
@@ -226,48 +161,52 @@ func TestJSONOfProbesHistoryAndFailovers(t *testing.T) {
 }
 
 func TestStatusAsTextAndJSON(t *testing.T) {
-	s := newShell(t, aCluster())
+	f := aCluster(t)
+	s := newShell(t, f)
+	revision := f.cache.View().Revision()
 	out := s.ok("status")
 	for _, want := range []string{
 		"leader:   coordinator-1", "nodes:    1 Lost, 1 Ready",
 		`FROZEN: 2 of 2 nodes are silent (if the nodes are really down, run "muster resume")`,
-		"writable, revision 42", "warning:  the disk is nearly full",
+		fmt.Sprintf("writable, revision %d\n", revision), "warning:  the disk is nearly full",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("status lacks %q:\n%s", want, out)
 		}
 	}
 	v := decode[map[string]any](t, s.ok("status", "-o", "json"))
-	if v["revision"] != 42.0 || v["frozen"] != true || v["lease_ttl_ms"] != 5000.0 || v["nodes"].(map[string]any)["Ready"] != 1.0 {
+	if v["revision"] != float64(revision) || v["frozen"] != true || v["lease_ttl_ms"] != 5000.0 ||
+		v["nodes"].(map[string]any)["Ready"] != 1.0 {
 		t.Errorf("status -o json: %v", v)
 	}
-	if out := s.ok("version"); !strings.HasPrefix(out, "client 0.1.0 (go") || !strings.Contains(out, "server 0.1.0\n") {
+	if out := s.ok("version"); !strings.HasPrefix(out, "client 0.1.0 (go") || !strings.Contains(out, "server 1.2.3\n") {
 		t.Errorf("version: %q", out)
 	}
 }
 
 func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 	t.Parallel()
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	there := func(key string) bool {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		return f.pods[key] != nil
+		namespace, name, _ := strings.Cut(key, "/")
+		return f.pod(namespace, name) != nil
 	}
-	f.locked(func() { f.deleteAfter = 100 * time.Millisecond })
+	set(f, &f.deleteAfter, 100*time.Millisecond)
 	if out := s.ok("delete", "pod", "web", "--grace-period", "0"); out != "pod/web deleted\n" || there("default/web") {
 		t.Errorf("delete: %q, there: %v", out, there("default/web"))
 	}
 	if c := called[*musterv1.DeletePodRequest](f); len(c) != 1 || c[0].GetGrace() == nil || c[0].GetGrace().AsDuration() != 0 {
 		t.Errorf("unexpected request %v", c)
 	}
+	set(f, &f.deleteAfter, -1)
 	if out := s.ok("delete", "po/web2", "--wait=false"); out != "pod/web2 deleted\n" || !there("default/web2") {
 		t.Errorf("delete --wait=false: %q, there: %v", out, there("default/web2"))
 	}
 	if c := called[*musterv1.DeletePodRequest](f); c[1].GetGrace() != nil {
 		t.Errorf("unexpected grace period: %v", c[1])
 	}
+	set(f, &f.deleteAfter, 100*time.Millisecond)
 	if out := s.ok("delete", "pods", "--all", "-n", "data"); out != "pod/db deleted\n" || there("data/db") {
 		t.Errorf("delete --all: %q", out)
 	}
@@ -277,7 +216,7 @@ func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 	if a := s.run("delete", "pod", "nope", "--ignore-not-found"); a.status != 0 || a.stderr != "" {
 		t.Errorf("--ignore-not-found: %+v", a)
 	}
-	f.locked(func() { f.deleteAfter = -1 })
+	set(f, &f.deleteAfter, -1)
 	f.setPod(webPod("stuck", "n2", true))
 	if a := s.run("delete", "pod", "stuck", "--timeout", "2s"); a.status != 1 ||
 		!strings.Contains(a.stderr, "pod/stuck is still being deleted after --timeout 2s") {
@@ -294,7 +233,7 @@ func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
 }
 
 func TestDeleteDeploymentPassesGracePeriodToPods(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	mine := webPod("site-1", "n1", true)
 	mine.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "uid-site"}
 	f.setPod(mine)
@@ -309,7 +248,7 @@ func TestDeleteDeploymentPassesGracePeriodToPods(t *testing.T) {
 }
 
 func TestOutputOfGetSelectsObjectsForOtherCommands(t *testing.T) {
-	s := newShell(t, aCluster())
+	s := newShell(t, aCluster(t))
 	text := s.ok("get", "pods", "-o", "yaml")
 	if a := s.runWith(text, "label", "-f", "-", "x=1"); a != (result{stdout: "pod/web labeled\npod/web2 labeled\n"}) {
 		t.Errorf("label: %+v", a)
@@ -320,7 +259,7 @@ func TestOutputOfGetSelectsObjectsForOtherCommands(t *testing.T) {
 }
 
 func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	done := make(chan result, 1)
 	go func() { done <- s.run("wait", "--for=condition=ready", "pod/web", "pod/web2", "--timeout", "10s") }()
@@ -356,19 +295,40 @@ func TestWaitReturnsWhenConditionIsMet(t *testing.T) {
 	}
 }
 
+// streamWithContext replaces the context of a stream.
+type streamWithContext struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s streamWithContext) Context() context.Context { return s.ctx }
+
 func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
-	f := aCluster()
-	f.watchesToBreak = 2
+	t.Parallel()
+	f := aCluster(t)
+	var watches atomic.Int32
+	broken := make(chan struct{})
+	f.interceptStreams(musterv1.PodService_WatchPods_FullMethodName, func(stream grpc.ServerStream, serve func(grpc.ServerStream) error) error {
+		n := watches.Add(1)
+		if n > 2 {
+			return serve(stream)
+		}
+		if n == 2 {
+			defer close(broken)
+		}
+		// The API sends the whole initial list even if the context has ended.
+		ctx, cancel := context.WithTimeout(stream.Context(), 50*time.Millisecond)
+		defer cancel()
+		_ = serve(streamWithContext{stream, ctx})
+		return status.Error(codes.Unavailable, "the coordinator is stopping")
+	})
 	s := newShell(t, f)
 	done := make(chan result, 1)
 	go func() { done <- s.run("wait", "--for=condition=Ready", "pod/web2", "--timeout", "15s") }()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for cuts := 2; cuts > 0; <-tick.C {
-		f.setPod(webPod("unrelated", "n1", true)) // the fake server disconnects a watch only when a pod changes
-		f.mu.Lock()
-		cuts = f.watchesToBreak
-		f.mu.Unlock()
+	select {
+	case <-broken:
+	case a := <-done:
+		t.Fatalf("wait returned after %d watches: %+v", watches.Load(), a)
 	}
 	f.setPod(webPod("web2", "n2", true))
 	if a := <-done; a.status != 0 {
@@ -378,7 +338,7 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 
 func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
 	t.Parallel()
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, _, stop := s.background("get", "pods", "web2", "-w")
 	defer stop()
@@ -393,8 +353,8 @@ func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
 }
 
 func TestLogsPassesFlagsToAPI(t *testing.T) {
-	s := newShell(t, aCluster())
-	if got := s.ok("logs", "web"); got != "container= previous=false follow=false tail=0 since=0s\n" {
+	s := newShell(t, aCluster(t))
+	if got := s.ok("logs", "web"); got != "container=main previous=false follow=false tail=0 since=0s\n" {
 		t.Errorf("logs: %q", got)
 	}
 	if got := s.ok("logs", "pod/web", "-c", "main", "--previous", "--tail=5", "--since",
@@ -404,7 +364,8 @@ func TestLogsPassesFlagsToAPI(t *testing.T) {
 }
 
 func TestLogsWithASelectorPrintsEachMatchingPod(t *testing.T) {
-	f := newFake()
+	f := newCluster(t)
+	f.setNode(readyNode())
 	for name, group := range map[string]string{"web": "w", "broken": "w", "chunks1": "c", "chunks2": "c"} {
 		p := webPod(name, "n1", true)
 		p.Meta.Labels = map[string]string{"app": name, "group": group}
@@ -446,7 +407,7 @@ func TestLogsWithASelectorPrintsEachMatchingPod(t *testing.T) {
 }
 
 func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	if got := s.ok("token", "create"); got != "muster:v1:hash:id:secret\n" {
 		t.Errorf("token create: %q", got)
@@ -467,14 +428,17 @@ func TestTokenCreatePrintsOnlyTheToken(t *testing.T) {
 }
 
 func TestCordonAndScaleKeepOtherFields(t *testing.T) {
-	f := aCluster()
-	f.nodes[0].Meta.Labels, f.nodes[0].Meta.Revision = map[string]string{"zone": "a"}, 9
+	f := aCluster(t)
+	inZone := readyNode()
+	inZone.Meta.Labels = map[string]string{"zone": "a"}
+	f.setNode(inZone)
+	revision := f.node("n1").Revision
 	s := newShell(t, f)
 	if got := s.ok("cordon", "n1", "node/n2"); got != "node/n1 cordoned\nnode/n2 already cordoned\n" {
 		t.Errorf("cordon: %q", got)
 	}
 	n := called[*musterv1.UpdateNodeRequest](f)[0].GetNode()
-	if !n.GetUnschedulable() || n.GetMeta().GetLabels()["zone"] != "a" || n.GetMeta().GetRevision() != 9 {
+	if !n.GetUnschedulable() || n.GetMeta().GetLabels()["zone"] != "a" || n.GetMeta().GetRevision() != revision {
 		t.Errorf("the node is written as %v: labels and revision must stay", n)
 	}
 	if got := s.ok("uncordon", "n1"); got != "node/n1 uncordoned\n" {
@@ -490,13 +454,15 @@ func TestCordonAndScaleKeepOtherFields(t *testing.T) {
 }
 
 func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
-	f := aCluster()
-	f.pods["default/web"].Spec.Containers[0].Liveness = &musterv1.Probe{
+	f := aCluster(t)
+	p := webPod("web", "n1", true)
+	p.Spec.Containers[0].Liveness = &musterv1.Probe{
 		Handler: &musterv1.Probe_HttpGet{
 			HttpGet: &musterv1.HttpGetAction{Path: "/healthz", Port: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}},
 		},
 		Period: seconds(1), Timeout: seconds(1), SuccessThreshold: 1, FailureThreshold: 3,
 	}
+	f.setPod(p)
 	s := newShell(t, f)
 	out := s.ok("describe", "pod", "web")
 	for _, want := range []string{
@@ -525,7 +491,7 @@ func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
 }
 
 func TestObjectsHaveKubernetesShape(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	p := webPod("full", "n1", true)
 	p.Meta.DeleteTime, p.Meta.DeleteGrace = timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), seconds(2)
 	p.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "u"}
@@ -547,7 +513,7 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 		"pod/full .kind":                                                      "Pod",
 		"pod/full .metadata.namespace":                                        "default",
 		"pod/full .metadata.uid":                                              "uid-full",
-		"pod/full .metadata.resourceVersion":                                  "7",
+		"pod/full .metadata.resourceVersion":                                  fmt.Sprint(f.pod("default", "full").Revision),
 		"pod/full .metadata.labels.app":                                       "web",
 		"pod/full .metadata.deletionTimestamp":                                "2026-01-02T03:04:05.6Z",
 		"pod/full .metadata.deletionGracePeriodSeconds":                       "2",
@@ -568,7 +534,7 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 		"pod/full .status.containerStatuses[0].containerID":                   "process://1",
 		"pod/full .status.containerStatuses[0].lastState.terminated.exitCode": "137",
 		"pod/full .status.muster.fence":                                       "kernel",
-		"pod/full .status.muster.epoch":                                       "5",
+		"pod/full .status.muster.epoch":                                       fmt.Sprint(f.pod("default", "full").Epoch),
 		"pod/web2 .status.containerStatuses[0].ready":                         "false",
 		"node/n1 .kind": "Node",
 		`node/n1 .status.conditions[?(@.type=="Ready")].status`:      "True",
@@ -609,12 +575,12 @@ func TestObjectsHaveKubernetesShape(t *testing.T) {
 }
 
 func TestDeferredRestartsAreShownAndResumed(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	if got := s.ok("resume", "deployment/site"); got != "deployment/site: restarts resumed, one at a time\n" {
 		t.Errorf("resume: %q", got)
 	}
-	d := f.deployments["default/site"]
+	var d *musterv1.Deployment
 	for want, change := range map[string]func(){
 		"on":  func() {},
 		"off": func() { d.Meta.Annotations = map[string]string{spec.AnnotationRestartLimit: "off"} },
@@ -622,8 +588,9 @@ func TestDeferredRestartsAreShownAndResumed(t *testing.T) {
 			d.Status.Conditions = []*musterv1.Condition{{Type: "RestartsDeferred", Status: musterv1.ConditionStatus_CONDITION_STATUS_TRUE}}
 		},
 	} {
-		d.Meta.Annotations, d.Status.Conditions = nil, nil
+		d = siteDeployment()
 		change()
+		f.setDeployment(d)
 		if got := s.ok("get", "deployment", "site", "-o", "wide"); !strings.HasSuffix(strings.TrimSpace(got), " "+want) {
 			t.Errorf("want %s: %q", want, got)
 		}
@@ -634,13 +601,15 @@ func TestDeferredRestartsAreShownAndResumed(t *testing.T) {
 }
 
 func TestNodeCommandsShowAPartitionAndBlockedPaths(t *testing.T) {
-	f := aCluster()
-	status := f.nodes[0].GetStatus()
+	f := aCluster(t)
+	node := readyNode()
+	status := node.GetStatus()
 	status.Verdict = musterv1.NodeVerdict_NODE_VERDICT_PARTITIONED
 	status.Cause = "evidence"
 	status.Paths = &musterv1.NodePaths{Message: "open port 7704", Blocked: []*musterv1.BlockedPath{{
 		Path: musterv1.NodePath_NODE_PATH_GUARD, Direction: musterv1.PathDirection_PATH_DIRECTION_FROM_NODES,
 	}}}
+	f.setNode(node)
 	s := newShell(t, f)
 	for command, want := range map[string]string{
 		"get nodes":         "n1 Partitioned,NetworkBlocked open",

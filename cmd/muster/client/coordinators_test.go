@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -17,7 +18,7 @@ const (
 	learns  = musterv1.CoordinatorRole_COORDINATOR_ROLE_LEARNER
 )
 
-// coordinatorServer implements the coordinator service of the fake. It has three coordinators, and m3 is away.
+// coordinatorServer stands in for the coordinator service, which is not part of coordinator/api. It has three coordinators, and m3 is away.
 type coordinatorServer struct {
 	musterv1.UnimplementedCoordinatorServiceServer
 }
@@ -70,8 +71,8 @@ func TestStatusExplainsWhatOneMoreLossMeans(t *testing.T) {
 		}},
 		"five": {append(slices.Repeat([]*musterv1.Coordinator{other("m", follows)}, 4), leader), 2, []string{"if any 2 coordinators fail\n"}},
 	} {
-		f := aCluster()
-		f.status.Coordinators, f.status.FailuresTolerated = c.coordinators, c.tolerated
+		f := aCluster(t)
+		set(f, &f.coordinators, &musterv1.ListCoordinatorsResponse{Coordinators: c.coordinators, FailuresTolerated: c.tolerated})
 		s := newShell(t, f)
 		out := s.ok("status")
 		for _, want := range c.want {
@@ -87,8 +88,8 @@ func TestStatusExplainsWhatOneMoreLossMeans(t *testing.T) {
 }
 
 func TestMissingQuorumSaysThatNothingWasChanged(t *testing.T) {
-	f := aCluster()
-	f.unaryErr = withReason(codes.Unavailable, "no quorum", "NO_QUORUM")
+	f := aCluster(t)
+	fail[proto.Message](f, withReason(codes.Unavailable, "no quorum", "NO_QUORUM"))
 	if a := newShell(t, f).run("get", "coordinators"); a.status != 1 || !strings.Contains(a.stderr, "no quorum: nothing was changed") {
 		t.Errorf("got %+v", a)
 	}

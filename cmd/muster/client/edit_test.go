@@ -54,7 +54,7 @@ func TestEditChangesEveryKindThatApplyAccepts(t *testing.T) {
 	temp := t.TempDir()
 	for _, k := range kind.Listable() {
 		if !manifest.IsStoredKind(k.Name) {
-			newShell(t, aCluster()).shows("edit "+k.Plural()+"/x", `(?s)cannot be edited.*exit 2`)
+			newShell(t, aCluster(t)).shows("edit "+k.Plural()+"/x", `(?s)cannot be edited.*exit 2`)
 			continue
 		}
 		s := editShell(t, k.Name)

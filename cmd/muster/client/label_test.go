@@ -4,11 +4,14 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
 func TestLabelAndAnnotateMatchKubectl(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	for _, step := range []struct{ line, stdout, stderr string }{
 		{"label pod web team=blue", "pod/web labeled\n", ""},
@@ -40,14 +43,21 @@ func TestLabelAndAnnotateMatchKubectl(t *testing.T) {
 			t.Errorf("%s: exit %d\n%s%swant\n%s%s", step.line, a.status, a.stdout, a.stderr, step.stdout, step.stderr)
 		}
 	}
-	if got := f.nodes[0].GetMeta().GetLabels()["topology.kubernetes.io/zone"]; got != "a" {
+	if got := f.node("n1").Label("topology.kubernetes.io/zone"); got != "a" {
 		t.Errorf("the node's label is %q", got)
 	}
 }
 
 func TestEditRetriesAfterConflict(t *testing.T) {
-	f := aCluster()
-	f.conflicts = 3
+	f := aCluster(t)
+	conflicts := 3
+	intercept(f, func(*musterv1.UpdatePodRequest) (proto.Message, error) {
+		if conflicts == 0 {
+			return nil, nil
+		}
+		conflicts--
+		return nil, withReason(codes.Aborted, "pod default/web: revision changed", "REVISION_CONFLICT")
+	})
 	s := newShell(t, f)
 	if out := s.ok("label", "pod", "web", "a=b"); out != "pod/web labeled\n" {
 		t.Errorf("after three conflicts: %q", out)
@@ -55,16 +65,17 @@ func TestEditRetriesAfterConflict(t *testing.T) {
 	if n := len(called[*musterv1.UpdatePodRequest](f)); n != 4 {
 		t.Errorf("%d writes, want 4", n)
 	}
-	f.conflicts = 1000
+	set(f, &conflicts, 1000)
 	if a := s.run("label", "pod", "web", "a=c", "--overwrite"); a.status != 1 || !strings.Contains(a.stderr, "run the command again") {
 		t.Errorf("with a conflict on every write: %+v", a)
 	}
 }
 
 func TestRemovingAgentLabelFails(t *testing.T) {
-	f := aCluster()
-	f.nodes[0].Info.Labels = map[string]string{"disk": "ssd"}
-	f.nodes[0].Meta.Labels = map[string]string{"disk": "ssd"}
+	f := aCluster(t)
+	node := readyNode()
+	node.Info.Labels = map[string]string{"disk": "ssd"}
+	f.setNode(node)
 	s := newShell(t, f)
 	a := s.run("label", "node", "n1", "disk-")
 	if a.status != 1 || a.stderr != "node/n1: label disk stays \"ssd\": change the agent's --labels\n" {

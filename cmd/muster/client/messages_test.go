@@ -1,156 +1,18 @@
 package client
 
 import (
-	"context"
-	"crypto/tls"
-	"encoding/pem"
-	"errors"
 	"flag"
 	"fmt"
-	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
-	"time"
 
-	"crypto/x509"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
-
-	"github.com/musterhq/muster/coordinator/api"
-	"github.com/musterhq/muster/coordinator/checks"
-	"github.com/musterhq/muster/coordinator/checks/series"
-	"github.com/musterhq/muster/coordinator/fleet"
-	"github.com/musterhq/muster/coordinator/leader"
-	"github.com/musterhq/muster/coordinator/leader/placement"
-	"github.com/musterhq/muster/coordinator/network/endpoints"
-	"github.com/musterhq/muster/coordinator/results/probes"
-	"github.com/musterhq/muster/coordinator/results/usage"
-	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/memory"
-	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 var update = flag.Bool("update", false, "update the golden files in testdata")
-
-// apiStubs stands in for the Leader, Sessions and Tokens of api.Deps. No node is connected, and pods with the node selector
-// "nowhere" are unschedulable.
-type apiStubs struct{}
-
-func (apiStubs) Connected(string) bool { return false }
-func (apiStubs) Ask(context.Context, string, *agentv1.Ask, func(*agentv1.AnswerRequest) error) error {
-	return errors.New("no agent is connected")
-}
-func (apiStubs) Exec(context.Context, string, *agentv1.Ask, <-chan *agentv1.InteractResponse, func(*agentv1.InteractRequest) error) error {
-	return errors.New("no agent is connected")
-}
-func (apiStubs) Frozen() string { return "" }
-func (apiStubs) Resume() bool   { return false }
-func (apiStubs) Move(_ context.Context, name spec.ObjectName, _ bool) error {
-	if name.Name != "web" {
-		return fmt.Errorf("pod %s: %w", name, store.ErrNotFound)
-	}
-	return fmt.Errorf("pod %s %w", name, leader.ErrNotBound)
-}
-func (apiStubs) ExplainMove(*fleet.Pod) string                      { return "" }
-func (apiStubs) Evict(context.Context, *fleet.Pod, store.Txn) error { return leader.ErrNotBound }
-func (apiStubs) ExplainNodes(*spec.Pod) []placement.Refusal         { return nil }
-func (apiStubs) Forget(context.Context, spec.ObjectName) error      { return nil }
-func (apiStubs) Explain(p *spec.Pod) string {
-	if p.Spec.NodeSelector["nowhere"] != "" {
-		return "0/2 nodes fit: 2 without the labels of nodeSelector"
-	}
-	return ""
-}
-func (r apiStubs) DryRun(p *spec.Pod) (node, why string) {
-	if why := r.Explain(p); why != "" {
-		return "", why
-	}
-	return "n1", ""
-}
-func (apiStubs) Create(context.Context, musterv1.Role, time.Duration, int, map[string]string, bool) (string, error) {
-	return "id.secret", nil
-}
-func (apiStubs) List(context.Context) ([]*musterv1.Token, error) { return nil, nil }
-func (apiStubs) Revoke(_ context.Context, id string) error {
-	return fmt.Errorf("token %s: %w", id, store.ErrNotFound)
-}
-func (apiStubs) Login(context.Context, string, string, []byte) (cert, ca []byte, err error) {
-	return nil, nil, store.ErrNotFound
-}
-
-// startReal serves the real API on loopback, with an in-memory store. It returns the address and credentials for a client.
-func startReal(t *testing.T, alerter fixedAlerter) clientconfig.Context {
-	t.Helper()
-	log := slog.New(slog.DiscardHandler)
-	kept := memory.New()
-	cache := store.NewCache(kept, log)
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() { _ = cache.Run(ctx) })
-	<-cache.Ready()
-	ca, caKey := certificate(t, nil, nil)
-	cert, key := certificate(t, ca, caKey)
-	der, err := x509.MarshalPKCS8PrivateKey(key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pool := x509.NewCertPool()
-	pool.AddCert(ca)
-	server := grpc.NewServer(grpc.Creds(credentials.NewTLS(&tls.Config{
-		Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}},
-		ClientCAs:    pool, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
-	})), grpc.UnaryInterceptor(api.UnaryErrors(log)), grpc.StreamInterceptor(api.StreamErrors(log)))
-	checked := checks.New(checks.Deps{
-		Store: kept, Cache: cache, Log: log, Changed: func(map[spec.ObjectName]bool) {}, History: series.Defaults,
-		Caller: func(ctx context.Context) (identity.Principal, error) {
-			return identity.Principal{Name: outpostOf(ctx), Role: identity.RoleOutpost}, nil
-		},
-		Register: func(ctx context.Context, node string, info *spec.NodeInfo) error {
-			revision, err := kept.Commit(ctx, store.Swap(store.Key{Family: store.NodeInfo, Name: node}, 0, info))
-			return errors.Join(err, cache.Wait(ctx, revision))
-		},
-	})
-	agentv1.RegisterVoterServiceServer(server, checked)
-	wg.Go(func() { _ = checked.Run(ctx) })
-	table := endpoints.New(cache)
-	table.Serving = checked.Serving
-	wg.Go(func() { _ = table.Run(ctx) })
-	api.New(api.Config{Version: "1.2.3", ClusterID: "c1", LeaseTTL: 5 * time.Second}, api.Deps{
-		MemberState: func(string) membership.State { return "" },
-		Store:       kept, Cache: cache, Fleet: fleet.NewSharedIndex(cache), Probes: probes.New(), Usage: usage.New(),
-		Sessions: apiStubs{}, Leader: apiStubs{}, Tokens: apiStubs{}, Checks: checked, Alerter: alerter, Endpoints: table,
-		Members: func() []membership.Member { return nil }, Warnings: func() []string { return nil }, Log: log, Now: time.Now,
-	}).Register(server)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	wg.Go(func() { _ = server.Serve(l) })
-	t.Cleanup(func() {
-		server.Stop()
-		cancel()
-		_ = kept.Close()
-		wg.Wait()
-	})
-	block := func(kind string, der []byte) string {
-		return string(pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}))
-	}
-	return clientconfig.Context{
-		Name: "test", Server: l.Addr().String(), CA: block("CERTIFICATE", ca.Raw),
-		Certificate: block("CERTIFICATE", cert.Raw), Key: block("PRIVATE KEY", der),
-	}
-}
 
 // wrong lists typical user mistakes. The first line of an entry has the arguments, and the rest is stdin.
 var wrong = []string{
@@ -276,7 +138,7 @@ func TestMessagesForWrongInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Chdir(t.TempDir())
-	target := startReal(t, fixedAlerter{})
+	target := clusterWithAlerter(t, fixedAlerter{}).target
 	s := &shell{t, map[string]string{"HOME": "/nowhere", "MUSTER_CONFIG": "client.yaml"}}
 	conf := clientconfig.Config{Contexts: []clientconfig.Context{target}}
 	if err := conf.Save("client.yaml"); err != nil {

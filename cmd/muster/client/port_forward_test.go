@@ -12,51 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-
 	"github.com/musterhq/muster/cmd/muster/cli"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/kind"
 )
-
-// PortForwardPod simulates a server on port 80 that reads until EOF and then echoes the data. It refuses connections to all other ports.
-func (s podServer) PortForwardPod(stream grpc.BidiStreamingServer[musterv1.PortForwardPodRequest, musterv1.PortForwardPodResponse]) error {
-	m, err := stream.Recv()
-	if err != nil {
-		return err
-	}
-	s.mu.Lock()
-	_, ok := s.pods[namespaceOr(m.GetStart().GetNamespace())+"/"+m.GetStart().GetName()]
-	s.mu.Unlock()
-	if !ok {
-		return notFound("pod " + m.GetStart().GetName())
-	}
-	if m.GetStart().GetPort() != 80 {
-		return withReason(codes.FailedPrecondition, "nothing listens there", "CANNOT_CONNECT")
-	}
-	if err := stream.Send(&musterv1.PortForwardPodResponse{Output: &musterv1.PortForwardPodResponse_Connected{Connected: true}}); err != nil {
-		return err
-	}
-	var text []byte
-	for {
-		m, err := stream.Recv()
-		if err != nil {
-			return err
-		}
-		if m.GetDataClosed() {
-			break
-		}
-		text = append(text, m.GetData()...)
-	}
-	for len(text) > 0 {
-		n := min(len(text), 32<<10)
-		if err := stream.Send(&musterv1.PortForwardPodResponse{Output: &musterv1.PortForwardPodResponse_Data{Data: text[:n]}}); err != nil {
-			return err
-		}
-		text = text[n:]
-	}
-	return stream.Send(&musterv1.PortForwardPodResponse{Output: &musterv1.PortForwardPodResponse_DataClosed{DataClosed: true}})
-}
 
 // syncBuffer is a buffer that is safe for concurrent use.
 type syncBuffer struct {
@@ -123,7 +82,7 @@ func roundTrip(address, text string) (string, error) {
 }
 
 func TestPortForwardSurvivesFailedConnection(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	p := webPod("web", "n1", true)
 	p.Spec.Containers[0].Ports = []*musterv1.ContainerPort{
 		{Name: "http", Number: 80}, {Name: "dns", Number: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP},
@@ -159,7 +118,7 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 }
 
 func TestPortForwardLimitsConnections(t *testing.T) {
-	s := newShell(t, aCluster())
+	s := newShell(t, aCluster(t))
 	stdout, stderr, stop := s.background("port-forward", "pod/web", ":80", "--address=127.0.0.1")
 	defer stop()
 	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
@@ -186,13 +145,11 @@ func TestPortForwardLimitsConnections(t *testing.T) {
 }
 
 func TestPortForwardStopsWhenPodIsGone(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, stderr, stop := s.background("port-forward", "web", ":80", "--address=127.0.0.1")
 	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
-	f.mu.Lock()
-	delete(f.pods, "default/web")
-	f.mu.Unlock()
+	f.removePod("web")
 	if _, err := roundTrip(open, "x"); err == nil || errors.Is(err, context.Canceled) {
 		t.Errorf("the port responds although the pod is gone: %v", err)
 	}
@@ -203,18 +160,18 @@ func TestPortForwardStopsWhenPodIsGone(t *testing.T) {
 }
 
 func TestPortForwardToServicePicksReadyPod(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	p := webPod("web", "n1", true)
 	p.Spec.Containers[0].Ports = []*musterv1.ContainerPort{{Name: "http", Number: 80}}
 	f.setPod(p)
-	f.services = []*musterv1.Service{{
+	f.write(objectWrite(kind.Service, &musterv1.Service{
 		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "site"},
 		Spec: &musterv1.ServiceSpec{Selector: map[string]string{"app": "web"}, Ports: []*musterv1.ServicePort{
 			{Name: "web", Port: 8000, Protocol: musterv1.Protocol_PROTOCOL_TCP,
 				TargetPort: &musterv1.PortReference{Port: &musterv1.PortReference_Name{Name: "http"}}},
 			{Port: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP},
 		}},
-	}}
+	}))
 	s := newShell(t, f)
 	for _, port := range []string{":8000", ":web"} {
 		stdout, _, stop := s.background("port-forward", "svc/site", port, "--address=127.0.0.1")
@@ -232,7 +189,7 @@ func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 }
 
 func TestPortForwardValidatesBeforeListening(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	pending := webPod("late", "", false)
 	pending.Status.Phase = musterv1.PodPhase_POD_PHASE_PENDING
 	f.setPod(pending)

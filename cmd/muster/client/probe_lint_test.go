@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
 const badPractices = "../../../deploy/examples/bad-practices"
@@ -80,7 +81,7 @@ func TestLintTextOutput(t *testing.T) {
 }
 
 func TestApplyWarnsAboutProbesOnceAndStoresPod(t *testing.T) {
-	s := newShell(t, newFake())
+	s := newShell(t, newCluster(t))
 	manifest := badPractices + "/exec-of-a-client.yaml"
 	got := s.run("apply", "-f", manifest)
 	if got.status != 0 || !strings.Contains(got.stdout, "pod/exec-of-a-client created") ||
@@ -96,22 +97,26 @@ func TestApplyWarnsAboutProbesOnceAndStoresPod(t *testing.T) {
 }
 
 func TestLintOfRunningPodUsesMeasurements(t *testing.T) {
-	f := newFake()
+	f := newCluster(t)
 	s := newShell(t, f)
 	if got := s.run("apply", "-f", badPractices+"/needs-credentials.yaml"); got.status != 0 {
 		t.Fatal(got.stderr)
 	}
-	f.probes = []*musterv1.ProbeState{{
+	f.setNode(readyNode())
+	running := webPod("needs-credentials", "n1", true)
+	running.Spec = wire.PodToProto(f.pod("default", "needs-credentials").Pod).GetSpec()
+	f.setPod(running)
+	f.setProbes([]*musterv1.ProbeState{{
 		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
 		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
 		Last: &musterv1.ProbeAttempt{}, // only the agent's history has the output
-	}}
-	f.results = []*musterv1.ProbeAttempt{{HttpStatus: 401}}
-	f.probeUsages = []*musterv1.ProbeUsage{{
+	}})
+	set(f, &f.results, []*musterv1.ProbeAttempt{{HttpStatus: 401}})
+	f.setProbeUsages([]*musterv1.ProbeUsage{{
 		Pod:       &musterv1.ObjectReference{Namespace: "default", Name: "needs-credentials"},
 		Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
 		LimitShare: new(0.5),
-	}}
+	}})
 	got := s.run("probe", "lint", "needs-credentials")
 	if got.status != 1 || !strings.Contains(got.stdout, "needs-credentials\n") || !strings.Contains(got.stdout, "HTTP status 401") ||
 		!strings.Contains(got.stdout, "uses 50% of the container's CPU limit") {

@@ -4,19 +4,40 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
+// streamResults makes WatchProbeResults record its request, send the responses, and end with the error.
+func (c *cluster) streamResults(responses []*musterv1.WatchProbeResultsResponse, end error) {
+	const method = musterv1.ProbeService_WatchProbeResults_FullMethodName
+	c.interceptStreams(method, func(stream grpc.ServerStream, _ func(grpc.ServerStream) error) error {
+		req := &musterv1.WatchProbeResultsRequest{}
+		if err := stream.RecvMsg(req); err != nil {
+			return err
+		}
+		if _, err := c.receive(req); err != nil {
+			return err
+		}
+		for _, m := range responses {
+			if err := stream.SendMsg(m); err != nil {
+				return err
+			}
+		}
+		return end
+	})
+}
+
 func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
-	a := f.results[0]
-	f.follow = []*musterv1.WatchProbeResultsResponse{
+	a := failedAttempt()
+	f.streamResults([]*musterv1.WatchProbeResultsResponse{
 		{}, {Results: []*musterv1.ProbeAttempt{a}}, {Results: []*musterv1.ProbeAttempt{a, a}, Dropped: 12},
 		{Ended: "pod default/web has moved from node n1 to n2"},
-	}
+	}, nil)
 	const printed = "12 attempts dropped: the output is read too slowly\npod default/web has moved from node n1 to n2\n"
 	got := s.run("probe", "tail", "web")
 	if got.status != 0 || got.stderr != printed {
@@ -45,10 +66,10 @@ func TestProbeTailStreamsUntilPodIsGone(t *testing.T) {
 }
 
 func TestProbeTailReportsBrokenStream(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
-	f.follow = []*musterv1.WatchProbeResultsResponse{{}}
-	f.followEnd = withReason(codes.Unavailable, "ask node n1: no session with the node", "NODE_UNREACHABLE")
+	f.streamResults([]*musterv1.WatchProbeResultsResponse{{}},
+		withReason(codes.Unavailable, "ask node n1: no session with the node", "NODE_UNREACHABLE"))
 	if got := s.run("probe", "tail", "web"); got.status != 1 || !strings.Contains(got.stderr, "no session with the node") ||
 		!strings.Contains(got.stderr, "muster get nodes") {
 		t.Errorf("exit %d, %q", got.status, got.stderr)

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -24,13 +23,13 @@ func TestProbeHistoryAddsTheChangesThatAttemptsCannotShow(t *testing.T) {
 		"without agents": {away: true, shown: "old-node new-node", note: "single attempts are not available"},
 	} {
 		for _, format := range []string{"table", "json"} {
-			f := aCluster()
-			f.verdictChanges = []*musterv1.VerdictChange{{
+			f := aCluster(t)
+			respond[*musterv1.ListVerdictChangesRequest](f, &musterv1.ListVerdictChangesResponse{Epoch: 2, Changes: []*musterv1.VerdictChange{{
 				Time: at, Node: "old-node", Epoch: 1, Reason: musterv1.VerdictChange_REASON_THRESHOLD,
 				Cause: &musterv1.ProbeAttempt{Outcome: musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE, Duration: durationpb.New(0), Output: "no database"},
-			}, {Time: at, Node: "new-node", Epoch: 2}}
+			}, {Time: at, Node: "new-node", Epoch: 2}}})
 			if c.away {
-				f.resultsErr = withReason(codes.Unavailable, "no session", "NODE_UNREACHABLE")
+				f.setPod(webPod("web", "n2", true))
 			}
 			r := newShell(t, f).run(append([]string{"probe", "history", "web", "-o", format}, c.flags...)...)
 			stdout, stderr, code := r.stdout, r.stderr, r.status

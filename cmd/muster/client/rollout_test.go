@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -16,24 +17,16 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// site lets a test modify the Deployment named "site".
-func (f *fake) site(change func(*musterv1.Deployment)) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	change(f.deployments["default/site"])
-	f.changedLocked()
-}
-
 func TestRolloutStatusMatchesKubectl(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
-	f.site(func(d *musterv1.Deployment) {
+	f.editSite(func(d *musterv1.Deployment) {
 		d.Meta.Generation, d.Status = 2, &musterv1.DeploymentStatus{ObservedGeneration: 1}
 	})
 	// say sets the status of the Deployment and returns the output of "rollout status".
 	say := func(st *musterv1.DeploymentStatus) string {
 		t.Helper()
-		f.site(func(d *musterv1.Deployment) { d.Status = st })
+		f.editSite(func(d *musterv1.Deployment) { d.Status = st })
 		return s.ok("rollout", "status", "deployment/site", "--watch=false")
 	}
 	for _, c := range []struct {
@@ -56,17 +49,18 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 			t.Errorf("%v: %q, want %q", c.st, got, c.want)
 		}
 	}
-	f.site(func(d *musterv1.Deployment) { d.Status.AvailableReplicas, d.Status.Revision = 2, 7 })
-	f.synced = func() {
-		f.wg.Go(func() { f.site(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 3 }) })
-	}
+	f.editSite(func(d *musterv1.Deployment) { d.Status.AvailableReplicas, d.Status.Revision = 2, 7 })
+	stdout, _, stop := s.background("rollout", "status", "deploy", "site")
+	eventually(t, stdout, "2 of 3")
+	f.editSite(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 3 })
+	eventually(t, stdout, "rolled out\n")
 	want := "Waiting for deployment \"site\" rollout to finish: 2 of 3 updated replicas are available...\n" +
 		"deployment \"site\" successfully rolled out\n"
-	if got := s.ok("rollout", "status", "deploy", "site"); got != want {
-		t.Errorf("watched status: %q, want %q", got, want)
+	if code := stop(); code != 0 || stdout.String() != want {
+		t.Errorf("watched status: exit %d, %q, want %q", code, stdout, want)
 	}
-	f.synced = nil
-	f.site(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 2 })
+	s.ok("rollout", "status", "deploy", "site")
+	f.editSite(func(d *musterv1.Deployment) { d.Status.AvailableReplicas = 2 })
 	if a := s.run("rollout", "status", "deployment/site", "--timeout", "50ms"); a.status != 1 ||
 		!strings.Contains(a.stderr, `timed out after 50ms waiting for deployment "site"`) {
 		t.Errorf("--timeout: %d %q", a.status, a.stderr)
@@ -75,7 +69,7 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 		!strings.Contains(a.stderr, "desired revision (6) is different from the running revision (7)") {
 		t.Errorf("--revision: %d %q", a.status, a.stderr)
 	}
-	f.site(func(d *musterv1.Deployment) {
+	f.editSite(func(d *musterv1.Deployment) {
 		d.Status.Conditions = []*musterv1.Condition{
 			{Type: "Progressing", Status: musterv1.ConditionStatus_CONDITION_STATUS_FALSE, Reason: "ProgressDeadlineExceeded"},
 		}
@@ -87,7 +81,7 @@ func TestRolloutStatusMatchesKubectl(t *testing.T) {
 }
 
 func TestRolloutPauseResumeRestartAndConditionalScale(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	refuse := func(want string, args ...string) {
 		t.Helper()
@@ -107,7 +101,7 @@ func TestRolloutPauseResumeRestartAndConditionalScale(t *testing.T) {
 	refuse("can't restart paused", "rollout", "restart", "deployment/site")
 	do("deployment/site resumed", "rollout", "resume", "deployment/site")
 	do("deployment/site restarted", "rollout", "restart", "deployment/site")
-	at := f.deployments["default/site"].GetSpec().GetTemplate().GetAnnotations()[spec.AnnotationRestartedAt]
+	at := f.site().GetSpec().GetTemplate().GetAnnotations()[spec.AnnotationRestartedAt]
 	if when, err := time.Parse(time.RFC3339, at); err != nil || time.Since(when) > time.Minute {
 		t.Errorf("restarted at %q: %v", at, err)
 	}
@@ -116,23 +110,16 @@ func TestRolloutPauseResumeRestartAndConditionalScale(t *testing.T) {
 	do("deployment/site scaled", "scale", "deployment/site", "--replicas", "2")
 }
 
-func revisionOf(n int64, command, cause string) *musterv1.ControllerRevision {
-	return &musterv1.ControllerRevision{Revision: n, ChangeCause: cause, Template: &musterv1.PodTemplate{
-		Labels: map[string]string{"app": "web"}, Spec: &musterv1.PodSpec{
-			Containers: []*musterv1.Container{{Name: "main", Command: []string{command}}},
-		},
-	}}
-}
-
 func TestRolloutHistoryAndUndo(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	if a := s.run("rollout", "undo", "deployment/site"); a.status != 1 ||
 		!strings.Contains(a.stderr, `no rollout history found for deployment "site"`) {
 		t.Errorf("without history: %d %q", a.status, a.stderr)
 	}
-	f.revisions = []*musterv1.ControllerRevision{revisionOf(2, "two", "a\nreason"), revisionOf(4, "four", ""), revisionOf(5, "five", "")}
-	f.site(func(d *musterv1.Deployment) { d.Spec.Template = revisionOf(5, "five", "").GetTemplate() })
+	f.addRevision(2, "two", "a\nreason")
+	f.addRevision(4, "four", "")
+	f.addRevision(5, "five", "")
 	sameWords(t, "history", s.ok("rollout", "history", "deployment/site"), "deployment/site",
 		"REVISION CHANGE-CAUSE", "2 a reason", "4 <none>", "5 <none>")
 	sameWords(t, "history of one", s.ok("rollout", "history", "deployment/site", "--revision", "4"),
@@ -142,7 +129,7 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 		t.Errorf("unknown revision: %d %q", a.status, a.stderr)
 	}
 	runs := func() string {
-		return f.deployments["default/site"].GetSpec().GetTemplate().GetSpec().GetContainers()[0].GetCommand()[0]
+		return f.site().GetSpec().GetTemplate().GetSpec().GetContainers()[0].GetCommand()[0]
 	}
 	if got := s.ok("rollout", "undo", "deployment/site"); got != "deployment/site rolled back\n" || runs() != "four" {
 		t.Errorf("undo: %q, runs %s", got, runs())
@@ -150,7 +137,7 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 	if got := s.ok("rollout", "undo", "deployment/site", "--to-revision", "2"); got != "deployment/site rolled back\n" || runs() != "two" {
 		t.Errorf("undo to 2: %q, runs %s", got, runs())
 	}
-	if got := f.deployments["default/site"].GetMeta().GetAnnotations()[spec.AnnotationChangeCause]; got != "a\nreason" {
+	if got := f.site().GetMeta().GetAnnotations()[spec.AnnotationChangeCause]; got != "a\nreason" {
 		t.Errorf("the cause after undo to 2 is %q, want that of 2", got)
 	}
 	if got := s.ok("rollout", "undo", "deployment/site",
@@ -164,15 +151,16 @@ func TestRolloutHistoryAndUndo(t *testing.T) {
 }
 
 func TestDrainDryRunFailsIfTheServerIsUnavailable(t *testing.T) {
-	f := aCluster()
-	f.evict = func(*musterv1.Pod) error { return status.Error(codes.Unavailable, "no leader") }
+	f := aCluster(t)
+	fail[*musterv1.EvictPodRequest](f, status.Error(codes.Unavailable, "no leader"))
 	if got := newShell(t, f).run("drain", "n1", "--dry-run"); got.status == 0 || strings.Contains(got.stdout, "drained") {
 		t.Errorf("%+v, want a failure", got)
 	}
 }
 
 func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
-	f := aCluster()
+	t.Parallel()
+	f := aCluster(t)
 	owned := webPod("site-1", "n1", true)
 	owned.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site"}
 	f.setPod(owned)
@@ -189,7 +177,7 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 			t.Errorf("dry run lacks %q:\n%s", want, got)
 		}
 	}
-	if f.nodes[0].GetUnschedulable() || f.pods["default/site-1"] == nil {
+	if f.node("n1").User.Unschedulable || f.pod("default", "site-1") == nil {
 		t.Error("a dry run has changed something")
 	}
 	got = s.ok("drain", "n1", "--ignore-daemonsets", "--force", "--grace-period", "3", "--timeout", "30s")
@@ -201,8 +189,8 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 			t.Errorf("want %q once:\n%s", want, got)
 		}
 	}
-	if !f.nodes[0].GetUnschedulable() || f.pods["default/site-1"] != nil || f.pods["default/web"].GetNode() != "n2" ||
-		f.pods["default/job"].GetNode() != "n1" {
+	if !f.node("n1").User.Unschedulable || f.pod("default", "site-1") != nil || f.pod("default", "web").Node() != "n2" ||
+		f.pod("default", "job").Node() != "n1" {
 		t.Error("not cordoned, or the pods are not where they should be")
 	}
 	if g := called[*musterv1.EvictPodRequest](f); g[len(g)-1].GetGrace().AsDuration() != 3*time.Second ||
@@ -215,26 +203,27 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 }
 
 func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
-	f := aCluster()
+	t.Parallel()
+	f := aCluster(t)
 	s := newShell(t, f)
 	refusals := 2
 	refusal := withReason(codes.FailedPrecondition,
 		`cannot evict pod default/web: it would violate the disruption budget "b": 1 of 2 expected pods are healthy, 1 must be`,
 		"DISRUPTION_BUDGET")
-	f.evict = func(p *musterv1.Pod) error {
-		if p.GetMeta().GetName() == "web" && refusals > 0 {
+	intercept(f, func(r *musterv1.EvictPodRequest) (proto.Message, error) {
+		if r.GetName() == "web" && refusals > 0 {
 			refusals--
-			return refusal
+			return nil, refusal
 		}
-		return nil
-	}
+		return nil, nil
+	})
 	a := s.run("drain", "n1")
 	if a.status != 0 || strings.Count(a.stderr, `the disruption budget "b"`) != 1 ||
 		!strings.Contains(a.stdout, "pod/web moved\nnode/n1 drained\n") {
 		t.Errorf("%d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	f.setPod(webPod("web", "n1", true))
-	f.locked(func() { refusals = 1 << 30 })
+	set(f, &refusals, 1<<30)
 	a = s.run("drain", "n1", "--timeout", "2s")
 	if a.status != 1 ||
 		!strings.Contains(a.stderr, "node/n1 is cordoned, but not drained: 1 pods are left after --timeout 2s\ncannot evict pod default/web") ||
@@ -242,11 +231,8 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 		t.Errorf("at the timeout: %d\n%s", a.status, a.stderr)
 	}
 	// Drain does not wait for a pod that fits on no other node.
-	f.locked(func() { // a request of the previous drain may still be in flight
-		f.evict = func(*musterv1.Pod) error {
-			return withReason(codes.FailedPrecondition, "pod default/web fits on no other node: 0/2 nodes fit: 2 cordoned", "NO_OTHER_NODE")
-		}
-	})
+	fail[*musterv1.EvictPodRequest](f,
+		withReason(codes.FailedPrecondition, "pod default/web fits on no other node: 0/2 nodes fit: 2 cordoned", "NO_OTHER_NODE"))
 	a = s.run("drain", "n1")
 	if a.status != 1 || !strings.Contains(a.stderr, "1 pods are left and cannot be evicted\npod default/web") ||
 		strings.Count(a.stderr, "fits on no other node") != 1 {
@@ -255,22 +241,19 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 }
 
 func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
-	f := aCluster()
+	t.Parallel()
+	f := aCluster(t)
 	s := newShell(t, f)
-	f.evict = func(*musterv1.Pod) error {
-		return withReason(codes.FailedPrecondition, "it has finished: there is nothing to move", "FINISHED")
-	}
+	fail[*musterv1.EvictPodRequest](f, withReason(codes.FailedPrecondition, "it has finished: there is nothing to move", "FINISHED"))
 	if a := s.run("drain", "n1"); a.status != 0 || a.stderr != "" || a.stdout != "node/n1 cordoned\nnode/n1 drained\n" {
 		t.Errorf("before the eviction: %d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
-	f.locked(func() {
-		f.deleteAfter = -1 // the fake coordinator never removes the pod from the node
-		f.evict = func(p *musterv1.Pod) error {
-			over := proto.CloneOf(p)
-			over.Status.Phase = musterv1.PodPhase_POD_PHASE_SUCCEEDED
-			go f.setPod(over)
-			return nil
-		}
+	// The eviction is accepted, but the pod finishes before it has moved.
+	intercept(f, func(r *musterv1.EvictPodRequest) (proto.Message, error) {
+		over := webPod(r.GetName(), "n1", false)
+		over.Meta.Namespace, over.Status.Phase = r.GetNamespace(), musterv1.PodPhase_POD_PHASE_SUCCEEDED
+		f.setPod(over)
+		return &musterv1.EvictPodResponse{Eviction: musterv1.Eviction_EVICTION_MOVE}, nil
 	})
 	if a := s.run("drain", "n1", "--timeout", "20s"); a.status != 0 || a.stderr != "" || strings.Contains(a.stdout, "moved") {
 		t.Errorf("after the eviction: %d\n%s\n%s", a.status, a.stdout, a.stderr)
@@ -278,7 +261,8 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 }
 
 func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
-	f := aCluster()
+	t.Parallel()
+	f := aCluster(t)
 	p := webPod("web", "n1", true)
 	p.Spec.Volumes = []*musterv1.Volume{{Name: "tmp", EmptyDir: &musterv1.EmptyDir{}}}
 	f.setPod(p)
@@ -289,14 +273,15 @@ func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 		t.Errorf("%d %q", a.status, a.stderr)
 	}
 	s.ok("drain", "n1", "--pod-selector", "app=db")
-	if f.pods["default/web"].GetNode() != "n1" || f.pods["data/db"].GetNode() != "n2" {
+	if f.pod("default", "web").Node() != "n1" || f.pod("data", "db").Node() != "n2" {
 		t.Error("--pod-selector: other pods have moved")
 	}
 	s.ok("drain", "n1", "--delete-emptydir-data")
 }
 
 func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
-	f := aCluster()
+	t.Parallel()
+	f := aCluster(t)
 	p := webPod("web", "n1", true)
 	p.Meta.Owner = nil
 	p.Spec.Volumes = []*musterv1.Volume{{Name: "data", HostPath: "/srv/db"}, {Name: "tmp", EmptyDir: &musterv1.EmptyDir{}}}
@@ -318,7 +303,7 @@ func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
 }
 
 func TestBudgetsAreAppliedShownDescribedAndDeleted(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	apply := func(text string) string {
 		t.Helper()
@@ -332,14 +317,16 @@ func TestBudgetsAreAppliedShownDescribedAndDeleted(t *testing.T) {
 	if got := apply(`{"minAvailable":"50%","selector":{"matchLabels":{"app":"web"}}}`); got != "poddisruptionbudget/b created\n" {
 		t.Errorf("apply: %q", got)
 	}
-	f.mu.Lock()
-	f.budgets["default/b"].Status = &musterv1.PodDisruptionBudgetStatus{
-		CurrentHealthy: 3, DesiredHealthy: 2, DisruptionsAllowed: 1, ExpectedPods: 4,
+	f.editSite(func(d *musterv1.Deployment) { d.Spec.Replicas = new(int32(4)) })
+	for name, ready := range map[string]bool{"web": true, "web2": false, "web3": true, "web4": true} {
+		p := webPod(name, "n1", ready)
+		p.Meta.Owner = &musterv1.OwnerReference{Kind: "Deployment", Name: "site", Uid: "uid-site"}
+		f.setPod(p)
 	}
-	f.mu.Unlock()
-	sameWords(t, "get", s.ok("get", "pdb"), "NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE", "b 50% N/A 1 <unknown>")
-	sameWords(t, "get -o wide", s.ok("get", "poddisruptionbudget", "b", "-o", "wide"),
-		"NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE HEALTHY DESIRED EXPECTED SELECTOR", "b 50% N/A 1 <unknown> 3 2 4 app=web")
+	withoutAge := func(table string) string { return regexp.MustCompile(`\b\d+s\b`).ReplaceAllString(table, "new") }
+	sameWords(t, "get", withoutAge(s.ok("get", "pdb")), "NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE", "b 50% N/A 1 new")
+	sameWords(t, "get -o wide", withoutAge(s.ok("get", "poddisruptionbudget", "b", "-o", "wide")),
+		"NAME MIN AVAILABLE MAX UNAVAILABLE ALLOWED DISRUPTIONS AGE HEALTHY DESIRED EXPECTED SELECTOR", "b 50% N/A 1 new 3 2 4 app=web")
 	if got := s.ok("get", "pdb", "b", "-o",
 		"jsonpath={.apiVersion} {.spec.minAvailable} {.spec.selector.matchLabels.app} "+
 			"{.status.disruptionsAllowed}"); got != "policy/v1 50% web 1" {
@@ -354,7 +341,7 @@ func TestBudgetsAreAppliedShownDescribedAndDeleted(t *testing.T) {
 	if got := apply(`{"maxUnavailable":0}`); got != "poddisruptionbudget/b configured\n" {
 		t.Errorf("apply: %q", got)
 	}
-	if got := s.ok("delete", "pdb", "b"); got != "poddisruptionbudget/b deleted\n" || len(f.budgets) != 0 {
+	if got := s.ok("delete", "pdb", "b"); got != "poddisruptionbudget/b deleted\n" || s.ok("get", "pdb", "-o", "name") != "" {
 		t.Errorf("delete: %q", got)
 	}
 }

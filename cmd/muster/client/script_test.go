@@ -20,13 +20,13 @@ func TestMain(m *testing.M) {
 	})
 }
 
-// TestScripts runs the client commands as processes. Each script has a separate fake coordinator.
+// TestScripts runs the client commands as processes. Each script has a separate cluster.
 func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: filepath.Join("testdata", "script"),
 		Setup: func(e *testscript.Env) error {
 			tb := e.T().(testing.TB)
-			conf := clientconfig.Config{Contexts: []clientconfig.Context{aCluster().start(tb)}}
+			conf := clientconfig.Config{Contexts: []clientconfig.Context{aCluster(tb).target}}
 			path := filepath.Join(e.WorkDir, "client.yaml")
 			e.Setenv("MUSTER_CONFIG", path)
 			e.Setenv("HOME", "/nowhere")

@@ -15,10 +15,13 @@ import (
 )
 
 func TestTaintsAreAddedAndRemoved(t *testing.T) {
-	f := aCluster()
-	f.nodes[0].Meta.Labels, f.nodes[0].Meta.Revision = map[string]string{"zone": "a"}, 9
+	f := aCluster(t)
+	inZone := readyNode()
+	inZone.Meta.Labels = map[string]string{"zone": "a"}
+	f.setNode(inZone)
+	revision := f.node("n1").Revision
 	s := newShell(t, f)
-	taints := func() string { return strings.Join(display.Taints(f.nodes[0].GetTaints()), " ") }
+	taints := func() string { return strings.Join(display.Taints(wire.TaintsToProto(f.node("n1").User.Taints)), " ") }
 	for _, tc := range []struct{ line, says, then string }{
 		{"taint nodes n1 gpu=yes:NoSchedule", "node/n1 tainted\n", "gpu=yes:NoSchedule"},
 		{"taint node/n1 gpu=yes:NoSchedule old:PreferNoSchedule", "node/n1 tainted\n", "gpu=yes:NoSchedule old:PreferNoSchedule"},
@@ -33,7 +36,7 @@ func TestTaintsAreAddedAndRemoved(t *testing.T) {
 		}
 	}
 	n := called[*musterv1.UpdateNodeRequest](f)[0].GetNode()
-	if n.GetMeta().GetLabels()["zone"] != "a" || n.GetMeta().GetRevision() != 9 {
+	if n.GetMeta().GetLabels()["zone"] != "a" || n.GetMeta().GetRevision() != revision {
 		t.Errorf("the node is written as %v: labels and revision must stay", n)
 	}
 	for line, want := range map[string]string{
@@ -105,9 +108,10 @@ func TestSchedulingConstraintsAreShownAsApplied(t *testing.T) {
 		return &objects[0]
 	}
 	want := read(choosy).Value.(*spec.Pod)
-	f := aCluster()
-	f.pods["default/web"].Spec = wire.PodToProto(want).GetSpec()
-	f.pods["default/web"].Node, f.pods["default/web"].Status = "", nil
+	f := aCluster(t)
+	pending := webPod("web", "", false)
+	pending.Spec = wire.PodToProto(want).GetSpec()
+	f.setPod(pending)
 	s := newShell(t, f)
 	shown := decode[map[string]any](t, s.ok("get", "pod", "web", "-o", "json"))
 	delete(shown, "status")

@@ -1,58 +1,52 @@
 package client
 
 import (
-	"context"
 	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-func (f *fake) ListPodUsages(_ context.Context, r *musterv1.ListPodUsagesRequest) (*musterv1.ListPodUsagesResponse, error) {
-	resp := &musterv1.ListPodUsagesResponse{}
-	for _, p := range f.podUsages {
-		if ns, name := r.GetFilter().GetNamespace(), r.GetFilter().GetName(); (ns == "" || ns == p.GetPod().GetNamespace()) &&
-			(name == "" || name == p.GetPod().GetName()) {
-			resp.Pods = append(resp.Pods, p)
-		}
-	}
-	return resp, nil
+// The measurements come from the agents, and are not in the store. So these methods set the responses of the usage service.
+
+func (c *cluster) setPodUsages(all []*musterv1.PodUsage) {
+	intercept(c, func(r *musterv1.ListPodUsagesRequest) (proto.Message, error) {
+		return &musterv1.ListPodUsagesResponse{Pods: where(all, func(u *musterv1.PodUsage) bool {
+			return allows(r.GetFilter().GetNamespace(), u.GetPod().GetNamespace()) && allows(r.GetFilter().GetName(), u.GetPod().GetName())
+		})}, nil
+	})
 }
 
-func (f *fake) ListNodeUsages(_ context.Context, r *musterv1.ListNodeUsagesRequest) (*musterv1.ListNodeUsagesResponse, error) {
-	resp := &musterv1.ListNodeUsagesResponse{}
-	for _, n := range f.nodeUsages {
-		if r.GetName() == "" || r.GetName() == n.GetName() {
-			resp.Nodes = append(resp.Nodes, n)
-		}
-	}
-	return resp, nil
+func (c *cluster) setNodeUsages(all []*musterv1.NodeUsage) {
+	intercept(c, func(r *musterv1.ListNodeUsagesRequest) (proto.Message, error) {
+		return &musterv1.ListNodeUsagesResponse{Nodes: where(all, func(u *musterv1.NodeUsage) bool {
+			return allows(r.GetName(), u.GetName())
+		})}, nil
+	})
 }
 
-func (f *fake) ListProbeUsages(_ context.Context, r *musterv1.ListProbeUsagesRequest) (*musterv1.ListProbeUsagesResponse, error) {
-	resp := &musterv1.ListProbeUsagesResponse{}
-	for _, p := range f.probeUsages {
-		if ns, name := r.GetFilter().GetNamespace(), r.GetFilter().GetPod(); (ns == "" || ns == p.GetPod().GetNamespace()) &&
-			(name == "" || name == p.GetPod().GetName()) {
-			resp.Probes = append(resp.Probes, p)
-		}
-	}
-	return resp, nil
+func (c *cluster) setProbeUsages(all []*musterv1.ProbeUsage) {
+	intercept(c, func(r *musterv1.ListProbeUsagesRequest) (proto.Message, error) {
+		return &musterv1.ListProbeUsagesResponse{Probes: where(all, func(u *musterv1.ProbeUsage) bool {
+			return allows(r.GetFilter().GetNamespace(), u.GetPod().GetNamespace()) && allows(r.GetFilter().GetPod(), u.GetPod().GetName())
+		})}, nil
+	})
 }
 
 func used(cpu, memory int64) *musterv1.Usage {
 	return &musterv1.Usage{MicroCpu: &cpu, MemoryBytes: &memory}
 }
 
-func aBusyCluster() *fake {
-	f := aCluster()
+func aBusyCluster(t *testing.T) *cluster {
+	f := aCluster(t)
 	ref := func(ns, name string) *musterv1.ObjectReference {
 		return &musterv1.ObjectReference{Kind: "Pod", Namespace: ns, Name: name, Uid: "uid-" + name}
 	}
 	memory := int64(100 << 20)
-	f.podUsages = []*musterv1.PodUsage{
+	f.setPodUsages([]*musterv1.PodUsage{
 		{
 			Pod: ref("data", "db"), Node: "n1", Usage: used(250_000, 512<<20), Containers: []*musterv1.ContainerUsage{
 				{Name: "main", Usage: used(250_000, 512<<20)},
@@ -66,17 +60,17 @@ func aBusyCluster() *fake {
 				{Name: "main", Usage: &musterv1.Usage{MemoryBytes: &memory}},
 			},
 		},
-	}
-	f.nodeUsages = []*musterv1.NodeUsage{
+	})
+	f.setNodeUsages([]*musterv1.NodeUsage{
 		{Name: "n1", Machine: used(700_000, 3<<30), Allocatable: &musterv1.ResourceList{MilliCpu: 2000, MemoryBytes: 4 << 30}, Pods: 2,
 			Agent: used(9_500, 40<<20), Supervisors: &musterv1.Usage{MicroCpu: used(400, 0).MicroCpu},
 			Probes: &musterv1.ProbeLateness{Started: 1002, Late: 31, Max: seconds(1.2), Overloaded: true}},
 		{Name: "n2"},
-	}
+	})
 	often := 59.96
 	rest := 0.0
 	share := 0.425
-	f.probeUsages = []*musterv1.ProbeUsage{
+	f.setProbeUsages([]*musterv1.ProbeUsage{
 		{
 			Pod: ref("default", "web"), Container: "main", Kind: musterv1.ProbeKind_PROBE_KIND_LIVENESS,
 			Handler: musterv1.ProbeHandler_PROBE_HANDLER_HTTP_GET, Node: "n1", AttemptsPerMinute: &often, LimitMilliCpu: 100,
@@ -89,12 +83,12 @@ func aBusyCluster() *fake {
 		{Pod: ref("default", "web"), Container: "side", Kind: musterv1.ProbeKind_PROBE_KIND_STARTUP,
 			Handler: musterv1.ProbeHandler_PROBE_HANDLER_EXEC, Node: "n1", AttemptsPerMinute: &often,
 			CpuPerAttempt: seconds(0.0425), CpuPerMinute: seconds(2.5483), LimitMilliCpu: 100, LimitShare: &share},
-	}
+	})
 	return f
 }
 
 func TestTopTablesMatchKubectl(t *testing.T) {
-	s := newShell(t, aBusyCluster())
+	s := newShell(t, aBusyCluster(t))
 	sameWords(t, "top pods", s.ok("top", "pods"), "NAME CPU(cores) MEMORY(bytes)", "web 12m 30Mi", "web2 <unknown> 100Mi")
 	sameWords(t, "top pod -A --sort-by cpu", s.ok("top", "pod", "-A", "--sort-by", "cpu"),
 		"NAMESPACE NAME CPU(cores) MEMORY(bytes)", "data db 250m 512Mi", "default web 12m 30Mi", "default web2 <unknown> 100Mi")
@@ -134,7 +128,7 @@ func TestTopTablesMatchKubectl(t *testing.T) {
 }
 
 func TestTopJSONUsesNullForUnknownValues(t *testing.T) {
-	s := newShell(t, aBusyCluster())
+	s := newShell(t, aBusyCluster(t))
 	list := func(args ...string) []map[string]any {
 		t.Helper()
 		v := decode[struct {

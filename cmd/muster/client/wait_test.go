@@ -7,7 +7,7 @@ import (
 
 func TestWaitPrintsObjectsInArgumentOrder(t *testing.T) {
 	t.Parallel()
-	f := aCluster()
+	f := aCluster(t)
 	f.setPod(webPod("web3", "n1", true))
 	s := newShell(t, f)
 	a := s.run("wait", "--for=condition=Ready", "pod/web3", "pod/web2", "pod/nope", "node/n1", "pod/web", "--timeout=2s")
@@ -22,7 +22,7 @@ func TestWaitPrintsObjectsInArgumentOrder(t *testing.T) {
 }
 
 func TestWaitWithZeroOrNegativeTimeout(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	if a := s.run("wait", "--for=condition=Ready", "pod/web", "--timeout=0"); a.status != 0 || a.stdout != "pod/web condition met\n" {
 		t.Errorf("condition already met: %+v", a)
@@ -45,7 +45,7 @@ func TestWaitWithZeroOrNegativeTimeout(t *testing.T) {
 }
 
 func TestWaitForDeleteTreatsRecreatedObjectAsDeleted(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, _, stop := s.background("wait", "--for=delete", "pods", "-l", "app=web", "--timeout=20s")
 	defer stop()
@@ -56,15 +56,12 @@ func TestWaitForDeleteTreatsRecreatedObjectAsDeleted(t *testing.T) {
 		f.setPod(again)
 		eventually(t, stdout, "")
 	}
-	f.mu.Lock()
-	delete(f.pods, "default/web2")
-	f.changedLocked()
-	f.mu.Unlock()
+	f.removePod("web2")
 	eventually(t, stdout, `^pod/web deleted\npod/web2 deleted\n$`)
 }
 
 func TestWaitForCreateNeedsOneMatch(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, _, stop := s.background("wait", "--for=create", "pods", "-l", "app=late", "--timeout=20s")
 	defer stop()
@@ -103,14 +100,11 @@ func TestWaitComparesNumbersAsText(t *testing.T) {
 }
 
 func TestWaitFailsIfObjectIsDeleted(t *testing.T) {
-	f := aCluster()
+	f := aCluster(t)
 	s := newShell(t, f)
 	stdout, stderr, stop := s.background("wait", "--for=condition=Ready", "pod/web", "pod/web2", "--timeout=20s")
 	defer stop()
 	eventually(t, stdout, `^pod/web condition met`) // the watch has started, and its initial list includes web2
-	f.mu.Lock()
-	delete(f.pods, "default/web2")
-	f.changedLocked()
-	f.mu.Unlock()
+	f.removePod("web2")
 	eventually(t, stderr, `^pod/web2 was deleted`)
 }

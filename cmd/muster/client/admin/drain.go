@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +25,9 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/wake"
 )
+
+// drainInterval is the pause before "muster drain" checks the node again and retries evictions.
+const drainInterval = time.Second
 
 type drainFlags struct {
 	dryRun   string
@@ -164,7 +166,7 @@ func (d *drain) run(ctx context.Context) error {
 		case err == nil && len(last.leaving)+len(last.refused) == 0:
 			return d.report(last, "and cannot be evicted")
 		}
-		if !wake.Sleep(ctx, cmp.Or(d.o.Env.DrainInterval, time.Second)) {
+		if !wake.Sleep(ctx, drainInterval) {
 			return d.timedOut(ctx, last, ctx.Err())
 		}
 	}
