@@ -6,7 +6,17 @@
 //   - object: TYPE/NAME arguments and API calls
 //   - output: tables and the formats of -o
 //
-// The tests that run a whole command line are in this package, because they share one fake coordinator.
+// The tests that run a whole command line are in this package. They use the coordinator's real API, with a store in memory.
+//
+// # Design
+//
+// The API has no patch method. A patch would save one round trip, but it would be a second way to write every kind. So commands such
+// as label and annotate read the whole object, modify it and write it back. After a conflict they start again (see object.Edit).
+//
+// A manifest may have fields that only the server sets, such as metadata.uid. apply compares them with the live object and reports
+// the differences. If it ignored them silently, a hand-written ownerReferences would be lost without a warning.
+//
+// apply writes objects of the same kind in parallel, because the store commits parallel writes with a single disk sync.
 package client
 
 import (

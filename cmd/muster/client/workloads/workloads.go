@@ -1,4 +1,7 @@
 // Package workloads implements the commands that control workloads and inspect their pods, such as rollout, logs and why.
+//
+// port-forward opens one gRPC stream for each connection. If all connections shared a stream, one slow reader would block the others.
+// The pod's agent makes the connection from inside the pod's network namespace.
 package workloads
 
 import (
