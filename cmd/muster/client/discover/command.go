@@ -1,7 +1,8 @@
-// Package discover implements "muster discover", which keeps checks in step with a source of targets; see docs/discovery.md.
+// Package discover implements "muster discover", which keeps checks in sync with a source of targets. See docs/discovery.md.
 //
-// Each round reads the source's checks from the cluster, lets the source add the checks that it wants, and writes the difference
-// (round.go). The sources are in kubernetes.go, prometheus.go and nodes.go. They never write.
+// The command works in rounds (round.go). A round first reads the checks that earlier rounds have stored in the cluster. It then asks
+// the source which checks should exist, and writes the difference. The sources are in kubernetes.go, prometheus.go and nodes.go. They
+// never write to the cluster.
 package discover
 
 import (
@@ -28,10 +29,10 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// source adds checks to a round. After an error, the round changes nothing.
+// source adds the checks that should exist to a round. If it returns an error, the round changes nothing.
 type source func(context.Context, *round) error
 
-// discovery has the settings of one "muster discover", and the little that it remembers between rounds.
+// discovery has the settings of one "muster discover", and the state that it keeps between rounds.
 type discovery struct {
 	command.Options
 	name, templateFile, heartbeat string
@@ -43,9 +44,11 @@ type discovery struct {
 	source   source
 	template check.Check
 	log      *slog.Logger
-	// absent has the time since which every round has missed a check or a target. A restart only delays their removal.
+	// absent has the stored checks and targets that the source no longer lists. The value is the start of the first round that missed
+	// the entry. A round that lists the entry again, or that fails, forgets it. The map is only in memory, so after a restart the
+	// waiting time starts again.
 	absent map[string]time.Time
-	// logged has the start of the latest round that had a note.
+	// logged has the problems that were already logged. The value is the start of the latest round that had the problem.
 	logged map[note]time.Time
 }
 
@@ -59,8 +62,8 @@ The checks have the label ` + labelSource + `=NAME, and no others are changed. I
 	return cmd
 }
 
-// withSource adds the flags that all sources have to cmd, and makes it run the source that open returns. An error of open is
-// a usage error.
+// withSource adds the flags that all sources share to cmd. When cmd runs, it calls open to get the source, and then starts the
+// rounds. If open fails, the command reports a usage error.
 func withSource(env cli.Env, cmd *cobra.Command, open func(args []string) (source, error)) *cobra.Command {
 	d := &discovery{Options: command.Options{Env: env}, logged: map[note]time.Time{}}
 	f := cmd.Flags()
@@ -87,8 +90,13 @@ func withSource(env cli.Env, cmd *cobra.Command, open func(args []string) (sourc
 		if settings.PrintRequested() {
 			return settings.Write(env.Stdout)
 		}
-		d.log, err = telemetry.NewLogger(env.Stderr, logging)
-		if err := cmp.Or(err, d.readTemplate(), d.checkFlags()); err != nil {
+		if d.log, err = telemetry.NewLogger(env.Stderr, logging); err != nil {
+			return cli.Usage(err)
+		}
+		if err := d.readTemplate(); err != nil {
+			return cli.Usage(err)
+		}
+		if err := d.checkFlags(); err != nil {
 			return cli.Usage(err)
 		}
 		if d.source, err = open(args); err != nil {
@@ -99,7 +107,7 @@ func withSource(env cli.Env, cmd *cobra.Command, open func(args []string) (sourc
 	return cmd
 }
 
-// checkFlags validates the flags, and gives the host suffixes the form of canonicalHost.
+// checkFlags validates the flags. It also normalizes the values of --host-suffix with canonicalHost.
 func (d *discovery) checkFlags() error {
 	for i, suffix := range d.hostSuffixes {
 		t, err := check.ParseTarget("icmp://" + strings.TrimLeft(suffix, "*."))
@@ -109,7 +117,8 @@ func (d *discovery) checkFlags() error {
 		d.hostSuffixes[i] = canonicalHost(t)
 	}
 	switch {
-	case !isDNSLabel(d.name): // With a dot, the names of two sources could collide.
+	case !isDNSLabel(d.name):
+		// The names of the checks start with this name and a dot. If it could have a dot itself, two sources could give the same name.
 		return fmt.Errorf("--name %q: required, with up to 63 lower-case letters, digits and '-', such as prod", d.name)
 	case d.interval <= 0 || d.maxChecks <= 0:
 		return errors.New("--interval and --max-checks must be positive")
@@ -136,9 +145,12 @@ func (d *discovery) readTemplate() error {
 	if d.templateFile == "" {
 		return nil
 	}
-	text, readErr := object.ReadFile(d.templateFile)
+	text, err := object.ReadFile(d.templateFile)
+	if err != nil {
+		return fmt.Errorf("--template: %w", err)
+	}
 	objects, err := manifest.Decode(text, d.templateFile, manifest.Options{SkipValidation: true})
-	if err := cmp.Or(readErr, err); err != nil {
+	if err != nil {
 		return fmt.Errorf("--template: %w", err)
 	}
 	problems := objects[0].Errors
@@ -153,19 +165,21 @@ func (d *discovery) readTemplate() error {
 		return fmt.Errorf("--template %s: %s", d.templateFile, &wrong[0])
 	case !isCheck || len(objects) > 1:
 		return fmt.Errorf("--template %s: want one Check", d.templateFile)
-	case d.Namespace != cmp.Or(c.Namespace, d.Namespace):
+	case c.Namespace != "" && c.Namespace != d.Namespace:
 		return fmt.Errorf("--template %s: metadata.namespace does not match -n", d.templateFile)
 	}
 	return nil
 }
 
-// run makes rounds until ctx ends. With --once or --dry-run, it returns the result of the first.
+// run repeats rounds until ctx ends. With --once or --dry-run, it runs only one round and returns its result.
 func (d *discovery) run(ctx context.Context) error {
 	if d.once || d.dryRun {
 		d.pruneAfter = 0
 		r := d.newRound()
-		err := r.run(ctx)
-		return cmp.Or(err, cli.ReportedIf(r.rejected))
+		if err := r.run(ctx); err != nil {
+			return err
+		}
+		return cli.ReportedIf(r.rejected)
 	}
 	telemetry.NotifySystemdWaiting("for changes of the source", d.log)
 	for {
@@ -178,9 +192,11 @@ func (d *discovery) run(ctx context.Context) error {
 	}
 }
 
-// get sends a GET and passes a response with the status 2xx to read. Its errors lack the URL, which may have a credential.
+// get sends a GET request. If the response has the status 2xx, get passes it to read. The errors name only the host, because the rest
+// of the URL may contain a credential.
 func get(ctx context.Context, address string, header http.Header, read func(*http.Response) error) error {
-	req, _ := http.NewRequestWithContext(ctx, http.MethodGet, address, nil) // isWebURL has accepted it.
+	// This cannot fail, because isWebURL has already accepted the address.
+	req, _ := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	req.Header = header
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {

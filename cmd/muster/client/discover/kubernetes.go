@@ -22,7 +22,7 @@ import (
 // resources maps each value of --kinds to its resource.
 var resources = map[string]kube.Resource{"httproute": kube.HTTPRoutes, "ingress": kube.Ingresses, "service": kube.Services}
 
-// kubeObject has the fields that matter of HTTPRoutes, Gateways, Ingresses and Services.
+// kubeObject has the fields that discovery reads from HTTPRoutes, Gateways, Ingresses and Services.
 type kubeObject struct {
 	Metadata struct {
 		Namespace, Name     string
@@ -30,11 +30,8 @@ type kubeObject struct {
 	}
 	Spec struct {
 		Hostnames  []string
-		ParentRefs []struct {
-			Group, Kind, Namespace, Name, SectionName string
-			Port                                      int
-		}
-		Listeners []listener
+		ParentRefs []parentRef
+		Listeners  []listener
 
 		Rules []struct{ Host string }
 		TLS   []struct{ Hosts []string }
@@ -51,17 +48,36 @@ type kubeObject struct {
 			Ingress []struct{ IP, Hostname string }
 		}
 	}
-	// err is set if a field has the wrong type, which a loose CRD allows.
+	// err is set if a field has the wrong type. That is possible if the schema of a custom resource does not check types.
 	err error
 }
 
-// UnmarshalJSON never fails, because one bad object must not fail its list.
+// UnmarshalJSON stores an error in o.err instead of returning it, because one bad object must not make the whole list fail.
 func (o *kubeObject) UnmarshalJSON(data []byte) error {
 	type plain kubeObject
 	o.err = json.Unmarshal(data, (*plain)(o))
 	return nil
 }
 
+// parentRef is a reference from a route to the object that serves it, which is usually a Gateway. Only Name is required.
+type parentRef struct {
+	Group, Kind, Namespace, Name, SectionName string
+	Port                                      int
+}
+
+// isGateway reports whether the parent is a Gateway. In a service mesh, it may be a Service instead.
+func (ref parentRef) isGateway() bool {
+	return cmp.Or(ref.Group, kube.Gateways.Group) == kube.Gateways.Group && cmp.Or(ref.Kind, "Gateway") == "Gateway"
+}
+
+// selects reports whether the reference applies to a listener of its Gateway.
+func (ref parentRef) selects(l listener) bool {
+	matchesName := ref.SectionName == "" || ref.SectionName == l.Name
+	matchesPort := ref.Port == 0 || ref.Port == l.Port
+	return matchesName && matchesPort
+}
+
+// listener is a port of a Gateway. If Hostname is empty, it serves all hosts.
 type listener struct {
 	Name, Hostname, Protocol string
 	Port                     int
@@ -71,9 +87,9 @@ type listener struct {
 type kubernetes struct {
 	client              *kube.Client
 	namespace, selector string
-	// kinds is empty without --kinds.
+	// kinds is the value of --kinds. It is empty if the flag is not set.
 	kinds []string
-	// gateways has the Gateways that the round has listed, by the namespace of the request.
+	// gateways caches the lists of Gateways during one round. The key is the namespace that was listed, or "" for all namespaces.
 	gateways map[string][]kubeObject
 }
 
@@ -108,12 +124,15 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 	k.gateways = map[string][]kubeObject{}
 	count := 0
 	for kind, resource := range resources {
-		if !slices.Contains(k.kinds, kind) && (len(k.kinds) > 0 || kind == "service") {
+		if !k.follows(kind) {
 			continue
 		}
 		objects, err := kube.List[kubeObject](ctx, k.client, resource, k.namespace, k.selector)
-		if err != nil && (kind != "httproute" || !k.mayLackRoutes(ctx, r, err)) {
-			return err
+		if err != nil {
+			isHarmless := kind == "httproute" && k.mayLackRoutes(ctx, r, err)
+			if !isHarmless {
+				return err
+			}
 		}
 		count += len(objects)
 		for _, o := range objects {
@@ -126,9 +145,20 @@ func (k *kubernetes) read(ctx context.Context, r *round) error {
 	return nil
 }
 
-// mayLackRoutes reports whether a failed list of HTTPRoutes only means that the cluster has never had them.
+// follows reports whether the source reads the objects of a kind. By default, it reads all kinds except Services.
+func (k *kubernetes) follows(kind string) bool {
+	if len(k.kinds) == 0 {
+		return kind != "service"
+	}
+	return slices.Contains(k.kinds, kind)
+}
+
+// mayLackRoutes reports whether the round can ignore the error of a list of HTTPRoutes. Many clusters don't have the Gateway API, so a
+// missing API is no failure. It is a failure if the user has asked for HTTPRoutes with --kinds. It is also a failure if a stored check
+// came from an HTTPRoute, because the round would otherwise delete that check.
 func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) bool {
-	if kube.Code(err) == http.StatusForbidden { // The server checks the rights first, but every user may ask which APIs exist.
+	// The server checks the user's rights before it looks for the API. So a 403 does not tell whether the API exists, and we must ask.
+	if kube.Code(err) == http.StatusForbidden {
 		err = k.client.CheckAPI(ctx, kube.HTTPRoutes)
 	}
 	for name := range r.stored {
@@ -139,7 +169,7 @@ func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) boo
 	return kube.Code(err) == http.StatusNotFound && len(k.kinds) == 0
 }
 
-// add adds the check of an object. It fails only if a request fails.
+// add adds the check of an object to the round. It returns an error only if a request to the API server fails.
 func (k *kubernetes) add(ctx context.Context, r *round, kind string, object kubeObject) error {
 	m := object.Metadata
 	o := origin{r.checkName(kind, m.Namespace, m.Name), kind + " " + m.Namespace + "/" + m.Name, m.Labels, nil, r.template.Spec}
@@ -167,7 +197,8 @@ func (r *round) addService(o origin, service kubeObject) {
 	for _, entry := range service.Status.LoadBalancer.Ingress {
 		addresses = append(addresses, cmp.Or(entry.IP, entry.Hostname))
 	}
-	if len(addresses) == 0 { // If the load balancer has failed, the check must report that.
+	// A Service may lose its address because its load balancer has failed. The stored check must stay, so that it reports this failure.
+	if len(addresses) == 0 {
 		r.keep(o, "it has no outside address")
 		return
 	}
@@ -181,12 +212,14 @@ func (r *round) addService(o origin, service kubeObject) {
 	r.add(o)
 }
 
-// addSites adds the check of an Ingress or HTTPRoute. Each site is a listener with the host to probe.
+// addSites adds the check of an Ingress or HTTPRoute. Each site gives one target: it has the protocol, the host and the port to
+// probe.
 func (r *round) addSites(o origin, object kubeObject, sites []listener) {
 	annotations := object.Metadata.Annotations
 	page := cmp.Or(annotations["muster.dev/path"], "/")
 	err := setStatusCodes(&o.spec.Probe, annotations["muster.dev/valid-status-codes"])
-	if page[0] != '/' { // Any other text would continue the host.
+	// The path is appended to the host. Without a leading slash, a path such as ".evil.test/" would change the host.
+	if page[0] != '/' {
 		err = errors.New("the annotation muster.dev/path must start with /")
 	}
 	if err != nil {
@@ -250,17 +283,20 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 	var listeners []listener
 	hasGateway := false
 	for _, ref := range route.Spec.ParentRefs {
-		if cmp.Or(ref.Group, kube.Gateways.Group) != kube.Gateways.Group || cmp.Or(ref.Kind, "Gateway") != "Gateway" {
+		if !ref.isGateway() {
 			continue
 		}
 		hasGateway = true
-		namespace, scope := cmp.Or(ref.Namespace, route.Metadata.Namespace), ""
-		if k.namespace != "" && isDNSLabel(namespace) { // The rights may be only for some namespaces.
+		namespace := cmp.Or(ref.Namespace, route.Metadata.Namespace)
+		scope := ""
+		// With --kube-namespace, the user may lack the right to list all namespaces. So list only the namespace of the Gateway.
+		if k.namespace != "" && isDNSLabel(namespace) {
 			scope = namespace
 		}
 		if _, isListed := k.gateways[scope]; !isListed {
 			gateways, err := kube.List[kubeObject](ctx, k.client, kube.Gateways, scope, "")
-			if kube.Code(err) == http.StatusForbidden && scope != k.namespace { // The route's owner has chosen that namespace.
+			// The owner of a route can name any namespace, even one that we may not read. That must fail only this route, not the round.
+			if kube.Code(err) == http.StatusForbidden && scope != k.namespace {
 				r.reject(o, err.Error())
 				return nil
 			}
@@ -270,9 +306,12 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 			k.gateways[scope] = gateways
 		}
 		for _, gateway := range k.gateways[scope] {
+			isParent := gateway.Metadata.Namespace == namespace && gateway.Metadata.Name == ref.Name
+			if !isParent || gateway.err != nil {
+				continue
+			}
 			for _, l := range gateway.Spec.Listeners {
-				isParent := gateway.Metadata.Namespace == namespace && gateway.Metadata.Name == ref.Name && gateway.err == nil
-				if isParent && cmp.Or(ref.SectionName, l.Name) == l.Name && cmp.Or(ref.Port, l.Port) == l.Port && defaultPorts[l.Protocol] != 0 {
+				if _, isWeb := defaultPorts[l.Protocol]; isWeb && ref.selects(l) {
 					listeners = append(listeners, l)
 				}
 			}
@@ -289,7 +328,11 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 	return nil
 }
 
-// routeSites returns the best listener for each host of a route: one that serves the host, and among those the first with HTTPS.
+// routeSites returns one site for each host of a route. The hosts are the route's own hostnames, and those hostnames of the listeners
+// that the route matches. A route without hostnames matches all of them.
+//
+// A site gets its protocol and port from the first listener that serves the host, and HTTPS listeners come first. If no listener
+// serves the host, the first of all listeners is used.
 func routeSites(hostnames []string, listeners []listener) (sites []listener) {
 	slices.SortStableFunc(listeners, func(a, b listener) int { return cmp.Compare(b.Protocol, a.Protocol) })
 	hosts := slices.Clone(hostnames)
@@ -307,8 +350,11 @@ func routeSites(hostnames []string, listeners []listener) (sites []listener) {
 	return sites
 }
 
-// covers reports whether a name of the Gateway API matches a host. Unlike in an Ingress, a wildcard matches several labels.
+// covers reports whether a hostname of the Gateway API, such as "*.example.com", matches a host. The wildcard can stand for several
+// labels, as in "a.b.example.com". In an Ingress, it stands for only one.
 func covers(pattern, host string) bool {
-	suffix, isWildcard := strings.CutPrefix(pattern, "*")
-	return pattern == host || isWildcard && strings.HasSuffix(host, suffix)
+	if suffix, isWildcard := strings.CutPrefix(pattern, "*"); isWildcard {
+		return strings.HasSuffix(host, suffix)
+	}
+	return pattern == host
 }

@@ -25,21 +25,26 @@ func nodesCommand(env cli.Env) *cobra.Command {
 func readNodes(ctx context.Context, r *round) error {
 	return r.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		nodes, _, err := object.ListAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
-		r.listed("nodes", len(nodes))
-		mesh := r.template.Spec
-		mesh.From.Nodes = cmp.Or(mesh.From.Nodes, 5)
-		mesh.Probe.ICMP = cmp.Or(mesh.Probe.ICMP, &check.ICMP{Count: 5})
-		for _, node := range nodes {
-			address := node.GetInfo().GetAddress()
-			o := origin{r.checkName(node.Meta.Name), "node/" + node.Meta.Name, node.Meta.Labels, []string{targetlist.URL("icmp", address)}, mesh}
-			switch {
-			case node.GetInfo().GetOutpost():
-			case address == "":
-				r.keep(o, "it has not reported its address")
-			default:
-				r.add(o)
-			}
-		}
+		r.addNodes(nodes)
 		return err
 	})
+}
+
+// addNodes adds a check that pings each node, except for outposts.
+func (r *round) addNodes(nodes []*musterv1.Node) {
+	r.listed("nodes", len(nodes))
+	mesh := r.template.Spec
+	mesh.From.Nodes = cmp.Or(mesh.From.Nodes, 5)
+	mesh.Probe.ICMP = cmp.Or(mesh.Probe.ICMP, &check.ICMP{Count: 5})
+	for _, node := range nodes {
+		address := node.GetInfo().GetAddress()
+		o := origin{r.checkName(node.Meta.Name), "node/" + node.Meta.Name, node.Meta.Labels, []string{targetlist.URL("icmp", address)}, mesh}
+		switch {
+		case node.GetInfo().GetOutpost():
+		case address == "":
+			r.keep(o, "it has not reported its address")
+		default:
+			r.add(o)
+		}
+	}
 }

@@ -81,16 +81,19 @@ type targetSet struct {
 	targets map[string]bool
 }
 
-// credentials matches the parts of a target that the log must not have.
+// credentials matches the parts of a target that may contain a credential: all text up to an "@", and the query. They must not be
+// logged.
 var credentials = regexp.MustCompile(`(?s)^.*@|\?.*`)
 
-// groupTargets returns the valid targets, by the name of their set's first check.
+// groupTargets sorts the valid targets into sets. The key of a set is the name of its first check, which is a hash of the set's
+// labels and handler. groupTargets rejects each invalid target.
 func (r *round) groupTargets(lists []targetlist.List, scheme string) map[string]targetSet {
 	sets := map[string]targetSet{}
 	for _, list := range lists {
 		count := 0
 		for _, group := range list.Groups {
-			// Prometheus drops these labels too. They often change, and would rename the check.
+			// Drop empty labels and labels that start with "__", as Prometheus does. They often change, and each change would give the check a
+			// new name.
 			maps.DeleteFunc(group.Labels, func(key, value string) bool { return strings.HasPrefix(key, "__") || value == "" })
 			labels := hash(fmt.Sprintf("%+q", group.Labels))
 			count += len(group.Targets)
@@ -111,7 +114,7 @@ func (r *round) groupTargets(lists []targetlist.List, scheme string) map[string]
 		}
 		r.listed(list.Name, count)
 		if list.Unfinished {
-			r.doubt = note{list.Name, "the file may be half-written, so nothing is removed until it ends with a newline"}
+			r.incomplete = note{list.Name, "the file may be half-written, so nothing is removed until it ends with a newline"}
 		}
 	}
 	return sets
@@ -119,17 +122,23 @@ func (r *round) groupTargets(lists []targetlist.List, scheme string) map[string]
 
 var hasScheme = regexp.MustCompile(`^\w+://`)
 
-// addSets adds a check for each set, and the checks NAME-2, NAME-3, … if it is too large for one.
+// addSets adds a check for each set. If a set has too many targets for one check, it also adds the checks NAME-2, NAME-3 and so on.
 //
-// A target loses its history when it leaves a check. So it stays in the check that has it, and only the second round without it
-// removes it: the first may have read a file during a write.
+// A target loses its history when it leaves a check. So a target that is already in a stored check stays in that check. If the source
+// no longer lists a target, it stays for one more round, because this round may have read a file that was only half written.
 func (r *round) addSets(sets map[string]targetSet) {
+	// The names of a set's checks differ only in the suffix after the hash.
 	setOf := func(name string) targetSet { return sets[name[:min(len(name), len(r.name)+1+hashDigits)]] }
 	checks := map[string][]string{}
 	for name, stored := range r.stored {
+		// unplaced has the targets of the set that have no check yet.
 		unplaced := setOf(name).targets
+		if unplaced == nil {
+			// The whole set is gone. round.plan deletes its checks after --prune-after.
+			continue
+		}
 		for _, target := range stored.Spec.GetTargets() {
-			if unplaced[target] || unplaced != nil && !r.isGone(name+" "+target, min(r.pruneAfter, r.interval)) {
+			if unplaced[target] || !r.isGone(name+" "+target, min(r.pruneAfter, r.interval)) {
 				checks[name] = append(checks[name], target)
 			}
 			delete(unplaced, target)
@@ -147,7 +156,8 @@ func (r *round) addSets(sets map[string]targetSet) {
 	}
 	for name, targets := range checks {
 		r.add(origin{name, "check/" + name, setOf(name).labels, targets, r.template.Spec})
-		if check := r.wanted[name]; check != nil && check.Annotations[spec.AnnotationDisplayName] == "" { // A hash tells people nothing.
+		// The name of the check is a hash, which means nothing to a person. So the default display name lists the values of the labels.
+		if check := r.wanted[name]; check != nil && check.Annotations[spec.AnnotationDisplayName] == "" {
 			values := strings.Join(slices.Sorted(maps.Values(check.Labels)), ", ")
 			check.Annotations[spec.AnnotationDisplayName] = excerpt.Truncate(values, spec.MaxDisplayName)
 		}

@@ -34,22 +34,30 @@ const (
 	sourceTimeout = 30 * time.Second
 	// heartbeatTimeout limits how long a heartbeat delays the next round.
 	heartbeatTimeout = 10 * time.Second
-	// maxName is the longest name of an object, and hashDigits the length of a result of hash.
-	maxName, hashDigits = 253, 16
+	// maxName is the maximum length of an object's name.
+	maxName = 253
+	// hashDigits is the number of hexadecimal digits that the function hash returns.
+	hashDigits = 16
 )
 
-// round is one pass over the source.
+// round reads the source once, and updates the stored checks.
+//
+// During a round, each stored check is in one of three states:
+//   - wanted: r.wanted has a check with its name. The round updates the stored check if the two differ.
+//   - kept: r.wanted has nil for its name, because its object has a problem. The round leaves the stored check unchanged.
+//   - absent: r.wanted lacks its name. The round deletes it if it has been absent for --prune-after, unless r.incomplete is set.
 type round struct {
 	*discovery
 	start time.Time
-	// wasAbsent is the previous round's value of absent.
+	// wasAbsent is the value of discovery.absent at the end of the previous round.
 	wasAbsent map[string]time.Time
 	// stored has the source's checks in the cluster, by name.
 	stored map[string]*musterv1.Check
-	// wanted has the checks that should exist, with their defaults. nil keeps a stored check as it is.
+	// wanted has the checks that should exist, by name and with their defaults. A nil value means that the stored check must stay
+	// unchanged.
 	wanted map[string]*check.Check
-	// doubt, if set, is why the source may be incomplete. The round then removes nothing.
-	doubt note
+	// incomplete is set if the source may have listed only a part of its objects, and has the reason. The round then removes nothing.
+	incomplete note
 	// rejected is true if an object had an error.
 	rejected bool
 }
@@ -62,7 +70,8 @@ func (d *discovery) newRound() *round {
 	return r
 }
 
-// run connects for each round, so a renewed client config needs no restart. A dry run needs no cluster.
+// run does the work of the round, and then sends the heartbeat. Each round makes a new connection, so it uses a renewed client config
+// without a restart. A dry run only prints the checks, and needs no cluster.
 func (r *round) run(ctx context.Context) error {
 	if r.dryRun {
 		return r.print(ctx)
@@ -70,6 +79,7 @@ func (r *round) run(ctx context.Context) error {
 	if err := r.WithClient(ctx, r.sync); err != nil {
 		return err
 	}
+	// Forget the problems that this round did not have, so that they are logged again if they return.
 	maps.DeleteFunc(r.logged, func(_ note, seen time.Time) bool { return seen != r.start })
 	if r.heartbeat == "" {
 		return nil
@@ -100,7 +110,8 @@ func (r *round) print(ctx context.Context) error {
 	err := r.readSource(ctx)
 	for _, name := range slices.Sorted(maps.Keys(r.wanted)) {
 		if check := r.wanted[name]; check != nil && err == nil {
-			check.Namespace = r.Namespace // Without -n, "muster apply" chooses it.
+			// Without -n, the namespace stays empty, and "muster apply" chooses it.
+			check.Namespace = r.Namespace
 			_, err = fmt.Fprint(r.Env.Stdout, convert.CheckYAML(check))
 		}
 	}
@@ -109,17 +120,19 @@ func (r *round) print(ctx context.Context) error {
 
 // Adding checks
 
-// origin is an object of a source, which gives one check.
+// origin is an object of a source, such as an Ingress. Each origin gives one check.
 type origin struct {
-	// name is the check's, from checkName. title names the object in the log.
+	// name is the name of the check (see checkName). title is the name of the object in the log.
 	name, title string
 	labels      map[string]string
 	targets     []string
-	// spec starts as a copy of the template's. Its pointers are shared, so replace their values instead of changing them.
+	// spec starts as a shallow copy of the template's spec. All origins share the values that its pointers refer to. To change such a
+	// value, copy it first.
 	spec check.Spec
 }
 
-// checkName returns the name of the check for an object. The parts before the last must have no dots.
+// checkName joins the source's name and the parts with dots. Only the last part may contain dots, or two objects could get the same
+// name. If the result is too long, its end is replaced by a hash.
 func (d *discovery) checkName(parts ...string) string {
 	name := d.name + "." + strings.Join(parts, ".")
 	if len(name) <= maxName {
@@ -130,7 +143,7 @@ func (d *discovery) checkName(parts ...string) string {
 
 func hash(text string) string { return fmt.Sprintf("%.*x", hashDigits/2, sha256.Sum256([]byte(text))) }
 
-// add makes the round want the check of an origin. If that check is invalid, the stored one stays.
+// add builds the check of an origin, and adds it to r.wanted. If that check is invalid, the stored check stays unchanged.
 func (r *round) add(o origin) {
 	c := &check.Check{Spec: o.spec, Meta: spec.Meta{
 		Namespace: r.Namespace, Name: o.name, Labels: map[string]string{}, Annotations: map[string]string{},
@@ -149,7 +162,11 @@ func (r *round) add(o origin) {
 	}
 	c.Spec.Probe.KeepOnly(c.Handler())
 	for key, value := range o.labels {
-		if problem := cmp.Or(validation.CheckLabelKey(key), validation.CheckLabelValue(value)); problem != "" {
+		problem := validation.CheckLabelKey(key)
+		if problem == "" {
+			problem = validation.CheckLabelValue(value)
+		}
+		if problem != "" {
 			r.warn("labels", fmt.Sprintf("skipped the label %.100q: %s", key, problem))
 		} else if !strings.HasPrefix(key, "muster.dev/") {
 			c.Labels[key] = value
@@ -158,6 +175,7 @@ func (r *round) add(o origin) {
 	maps.Copy(c.Labels, r.template.Labels)
 	c.Labels[labelSource] = r.name
 	maps.Copy(c.Annotations, r.template.Annotations)
+	// "muster pause" writes these annotations to the stored check. An update must keep them, or it would end the pause.
 	for key, value := range r.stored[o.name].GetMeta().GetAnnotations() {
 		if key == spec.AnnotationPauseUntil || key == spec.AnnotationPauseReason {
 			c.Annotations[key] = value
@@ -183,10 +201,12 @@ func (d *discovery) allowsHost(host string) bool {
 // keep logs a problem of an origin, and keeps its check from being deleted.
 func (r *round) keep(o origin, problem string) {
 	r.warn(o.title, problem)
-	r.wanted[o.name] = cmp.Or(r.wanted[o.name], nil)
+	if _, isWanted := r.wanted[o.name]; !isWanted {
+		r.wanted[o.name] = nil
+	}
 }
 
-// reject is like keep, for an error that a person must fix.
+// reject is like keep, but for an error that a person must fix. With --once or --dry-run, the command then fails.
 func (r *round) reject(o origin, problem string) {
 	r.keep(o, problem)
 	r.rejected = true
@@ -206,21 +226,27 @@ func (r *round) warn(title, problem string) {
 
 // Removing and writing
 
-// listed tells the round how many objects a list has. A wrong selector or namespace also gives an empty list.
+// listed tells the round how many objects a list of the source has. An empty list may come from a wrong selector or namespace. So the
+// round then removes nothing, unless --allow-empty is set.
 func (r *round) listed(title string, objects int) {
 	if objects == 0 && !r.allowEmpty {
-		r.doubt = note{title, "the list is empty, so nothing is removed without --allow-empty"}
+		r.incomplete = note{title, "the list is empty, so nothing is removed without --allow-empty"}
 	}
 }
 
-// isGone records that the source lacks something, and reports whether all rounds have lacked it for the given time.
+// isGone is called for a stored check or target that the source does not list. It records the absence, and reports whether the
+// absence has lasted for the given time without a break. It returns false if the source may be incomplete.
 func (r *round) isGone(key string, after time.Duration) bool {
-	if r.doubt.problem != "" {
-		r.warn(r.doubt.title, r.doubt.problem)
+	if r.incomplete.problem != "" {
+		r.warn(r.incomplete.title, r.incomplete.problem)
 		return false
 	}
-	r.absent[key] = cmp.Or(r.wasAbsent[key], r.start)
-	return r.start.Sub(r.absent[key]) >= after
+	since, wasAbsent := r.wasAbsent[key]
+	if !wasAbsent {
+		since = r.start
+	}
+	r.absent[key] = since
+	return r.start.Sub(since) >= after
 }
 
 // write is a call that changes a check.
@@ -229,8 +255,10 @@ type write struct {
 	kind.Request
 }
 
-// plan returns the writes that make the stored checks match the wanted ones. Each fails if another client has written that check since
-// the round read it. So a check that has lost its label, or has got a pause, is safe.
+// plan returns the writes that make the stored checks match the wanted ones.
+//
+// Another client may change a check during the round, for example to pause it or to remove the source's label. The round must not
+// overwrite that change. So each update and deletion has the revision that the round has read, and fails if the check has changed.
 func (r *round) plan() (writes []write) {
 	for _, name := range slices.Sorted(maps.Keys(r.wanted)) {
 		if r.wanted[name] == nil {
@@ -256,7 +284,8 @@ func (r *round) plan() (writes []write) {
 	return writes
 }
 
-// sync reads the cluster and the source, and writes the difference. It stops at the first error that is not about one check.
+// sync reads the cluster and the source, and writes the difference. If the cluster refuses one check, sync continues with the others.
+// It stops at any other error, such as a lost connection.
 func (r *round) sync(ctx context.Context, c *object.Client) error {
 	own := kind.Request{Namespace: r.Namespace, LabelSelector: labelSource + "=" + r.name}
 	checks, _, err := object.ListAll[*musterv1.Check](ctx, c, kind.Check, own)
@@ -282,7 +311,8 @@ func (r *round) sync(ctx context.Context, c *object.Client) error {
 	return err
 }
 
-// report logs the result of a write. It returns the error if the other writes would fail too.
+// report logs the result of a write. It returns nil if the error concerns only this check. Otherwise it returns the error, because
+// the other writes would fail too.
 func (r *round) report(w write, warnings []string, err error) error {
 	o := origin{name: w.Name, title: "check/" + w.Name}
 	switch reason.Of(err) {
@@ -299,7 +329,8 @@ func (r *round) report(w write, warnings []string, err error) error {
 		r.log.Info("check written", "method", w.method, "check", w.Name)
 	}
 	for _, warning := range warnings {
-		r.warn("checks", warning) // Most come from the template, and are the same for all checks.
+		// Most warnings come from the template, and are the same for all checks. With a shared title, each is logged only once.
+		r.warn("checks", warning)
 	}
 	return nil
 }

@@ -1,10 +1,9 @@
-// Package targetlist reads the format of Prometheus' file_sd and http_sd. It accepts what Prometheus accepts, except for a YAML file
-// without content: that is more likely a failed write than an empty list.
+// Package targetlist reads the format of Prometheus' file_sd and http_sd. It accepts what Prometheus accepts, with one exception: it
+// refuses an empty YAML file. Such a file is more likely the result of a failed write than an empty list.
 package targetlist
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -32,7 +31,8 @@ type List struct {
 	// Name is the path of the file, or the name that was passed to Read.
 	Name   string
 	Groups []*Group
-	// Unfinished means that a YAML file ends in the middle of a line. Such a file can be valid, with only a part of its targets.
+	// Unfinished means that a YAML file ends in the middle of a line, so a program may still be writing it. Such a file can be valid
+	// YAML, although some of its targets are missing.
 	Unfinished bool
 	size       int64
 }
@@ -43,8 +43,11 @@ func ReadFiles(patterns ...string) (lists []List, err error) {
 	left := int64(maxBytes)
 	for _, pattern := range patterns {
 		names, err := filepath.Glob(pattern)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", pattern, err)
+		}
 		if len(names) == 0 {
-			return nil, fmt.Errorf("%s: %w", pattern, cmp.Or(err, errors.New("no such file")))
+			return nil, fmt.Errorf("%s: no such file", pattern)
 		}
 		for _, name := range names {
 			list, err := readFile(name, left)
@@ -59,7 +62,8 @@ func ReadFiles(patterns ...string) (lists []List, err error) {
 }
 
 func readFile(name string, limit int64) (List, error) {
-	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() { // A pipe could block forever.
+	// Read only regular files, because a named pipe could block forever.
+	if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 		return List{}, errors.New(name + ": not a regular file")
 	}
 	file, err := os.Open(name)
@@ -75,26 +79,38 @@ func Read(name string, r io.Reader) (List, error) { return read(name, r, maxByte
 
 func read(name string, r io.Reader, limit int64, isJSON bool) (List, error) {
 	data, err := io.ReadAll(io.LimitReader(r, limit+1))
-	list := List{Name: name, size: int64(len(data)), Groups: []*Group{nil}} // YAML without content leaves the nil.
+	// The parser leaves Groups unchanged if a YAML file is empty. The nil group then causes an error below.
+	list := List{Name: name, size: int64(len(data)), Groups: []*Group{nil}}
 	switch {
 	case err != nil:
 	case list.size > limit:
 		err = errors.New("the source is larger than 64 MiB")
 	case isJSON:
-		strict := json.NewDecoder(bytes.NewReader(data))
-		strict.DisallowUnknownFields()
-		err = cmp.Or(json.Unmarshal(data, new(json.RawMessage)), strict.Decode(&list.Groups)) // The decoder ignores text after the list.
+		err = decodeJSON(data, &list.Groups)
 	default:
 		err = yaml.UnmarshalStrict(data, &list.Groups)
+		// A complete file ends with a newline, a closing bracket or a quote.
 		list.Unfinished = bytes.LastIndexAny(data, "\n]}\"'") < len(data)-1
 	}
 	if err == nil && slices.Contains(list.Groups, nil) {
 		err = errors.New("want a list of groups with targets, or []")
 	}
 	if err != nil {
-		return List{}, fmt.Errorf("%s: %.500w", name, err) // The YAML parser lists every error.
+		// Shorten the message, because the YAML parser lists every error of the file.
+		return List{}, fmt.Errorf("%s: %.500w", name, err)
 	}
 	return list, nil
+}
+
+// decodeJSON refuses unknown fields, and any text after the list.
+func decodeJSON(data []byte, groups *[]*Group) error {
+	// A Decoder ignores the text after the first value, but Unmarshal does not. So Unmarshal checks the syntax first.
+	if err := json.Unmarshal(data, new(json.RawMessage)); err != nil {
+		return err
+	}
+	strict := json.NewDecoder(bytes.NewReader(data))
+	strict.DisallowUnknownFields()
+	return strict.Decode(groups)
 }
 
 // URL returns the URL for an address, which may be an IPv6 address without brackets.
