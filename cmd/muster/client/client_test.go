@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/discover"
 	"github.com/musterhq/muster/coordinator/leader"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -24,7 +25,7 @@ import (
 
 // Main runs a client command and returns its exit status.
 func Main(ctx context.Context, args []string, env cli.Env) int {
-	return cli.Run(ctx, cli.NewRoot(Commands(env)...), args, env)
+	return cli.Run(ctx, cli.NewRoot(append(Commands(env), discover.Command(env))...), args, env)
 }
 
 // shell runs commands in-process with its own environment variables.
@@ -312,15 +313,16 @@ func TestAPIErrorsSuggestNextStep(t *testing.T) {
 	f.setNode(readyNode())
 	s := newShell(t, f)
 	for line, want := range map[string]string{
-		"get pod nope":                     `pod "nope" not found in namespace "default": "muster get pods -A" lists them`,
-		"get pod nope -n x":                `pod "nope" not found in namespace "x"`,
-		"get node nope":                    `node "nope" not found: "muster get nodes" lists them`,
-		"describe po nope":                 `pod "nope" not found`,
-		"delete deploy no":                 `deployment "no" not found`,
-		"logs nope":                        `pod "nope" not found`,
-		"move nope":                        `pod "nope" not found`,
-		"cordon nope":                      `node "nope" not found`,
-		"delete node n1":                   "n1 has a connected agent (--force disconnects it): stop its agent, let its pods move if it has any, and delete it again",
+		"get pod nope":      `pod "nope" not found in namespace "default": "muster get pods -A" lists them`,
+		"get pod nope -n x": `pod "nope" not found in namespace "x"`,
+		"get node nope":     `node "nope" not found: "muster get nodes" lists them`,
+		"describe po nope":  `pod "nope" not found`,
+		"delete deploy no":  `deployment "no" not found`,
+		"logs nope":         `pod "nope" not found`,
+		"move nope":         `pod "nope" not found`,
+		"cordon nope":       `node "nope" not found`,
+		"delete node n1": "n1 has a connected agent (--force disconnects it): stop its agent, " +
+			"let its pods move if it has any, and delete it again",
 		"move web":                         leader.ErrSecondInstanceRisk.Error() + ": pass --accept-risk",
 		"resume":                           "failover is not frozen",
 		"token revoke nope":                `no token "nope": "muster token list" shows the ids`,

@@ -32,8 +32,12 @@ func apiServer(t *testing.T, lists map[string]string) string {
 		w.Write(text)
 	}))
 	t.Cleanup(server.Close)
+	return kubeconfig(t, server.URL)
+}
+
+func kubeconfig(t *testing.T, url string) string {
 	return file(t, "kubeconfig", fmt.Sprintf(`{apiVersion: v1, kind: Config, current-context: c, contexts: [{name: c, context: {cluster: c}}],
-		clusters: [{name: c, cluster: {server: %q}}]}`, server.URL))
+		clusters: [{name: c, cluster: {server: %q}}]}`, url))
 }
 
 func dryRunKubernetes(t *testing.T, lists map[string]string, args ...string) preview {

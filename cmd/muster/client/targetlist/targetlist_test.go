@@ -83,3 +83,46 @@ func TestOneBadFileFailsAll(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyTheLastCharacterOfYAMLDecidesWhetherItIsFinished(t *testing.T) {
+	for _, pair := range [][2]string{
+		{"- targets:\n  - a\n", "- targets:\n  - a"},
+		{"- targets: [a]", "- targets: [a] "},
+		{"- {targets: [a]}", "- {targets: [a]} "},
+		{"- targets:\n  - 'a'", "- targets:\n  - 'a' "},
+		{"- targets:\n  - \"a\"", "- targets:\n  - \"a\" "},
+	} {
+		for i, text := range pair {
+			if lists, err := ReadFiles(write(t, t.TempDir(), "a.yml", text)); err != nil || lists[0].Unfinished != (i == 1) {
+				t.Errorf("%q: got %v, %v", text, lists, err)
+			}
+		}
+	}
+	if lists, err := ReadFiles(write(t, t.TempDir(), "a.json", "[] ")); err != nil || lists[0].Unfinished {
+		t.Errorf("JSON: got %v, %v", lists, err)
+	}
+}
+
+func TestOnlyTheLastExtensionMakesAFileJSON(t *testing.T) {
+	for name, isJSON := range map[string]bool{"a.json": true, "a.JSON": true, "a.json.yml": false, "json": false} {
+		if _, err := ReadFiles(write(t, t.TempDir(), name, "- targets: [a]\n")); (err != nil) != isJSON {
+			t.Errorf("%s with YAML: got %v", name, err)
+		}
+	}
+}
+
+func TestAListMayHaveExactlyTheLimit(t *testing.T) {
+	for text, fits := range map[string]bool{"[] ": true, "[]  ": false} {
+		if _, err := read("a", strings.NewReader(text), 3, true); (err == nil) != fits {
+			t.Errorf("%q: got %v", text, err)
+		}
+	}
+}
+
+func TestOnlyABareIPv6AddressGetsBrackets(t *testing.T) {
+	for address, want := range map[string]string{"::1": "[::1]", "[::1]": "[::1]", "[::1]:1": "[::1]:1", "192.0.2.1": "192.0.2.1", "a": "a"} {
+		if got := URL("tcp", address); got != "tcp://"+want {
+			t.Errorf("%s: got %s", address, got)
+		}
+	}
+}
