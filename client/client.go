@@ -61,7 +61,7 @@ type Config struct {
 	Server string
 	// Coordinators has more addresses to try. It is optional, because the client learns all addresses from the first that answers.
 	Coordinators []string
-	// Learned is called with the addresses of all coordinators when they change, so that a program can keep them. It may be nil.
+	// Learned is called with the addresses of all coordinators whenever they change, so that a program can save them. It may be nil.
 	Learned func(coordinators []string)
 	// CA is the PEM-encoded certificate of the cluster's CA.
 	CA []byte
@@ -101,10 +101,16 @@ func FromConfig(path, context string, opts ...grpc.DialOption) (*Client, error) 
 
 // FromPEM is like [New], but reads ca.pem, cert.pem and key.pem in dir. "muster config export DIR" writes these files.
 func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
-	ca, caErr := os.ReadFile(filepath.Join(dir, "ca.pem"))
-	cert, certErr := os.ReadFile(filepath.Join(dir, "cert.pem"))
-	key, keyErr := os.ReadFile(filepath.Join(dir, "key.pem"))
-	if err := cmp.Or(caErr, certErr, keyErr); err != nil {
+	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
+	if err != nil {
+		return nil, err
+	}
+	cert, err := os.ReadFile(filepath.Join(dir, "cert.pem"))
+	if err != nil {
+		return nil, err
+	}
+	key, err := os.ReadFile(filepath.Join(dir, "key.pem"))
+	if err != nil {
 		return nil, err
 	}
 	return New(Config{Server: server, CA: ca, Certificate: cert, Key: key}, opts...)
@@ -112,12 +118,12 @@ func FromPEM(server, dir string, opts ...grpc.DialOption) (*Client, error) {
 
 // New returns a client. It checks the format of the credentials, but only the first call connects to the server.
 //
-// If its coordinator dies, falls silent or loses the quorum, the client moves to another one within about 2 s. Running streams then
-// fail with the code Unavailable, and running writes with [ErrOutcomeUnknown]. A Get or List, and a unary call that gets [ErrNotLeader],
-// is repeated up to three times.
+// If its coordinator dies, stops responding or loses the quorum, the client moves to another one within about 2 s. Running streams
+// then fail with the code Unavailable, and running writes fail with [ErrOutcomeUnknown]. The client repeats a Get or List up to three
+// times. It does the same for any unary call that fails with [ErrNotLeader].
 //
-// While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about every 2 s. With one
-// coordinator, a running call fails if the server is silent for 25 s.
+// While no coordinator is reachable, calls fail with Unavailable, and the client reconnects about every 2 s. With one coordinator, a
+// running call fails if the server is silent for 25 s.
 //
 // A response may have up to 64 MiB. The options override these settings.
 func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {

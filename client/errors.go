@@ -77,7 +77,7 @@ const (
 	ErrWatchTooSlow       Reason = "WATCH_TOO_SLOW"       // the client fell behind its watch
 )
 
-// callError is a gRPC error that also matches its reason.
+// callError wraps a gRPC error, so that errors.Is and errors.As also find its Reason.
 type callError struct{ error }
 
 // withReason wraps a gRPC error. It returns nil and io.EOF unchanged, because callers compare them with ==.
@@ -104,20 +104,25 @@ func (e callError) Unwrap() error {
 	return errors.Join(causes...)
 }
 
-// unaryErrors repeats a call that has certainly changed nothing, if its leader or its connection was lost.
+// unaryErrors is an interceptor that adds the Reason to errors. It also repeats a failed call up to three times, but only if the call
+// has certainly changed nothing. That is true in two cases: the server has answered NOT_LEADER, or the connection broke during a
+// read. If the connection broke during a write, the write may have happened, so the error is ErrOutcomeUnknown.
 func unaryErrors(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption) error {
 	reads := strings.HasPrefix(path.Base(method), "Get") || strings.HasPrefix(path.Base(method), "List")
 	for retries := 0; ; retries++ {
-		var server peer.Peer // it stays empty if the request was not sent
+		// gRPC fills in the server's address only if it has sent the request.
+		var server peer.Peer
 		err := invoke(ctx, method, req, reply, cc, append(slices.Clip(opts), grpc.Peer(&server))...)
 		broke := server.Addr != nil && status.Code(err) == codes.Unavailable && reason.Of(err) == ""
 		if broke && !reads {
+			// WithDetails cannot fail for these arguments.
 			s, _ := status.Newf(codes.Unavailable, "the connection to %s broke during the call", server.Addr).
-				WithDetails(&errdetails.ErrorInfo{Reason: string(ErrOutcomeUnknown), Domain: reason.Domain}) // never fails
+				WithDetails(&errdetails.ErrorInfo{Reason: string(ErrOutcomeUnknown), Domain: reason.Domain})
 			return withReason(s.Err())
 		}
-		if !broke && reason.Of(err) != reason.NotLeader || retries == 3 || !wake.Sleep(ctx, minBackoff) {
+		maySafelyRepeat := broke || reason.Of(err) == reason.NotLeader
+		if !maySafelyRepeat || retries == 3 || !wake.Sleep(ctx, minBackoff) {
 			return withReason(err)
 		}
 	}

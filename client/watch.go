@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +34,8 @@ const (
 	Modified EventType = "Modified"
 	// Deleted means that the object is gone or no longer matches the filter. The event has its last known state.
 	Deleted EventType = "Deleted"
-	// Synced means that the events so far add up to the server's state. It follows the first list and each reconnection.
+	// Synced means that the caller has received all events that lead to the server's current state. It follows the first list, and the
+	// new list after each Disconnected.
 	Synced EventType = "Synced"
 	// Disconnected means that the caller's view may be out of date until the next Synced. It repeats for each failed retry.
 	Disconnected EventType = "Disconnected"
@@ -59,10 +59,12 @@ type Event[T proto.Message] struct {
 //
 // It accepts the request of every Watch method except WatchProbeResults. The request's revision must be 0.
 //
-// If a stream breaks, Watch resumes it without an event, provided that the API can resume it and the same coordinator process, in
-// the same term, accepts a new stream within 1 s. Otherwise it reports Disconnected, and retries without limit after pauses of 50 ms
-// to 2 s. It then lists the objects again, and reports the differences, deletions first, and Synced. For this it keeps all
-// objects in memory.
+// If a stream breaks, Watch first tries to resume it, without an event for the caller. That works only if the API can resume this
+// kind of watch, and if the same coordinator process accepts a new stream within 1 s and in the same term as leader.
+//
+// Otherwise Watch reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It then lists the objects again, and
+// reports the differences to the last known state, deletions first. The last of these events is Synced. To find the differences,
+// Watch keeps all objects in memory.
 //
 // An object that was replaced by one with the same name is Deleted and then Added. A probe is not Modified if only its latest
 // attempts or its run length differ. Several changes of an object may be merged into one event.
@@ -94,6 +96,12 @@ var (
 	errSlowResume  = status.Errorf(codes.Unavailable, "the stream broke, and the coordinator did not respond within %v", resumeTimeout)
 )
 
+// watcher is the state of one call of Watch. It is in one of two states:
+//   - listing (revision is 0): the next stream starts with a list of all objects. The view changes only when that list is complete.
+//   - following (revision is not 0): the view has all changes up to that revision, and the next stream resumes from there.
+//
+// The end of a list leads to following. Each Disconnected event leads back to listing. A watch that the API can't resume never gets a
+// revision, so each of its streams starts with a list.
 type watcher[T proto.Message] struct {
 	conn   grpc.ClientConnInterface
 	method method
@@ -103,7 +111,7 @@ type watcher[T proto.Message] struct {
 	view map[string]T
 	// revision is the point from which the next stream resumes. If it is 0, the next stream starts with a list.
 	revision int64
-	// server identifies the coordinator process that sent the view.
+	// server identifies the coordinator process that has sent the objects in view. See serverOf.
 	server string
 }
 
@@ -125,8 +133,12 @@ func (w *watcher[T]) run(ctx context.Context) error {
 		if lasted {
 			pause = minBackoff
 		}
-		// The server does not report when a resumed stream has caught up. So only a list can lead from Disconnected to Synced.
-		if w.revision == 0 || w.revision == from && !lasted || errors.Is(err, ErrRevisionCompacted) || errors.Is(err, ErrNotLeader) {
+		// Give up resuming if the last stream ended soon and without progress, or if the server can't continue from the revision.
+		madeNoProgress := w.revision == from && !lasted
+		cannotResume := w.revision == 0 || errors.Is(err, ErrRevisionCompacted) || errors.Is(err, ErrNotLeader)
+		if cannotResume || madeNoProgress {
+			// After Disconnected, the caller waits for Synced. The server sends that only at the end of a list, and not when a resumed
+			// stream has caught up. So the next stream must start with a list.
 			w.revision = 0
 			if err := w.emit(Event[T]{Type: Disconnected, Err: err}); err != nil {
 				return err
@@ -206,7 +218,8 @@ func (w *watcher[T]) open(ctx context.Context, cancel func()) (grpc.ClientStream
 	if err != nil {
 		return nil, err
 	}
-	// Another process may have another history, for example from a copy of the data directory. The revision means nothing there.
+	// Another coordinator process may have a different history, for example if it was started from a copy of the data directory. The
+	// same revision would mean another state there, so the watch must not resume.
 	server := serverOf(s)
 	if w.revision != 0 && server != w.server {
 		return nil, errOtherServer
@@ -215,7 +228,10 @@ func (w *watcher[T]) open(ctx context.Context, cancel func()) (grpc.ClientStream
 	if f := field(w.req, "revision"); f != nil {
 		w.req.ProtoReflect().Set(f, protoreflect.ValueOfInt64(w.revision))
 	}
-	return s, cmp.Or(s.SendMsg(w.req), s.CloseSend())
+	if err := s.SendMsg(w.req); err != nil {
+		return nil, err
+	}
+	return s, s.CloseSend()
 }
 
 // serverOf returns the certificate of a stream's server. A coordinator creates a new one at each start.
@@ -267,7 +283,8 @@ func (w *watcher[T]) put(key string, object T) error {
 
 func (w *watcher[T]) remove(key string) error {
 	old, known := w.view[key]
-	if !known { // a resumed stream may report the deletion of an object that never matched the filter
+	// A resumed stream may report the deletion of an object that never matched the filter. The caller does not know that object.
+	if !known {
 		return nil
 	}
 	delete(w.view, key)

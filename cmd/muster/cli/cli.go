@@ -6,7 +6,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,8 +70,11 @@ To get started, run "muster dev". In another terminal, run "muster create check 
 For a cluster of real machines, start with "muster init".`
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if cmd.HasSubCommands() { // in "muster aply -f x", the mistake is the command and not the flag
-			err = cmp.Or(UnknownCommand(cmd, cmd.Flags().Args()), err)
+		// For "muster aply -f x", cobra reports the unknown flag -f. The real mistake is the misspelled command, so report that.
+		if cmd.HasSubCommands() {
+			if unknown := UnknownCommand(cmd, cmd.Flags().Args()); unknown != nil {
+				return Usage(unknown)
+			}
 		}
 		return Usage(err)
 	})
@@ -104,7 +106,8 @@ func Run(ctx context.Context, root *cobra.Command, args []string, env Env) int {
 			return ExitConfig
 		}
 		return ExitUsage
-	case ctx.Err() == nil: // an error after Ctrl-C is expected and not printed
+	case ctx.Err() == nil:
+		// After Ctrl-C, most commands fail with an error about the canceled context. Such an error is expected, so it is not printed.
 		fmt.Fprintln(env.Stderr, Explain(err))
 	}
 	return ExitFailed
@@ -138,7 +141,10 @@ func UnknownCommand(cmd *cobra.Command, args []string) error {
 func Parent(use, short string, commands ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short, Args: UnknownCommand, RunE: func(cmd *cobra.Command, _ []string) error {
 		cmd.SetOut(cmd.ErrOrStderr())
-		return cmp.Or(cmd.Help(), Usagef("a command is missing"))
+		if err := cmd.Help(); err != nil {
+			return err
+		}
+		return Usagef("a command is missing")
 	}}
 	c.AddCommand(commands...)
 	return c

@@ -8,11 +8,13 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// DurationFlag declares a flag for a positive duration, which may also have the units d and w. Without the flag, to stays unchanged.
+// DurationFlag declares a flag for a positive duration. In addition to Go's units, it accepts d for days and w for weeks. If the flag
+// is not given, *to stays unchanged.
 func DurationFlag(f *pflag.FlagSet, to *time.Duration, name, usage string) {
 	f.Func(name, usage, func(text string) (err error) {
 		if *to, err = time.ParseDuration(text); err != nil {
-			withDays, _ := model.ParseDuration(text) // 0 after an error
+			// After an error, the result is 0, which is refused below.
+			withDays, _ := model.ParseDuration(text)
 			*to = time.Duration(withDays)
 		}
 		if *to <= 0 {

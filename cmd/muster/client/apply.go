@@ -97,11 +97,13 @@ type outcome struct {
 	err       error
 }
 
-// missingObject matches the coordinator's warning about a reference. Its groups are the kind and the name.
+// missingObject matches the coordinator's warning that an object refers to a missing object. The groups are the kind and the name of
+// the missing object. The API sends warnings only as text, so there is no field to read instead.
 var missingObject = regexp.MustCompile(`: the (\w+) (\S+) does not exist, so `)
 
-// dropWarningsAbout drops the warnings that one of the objects is missing in a namespace. The coordinator sees one object at a time, so
-// it knows neither the later ones nor those of a dry run.
+// dropWarningsAbout drops each warning about a missing object if the same command applies that object in the namespace. The
+// coordinator sees one object at a time. So it can't know that the missing object comes later in the manifests, or that it was part
+// of a dry run.
 func (r *outcome) dropWarningsAbout(objects []object.Manifest, namespace string) {
 	r.warnings = slices.DeleteFunc(r.warnings, func(warning string) bool {
 		missing := missingObject.FindStringSubmatch(warning)
@@ -139,6 +141,8 @@ func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 		if slices.Contains(o.ReceiverWarnings, w) {
 			continue
 		}
+		// A warning about receivers is usually the same for all checks, so it is printed only once. The API sends each warning as one text
+		// that starts with the path of its field.
 		if strings.HasPrefix(w, "spec.receivers:") {
 			o.ReceiverWarnings = append(o.ReceiverWarnings, w)
 		}
@@ -270,7 +274,8 @@ func dryRunCreate(ctx context.Context, x object.Manifest, c *object.Client) (out
 		return out, applied
 	}
 	out.node = r.Object.(*musterv1.Pod).GetNode()
-	if n := len(warnings); out.node == "" && n > 0 { // the last warning explains why no node fits
+	// If no node fits the pod, the coordinator sends the reason as the last warning.
+	if n := len(warnings); out.node == "" && n > 0 {
 		out.err = &unschedulableError{warnings[n-1]}
 		out.warnings = warnings[:n-1]
 	}
@@ -315,7 +320,9 @@ func place(ctx context.Context, x object.Manifest, c *object.Client) (node strin
 		return "", nil
 	}
 	r, _ := dryRunCreate(ctx, trial, c)
-	if x.Kind != kind.Pod && !x.Kind.Scalable() { // one node would mislead: the pods run everywhere, later, or have already run
+	// For these workloads, a single node would mislead the user. A DaemonSet runs on all nodes. The pods of a Job or a CronJob may run
+	// much later, or may have finished already.
+	if x.Kind != kind.Pod && !x.Kind.Scalable() {
 		r.node = ""
 	}
 	return r.node, r.err
@@ -360,9 +367,11 @@ func clientDryRun(ctx context.Context, x object.Manifest, c *object.Client) outc
 	return outcome{err: err}
 }
 
-// checkServerFields checks the manifest for fields that only the server may set, such as metadata.uid. If such a field differs from
-// the live object, it returns a warning, except in an export. For metadata.ownerReferences it returns an error instead, unless x.Lenient
-// is set. Users expect this field to take effect.
+// checkServerFields looks for fields in the manifest that only the server may set, such as metadata.uid. It returns a warning for
+// each such field that differs from the live object. There are two exceptions:
+//   - The output of "muster get" causes no such warnings.
+//   - A different metadata.ownerReferences is an error, because users expect this field to take effect. With x.Lenient, it is a
+//     warning.
 func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client) (warnings []string, err error) {
 	if len(x.ServerFields) == 0 || x.Name == "" {
 		return nil, nil
@@ -377,7 +386,8 @@ func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client)
 	case status.Code(err) != codes.NotFound:
 		return nil, err
 	}
-	// The output of "muster get" has these fields by itself, so their values express no wish of the user.
+	// A manifest with a resourceVersion was printed by "muster get". The user has not written its server-set fields, so a difference
+	// needs no warning.
 	exported := slices.ContainsFunc(x.ServerFields, func(f manifest.ServerField) bool { return f.Path == "metadata.resourceVersion" })
 	var rejected error
 	for _, claim := range x.ServerFields {

@@ -308,7 +308,8 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 	f := aCluster(t)
 	var watches atomic.Int32
 	broken := make(chan struct{})
-	f.interceptStreams(musterv1.PodService_WatchPods_FullMethodName, func(stream grpc.ServerStream, serve func(grpc.ServerStream) error) error {
+	const method = musterv1.PodService_WatchPods_FullMethodName
+	f.interceptStreams(method, func(stream grpc.ServerStream, serve func(grpc.ServerStream) error) error {
 		n := watches.Add(1)
 		if n > 2 {
 			return serve(stream)

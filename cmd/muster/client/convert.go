@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -23,13 +22,18 @@ change is left out, and the others are printed.`,
 	}
 	from := cmd.Flags().String("from", "", "the tool that the files are for: gatus or blackbox")
 	cmd.RunE = func(_ *cobra.Command, files []string) error {
-		if (*from != "gatus" || len(files) != 1) && (*from != "blackbox" || len(files) != 2) {
+		isGatus := *from == "gatus" && len(files) == 1
+		isBlackbox := *from == "blackbox" && len(files) == 2
+		if !isGatus && !isBlackbox {
 			return cli.Usagef("want --from gatus FILE, or --from blackbox MODULES TARGETS")
 		}
 		manifests, problems, hint := convert.Files(*from, files, object.ReadFile, env.Getenv)
 		_, err := fmt.Fprint(env.Stdout, manifests)
 		fmt.Fprint(env.Stderr, problems, hint)
-		return cmp.Or(err, cli.ReportedIf(problems != ""))
+		if err != nil {
+			return err
+		}
+		return cli.ReportedIf(problems != "")
 	}
 	return cmd
 }

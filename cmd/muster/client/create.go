@@ -12,7 +12,8 @@ import (
 func createCommand(o *command.Options) *cobra.Command {
 	create := cli.Parent("create", "Create a check, a notice, or a Job from a CronJob",
 		checks.CreateCommand(o), checks.CreateNoticeCommand(o), workloads.CreateJobCommand(o))
-	// Users of kubectl try "create -f FILE" and other kinds.
+	// Users of kubectl may try "create -f FILE", or a kind that has no subcommand here. Accept any arguments and flags, so that these
+	// users get the hint below and not an error about an unknown flag.
 	create.Args = cobra.ArbitraryArgs
 	create.FParseErrWhitelist.UnknownFlags = true
 	create.RunE = func(*cobra.Command, []string) error {

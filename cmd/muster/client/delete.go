@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,12 +63,13 @@ A pod on an unreachable node is removed only when it is guaranteed to have stopp
 }
 
 func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []string) error {
+	selectsObjects := len(args) > 0 || o.Selector != "" || d.all
 	switch {
 	case d.graceSet && d.now:
 		return cli.Usagef("--grace-period and --now cannot be used together")
 	case d.graceSet && d.grace < 0:
 		return cli.Usagef("--grace-period %d: must be at least 0", d.grace)
-	case len(d.files) > 0 && (len(args) > 0 || o.Selector != "" || d.all):
+	case len(d.files) > 0 && selectsObjects:
 		return cli.Usagef("-f cannot be used together with names, -l or --all")
 	}
 	if d.now {
@@ -82,12 +82,14 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 			return err
 		}
 		for _, n := range named {
+			isOneName := n.Name != "" && len(named) == 1
+			isPodName := n.Kind == kind.Pod && n.Name != ""
 			switch {
 			case n.Kind.FullMethod(kind.Delete) == "":
 				return cli.Usagef("%s cannot be deleted", n.Kind.Plural())
-			case n.Kind == kind.Coordinator && (n.Name == "" || len(named) > 1):
+			case n.Kind == kind.Coordinator && !isOneName:
 				return cli.Usagef("delete one coordinator at a time, by its name")
-			case d.secondCopy && (n.Kind != kind.Pod || n.Name == ""):
+			case d.secondCopy && !isPodName:
 				return cli.Usagef("--allow-second-copy requires pod names")
 			}
 		}
@@ -97,7 +99,8 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 	if err := o.CheckSelection("delete", named, d.all); err != nil {
 		return err
 	}
-	if d.force && !slices.ContainsFunc(named, func(n object.Name) bool { return n.Kind == kind.Node || n.Kind == kind.Coordinator }) {
+	takesForce := func(n object.Name) bool { return n.Kind == kind.Node || n.Kind == kind.Coordinator }
+	if d.force && !slices.ContainsFunc(named, takesForce) {
 		fmt.Fprintln(o.Env.Stderr, "--force changes nothing: use --grace-period=0 to kill immediately, or --allow-second-copy to skip fencing")
 	}
 	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
@@ -105,7 +108,10 @@ func runDelete(ctx context.Context, o *command.Options, d deleteFlags, args []st
 		if err != nil {
 			return err
 		}
-		return cmp.Or(deleteAll(ctx, o, c, d, targets), cli.ReportedIf(bad))
+		if err := deleteAll(ctx, o, c, d, targets); err != nil {
+			return err
+		}
+		return cli.ReportedIf(bad)
 	})
 }
 
@@ -134,7 +140,8 @@ func deleteAll(ctx context.Context, o *command.Options, c *object.Client, d dele
 		return true
 	})
 	for _, w := range waiting {
-		if d.wait && w.Kind != kind.Coordinator { // a coordinator is removed when the call returns
+		// There is no need to wait for a coordinator, because it is already removed when DeleteCoordinator returns.
+		if d.wait && w.Kind != kind.Coordinator {
 			if err := waitForDeletion(ctx, c, w.Ref, w.uid); err != nil {
 				if errors.Is(err, context.DeadlineExceeded) {
 					err = fmt.Errorf("%s/%s is still being deleted after --timeout %v: \"muster describe %s %s\" shows what it waits for",

@@ -91,7 +91,9 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags) error {
 			return cli.ErrReported
 		}
 		err = showDiff(ctx, o, all)
-		if _, differs := errors.AsType[cli.ExitCode](err); failed && (err == nil || differs) {
+		_, differs := errors.AsType[cli.ExitCode](err)
+		diffWasShown := err == nil || differs
+		if failed && diffWasShown {
 			return cli.ErrReported
 		}
 		return err
@@ -106,7 +108,8 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace b
 	}
 	live := object.Item{}
 	err = &object.NotFoundError{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
-	if x.Name != "" { // an object with only a generateName is always new
+	// An object that has only a generateName is always new, so there is no live object to fetch.
+	if x.Name != "" {
 		live, err = c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	}
 	if err != nil && status.Code(err) != codes.NotFound {
@@ -114,9 +117,11 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace b
 	}
 	r, applied := serverDryRun(ctx, x, c, replace)
 	if _, pending := errors.AsType[*unschedulableError](r.err); pending {
-		r.err = nil // not an error, because "muster apply" stores a pod even if it fits no node
+		// This is not an error for diff, because "muster apply" stores a pod even if it fits on no node.
+		r.err = nil
 	}
-	if r.done == "unchanged" { // the coordinator's warnings are about the live object then, not about a difference
+	// If nothing would change, the coordinator's warnings describe the live object. diff reports only differences, so it drops them.
+	if r.done == "unchanged" {
 		r.warnings = nil
 	}
 	r.warnings = append(warnings, r.warnings...)

@@ -54,7 +54,9 @@ func runEdit(ctx context.Context, o *command.Options, c *object.Client, ref obje
 	if err != nil {
 		return err
 	}
-	if ref.Kind == kind.Endpoints { // computed ones can't be written, so fail before the user edits them
+	// The coordinator computes the Endpoints of most Services itself, and refuses writes to them. A dry run finds this out before the
+	// user spends time in the editor.
+	if ref.Kind == kind.Endpoints {
 		if _, err := ref.Kind.Call(ctx, c, kind.Update, kind.Request{Object: live.Object, ValidateOnly: true}); err != nil {
 			return err
 		}
@@ -73,7 +75,9 @@ func runEdit(ctx context.Context, o *command.Options, c *object.Client, ref obje
 		return errors.Join(err, os.Remove(path))
 	}
 	err = runEditor(o.Env, path)
-	if edited, unread := object.ReadFile(path); unread == nil && (bytes.Equal(edited, original) || len(bytes.TrimSpace(edited)) == 0) {
+	edited, readErr := object.ReadFile(path)
+	isCanceled := bytes.Equal(edited, original) || len(bytes.TrimSpace(edited)) == 0
+	if readErr == nil && isCanceled {
 		if err == nil {
 			fmt.Fprintf(o.Env.Stdout, "%s unchanged\n", ref)
 		}
@@ -111,19 +115,23 @@ func runEditor(env cli.Env, path string) error {
 	return nil
 }
 
-// storeEdit replaces an object by the manifest in a file, unless its own manifest has changed since it was read as "before". Changes
-// of its status cause no conflict.
+// storeEdit replaces an object with the manifest in a file. before is the object as it was when the editor started. If another client
+// has changed the object's manifest since then, storeEdit fails. A change of only the status is no conflict.
 func storeEdit(ctx context.Context, o *command.Options, c *object.Client, before object.Item, path string) error {
 	objects, invalid, err := o.ReadManifests(ctx, []string{path}, manifest.Options{})
-	if err != nil || invalid {
-		return cmp.Or(err, cli.ErrReported)
+	if err != nil {
+		return err
+	}
+	if invalid {
+		return cli.ErrReported
 	}
 	ref := object.Ref{Kind: before.Kind, Namespace: before.Namespace, Name: before.Name}
 	if len(objects) != 1 || ref != (object.Ref{Kind: objects[0].Kind, Namespace: objects[0].Namespace, Name: objects[0].Name}) {
 		return fmt.Errorf("want only %s: kind, metadata.namespace and metadata.name cannot be edited", ref)
 	}
 	r, err := object.Edit(ctx, c, ref, func(stored kind.Message) error {
-		was, _ := manifestOf(before) // it has worked before
+		// This cannot fail, because runEdit has already converted the same object.
+		was, _ := manifestOf(before)
 		if is, _ := manifestOf(object.NewItem(ref.Kind, stored)); !bytes.Equal(is, was) {
 			return fmt.Errorf(`another client has changed it during your edit: "muster diff -f %s" shows what you would replace`, path)
 		}

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -79,14 +78,16 @@ func (g *getFlags) query(o *command.Options, k *kind.Kind) (object.Query, error)
 	if g.failing {
 		q.Verdict = musterv1.ProbeResult_PROBE_RESULT_FAILURE
 	}
-	if k != kind.Probe && (g.failing || g.container != "" || g.kind != "") {
+	filtersProbes := g.failing || g.container != "" || g.kind != ""
+	if k != kind.Probe && filtersProbes {
 		return q, cli.Usagef("--failing, -c and --kind are for probes, not for %s", k.Plural())
 	}
 	if k != kind.Event && g.involved != "" {
 		return q, cli.Usagef("--for is for events, not for %s", k.Plural())
 	}
 	if g.since > 0 {
-		if k != kind.Check && k != kind.CheckTarget && k != kind.Outage || g.watch || g.watchOnly {
+		hasHistory := k == kind.Check || k == kind.CheckTarget || k == kind.Outage
+		if !hasHistory || g.watch || g.watchOnly {
 			return q, cli.Usagef("--since is for lists of checks, targets and outages")
 		} else if k != kind.Outage && g.since > check.KeptDays*spec.Day {
 			return q, cli.Usagef("--since: uptime is kept for %d days", check.KeptDays)
@@ -217,7 +218,8 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 			if err != nil {
 				return err
 			}
-			if g.since == 0 { // otherwise list it below, because Get has no field "since"
+			// A Get request has no field "since". So with --since, the object is fetched again by the List request below.
+			if g.since == 0 {
 				ofKind = append(ofKind, i)
 				continue
 			}
@@ -248,10 +250,14 @@ func listObjects(ctx context.Context, o *command.Options, g getFlags, c *object.
 		}
 		return printNoObjects(o, objects, g)
 	}
-	if len(items) == 0 && single { // do not print an empty list for a missing object
+	// If the user has asked for one object and it is missing, print nothing instead of an empty list.
+	if len(items) == 0 && single {
 		return nil
 	}
-	return cmp.Or(p.List(items, revision, single), cli.ReportedIf(missing))
+	if err := p.List(items, revision, single); err != nil {
+		return err
+	}
+	return cli.ReportedIf(missing)
 }
 
 // printNoObjects prints a message such as "no pods in namespace …" to stderr.

@@ -130,7 +130,8 @@ func runMeta(ctx context.Context, o *command.Options, m *metaField, f metaFlags,
 	if len(changes) == 0 && !f.list {
 		return cli.Usagef("at least one KEY=VALUE or KEY- is required, or --list")
 	}
-	if len(f.files) > 0 && (len(words) > 0 || o.Selector != "" || f.all) {
+	selectsObjects := len(words) > 0 || o.Selector != "" || f.all
+	if len(f.files) > 0 && selectsObjects {
 		return cli.Usagef("-f cannot be used together with names, -l or --all")
 	}
 	var objects []object.Name
@@ -225,7 +226,8 @@ func editMeta(
 	if len(changes) > 0 {
 		done := m.done
 		switch {
-		case m == annotationsField: // like kubectl, print "annotated" even if nothing changed
+		case m == annotationsField:
+			// As in kubectl, the word is "annotated" even if nothing has changed.
 		case same:
 			done = "not " + m.done
 		case !set:

@@ -27,7 +27,8 @@ import (
 const week = 7 * 24 * time.Hour
 
 func waitCommand(env cli.Env) *cobra.Command {
-	o := &command.Options{Env: env, Timeout: 30 * time.Second} // not shared with other commands, whose --timeout defaults to 0
+	// This command has its own Options, because its --timeout defaults to 30 s. The default of the other commands is 0.
+	o := &command.Options{Env: env, Timeout: 30 * time.Second}
 	w := waitSpec{}
 	all := false
 	cmd := &cobra.Command{
@@ -197,6 +198,9 @@ func runWait(ctx context.Context, o *command.Options, w *waitSpec, all bool, arg
 }
 
 // waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for them.
+//
+// Each object starts in pending. It leaves pending when it meets the condition, or when it moves to failed. It is never in both maps.
+// The group is over when pending is empty and the field "any" is false.
 type waitGroup struct {
 	kind  *kind.Kind
 	query object.Query
@@ -254,7 +258,8 @@ func waitGroups(
 		}
 	}
 	for _, g := range groups {
-		g.query.LabelSelector = "" // keep waiting for an object even if its labels change
+		// The selector has already chosen the objects. The watch must not use it, because it would then lose an object whose labels change.
+		g.query.LabelSelector = ""
 		if g.any {
 			g.query.LabelSelector = o.Selector
 		} else if len(g.pending) == 1 {
@@ -300,8 +305,11 @@ func (g *waitGroup) handle(w *waitSpec, ch object.Change, out *orderedOutput) er
 	if !selected {
 		return nil
 	}
+	// If the UID has changed, the object was deleted, and a new one has taken its name.
+	recreated := uid != "" && ch.Item.UID != uid
+	isGone := deleted || recreated
 	switch {
-	case w.gone && (deleted || uid != "" && ch.Item.UID != uid): // a different UID means that the object was recreated
+	case w.gone && isGone:
 		g.done(t, "deleted", out)
 		return nil
 	case deleted && !w.created:

@@ -35,7 +35,8 @@ func watchObjects(ctx context.Context, o *command.Options, g getFlags, c *object
 	w := &watcher{flags: g, printer: p, known: map[kind.ID]bool{}}
 	err = object.Follow(ctx, c, k, q, func(ch object.Change) (bool, error) { return false, w.handle(ch) })
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil // --timeout is the normal end of a watch
+		// For a watch, the end of --timeout is not a failure.
+		return nil
 	}
 	return err
 }
@@ -67,7 +68,8 @@ func (w *watcher) handle(ch object.Change) error {
 		w.known[id] = true
 	}
 	switch {
-	case !ok && !had: // the object does not match --field-selector, and did not match before this change
+	case !ok && !had:
+		// The object does not match --field-selector, and it did not match before this change either.
 		return nil
 	case !w.synced:
 		w.first = append(w.first, ch.Item)

@@ -56,7 +56,8 @@ func newRESTClient(cfg *rest.Config) (rest.Interface, error) {
 	if err != nil {
 		return nil, err
 	}
-	client, err := rest.UnversionedRESTClientForConfigAndClient(cfg, &http.Client{Transport: strictTransport{transport}, Timeout: requestTimeout})
+	httpClient := &http.Client{Transport: strictTransport{transport}, Timeout: requestTimeout}
+	client, err := rest.UnversionedRESTClientForConfigAndClient(cfg, httpClient)
 	if err != nil {
 		return nil, err
 	}

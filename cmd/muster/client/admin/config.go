@@ -47,7 +47,8 @@ func configCommand(o *command.Options) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			current, _ := conf.Context(o.Config.ContextName(o.Env)) // list the contexts even if none is current
+			// Ignore the error, so that the contexts are listed even if none is current.
+			current, _ := conf.Context(o.Config.ContextName(o.Env))
 			rows := [][]string{}
 			for _, c := range conf.Contexts {
 				mark := ""
@@ -141,8 +142,13 @@ func exportContext(o *command.Options, target clientconfig.Context, dir string) 
 	for _, f := range []struct{ name, text string }{
 		{"ca.pem", target.CA}, {"cert.pem", target.Certificate}, {"key.pem", target.Key}, {"client.yaml", string(conf)},
 	} {
-		// Chmod is needed because WriteFile does not change the mode of an existing file. The file keeps its owner.
-		if err := cmp.Or(root.WriteFile(f.name, []byte(f.text), 0o600), root.Chmod(f.name, 0o600)); err != nil {
+		err := root.WriteFile(f.name, []byte(f.text), 0o600)
+		// WriteFile does not change the mode of an existing file, so Chmod is needed. It also runs after a failed write, because the
+		// file may have a part of the key. The file keeps its owner.
+		if chmodErr := root.Chmod(f.name, 0o600); err == nil {
+			err = chmodErr
+		}
+		if err != nil {
 			return fmt.Errorf("export to %s: %w", dir, err)
 		}
 	}

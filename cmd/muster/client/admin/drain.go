@@ -175,7 +175,8 @@ func (d *drain) run(ctx context.Context) error {
 // timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A DeadlineExceeded error from the server
 // also counts as a timeout, because it may arrive just before ctx expires.
 func (d *drain) timedOut(ctx context.Context, l remaining, err error) error {
-	if d.o.Timeout > 0 && (status.Code(err) == codes.DeadlineExceeded || errors.Is(context.Cause(ctx), context.DeadlineExceeded)) {
+	expired := status.Code(err) == codes.DeadlineExceeded || errors.Is(context.Cause(ctx), context.DeadlineExceeded)
+	if d.o.Timeout > 0 && expired {
 		return d.report(l, fmt.Sprintf("after --timeout %v", d.o.Timeout))
 	}
 	return err
@@ -191,13 +192,16 @@ func (d *drain) report(l remaining, why string) error {
 	return cli.ErrReported
 }
 
-// pods returns the pods that must leave the node. A DaemonSet's pods stay, and so do the finished pods of a Job or without an owner.
+// pods returns the pods that must leave the node. The pods of a DaemonSet stay. A finished pod also stays if it belongs to a Job or
+// has no owner. If a pod has failed during its eviction, this method prints that.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := object.ListPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
 		phase := spec.Phase(wire.Text(p.GetStatus().GetPhase()))
 		owner := p.GetMeta().GetOwner().GetKind()
-		stays := owner == spec.KindDaemonSet || phase.Final() && (owner == "" || owner == spec.KindJob)
+		staysWhenFinished := owner == "" || owner == spec.KindJob
+		isFinishedForGood := phase.Final() && staysWhenFinished
+		stays := owner == spec.KindDaemonSet || isFinishedForGood
 		if e, ok := d.evicted[p.GetMeta().GetUid()]; ok && stays && p.GetStatus().GetReason() != "" {
 			fmt.Fprintf(d.o.Env.Stdout, "pod/%s failed: %s\n", e.name, excerpt.OneLine(p.GetStatus().GetMessage()))
 		}
@@ -227,7 +231,8 @@ func (d *drain) checkLocalStorage(ctx context.Context) error {
 		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
 			emptyDirs = append(emptyDirs, fullName(p))
 		}
-		// Skip a pod that this client cannot decode, or that a local claim may keep on its node. The coordinator checks each eviction too.
+		// Skip a pod that this client cannot decode. Also skip a pod with volume claims, because a local claim may keep it on its node.
+		// That is safe, because the coordinator checks each eviction again.
 		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.Spec.Claims()) == 0 && len(pod.LocalData()) > 0 {
 			localData = append(localData, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
 		}
@@ -298,12 +303,15 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	case err == nil:
 		d.markLeaving(p, r.GetEviction(), l)
 		return nil
-	case status.Code(err) == codes.NotFound: // the pod left after it was listed
+	case status.Code(err) == codes.NotFound:
+		// The pod has left since it was listed.
 		d.markGone(m.GetUid())
 		return nil
-	case why == reason.Finished: // the pod finished after it was listed, so it stays
+	case why == reason.Finished:
+		// The pod has finished since it was listed, so it stays on the node.
 		return nil
-	case why == "REVISION_CONFLICT": // the next call of evictAll tries again
+	case why == "REVISION_CONFLICT":
+		// The pod has changed since it was listed. The next call of evictAll tries again.
 		l.leaving[name] = "pod " + name + " is changing"
 		return nil
 	case why == reason.DisruptionBudget:
@@ -342,7 +350,8 @@ func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining)
 		fmt.Fprintf(d.o.Env.Stdout, "evicting pod %s%s\n", name, dry)
 	case how == musterv1.Eviction_EVICTION_MOVE:
 		fmt.Fprintf(d.o.Env.Stdout, "moving pod %s%s\n", name, dry)
-	case m.GetOwner() == nil && m.GetDeleteTime() == nil: // a move was already in progress
+	case m.GetOwner() == nil && m.GetDeleteTime() == nil:
+		// The pod was already leaving before this command. It has no owner and is not being deleted, so it is moving.
 		how = musterv1.Eviction_EVICTION_MOVE
 	}
 	d.evicted[m.GetUid()] = evicted{m.GetName(), how}

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,7 +107,8 @@ func imageSubcommand(o *command.Options, run func(*imageRun, context.Context, []
 		o.OutputFlag(cmd, "table", "wide", "json", "yaml", "name", "jsonpath=…")
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if cmd.Flags().Changed("node") && len(nodes) == 0 { // for example, --node "$UNSET" must not select all nodes
+		// An empty list means all nodes. A script that passes --node "$NODE" with an unset variable must not select them by mistake.
+		if cmd.Flags().Changed("node") && len(nodes) == 0 {
 			return cli.Usagef("--node: must not be empty")
 		}
 		p, err := output.NewPrinter(o.Env, o.Output)
@@ -200,10 +200,10 @@ func (r *imageRun) finish() (err error) {
 	case !r.printer.IsTable():
 		err = r.printer.Value(output.List(r.results, nodeImage.value))
 	}
-	if r.failed {
-		return cmp.Or(err, cli.ErrReported)
+	if err != nil {
+		return err
 	}
-	return err
+	return cli.ReportedIf(r.failed)
 }
 
 func (r *imageRun) list(ctx context.Context, _ []string) error {
@@ -211,7 +211,8 @@ func (r *imageRun) list(ctx context.Context, _ []string) error {
 		resp, err := r.images.ListImages(ctx, &musterv1.ListImagesRequest{Node: node})
 		return resp.GetImages(), "", err
 	})
-	if !r.printer.IsTable() || len(r.results) == 0 && r.failed {
+	hasOnlyErrors := len(r.results) == 0 && r.failed
+	if !r.printer.IsTable() || hasOnlyErrors {
 		return nil
 	}
 	if len(r.results) == 0 {
@@ -264,7 +265,8 @@ func (r *imageRun) remove(ctx context.Context, names []string) error {
 
 func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 	in := r.env.Stdin
-	var regular *os.File // set for a regular file, which can be reread for each node
+	// regular is set if the archive is in a regular file. Unlike a pipe, such a file can be read again for each node.
+	var regular *os.File
 	if args[0] != "-" {
 		f, err := os.Open(args[0])
 		if err != nil {
@@ -311,7 +313,8 @@ func (r *imageRun) importArchive(ctx context.Context, args []string) error {
 // interruptible wraps a reader. Reads from the result fail when ctx ends, even if the underlying reader is blocked.
 func interruptible(ctx context.Context, in io.Reader) io.ReadCloser {
 	r, w := io.Pipe()
-	go func() { // this goroutine may never exit, because a read from a terminal can't be interrupted
+	// This goroutine may never exit, because a read from a terminal can't be interrupted.
+	go func() {
 		defer context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })()
 		_, err := io.Copy(w, in)
 		w.CloseWithError(err)
@@ -340,8 +343,12 @@ func (r *imageRun) sendArchive(ctx context.Context, node string, archive io.Read
 	if err != nil {
 		return nil, err
 	}
-	// Ignore errors from Send. They only mean that the RPC has ended, and CloseAndRecv then returns the real result.
-	for m := (&musterv1.ImportImagesRequest{Node: node}); stream.Send(m) == nil; {
+	m := &musterv1.ImportImagesRequest{Node: node}
+	for {
+		// An error from Send only means that the RPC has ended. CloseAndRecv then returns the real result.
+		if stream.Send(m) != nil {
+			break
+		}
 		part := make([]byte, archivePartBytes)
 		n, err := io.ReadFull(archive, part)
 		if errors.Is(err, io.EOF) {

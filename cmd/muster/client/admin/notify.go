@@ -37,7 +37,8 @@ Receivers are settings of the coordinator: --notify, --webhook, --alertmanager a
 			if name == "" && len(display.ReceiverNames(tested.GetReceivers())) == 0 {
 				return errors.New(display.NoReceiver)
 			}
-			if len(tested.GetReceivers()) == 0 { // the argument may be a URL with a secret
+			// The error does not repeat the argument, because the user may have passed a receiver's URL, which contains a secret.
+			if len(tested.GetReceivers()) == 0 {
 				return errors.New(`no receiver has that name: "muster get receivers" lists them`)
 			}
 			return cli.ReportedIf(failed)

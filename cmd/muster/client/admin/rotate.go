@@ -17,8 +17,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// rotationPatience is how long "muster rotate" waits without progress. A node that runs gets its certificate within seconds.
-const rotationPatience = 30 * time.Second
+// rotationTimeout is how long "muster rotate" waits without progress. A running node gets its certificate within seconds.
+const rotationTimeout = 30 * time.Second
 
 func rotateCommand(o *command.Options) *cobra.Command {
 	start := &cobra.Command{
@@ -57,11 +57,12 @@ Take a new snapshot afterwards, because the nodes don't trust the CA in older on
 // awaitRotation prints the progress until no server is pending, and then the given text.
 func awaitRotation(ctx context.Context, o *command.Options, c *object.Client, done string) error {
 	waiting := "a coordinator"
-	for progress := time.Now(); time.Since(progress) < rotationPatience; {
+	for progress := time.Now(); time.Since(progress) < rotationTimeout; {
 		r, err := c.Credentials.GetRotation(ctx, &musterv1.GetRotationRequest{})
 		now := waiting
 		switch {
-		case status.Code(err) == codes.Unavailable: // the coordinators restart
+		case status.Code(err) == codes.Unavailable:
+			// The coordinators restart during a rotation, so keep waiting.
 		case err != nil:
 			return err
 		case len(r.GetPendingCoordinators()) > 0:

@@ -57,11 +57,13 @@ Secrets are encrypted with the coordinator's DIR/secrets.key, which you must bac
 // if force is true.
 func saveSnapshot(ctx context.Context, c *object.Client, path string, force bool) (s *snapshot.Summary, err error) {
 	exists := fmt.Errorf("%s exists: choose another name, or pass --force to replace it", path)
-	if info, err := os.Lstat(path); err == nil && (!force || !info.Mode().IsRegular()) {
+	if info, err := os.Lstat(path); err == nil {
 		if !info.Mode().IsRegular() {
-			exists = fmt.Errorf("%s is not a regular file: choose another name", path)
+			return nil, fmt.Errorf("%s is not a regular file: choose another name", path)
 		}
-		return nil, exists
+		if !force {
+			return nil, exists
+		}
 	}
 	s, err = snapshot.Save(path, force, func(out io.Writer) error { return receiveSnapshot(ctx, c, out) })
 	if errors.Is(err, os.ErrExist) {

@@ -31,7 +31,8 @@ func statusCommand(o *command.Options) *cobra.Command {
 			if o.Printer.Format != "table" {
 				return o.Printer.Value(statusValue(s))
 			}
-			alerts, _ := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{PageSize: 1}) // an older leader lacks the service
+			// The alerts only add one line. If they can't be listed, the status is still printed.
+			alerts, _ := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{PageSize: 1})
 			return printStatus(o.Env.Stdout, c.Target.Server, s, len(alerts.GetAlerts()) > 0)
 		}),
 	}
@@ -52,7 +53,8 @@ func printStatus(out io.Writer, server string, s *musterv1.GetStatusResponse, al
 	}
 	several := len(s.GetCoordinators()) > 1
 	if several {
-		server = cmp.Or(s.GetAddresses()["listen"], server) // the configured server may be down
+		// With several coordinators, the one in the client config may be down. So show the address of the coordinator that has answered.
+		server = cmp.Or(s.GetAddresses()["listen"], server)
 	}
 	rows := [][2]string{
 		{"cluster", fmt.Sprintf("%s at %s, muster %s", s.GetClusterId(), server, s.GetVersion())},

@@ -54,6 +54,15 @@ type taintChange struct {
 	remove bool
 }
 
+// removesAllEffects reports whether the change removes all taints with its key.
+func (c taintChange) removesAllEffects() bool { return c.remove && c.Effect == "" }
+
+// appliesTo reports whether the change replaces or removes a taint.
+func (c taintChange) appliesTo(t spec.Taint) bool {
+	matchesEffect := t.Effect == c.Effect || c.removesAllEffects()
+	return t.Key == c.Key && matchesEffect
+}
+
 // parseTaints splits args into node names and taint changes.
 func parseTaints(args []string) (nodes []string, changes []taintChange, err error) {
 	// A node name cannot contain "=" or ":", or end in "-".
@@ -77,8 +86,7 @@ func parseTaints(args []string) (nodes []string, changes []taintChange, err erro
 			return nil, nil, err
 		}
 		for _, other := range changes {
-			if other.Key == change.Key &&
-				(other.Effect == change.Effect || other.remove && other.Effect == "" || change.remove && change.Effect == "") {
+			if change.appliesTo(other.Taint) || other.appliesTo(change.Taint) {
 				return nil, nil, cli.Usagef("%s: conflicts with another argument for the same taint", a)
 			}
 		}
@@ -133,8 +141,7 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 	added, removed := false, false
 	var wrong []error
 	for _, c := range changes {
-		matches := func(t spec.Taint) bool { return t.Key == c.Key && (t.Effect == c.Effect || c.remove && c.Effect == "") }
-		at := slices.IndexFunc(out, matches)
+		at := slices.IndexFunc(out, c.appliesTo)
 		switch {
 		case c.remove && at < 0:
 			what := c.Key
@@ -143,7 +150,7 @@ func changeTaints(taints []spec.Taint, changes []taintChange, overwrite bool) (o
 			}
 			wrong = append(wrong, fmt.Errorf("taint %q not found", what))
 		case c.remove:
-			out = slices.DeleteFunc(out, matches)
+			out = slices.DeleteFunc(out, c.appliesTo)
 			removed = true
 		case at < 0:
 			out = append(out, c.Taint)

@@ -101,11 +101,12 @@ func tokenCommand(o *command.Options) *cobra.Command {
 	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
 }
 
-// joinCommand returns the command with which a machine joins in the given role, up to the token.
+// joinCommand returns the command with which a machine joins in the given role. The caller appends the token.
 func joinCommand(ctx context.Context, c *object.Client, role musterv1.Role) (string, error) {
 	s, err := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	command := "muster join " + s.GetAddresses()["listen"]
-	if strings.Contains(command, "[") { // a shell would take an IPv6 address for a pattern
+	// An IPv6 address needs quotes, because a shell would read its brackets as a file pattern.
+	if strings.Contains(command, "[") {
 		command = "muster join '" + s.GetAddresses()["listen"] + "'"
 	}
 	if role != musterv1.Role_ROLE_NODE {

@@ -24,7 +24,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Try lets the nodes make one attempt at each target of a check, and prints the results. It fails if one fails or none passes.
+// Try lets the nodes make one attempt at each target of a check, and prints the results. It returns an error if any attempt fails, or
+// if no attempt passes.
 func Try(ctx context.Context, o *command.Options, c *object.Client, req *musterv1.RunCheckRequest) error {
 	r, err := c.Checks.RunCheck(ctx, req)
 	if err != nil {
@@ -35,13 +36,16 @@ func Try(ctx context.Context, o *command.Options, c *object.Client, req *musterv
 	}
 	if req.GetTrace() && o.Output != "json" {
 		fmt.Fprintln(o.Env.Stdout)
-		err = output.Table(o.Env.Stdout, []string{"NODE", "TARGET", "PATH"}, output.Map(r.GetResults(), func(r *musterv1.CheckResult) []string {
+		rows := output.Map(r.GetResults(), func(r *musterv1.CheckResult) []string {
 			return []string{r.GetNode(), r.GetTarget(), display.PathText(r.GetPath())}
-		}))
+		})
+		if err := output.Table(o.Env.Stdout, []string{"NODE", "TARGET", "PATH"}, rows); err != nil {
+			return err
+		}
 	}
 	outcomes := output.Map(r.GetResults(), func(r *musterv1.CheckResult) string { return wire.Text(r.GetAttempt().GetOutcome()) })
 	passed := slices.Contains(outcomes, "success") || slices.Contains(outcomes, "warning")
-	return cmp.Or(err, cli.ReportedIf(!passed || slices.Contains(outcomes, "failure")))
+	return cli.ReportedIf(!passed || slices.Contains(outcomes, "failure"))
 }
 
 var resultHeader = []string{"TIME", "NODE", "OUTCOME", "DURATION", "TARGET", "MESSAGE"}
@@ -107,7 +111,8 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 	return output.Table(o.Env.Stdout, []string{"TIME", "VERDICT", "TARGET", "REASON"}, rows)
 }
 
-// Series prints the latency of a check's targets, going back by since. A step of 0 selects the default.
+// Series prints the latency of a check's targets during the last period of the length since. step is the time that one row covers,
+// and 0 selects the default.
 func Series(ctx context.Context, o *command.Options, c *object.Client, name string, since, step time.Duration) error {
 	check, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: o.Namespace, Name: name})
 	if err != nil {
@@ -128,7 +133,8 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 			if p.GetMean().AsDuration() > peak.GetMean().AsDuration() {
 				peak = p
 			}
-			line := kind.ProtoJSON(p) // it omits zeros, but each line must have all keys
+			// ProtoJSON omits fields whose value is zero. Each line must have all keys, so they are added here.
+			line := kind.ProtoJSON(p)
 			maps.Copy(line, map[string]any{"target": target, "failedRatio": p.GetFailedRatio(), "mean": line["mean"], "max": line["max"]})
 			lines = append(lines, line)
 			rows = append(rows, []string{
@@ -140,7 +146,8 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 	if o.Output == "json" {
 		return output.JSONLines(o.Env.Stdout, lines)
 	}
-	if peak != nil { // after the table, where people see it
+	// Print the peak after the table, because a long table would push it off the screen.
+	if peak != nil {
 		defer fmt.Fprintf(o.Env.Stderr, "the highest mean was %s at %s\n", display.Latency(peak.GetMean()), display.LocalTime(peak.GetTime()))
 	}
 	return output.Table(o.Env.Stdout, []string{"TIME", "TARGET", "ATTEMPTS", "FAILED", "MEAN", "MAX"}, rows)
@@ -172,7 +179,8 @@ func checkName(args []string) string {
 	return ""
 }
 
-// Accept makes a command call f instead if its arguments name a check.
+// Accept extends a command for pods, so that it also accepts a check. If the arguments name a check, the command calls f instead of
+// its own function.
 func Accept(o *command.Options, cmd *cobra.Command, f func(ctx context.Context, o *command.Options, c *object.Client, name string) error) {
 	validate, run := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -194,7 +202,8 @@ func Accept(o *command.Options, cmd *cobra.Command, f func(ctx context.Context, 
 	}
 }
 
-// suggestCheck returns err. If err is about a missing pod, and a check has that name, it returns an error that says so.
+// suggestCheck helps a user who has passed the name of a check without "check/". If err is about a missing pod, and a check has the
+// same name, it returns an error with that hint. Otherwise it returns err.
 func suggestCheck(ctx context.Context, o *command.Options, err error) error {
 	missing, ok := errors.AsType[*object.NotFoundError](err)
 	if !ok {

@@ -30,7 +30,7 @@ import (
 // firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
 const firstVerdictWait = 6 * time.Second
 
-// flagNames replaces the fields in an error by the flags that set them.
+// flagNames replaces the paths of fields in an error message with the flags that set these fields.
 var flagNames = strings.NewReplacer(
 	"spec.http.validStatusCodes", "--status", "spec.http.failIfBodyNotMatchesRegexp", "--keyword", "spec.http:", "--status or --keyword:",
 	"spec.periodSeconds", "--period", "periodSeconds", "--period", "spec.timeoutSeconds", "--timeout",
@@ -114,12 +114,15 @@ with a token, unless that exists. Its last line has the path that the job must r
 // complete validates the flags, and adds the arguments and the remaining flags to r.check.
 func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []string) error {
 	s := &r.check.Spec
+	hasScheduleFlag := f.Changed("schedule") || f.Changed("time-zone")
+	conflictsWithTry := r.dryRun != "none" || o.Output == "yaml"
 	switch {
-	case s.From.Nodes == 0: // the API would use its default
+	case s.From.Nodes == 0:
+		// The API would silently replace 0 with its default.
 		return cli.Usagef("--nodes must not be 0")
 	case f.Changed("schedule") && f.Changed("period"):
 		return cli.Usagef("--schedule and --period cannot be used together")
-	case r.push.Schedule == "" && (f.Changed("schedule") || f.Changed("time-zone")):
+	case r.push.Schedule == "" && hasScheduleFlag:
 		return cli.Usagef("--schedule is empty, or --time-zone is used without it")
 	case !slices.Contains([]check.Addresses{"", check.AnyAddress, check.AllAddresses}, s.Probe.Addresses):
 		return cli.Usagef("--addresses must be Any or All")
@@ -127,7 +130,7 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		return cli.Usagef("--dry-run=%s: want none or client; --try asks the cluster", r.dryRun)
 	case slices.Contains(r.keywords, ""):
 		return cli.Usagef("--keyword must not be empty")
-	case r.try && (r.dryRun != "none" || o.Output == "yaml"):
+	case r.try && conflictsWithTry:
 		return cli.Usagef("--try cannot be used together with --dry-run or -o yaml")
 	}
 	r.check.Name, r.check.Namespace = args[0], o.Namespace
@@ -162,7 +165,8 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 
 // validate implements --dry-run=client.
 func (r *createFlags) validate(o *command.Options) (err error) {
-	check := kind.Check.ToProto(&r.check) // without the defaults, which Admit adds
+	// Admit adds the defaults. Convert the check before that, so that the printed manifest has only the user's settings.
+	check := kind.Check.ToProto(&r.check)
 	warnings, wrong := validation.SplitWarnings(kind.Check.Admit(&r.check, manifest.AnyHost))
 	for _, field := range wrong {
 		err = errors.Join(err, errors.New(flagNames.Replace(field.String())))
@@ -202,7 +206,8 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	return err
 }
 
-// printCreated prints the warnings about a new object. It then prints its manifest with -o, or else a line that ends with the result.
+// printCreated prints the warnings about a new object. With -o, it then prints the object's manifest. Without -o, it prints
+// "TYPE/NAME created", followed by the text that the function result returns.
 func printCreated(o *command.Options, k *kind.Kind, created kind.Response, result func() string) error {
 	item := object.NewItem(k, created.Object)
 	for _, warning := range created.Warnings {
@@ -219,17 +224,23 @@ func printCreated(o *command.Options, k *kind.Kind, created kind.Response, resul
 	return o.Printer.Value(fields)
 }
 
-// firstVerdict polls a new check until all its nodes have voted, and returns its status. After an error or firstVerdictWait, it
-// returns the latest status.
+// firstVerdict polls a new check until its verdict is clear, and returns its status. If that takes longer than firstVerdictWait, it
+// returns the latest status. It ignores failed requests.
 func firstVerdict(ctx context.Context, c *object.Client, check *musterv1.Check) *musterv1.CheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
 	defer cancel()
 	s := check.GetStatus()
 	req := &musterv1.GetCheckRequest{Namespace: check.GetMeta().GetNamespace(), Name: check.GetMeta().GetName()}
 	settled := func() bool {
-		return s.GetUnknown() == 0 && (s.GetPassingVotes() == s.GetVotes() || s.GetDown() > 0) || s.GetVotes() == 0
+		hasNoVoters := s.GetVotes() == 0
+		allPassOrDown := s.GetPassingVotes() == s.GetVotes() || s.GetDown() > 0
+		isClear := s.GetUnknown() == 0 && allPassOrDown
+		return isClear || hasNoVoters
 	}
-	for !settled() && wake.Sleep(ctx, 50*time.Millisecond) {
+	for !settled() {
+		if !wake.Sleep(ctx, 50*time.Millisecond) {
+			break
+		}
 		if r, err := c.Checks.GetCheck(ctx, req); err == nil {
 			s = r.GetCheck().GetStatus()
 		}

@@ -48,16 +48,20 @@ func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	p.selectionFlags(cmd, o)
 	resumeOthers := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		names, _ := object.ParseNames(args) // resumeOthers reports the error
-		selects := p.all || o.AllNamespaces || cmd.Flags().Changed("selector") || len(args) == 0 && o.Namespace != ""
-		if selects || len(names) > 0 && p.accepts(names[0]) {
+		// If the arguments are invalid, resumeOthers reports the error.
+		names, _ := object.ParseNames(args)
+		hasOnlyNamespace := len(args) == 0 && o.Namespace != ""
+		selectsByFlag := p.all || o.AllNamespaces || cmd.Flags().Changed("selector") || hasOnlyNamespace
+		selectsByName := len(names) > 0 && p.accepts(names[0])
+		if selectsByFlag || selectsByName {
 			return p.run(cmd, o, args)
 		}
 		return resumeOthers(cmd, args)
 	}
 }
 
-// pause is a change of the selected checks. until is a time in RFC 3339 format, or empty to resume them.
+// pause is a request to pause or resume the selected checks. until is the end of the pause, in RFC 3339 format. If until is empty,
+// the checks are resumed.
 type pause struct {
 	until, reason string
 	all           bool
@@ -65,7 +69,8 @@ type pause struct {
 
 // accepts reports whether the change applies to an object's kind. A notice can only be resumed.
 func (p *pause) accepts(n object.Name) bool {
-	return n.Kind == kind.Check || n.Kind == kind.Notice && p.until == ""
+	resumesNotice := n.Kind == kind.Notice && p.until == ""
+	return n.Kind == kind.Check || resumesNotice
 }
 
 func (p *pause) selectionFlags(cmd *cobra.Command, o *command.Options) {
@@ -73,7 +78,7 @@ func (p *pause) selectionFlags(cmd *cobra.Command, o *command.Options) {
 	o.ListFlags(cmd)
 }
 
-// run changes each selected check, also after an error. It fails if no check is selected.
+// run changes each selected check. If one of them fails, it continues with the others. It fails if no check is selected.
 func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error {
 	if len(args) == 0 {
 		args = []string{kind.Check.Plural()}

@@ -17,10 +17,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// ensureToken returns the token for a new push check, and creates its Secret if that is missing. An existing one is kept, so that a
-// job's URL survives the deletion of its check.
+// ensureToken returns the token for a new push check. If the check's Secret is missing, it creates the Secret with a new token. An
+// existing Secret is kept, so that the job's URL still works if a check is deleted and created again.
 func ensureToken(ctx context.Context, c *object.Client, chk *check.Check) (string, error) {
-	// A check that is refused must leave no Secret behind. The caller's request reports a name that is taken.
+	// The Secret must not be created for a check that the cluster will refuse. So first make sure that the name is free and the check is
+	// valid. If the name is taken, return no error, because the caller's Create request reports it.
 	if _, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: chk.Namespace, Name: chk.Name}); err == nil {
 		return "", nil
 	}
@@ -45,13 +46,14 @@ func ensureToken(ctx context.Context, c *object.Client, chk *check.Check) (strin
 	return token, nil
 }
 
-// printPingPath says where the job must send its pings. With -o, stdout has only the manifest.
+// printPingPath prints where the job must send its pings. With -o, it prints to stderr, so that stdout has only the manifest.
 func printPingPath(ctx context.Context, o *command.Options, c *object.Client, token string) {
 	out := o.Env.Stdout
 	if o.Output != "" {
 		out = o.Env.Stderr
 	}
-	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{}) // the address is only a hint
+	// Ignore an error, because the address is only a hint.
+	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	if address := cluster.GetAddresses()["ping"]; address != "" {
 		fmt.Fprintln(out, "ping address:", address)
 	}

@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -27,8 +26,11 @@ const maxExplained = 10
 // Why explains the verdicts of a check's targets, worst first.
 func Why(ctx context.Context, o *command.Options, c *object.Client, name string) error {
 	targets, _, err := object.ListAll[*musterv1.CheckTarget](ctx, c, kind.CheckTarget, kind.Request{Namespace: o.Namespace, Name: name})
-	if err != nil || len(targets) == 0 {
-		return cmp.Or[error](err, &object.NotFoundError{Kind: kind.Check, Namespace: o.Namespace, Name: name})
+	if err != nil {
+		return err
+	}
+	if len(targets) == 0 {
+		return &object.NotFoundError{Kind: kind.Check, Namespace: o.Namespace, Name: name}
 	}
 	rank := func(t *musterv1.CheckTarget) int {
 		return slices.Index([]string{"Down", "Warning", "Unknown", "Up"}, display.CheckVerdict(t.GetVerdict()))
@@ -48,7 +50,7 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 		history := r.GetHistory()
 		explainTarget(o.Env.Stdout, t, append(targetNotes(t, history.GetOutages()), deliveryNotes(ctx, c, t, history.GetTransitions())...))
 	}
-	// deliveryNotes has reported it if the service fails.
+	// Ignore an error here. If the alert service fails, deliveryNotes has already reported that.
 	if r, err := c.Alerts.ListReceivers(ctx, &musterv1.ListReceiversRequest{}); err == nil && display.ReceiverNames(r.GetReceivers()) == nil {
 		fmt.Fprintln(o.Env.Stdout, "Warning:", display.NoReceiver)
 	}
@@ -106,7 +108,9 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
 	}
 	for _, was := range slices.Backward(outages) {
-		if was.GetEndTime() != nil && was.GetStartTime().AsTime().Before(t.GetSince().AsTime()) { // a pause does not end the current one
+		// Look for the last outage before the current verdict. An end time alone is not enough, because a pause also ends the record of an
+		// outage while the target is still down.
+		if was.GetEndTime() != nil && was.GetStartTime().AsTime().Before(t.GetSince().AsTime()) {
 			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetStartTime()),
 				display.Duration(was.GetDuration().AsDuration()), display.OutageReason(was)))
 		}
@@ -114,13 +118,15 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 	return notes
 }
 
-// deliveryNotes says which receivers have accepted the firing alerts about a target, and which have not.
+// deliveryNotes returns sentences that name the receivers that have accepted the firing alerts about a target, and those that have
+// not.
 func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget, history []*musterv1.CheckTransition) (notes []string) {
 	r, err := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{Check: t.GetNamespace() + "/" + t.GetCheck(), Target: t.GetTarget()})
 	if err != nil {
 		return []string{"The alerts can't be listed: " + err.Error()}
 	}
-	when := "" // the alert of a flapping target is older than its last transition
+	// The time of the notification may be unknown. For example, the alert of a flapping target was sent before its last transition.
+	when := ""
 	if n := len(history); n > 0 && history[n-1].GetNotifyTime() != nil {
 		when = " at " + clockTime(history[n-1].GetNotifyTime())
 	}

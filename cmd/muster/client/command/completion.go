@@ -31,7 +31,8 @@ func (o *Options) completeNames(ctx context.Context, k *kind.Kind) []string {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	var items []object.Item
-	_ = o.WithClient(ctx, func(ctx context.Context, c *object.Client) (err error) { // a completion cannot show errors
+	// Ignore the error, because a shell completion has no way to show it.
+	_ = o.WithClient(ctx, func(ctx context.Context, c *object.Client) (err error) {
 		items, err = o.list(ctx, c, k)
 		return err
 	})

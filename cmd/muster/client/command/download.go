@@ -42,7 +42,8 @@ func download(ctx context.Context, transport http.RoundTripper, address string) 
 	}()
 	resp, err := (&http.Client{Transport: httpsOnly{transport}, Timeout: downloadTimeout}).Do(req)
 	if err != nil {
-		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err)) // unwrap the *url.Error, whose text includes the whole URL
+		// Unwrap the *url.Error, because its text includes the whole URL, which may contain credentials.
+		return source{}, fmt.Errorf("-f %s: %w", name, errors.Unwrap(err))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {

@@ -127,7 +127,8 @@ func (o *Options) ReadManifests(
 		}
 		x := object.Manifest{Source: f.Source, Namespace: namespace, Name: f.Name, ServerFields: f.ServerFields, Lenient: opts.IgnoreUnsupported}
 		if f.Value == nil {
-			continue // muster ignores this kind of object, and only prints a warning
+			// muster ignores this kind of object. The loop above has already printed a warning about it.
+			continue
 		}
 		if x.Kind, err = object.KindOf(f.Kind); err != nil {
 			return nil, false, err
@@ -155,13 +156,17 @@ func (o *Options) readNames(ctx context.Context, files []string, ignoreMissing b
 		k, kerr := object.KindOf(f.Kind)
 		switch {
 		case f.Kind == "Namespace" && f.Name != "":
-			continue // namespaces are implicit and cannot be deleted
+			// muster has no Namespace objects, so there is nothing to select.
+			continue
 		case f.Kind == "List" && !f.Failed():
-			continue // skip the List itself, because its items are decoded as separate objects
+			// Skip the List itself, because its items are decoded as separate objects.
+			continue
 		case f.Name != "" && f.Kind != "" && !f.StoredKind:
 			ref := excerpt.OneLine(strings.ToLower(f.Kind) + "/" + f.Name)
 			fmt.Fprintf(o.Env.Stderr, "%s: %s: not found: muster stores no objects of this kind and apiVersion\n", f.Source, ref)
-			bad = bad || f.Failed() && !ignoreMissing
+			if f.Failed() && !ignoreMissing {
+				bad = true
+			}
 		case f.Name == "" || kerr != nil:
 			fmt.Fprintf(o.Env.Stderr, "%s: the document needs a known kind and a name\n", f.Source)
 			bad = true

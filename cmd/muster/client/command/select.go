@@ -20,10 +20,12 @@ func (o *Options) CheckSelection(verb string, objects []object.Name, all bool) e
 		return cli.Usagef("--all and -l cannot be used together")
 	}
 	for _, obj := range objects {
+		searchesAllNamespaces := o.AllNamespaces && obj.Kind.Namespaced
+		selectsMany := o.Selector != "" || all || searchesAllNamespaces
 		switch {
 		case obj.Name == "" && o.Selector == "" && !all:
 			return cli.Usagef("%s %s: want a name, -l SELECTOR or --all", verb, obj.Kind.Plural())
-		case obj.Name != "" && (o.Selector != "" || all || o.AllNamespaces && obj.Kind.Namespaced):
+		case obj.Name != "" && selectsMany:
 			return cli.Usagef("a name cannot be used together with -l, --all or -A")
 		}
 	}

@@ -17,19 +17,21 @@ import (
 
 const probers = "http tcp dns icmp grpc websocket"
 
-// tlsSchemes has the schemes for the probers with the setting "tls".
+// tlsSchemes maps a prober to the scheme of its targets if the module has the setting "tls: true".
 var tlsSchemes = map[string]string{"tcp": "tls", "grpc": "grpcs"}
 
-// allowsLegacy maps the values of min_version that have a counterpart to allowLegacy.
+// allowsLegacy maps a value of the exporter's min_version to the check's setting allowLegacy. Other values can't be translated.
 var allowsLegacy = map[string]*bool{"TLS10": new(true), "TLS12": new(false)}
 
-// postgresRequest asks PostgreSQL for TLS. The exporter's sample module sends it with a newline, which is an error for the server.
+// postgresRequest is the message that asks PostgreSQL for TLS. The exporter appends a newline to all text that it sends, also in its
+// sample module for PostgreSQL. The server treats that newline as an error, so the check sends this message without one.
 const postgresRequest = "\x00\x00\x00\x08\x04\xd2\x16\x2f"
 
 // matchReference matches what blackbox_exporter replaces in "send" after an "expect", such as ${1}.
 var matchReference = regexp.MustCompile(`\$[\w{$]`)
 
-// module is a module of blackbox_exporter on its way to the checks of targets with the same labels.
+// module has the settings of a module of blackbox_exporter during its translation. There is one for each group of targets with the
+// same labels.
 type module struct {
 	job
 	path, prober, family, service         string
@@ -39,8 +41,10 @@ type module struct {
 	dns                                   check.DNS
 }
 
-// section describes the settings of all probers. blackbox_exporter itself refuses a key in the wrong section.
+// section returns one table with the settings of all probers. It need not keep the probers apart, because blackbox_exporter itself
+// refuses a file with a key in the wrong section.
 func (m *module) section() fields {
+	// check_revoked is ignored, because in the exporter a revoked certificate changes only a metric, and not the result.
 	return fields{
 		"preferred_ip_protocol": &m.family, "ip_protocol_fallback": &m.familyFallback, "tls": &m.useTLS,
 		"tls_config": fields{"insecure_skip_verify": &m.tls.InsecureSkipVerify, "server_name": &m.tls.ServerName,
@@ -66,7 +70,7 @@ func (m *module) section() fields {
 		"recursion_desired": only{true}, "transport_protocol": only{"udp"}, "dns_over_tls": only{false},
 		// TCP, gRPC and ICMP
 		"query_response": m.addStep, "service": &m.service, "ttl": only{64}, "dont_fragment": only{false}, "payload_size": only{0},
-	}.ignoring("check_revoked skip_resolve_phase_with_proxy") // a revoked certificate changes only a metric
+	}.ignoring("check_revoked skip_resolve_phase_with_proxy")
 }
 
 func (m *module) readMinVersion(n node) {
@@ -83,7 +87,8 @@ func (m *module) headerMatch(list *[]check.HeaderMatch) func(node) {
 	}
 }
 
-// webSocketSection describes the prober websocket. It shares some settings with the others, in a layout of its own.
+// webSocketSection returns the table for the prober websocket. It shares some settings with the other probers, but most of them are
+// nested in http_config.
 func (m *module) webSocketSection() fields {
 	shared := m.section()
 	section := shared.pick("preferred_ip_protocol ip_protocol_fallback query_response")
@@ -113,7 +118,7 @@ func (m *module) readHeaderLists(n node) {
 	}
 }
 
-// translate reads the module into the draft, which has the times of the job so far.
+// translate reads the module into the draft. Before the call, the draft has the interval and the timeout of the Prometheus job.
 func (m *module) translate(n node) {
 	m.prober = n.scalars()["prober"]
 	var timeout time.Duration
@@ -131,7 +136,8 @@ func (m *module) translate(n node) {
 	if !m.allows("HTTP/1.1") {
 		m.http.Version = "2"
 	}
-	// The prober grpc connects by name, so a mere preference has no effect.
+	// The exporter's prober grpc connects by name, and not to the address that it has chosen. So its preferred IP family has an effect
+	// only if the fallback is off.
 	if m.prober != "grpc" || !m.familyFallback {
 		m.setFamily()
 	}
@@ -146,7 +152,7 @@ func (m *module) allows(version string) bool {
 	return len(m.httpVersions) == 0 || slices.Contains(m.httpVersions, version)
 }
 
-// setFamily follows the exporter, which prefers IPv6 by default, and reads every other text as "ip4".
+// setFamily sets the IP family as the exporter does. The default is IPv6, and every value other than "ip6" means IPv4.
 func (m *module) setFamily() {
 	m.IPFamilyFallback = m.familyFallback
 	m.IPFamily = check.IPv4
@@ -155,12 +161,13 @@ func (m *module) setFamily() {
 	}
 }
 
-// setQuery follows the exporter, which accepts an empty answer unless a pattern must match.
+// setQuery sets the DNS query as the exporter does. An empty answer passes, unless the module has a pattern that must match.
 func (m *module) setQuery() {
 	m.DNS = &m.dns
 	m.dns.QueryType = cmp.Or(m.dns.QueryType, "ANY")
 	m.dns.AllowEmpty = true
-	// blackbox_exporter needs a match for one of these patterns, and muster for each.
+	// In blackbox_exporter, it is enough if one of these patterns matches. In muster, each must match. So they are joined into one
+	// pattern.
 	if patterns := m.dns.FailIfNoneMatchesRegexp; len(patterns) > 1 {
 		m.dns.FailIfNoneMatchesRegexp = []string{"(" + strings.Join(patterns, ")|(") + ")"}
 	}
@@ -212,8 +219,9 @@ func (m *module) target(address string) string {
 	return targetlist.URL(m.prober, address)
 }
 
-// keepsVersions reports whether a check of the target can judge valid_http_versions. The exporter lets a server with TLS choose HTTP/2,
-// but a check offers only one version.
+// keepsVersions reports whether a check of the target gives the same verdict as the module's valid_http_versions. A check uses only
+// one version of HTTP. The exporter uses HTTP/1.1, but with TLS it lets the server choose HTTP/2. The module must allow the version
+// that the exporter would get.
 func (m *module) keepsVersions(target string) bool {
 	if m.http2 && strings.HasPrefix(strings.ToLower(target), "https://") {
 		return m.allows("HTTP/2.0")
@@ -221,7 +229,7 @@ func (m *module) keepsVersions(target string) bool {
 	return m.allows("HTTP/1.1")
 }
 
-// emitChecks emits the checks that probe the addresses at a path.
+// emitChecks prints the checks that probe the addresses. path is the position of the addresses in the input, for error messages.
 func (m *module) emitChecks(path string, addresses []address) {
 	var valid []string
 	for _, a := range addresses {
@@ -230,7 +238,8 @@ func (m *module) emitChecks(path string, addresses []address) {
 			m.reportIf(true, a.path, "left out: the prober websocket needs ws:// or wss://")
 		} else if !m.keepsVersions(target) {
 			m.reportIf(true, a.path, "left out: "+m.path+".http.valid_http_versions "+untranslated+" unless it has HTTP/1.1 and HTTP/2.0")
-		} else if _, err := check.ParseTarget(target); err != nil { // it has a password, or emit reports the error
+		} else if _, err := check.ParseTarget(target); err != nil {
+			// This target gets its own check. If its URL has a password, emit moves that into a Secret. Otherwise emit reports the error.
 			m.emit(a.path, m.name, target)
 		} else if !slices.Contains(valid, target) {
 			valid = append(valid, target)

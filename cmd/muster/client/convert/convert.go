@@ -1,13 +1,16 @@
 // Package convert translates the configurations of Gatus and blackbox_exporter to manifests of Checks and Secrets.
 //
-// A printed check gives the verdict of the old tool. A table of [fields] describes each mapping of the input, and a key that is not in
-// its table leaves the check out. So a new setting of these tools can't get lost. The code for each tool fills a [draft], and
-// [draft.emit] prints it.
+// A printed check must give the same verdict as the old tool. If that is not certain, the check is left out and the problem is
+// reported. For each YAML mapping of the input, a table of the type [fields] lists the known keys. An unknown key also leaves the
+// check out, so a new setting of these tools can't get lost silently.
+//
+// The code for each tool fills a [draft], and [draft.emit] prints it.
 package convert
 
 import (
 	"cmp"
 	"encoding/base64"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -29,8 +32,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Files translates the one file of the tool "gatus", or the modules and targets of "blackbox". It returns valid manifests in YAML, and
-// one line for each part of the input that they lack. The hint is advice for the user, or "". readFile must limit the size of a file.
+// Files translates the configuration of a tool. For "gatus", files has one name. For "blackbox", it has the file of the modules and
+// the file of the targets. readFile must limit the size of a file.
+//
+// The result manifests is valid YAML. problems has one line for each part of the input that was not translated. hint is advice for
+// the user, or "".
 func Files(
 	tool string, files []string, readFile func(string) ([]byte, error), getenv func(string) string,
 ) (manifests, problems, hint string) {
@@ -50,11 +56,13 @@ type shared struct {
 	output   strings.Builder
 	problems map[string]bool
 	hint     string
-	names    map[string]int // how often a check has wanted each name
+	// names counts the uses of each name of a check, to make the names unique. Keys that start with "token/" or "notice/" do the same
+	// for push tokens and Notices.
+	names map[string]int
 }
 
-// draft has the settings of a future check, with the old tool's exact times and with credentials in plain text. Each part of the input
-// starts with a copy of its parent's draft, and so inherits the parent's settings.
+// draft has the settings of a future check. Its times are not yet rounded to muster's limits, and its credentials are plain text.
+// Each part of the input starts with a copy of its parent's draft, and so inherits the parent's settings.
 type draft struct {
 	*shared
 	check.Probe
@@ -65,26 +73,26 @@ type draft struct {
 	labels    map[string]string
 	// displayName is the name for the page, or "".
 	displayName string
-	// dir is the start of relative paths.
+	// dir is the directory in which relative paths start.
 	dir string
 	// secretHeaders names the headers that the input marks as confidential.
 	secretHeaders []string
 	// ca, cert and key are in PEM format.
 	user, password, tokenType, token, ca, cert, key string
-	// refused leaves the check out.
+	// refused is true if the input has a problem that could change a verdict. The check is then left out.
 	refused bool
 }
 
 const untranslated = "can't be translated"
 
-// reportIf records a problem at a path of the input, as one short line, if bad is true.
+// reportIf records a problem if bad is true. path is the position in the input. The problem is shortened to one line.
 func (d *draft) reportIf(bad bool, path, problem string) {
 	if bad {
 		d.problems[strings.Join(strings.Fields(fmt.Sprintf("%.300s: %.300s", path, problem)), " ")+"\n"] = true
 	}
 }
 
-// refuseIf is like reportIf, for a problem that can change a verdict. It leaves out all checks that inherit from the draft.
+// refuseIf is like reportIf, but for a problem that can change a verdict. All checks that inherit from the draft are then left out.
 func (d *draft) refuseIf(bad bool, path, problem string) {
 	d.reportIf(bad, path, problem)
 	d.refused = d.refused || bad
@@ -98,32 +106,41 @@ type node struct {
 	path string
 }
 
-// scalars returns the plain values of a mapping. They are for decisions before the mapping is read.
+// scalars returns those values of a mapping that are scalars. Callers use them to decide how to read the rest of the mapping.
 func (n node) scalars() (values map[string]string) {
-	_ = n.Decode(&values) // the error is about the other values
+	// Decode reports an error for the values that are not scalars, but it still stores the others.
+	_ = n.Decode(&values)
 	return values
 }
 
-// fields maps the keys of a YAML mapping to their destinations. The keys are read in alphabetical order. A destination is a pointer
-// that receives the value, the fields of a nested mapping, an [only], or a func(node) that reads the value or each item of a list.
+// fields maps the keys of a YAML mapping to their destinations. The keys are read in alphabetical order. A destination is one of
+// these:
+//   - a pointer, which receives the value
+//   - the fields of a nested mapping
+//   - an [only]
+//   - a func(node), which is called with the value, or with each item if the value is a list
 type fields map[string]any
 
-// only is the destination of a setting without a counterpart. It lists the values that change no verdict.
+// only is the destination of a setting that muster does not have. It lists the values with which the old tool behaves like muster.
+// Any other value leaves the check out.
 type only []any
 
-// outsideChecks matches the paths of untranslated keys that change no verdict of a printed check: the keys of a whole file, and other
-// sources of targets.
+// outsideChecks matches the paths of unknown keys that can't change the verdict of a printed check. These are the top-level and
+// global keys of a file, and the sources of targets that are not translated. Such a key is reported, but no check is left out.
 var outsideChecks = regexp.MustCompile(`^\.?[^.]*$|^global\.|(_sd_configs|\.targets\.ingress)$`)
 
-// ignoring adds keys that change no verdict to the table, unless it has them already. Spaces separate the keys.
+// ignoring adds keys to the table whose values are read and then dropped, because they change no verdict. The keys are separated by
+// spaces. A key that is already in the table keeps its destination.
 func (f fields) ignoring(keys string) fields {
 	for key := range strings.FieldsSeq(keys) {
-		f[key] = cmp.Or[any](f[key], new(any))
+		if f[key] == nil {
+			f[key] = new(any)
+		}
 	}
 	return f
 }
 
-// pick returns a table with some of the keys, which spaces separate.
+// pick returns a table with only the given keys, which are separated by spaces.
 func (f fields) pick(keys string) fields {
 	picked := fields{}
 	for key := range strings.FieldsSeq(keys) {
@@ -132,17 +149,30 @@ func (f fields) pick(keys string) fields {
 	return picked
 }
 
-// load reads each YAML document of a file by a table, after expand has changed the file's text.
+// load reads a file, passes its text through expand, and then reads each YAML document into the destinations of the table.
 func (d *draft) load(file string, expand func(string) string, table fields) {
 	text, err := d.readFile(file)
-	for decoder := yaml.NewDecoder(strings.NewReader(expand(string(text)))); err == nil; {
-		var document yaml.Node
-		// Decoding the whole document finds duplicate keys and excessive aliases.
-		if err = cmp.Or(decoder.Decode(&document), document.Decode(new(map[string]any))); err == nil {
-			d.read(node{Node: document}, table)
-		}
+	if err != nil {
+		d.refuseIf(true, file, err.Error())
+		return
 	}
-	d.refuseIf(err != io.EOF, file, err.Error()) //nolint:errorlint // the decoder does not wrap it
+	decoder := yaml.NewDecoder(strings.NewReader(expand(string(text))))
+	for {
+		var document yaml.Node
+		err := decoder.Decode(&document)
+		if errors.Is(err, io.EOF) {
+			return
+		}
+		if err == nil {
+			// The parser finds duplicate keys and excessive aliases only when it converts nodes to values. So convert all of them once.
+			err = document.Decode(new(map[string]any))
+		}
+		if err != nil {
+			d.refuseIf(true, file, err.Error())
+			return
+		}
+		d.read(node{Node: document}, table)
+	}
 }
 
 // read stores a node in a destination, as described at [fields].
@@ -158,7 +188,8 @@ func (d *draft) read(n node, destination any) {
 		}
 	case func(node):
 		var items []yaml.Node
-		if n.Decode(&items) != nil { // it is not a list
+		// If the value is not a list, the function gets the value itself.
+		if n.Decode(&items) != nil {
 			to(n)
 		}
 		for i, item := range items {
@@ -167,7 +198,8 @@ func (d *draft) read(n node, destination any) {
 	case only:
 		var value any
 		d.refuseIf(n.Decode(&value) != nil || !slices.Contains(to, value), n.path, untranslated)
-	default: // The decoder's error may quote a password.
+	default:
+		// The message does not include the decoder's error, because that may quote a password.
 		d.refuseIf(n.Decode(to) != nil, n.path, fmt.Sprintf("the value in line %d has the wrong type or format", n.Line))
 	}
 }
@@ -175,7 +207,8 @@ func (d *draft) read(n node, destination any) {
 // readUnknown handles a key that is in no table.
 func (d *draft) readUnknown(n node) {
 	if outsideChecks.MatchString(n.path) {
-		isTemplate := n.Anchor != "" && !strings.Contains(n.path, ".") // its content is read where it is used
+		// A top-level key with a YAML anchor is only a template. Its content is read at each alias that refers to it.
+		isTemplate := n.Anchor != "" && !strings.Contains(n.path, ".")
 		d.reportIf(!isTemplate, n.path, untranslated)
 		return
 	}
@@ -220,15 +253,17 @@ var credentialField = regexp.MustCompile(credentialName.String() + `(=|"\s*:)`)
 
 var notInNames = regexp.MustCompile(`[^a-z0-9]+`)
 
-// emit appends a check of the targets to the output, after its Secret. A target with a password must be the only one. emit completes
-// its own copy of the draft, so it can be called again for other targets.
+// emit appends a check with the given targets to the output. If the check needs a Secret, the Secret comes first. If a target has a
+// password in its URL, it must be the only target.
+//
+// emit changes only its own copy of the draft, so it can be called again for other targets.
 func (d draft) emit(path, title string, targets ...string) {
 	if d.refused {
 		d.reportIf(true, path, "left out: its verdict could change")
 		return
 	}
 	name := d.freeName(title)
-	// The suffix keeps "muster apply" from replacing the Secret of an application.
+	// An application may have a Secret with the same name as the check. The suffix prevents "muster apply" from replacing that Secret.
 	secret := spec.Secret{Meta: spec.Meta{Name: name + "-check"}, Data: map[string][]byte{}}
 	handler := check.HandlerOf(targets[0])
 	switch handler {
@@ -256,7 +291,7 @@ func (d draft) emit(path, title string, targets ...string) {
 		d.fitTimes(path)
 	}
 	c := check.Check{Meta: d.meta(name), Spec: check.Spec{Targets: targets, Probe: d.Probe}}
-	// Validation adds the defaults, so it gets copies.
+	// Validate copies of the objects, because validation adds the defaults, and the output must not have them.
 	errs := manifest.CheckForm.Check(new(c), manifest.AnyHost)
 	for _, e := range append(errs, manifest.SecretForm.Check(new(secret), manifest.AnyHost)...) {
 		d.refuseIf(!e.Warning, path, "left out: "+e.String())
@@ -272,7 +307,7 @@ func (d draft) emit(path, title string, targets ...string) {
 	}
 }
 
-// freeName returns a valid name that resembles the title, and that no printed check has.
+// freeName returns a valid name that is similar to the title, and that no printed check has yet.
 func (d *draft) freeName(title string) (name string) {
 	base := notInNames.ReplaceAllString(strings.ToLower(title), "-")
 	base = cmp.Or(strings.Trim(base[:min(len(base), 50)], "-"), "check")
@@ -282,7 +317,8 @@ func (d *draft) freeName(title string) (name string) {
 	return name
 }
 
-// meta returns the metadata of a check. If the value of a label must change, an annotation with the same key has the original.
+// meta returns the metadata of a check. If a label's value is not valid in muster, it is changed, and an annotation with the same key
+// keeps the original value.
 func (d *draft) meta(name string) spec.Meta {
 	meta := spec.Meta{Name: name, Labels: map[string]string{}, Annotations: map[string]string{}}
 	if d.displayName != "" && d.displayName != name {
@@ -301,8 +337,8 @@ func (d *draft) meta(name string) spec.Meta {
 	return meta
 }
 
-// addHeaders appends the request's headers to a list. Credentials move into the Secret, so it returns the target without its user
-// and password.
+// addHeaders appends the request's headers to a list. It moves credentials into the Secret, including a user and a password in the
+// target's URL. It returns the target without them.
 func (d *draft) addHeaders(list *[]check.Header, target string, secret *spec.Secret) string {
 	if u, err := url.Parse(target); err == nil && u.User != nil {
 		d.password, _ = u.User.Password()
@@ -328,7 +364,8 @@ func (d *draft) addHeaders(list *[]check.Header, target string, secret *spec.Sec
 	return target
 }
 
-// setTLS completes the TLS settings. The files go into the Secret, with the final newline that trimming has removed.
+// setTLS completes the TLS settings, and puts the certificates and the key into the Secret. It restores their final newline, which
+// draft.file has trimmed.
 func (d *draft) setTLS(secret *spec.Secret) {
 	for key, content := range map[string]string{check.SecretKeyCA: d.ca, check.SecretKeyCert: d.cert, check.SecretKeyKey: d.key} {
 		if content != "" {
@@ -339,8 +376,8 @@ func (d *draft) setTLS(secret *spec.Secret) {
 	d.TLS = nilIfZero(d.tls)
 }
 
-// fitTimes adapts the times to muster's limits. The timeout is rounded up to whole seconds, and the exact one becomes a warning.
-// The period grows to make room for the timeout, because a shorter timeout would change verdicts.
+// fitTimes adapts the times to muster's limits. It rounds the timeout up to whole seconds. The exact timeout becomes the threshold
+// for a warning. If the timeout is longer than the period, the period is extended, because a shorter timeout would change verdicts.
 func (d *draft) fitTimes(path string) {
 	d.WarnAfter = shorter(d.WarnAfter, d.Timeout)
 	d.refuseIf(d.WarnAfter > time.Minute, path, "left out: the timeout is longer than 60s")
@@ -351,9 +388,11 @@ func (d *draft) fitTimes(path string) {
 	}
 }
 
-// CheckYAML returns a short manifest: it has no defaults, and up to 400 status codes share one line.
+// CheckYAML returns a short manifest of a check, without the settings that have their default values. The list of valid status codes
+// is on one line, because it can have 400 entries.
 func CheckYAML(c *check.Check) string {
-	empty := check.Check{Spec: check.Spec{Targets: []string{string(c.Handler()) + ":"}}} // the defaults depend on the handler
+	// The defaults depend on the handler, so take them from an empty check with the same handler.
+	empty := check.Check{Spec: check.Spec{Targets: []string{string(c.Handler()) + ":"}}}
 	check.Default(&empty)
 	defaults := manifest.CheckForm.Encode(&empty)["spec"].(manifest.JSON)
 	document := manifest.CheckForm.Encode(c)
@@ -374,12 +413,14 @@ func CheckYAML(c *check.Check) string {
 
 func secretYAML(secret *spec.Secret) string {
 	document := manifest.SecretForm.Encode(secret)
-	delete(document, "type")           // it is empty
-	text, _ := kyaml.Marshal(document) // unlike yaml, it writes bytes in base64
+	// Omit the type, because it is empty.
+	delete(document, "type")
+	// Use kyaml, because it writes the data in base64, as a Secret needs it. The package yaml does not.
+	text, _ := kyaml.Marshal(document)
 	return "---\n" + string(text)
 }
 
-// shorter returns the shorter of two limits. The first one is zero if it is not set.
+// shorter returns the shorter of two limits. If a is zero, it is not set, and the result is b.
 func shorter(a, b time.Duration) time.Duration { return min(cmp.Or(a, b), b) }
 
 func nilIfZero[T any](settings T) *T {

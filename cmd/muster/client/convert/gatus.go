@@ -19,13 +19,13 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// unsetVariable matches the text that stands in for an environment variable without a value.
+// unsetVariable matches the placeholder that draft.gatus inserts for an environment variable without a value.
 var unsetVariable = regexp.MustCompile(`UNSET_\w+`)
 
 // bodyPlaceholder matches what Gatus replaces in the body of each request.
 var bodyPlaceholder = regexp.MustCompile(`\[(ENDPOINT|RANDOM_STRING)_\w+\]`)
 
-// gatus translates a file of Gatus 5, which expands environment variables in the text before it parses it.
+// gatus translates a file of Gatus 5. Like Gatus, it expands environment variables in the text before it parses the YAML.
 func (d *draft) gatus(file string, getenv func(string) string) {
 	variable := func(name string) string {
 		if name == "$" {
@@ -38,7 +38,7 @@ func (d *draft) gatus(file string, getenv func(string) string) {
 		"alerting announcements concurrency debug disable-monitoring-lock metrics security skip-invalid-config-update storage ui web"))
 }
 
-// endpoint is an endpoint of Gatus on its way to a check.
+// endpoint has the settings of an endpoint of Gatus during its translation to a check.
 type endpoint struct {
 	draft
 	url, scheme       string
@@ -50,7 +50,8 @@ type endpoint struct {
 	query check.DNS
 }
 
-// newEndpoint reads the names of an endpoint, and adds them to the node's path. It returns nil for a disabled one.
+// newEndpoint reads the group and the name of an endpoint. It appends them to the node's path, so that error messages show them. It
+// returns nil if the endpoint is disabled.
 func (d *draft) newEndpoint(n *node) (e *endpoint, title string) {
 	head := n.scalars()
 	if slices.Contains([]string{"false", "no", "off"}, strings.ToLower(head["enabled"])) {
@@ -75,12 +76,15 @@ func (d *draft) externalEndpoint(n node) {
 	}.ignoring("name group description alerts"))
 	e.refuseUnset(n.path, title, e.token)
 	e.refuseIf(e.token == "", n.path+".token", "required")
-	// In Gatus, endpoints may share a token, because the URL has the name. The derived one is the same in each conversion.
+	// In Gatus, several endpoints may share a token, because the push URL also has the endpoint's name. In muster, the token alone
+	// identifies the check. So a token that is already taken, or is not valid in muster, is replaced by a hash. The hash is the same in
+	// each conversion.
 	if check.HashToken(e.token) == "" || d.names["token/"+e.token] > 0 {
 		e.token = fmt.Sprintf("%.16x", sha256.Sum256([]byte(title+" "+e.token)))
 	}
 	d.names["token/"+e.token]++
-	// Gatus looks once in each interval whether a result has arrived in the last one. So it may wait for a second interval.
+	// Gatus checks once per interval whether a result has arrived during the last interval. So it may notice a missing result up to one
+	// interval late. The grace period allows the same delay, up to an hour.
 	e.Period = min(cmp.Or(e.Period.Round(time.Second), check.MaxPushPeriod), check.MaxPushPeriod)
 	e.Push = &check.Push{Grace: new(min(e.Period, time.Hour))}
 	e.hint = "Gatus' push URL changes: make each job request /ping/TOKEN or /ping/TOKEN/fail, with the token in its check's Secret\n"
@@ -119,8 +123,10 @@ func (e *endpoint) refuseUnset(path string, texts ...string) {
 	e.refuseIf(unset != "", path, "set the environment variable "+strings.TrimPrefix(unset, "UNSET_"))
 }
 
-// setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target. Unless a condition says otherwise,
-// every status and response code passes, and so do an empty DNS answer and a certificate that expires soon.
+// setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target.
+//
+// Gatus judges only what its conditions name. So by default, every HTTP status and DNS response code passes. An empty DNS answer and
+// a certificate that expires soon pass too. addConditions later makes these settings stricter.
 func (e *endpoint) setProtocol() (target string) {
 	e.Period = cmp.Or(e.Period, time.Minute)
 	e.Timeout = cmp.Or(e.Timeout, 10*time.Second)
@@ -131,7 +137,8 @@ func (e *endpoint) setProtocol() (target string) {
 		if reversed, err := dns.ReverseAddr(e.query.QueryName); err == nil && e.query.QueryType == "PTR" {
 			e.query.QueryName = reversed
 		}
-		e.Timeout = 2 * time.Second // Gatus ignores client.timeout here
+		// For DNS queries, Gatus ignores client.timeout and always uses 2 s.
+		e.Timeout = 2 * time.Second
 		return targetlist.URL("dns", e.url)
 	}
 	e.scheme, target, _ = strings.Cut(e.url, "://")
@@ -162,7 +169,8 @@ func (e *endpoint) setClient() {
 			e.Nameservers = []string{server}
 		}
 	}
-	// Gatus verifies the host of the URL. A check would verify that of the header.
+	// If the request has a Host header, a check would verify the certificate against that name. Gatus verifies it against the host of
+	// the URL, so set that name explicitly.
 	if u, err := url.Parse(e.url); err == nil && e.header("Host") != "" {
 		e.tls.ServerName = u.Hostname()
 	}
@@ -172,7 +180,8 @@ func (e *endpoint) isHTTP() bool { return e.scheme == "http" || e.scheme == "htt
 
 func (e *endpoint) isWebSocket() bool { return e.scheme == "ws" || e.scheme == "wss" }
 
-// setWebSocket follows Gatus, which has a default Origin, sends the body, and counts as connected only after a message has come back.
+// setWebSocket makes the check behave like Gatus. Gatus sends a default Origin header, and sends the body as a message. After that,
+// it counts the endpoint as connected only when a message has come back.
 func (e *endpoint) setWebSocket() {
 	if e.header("Origin") == "" {
 		e.webSocket.Headers = []check.Header{{Name: "Origin", Value: "http://localhost/"}}
@@ -185,12 +194,14 @@ func (e *endpoint) setWebSocket() {
 	}
 }
 
-// setBody refuses a body that a check can't send, and wraps a GraphQL query in JSON. Over TCP, Gatus counts as connected only after a
-// response to the body.
+// setBody translates the body of the request. It refuses a body that a check can't send, and wraps a GraphQL query in JSON. Over TCP,
+// Gatus counts the endpoint as connected only after a response to the body, so the check also waits for one.
 func (e *endpoint) setBody(path string) {
 	hasBody := e.http.Body != ""
-	hasPlaceholder := bodyPlaceholder.MatchString(e.http.Body) || !e.isHTTP() && strings.Contains(e.http.Body, "[LOCAL_ADDRESS]")
-	e.refuseIf(hasPlaceholder || hasBody && e.scheme == "tls", path, untranslated)
+	usesLocalAddress := !e.isHTTP() && strings.Contains(e.http.Body, "[LOCAL_ADDRESS]")
+	hasPlaceholder := bodyPlaceholder.MatchString(e.http.Body) || usesLocalAddress
+	sendsOverTLS := hasBody && e.scheme == "tls"
+	e.refuseIf(hasPlaceholder || sendsOverTLS, path, untranslated)
 	if hasBody && e.scheme == "tcp" {
 		e.TCP = &check.TCP{QueryResponse: []check.QueryResponse{{Send: e.http.Body, NoNewline: true}, {Expect: "^", NoNewline: true}}}
 	}

@@ -1,7 +1,6 @@
 package convert
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -15,19 +14,23 @@ import (
 // comparison splits a condition into the fields of a [condition].
 var comparison = regexp.MustCompile(`(?s)^(\S+) +([=!]=|[<>]=?) +((any|pat)\((.*)\)|.+)$`)
 
-// notConstant matches a right side with a placeholder or a second comparison.
+// notConstant matches the right side of a condition if it is not a constant: it has a placeholder such as [STATUS], or a second
+// comparison.
 var notConstant = regexp.MustCompile(`\[[A-Z_]+\]|^(len\(|has\()?\[(?i:body|status|ip)\]| [=!]= `)
 
 // jsonField matches a left side such as [BODY].items[0].name or has([BODY].id). Its groups are the function and the JSON path.
 var jsonField = regexp.MustCompile(`^(?:(has|len)\()?\[BODY\]((?:\.[\pL\w][\pL\w-]*|\.?\[\d+\])+)\)?$`)
 
-// otherList matches a right side with a list that listToJSON can't translate. Gatus writes a list as [a b], and never as JSON.
+// otherList matches the right side of a condition if it has a list that listToJSON can't translate, such as a list with quotes or
+// maps.
 var otherList = regexp.MustCompile(`^\[.*([,"]|map\[).*\]$|^any\(.*\[|^pat\(\\\[`)
 
-// listToJSON extends the pattern for a list such as [a b] to its JSON text.
+// Gatus formats a list as [a b] before it compares it, but a check sees the JSON text ["a","b"]. listToJSON changes a pattern for the
+// first form, so that it matches both.
 var listToJSON = strings.NewReplacer(`\[`, `\["?`, `\]`, `"?\]`, " ", `("?,"?| )`)
 
-// unquoteGlob restores the escapes, wildcards and classes of a glob after regexp.QuoteMeta.
+// unquoteGlob turns a glob into a regular expression. Its input is the glob after regexp.QuoteMeta, which has also quoted the glob's
+// own escapes, wildcards and character classes.
 var unquoteGlob = strings.NewReplacer(`\\\`, `\`, `\\`, "", `\*`, ".*", `\?`, ".", `\[\^`, "[^", `\[`, "[", `\]`, "]")
 
 // listSeparator matches a comma in any(LIST).
@@ -55,12 +58,15 @@ func (e *endpoint) add(c condition) bool {
 	limit := c.duration()
 	field := jsonField.FindStringSubmatch(c.left)
 	switch {
-	case c.left == "[CONNECTED]" && c.wants("true", "false"): // every check requires this
+	case c.left == "[CONNECTED]" && c.wants("true", "false"):
+		// There is nothing to add, because every check requires a connection.
 	case c.left == "[RESPONSE_TIME]" && c.op[0] == '<' && limit > 0:
 		e.WarnAfter = shorter(e.WarnAfter, limit)
 	case c.left == "[CERTIFICATE_EXPIRATION]" && c.op[0] == '>' && limit > 0 && e.CertificateWarningDays != nil:
-		*e.CertificateWarningDays = max(*e.CertificateWarningDays, int32((limit-1)/(24*time.Hour))+1) // rounded up
-		// Without a redirect to https://, there is no certificate, and Gatus fails.
+		// The limit is rounded up to whole days.
+		*e.CertificateWarningDays = max(*e.CertificateWarningDays, int32((limit-1)/(24*time.Hour))+1)
+		// An http:// URL has a certificate only if it redirects to https://. Without a certificate, this condition fails in Gatus, so the
+		// check must fail too.
 		h.FailIfNotSSL = e.scheme == "http"
 
 	case e.isHTTP() && c.left == "[STATUS]":
@@ -69,9 +75,11 @@ func (e *endpoint) add(c condition) bool {
 		h.FailIfBodyNotMatchesRegexp = append(h.FailIfBodyNotMatchesRegexp, c.bodyPattern())
 	case e.isHTTP() && c.left == "[BODY]" && c.op == "!=":
 		h.FailIfBodyMatchesRegexp = append(h.FailIfBodyMatchesRegexp, c.bodyPattern())
-	case e.isHTTP() && c.left == "len([BODY])" && c.op == ">" && c.right == "0": // other limits may mean bytes or items
+	case e.isHTTP() && c.left == "len([BODY])" && c.op == ">" && c.right == "0":
+		// Only the limit 0 is translated. For other limits, the length may count bytes or the items of a list, depending on the response.
 		h.FailIfBodyMatchesRegexp = append(h.FailIfBodyMatchesRegexp, `^(\[\s*\]\s*)?$`)
-	case e.isHTTP() && field != nil && field[1] == "has": // for Gatus, null is absent
+	case e.isHTTP() && field != nil && field[1] == "has":
+		// Gatus treats a field with the value null as absent.
 		switch {
 		case c.wants("true", "false"):
 			h.JSON = append(h.JSON, check.JSONAssertion{Path: field[2], NotEquals: new("null")})
@@ -83,7 +91,8 @@ func (e *endpoint) add(c condition) bool {
 	case e.isHTTP() && field != nil && !otherList.MatchString(c.right):
 		h.JSON = append(h.JSON, c.assertion(field[2], field[1] == "len"))
 
-	case e.isWebSocket() && c.left == "[BODY]" && c.op == "==" && e.reply == "": // a second pattern would wait for a second message
+	case e.isWebSocket() && c.left == "[BODY]" && c.op == "==" && e.reply == "":
+		// Only one condition on the reply is translated. A second pattern would make the check wait for a second message.
 		e.reply = c.bodyPattern()
 
 	case e.DNS != nil && c.left == "[DNS_RCODE]":
@@ -92,19 +101,23 @@ func (e *endpoint) add(c condition) bool {
 		// For these types, [BODY] is the last field of a record. An MX record has a number before it.
 		e.DNS.FailIfNoneMatchesRegexp = append(e.DNS.FailIfNoneMatchesRegexp, `\t`+e.DNS.QueryType+`\t(\d+ )?`+c.pattern()+"$")
 
-	case strings.HasPrefix(e.scheme, "grpc") && c.left == "[BODY].status" && c.op == "==" && c.right == "SERVING": // always required
+	case strings.HasPrefix(e.scheme, "grpc") && c.left == "[BODY].status" && c.op == "==" && c.right == "SERVING":
+		// There is nothing to add, because a gRPC check always requires this status.
 	default:
 		return false
 	}
 	return true
 }
 
-// wants reports whether the condition requires one of two values.
+// wants is for a left side with only two possible values. It reports whether the condition is "== value" or "!= opposite".
 func (c condition) wants(value, opposite string) bool {
-	return c.op == "==" && c.right == value || c.op == "!=" && c.right == opposite
+	equalsValue := c.op == "==" && c.right == value
+	differsFromOpposite := c.op == "!=" && c.right == opposite
+	return equalsValue || differsFromOpposite
 }
 
-// assertion translates a condition on a JSON value or its length. Validation refuses a bound that is not a number.
+// assertion translates a condition on a JSON value or on its length. It does not check that the right side of < or > is a number,
+// because the check's validation does that later.
 func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
 	a := check.JSONAssertion{Path: path, OfLength: ofLength, AllowMissing: c.op == "!="}
 	equals, in, matches := &a.Equals, &a.In, &a.Matches
@@ -124,7 +137,8 @@ func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
 		*matches = new("^" + listToJSON.Replace(c.pattern()) + "$")
 	case value != c.right:
 		*in = []string{value, c.right}
-	case isInteger && !ofLength && c.op == "==": // unlike equals, bounds accept the string "007" for 7
+	case isInteger && !ofLength && c.op == "==":
+		// Gatus compares integers by value, so the string "007" equals 7. In a check, only bounds compare that way, and "equals" does not.
 		a.AtLeast, a.AtMost = &value, &value
 	case isInteger && !ofLength:
 		a.NotEquals, a.NotMatches = &value, new(`^\+?0*`+value+"$")
@@ -142,7 +156,7 @@ func (c condition) decimal() (text string, isInteger bool) {
 	return c.right, false
 }
 
-// narrow keeps the codes that satisfy a condition, and reports whether any are left.
+// narrow removes the status or response codes that don't satisfy a condition. It reports whether any codes are left.
 func narrow[T any](codes *[]T, c condition) bool {
 	equal, err := regexp.Compile("^" + c.pattern() + "$")
 	*codes = slices.DeleteFunc(slices.Clone(*codes), func(code T) bool { return err != nil || !c.holds(fmt.Sprint(code), equal) })
@@ -156,15 +170,24 @@ func (c condition) holds(code string, equal *regexp.Regexp) bool {
 	}
 	left, leftErr := strconv.Atoi(code)
 	right, rightErr := strconv.Atoi(c.right)
-	ordered := left < right && c.op[0] == '<' || left > right && c.op[0] == '>' || left == right && strings.HasSuffix(c.op, "=")
-	return leftErr == nil && rightErr == nil && ordered
+	switch {
+	case leftErr != nil || rightErr != nil:
+		return false
+	case left < right:
+		return c.op[0] == '<'
+	case left > right:
+		return c.op[0] == '>'
+	}
+	return strings.HasSuffix(c.op, "=")
 }
 
 // duration returns the right side as a duration, or 0. A bare number has the unit milliseconds.
 func (c condition) duration() time.Duration {
-	withUnit, _ := time.ParseDuration(c.right)
+	if withUnit, err := time.ParseDuration(c.right); err == nil {
+		return withUnit
+	}
 	ms, _ := strconv.Atoi(c.right)
-	return cmp.Or(withUnit, time.Duration(ms)*time.Millisecond)
+	return time.Duration(ms) * time.Millisecond
 }
 
 // pattern returns the regular expression for the right side.
@@ -178,7 +201,8 @@ func (c condition) pattern() string {
 	return regexp.QuoteMeta(c.right)
 }
 
-// bodyPattern returns the pattern for a whole body, which Gatus trims. A wildcard at an end needs no anchor.
+// bodyPattern returns the regular expression for a whole body. Gatus trims the body, so the expression allows white space at both
+// ends. If the glob starts or ends with a wildcard, the expression omits the anchor at that end.
 func (c condition) bodyPattern() string {
 	return "(?s)" + strings.TrimSuffix(strings.TrimPrefix(`^\s*`+c.pattern()+`\s*$`, `^\s*.*`), `.*\s*$`)
 }

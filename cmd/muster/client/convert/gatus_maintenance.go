@@ -14,18 +14,24 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maintenance returns the destination of a maintenance window of Gatus, which prints a Notice. labels are those of the window's
-// endpoint, and get the key that the Notice selects. They are nil for the window of all endpoints. Equal windows share a Notice.
+// maintenance returns the destination for a maintenance window of Gatus. The destination prints a Notice. Equal windows share a
+// Notice.
+//
+// For the window of one endpoint, labels are the labels of that endpoint. The destination adds a label to them, which the Notice
+// selects. For the global window, labels is nil, and the Notice selects all checks.
 func (d *draft) maintenance(labels map[string]string) func(node) {
 	return func(n node) {
-		window := draft{shared: d.shared} // a window that is left out changes no verdict
+		// The window has its own draft. If it can't be translated, the endpoint's check is still printed, because a window changes no
+		// verdict.
+		window := draft{shared: d.shared}
 		enabled := true
 		var start string
 		var days []string
 		var notice check.Notice
 		s := &notice.Spec
 		window.read(n, fields{"enabled": &enabled, "start": &start, "duration": &s.Duration, "timezone": &s.TimeZone, "every": &days})
-		if !enabled || len(n.Content) == 0 && n.Alias == nil {
+		isEmpty := len(n.Content) == 0 && n.Alias == nil
+		if !enabled || isEmpty {
 			return
 		}
 		at, err := time.Parse("15:04", start)
@@ -35,12 +41,14 @@ func (d *draft) maintenance(labels map[string]string) func(node) {
 		}
 		s.Schedule = fmt.Sprintf("%d %d * * %s", at.Minute(), at.Hour(), cmp.Or(strings.Join(days, ","), "*"))
 		notice.Name = "maintenance"
-		selector := "!no-maintenance" // a selector must not be empty
+		// A Notice must have a selector. This one matches all checks, except those to which the user gives the label no-maintenance.
+		selector := "!no-maintenance"
 		if labels != nil {
 			notice.Name += fmt.Sprintf("-%08x", crc32.ChecksumIEEE(fmt.Append(nil, s.Schedule, s.TimeZone, s.Duration)))
 			selector = notice.Name
 		}
-		s.Selector, _ = spec.ParseSelector(selector) // it is valid
+		// Both forms of the selector are valid, so this cannot fail.
+		s.Selector, _ = spec.ParseSelector(selector)
 		for _, e := range manifest.NoticeForm.Check(new(notice), manifest.AnyHost) {
 			window.refuseIf(!e.Warning, n.path, "left out: "+e.String())
 		}

@@ -22,7 +22,7 @@ type job struct {
 	modules map[string]yaml.Node
 	params  map[string][]string
 	rules   []relabelRule
-	// listDir is the start of relative paths in file_sd_configs.
+	// listDir is the directory in which the relative paths of file_sd_configs start.
 	listDir string
 }
 
@@ -37,7 +37,9 @@ func (d *draft) blackbox(modulesFile, targetsFile string) {
 	d.dir = filepath.Dir(modulesFile)
 	j := job{draft: *d, listDir: filepath.Dir(targetsFile)}
 	j.load(modulesFile, strings.Clone, fields{"modules": &j.modules})
-	readJob := func(n node) { j.translate(n) } // it copies j after "global" and "metadata" have been read
+	// Don't use the method value j.translate here, because it would copy j now. The closure copies j at each call, after the keys
+	// "global" and "metadata" have been read.
+	readJob := func(n node) { j.translate(n) }
 	times := fields{"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout}.ignoring("evaluation_interval external_labels query_log_file")
 	table := fields{"global": times, "scrape_configs": readJob, "spec": readJob, "metadata": func(n node) { j.name = n.scalars()["name"] }}
 	table["items"] = func(n node) { j.read(n, table) } // a List of Probes
@@ -48,12 +50,13 @@ func (d *draft) blackbox(modulesFile, targetsFile string) {
 func (j job) translate(n node) {
 	head := n.scalars()
 	if head["job_name"] != "" && !strings.HasSuffix(head["metrics_path"], "/probe") {
-		return // it scrapes something else
+		// This job does not use blackbox_exporter.
+		return
 	}
 	j.name = cmp.Or(head["job_name"], j.name)
 	var configs, fileConfigs []node
 	addConfig := func(n node) { configs = append(configs, n) }
-	// The ignored keys are about the way from Prometheus to the exporter.
+	// The ignored keys configure how Prometheus scrapes the exporter. They have no effect on the probe itself.
 	j.read(node{n.Node, n.path + "(" + j.name + ")"}, fields{
 		"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout, "params": &j.params,
 		"relabel_configs": j.addRule, "static_configs": addConfig, "file_sd_configs": func(n node) { fileConfigs = append(fileConfigs, n) },
@@ -74,7 +77,7 @@ func (j job) translate(n node) {
 	}
 }
 
-// fileConfig translates the targets that the files of an item of file_sd_configs have now, in a copy of the job.
+// fileConfig translates an item of file_sd_configs, with the targets that its files have now. It changes only a copy of the job.
 func (j job) fileConfig(n node) {
 	var patterns []string
 	j.read(n, fields{"files": &patterns}.ignoring("refresh_interval"))
@@ -96,7 +99,7 @@ func (j job) fileConfig(n node) {
 	}
 }
 
-// staticConfig translates an item of static_configs in a copy of the job.
+// staticConfig translates an item of static_configs. It changes only a copy of the job.
 func (j job) staticConfig(n node, moduleName string) {
 	var texts []string
 	j.read(n, fields{"targets": &texts, "static": &texts, "labels": &j.labels, "relabelingConfigs": j.addRule})
@@ -117,7 +120,8 @@ func (j *job) emitTargets(path, moduleName string, texts []string) {
 	}
 }
 
-// emitGroup translates targets with the same labels in a copy of the job. Labels can replace the job's module and times.
+// emitGroup translates targets that have the same labels. Special labels can replace the job's module, interval and timeout, so
+// emitGroup works on a copy of the job.
 func (j job) emitGroup(path, moduleName string, group []address) {
 	j.labels = group[0].labels
 	j.readTimeLabel(path, "__scrape_interval__", &j.Period)
@@ -145,6 +149,7 @@ var notForChecks = regexp.MustCompile(`^(job|instance|__address__|__param_target
 func (j *job) relabel(address string) (target string, labels map[string]string) {
 	labels = map[string]string{"job": j.name, "__address__": address, "__param_target": address}
 	for name, values := range j.params {
+		// The first value that is not empty counts.
 		labels["__param_"+name] = cmp.Or(values...)
 	}
 	maps.Copy(labels, j.labels)
@@ -155,8 +160,11 @@ func (j *job) relabel(address string) (target string, labels map[string]string) 
 	}
 	target = labels["__param_target"]
 	maps.DeleteFunc(labels, func(name, value string) bool {
-		copiesTarget := value == target && name != "__param_module" // it would give each target a check of its own
-		return value != j.labels[name] && (copiesTarget || notForChecks.MatchString(name))
+		// Targets share a check only if their labels are equal. A label with the target as its value would prevent that.
+		copiesTarget := value == target && name != "__param_module"
+		isUnwanted := copiesTarget || notForChecks.MatchString(name)
+		isFromUser := value == j.labels[name]
+		return isUnwanted && !isFromUser
 	})
 	return target, labels
 }

@@ -298,7 +298,7 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 // diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because of a problem with the node's disk.
 const diskPressure = "DiskPressure"
 
-// check writes each setting as it is in a manifest.
+// check writes the targets of a check, and its settings with the names that they have in a manifest.
 func (d *description) check(c *musterv1.Check) {
 	d.line(0, "URLs", c.GetSpec().GetTargets()...)
 	if push := c.GetSpec().GetProbe().GetPush(); push != nil {
@@ -310,7 +310,8 @@ func (d *description) check(c *musterv1.Check) {
 
 // settings writes the fields of an object's spec, except for the targets.
 func (d *description) settings(k *kind.Kind, m kind.Message) {
-	document, _ := k.Encode(m) // an object of a newer build is shown without its settings
+	// Encode fails for an object from a newer version of muster. Such an object is shown without its settings.
+	document, _ := k.Encode(m)
 	settings, _ := manifest.Lookup(document, "spec").(manifest.JSON)
 	delete(settings, "targets")
 	d.head(0, "Settings")

@@ -20,7 +20,8 @@ func InOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	var next atomic.Int64
 	var working sync.WaitGroup
 	defer working.Wait()
-	defer next.Store(int64(n)) // start no further calls
+	// When InOrder returns early, move the counter to the end, so that the workers start no further calls.
+	defer next.Store(int64(n))
 	for range min(n, limit) {
 		working.Go(func() {
 			for i := next.Add(1) - 1; i < int64(n); i = next.Add(1) - 1 {

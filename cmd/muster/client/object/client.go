@@ -30,7 +30,7 @@ var slowMethods = []string{
 type Client struct {
 	*api.Client
 	Target clientconfig.Context
-	// Warnings collects the warnings of reads, for the end of the command.
+	// Warnings collects the warnings in the responses to reads. They are printed when the command ends.
 	Warnings []string
 }
 

@@ -44,7 +44,8 @@ func JSONValue(k *kind.Kind, pb proto.Message) any {
 	known := proto.CloneOf(pb)
 	clearUnknownEnums(known.ProtoReflect())
 	value, _ = k.Encode(known)
-	approximation, _ := value.(manifest.JSON) // nil if one of the cleared enum fields has no default
+	// The approximation is nil if one of the cleared enum fields has no default.
+	approximation, _ := value.(manifest.JSON)
 	return Unreadable{err, approximation}
 }
 
@@ -66,7 +67,7 @@ func clearUnknownEnums(m protoreflect.Message) {
 	}
 }
 
-// TerminatedValue returns the end of a container as "-o json" prints it.
+// TerminatedValue returns the state of a terminated container as "-o json" prints it.
 func TerminatedValue(pb *musterv1.ContainerTerminated) any {
 	state := &musterv1.ContainerState{State: &musterv1.ContainerState_Terminated{Terminated: pb}}
 	status, err := wire.PodStatusFromProto(&musterv1.PodStatus{Containers: []*musterv1.ContainerStatus{{State: state}}})
@@ -90,7 +91,8 @@ func GenericJSON(v any) (any, error) {
 // UserFields returns an object as generic JSON without its server-set fields.
 func UserFields(value any) (any, error) {
 	if u, ok := value.(Unreadable); ok {
-		return nil, u.Explain() // this client can't fully decode the object, so the diff could miss a change
+		// This client can't decode the whole object. Callers compare or edit the result, so an approximation could hide a change.
+		return nil, u.Explain()
 	}
 	object, err := GenericJSON(value)
 	if err != nil {

@@ -39,7 +39,8 @@ func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Hosts are restricted to protect agents. That is not needed here, because these probes run on the user's machine.
+	// A cluster restricts the hosts that a probe may name, to protect its agents. AnyHost turns that rule off, because these probes run
+	// on the user's machine.
 	_, wrong := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
 	for _, f := range wrong {
 		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
@@ -58,7 +59,8 @@ func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 func (x Manifest) Lint() []probelint.Warning {
 	pod, err := x.PodWithDefaults()
 	if err != nil {
-		return nil // the caller reports invalid objects
+		// An invalid object has no lint warnings. The caller reports its errors.
+		return nil
 	}
 	at := "spec"
 	if x.Kind == kind.CronJob {

@@ -1,7 +1,6 @@
 package object
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -22,7 +21,8 @@ type Query struct {
 }
 
 func (q Query) request(k *kind.Kind) kind.Request {
-	if k == kind.Event { // events are filtered by the object that they are about
+	// In a request for events, the name is that of the involved object, and not that of the event.
+	if k == kind.Event {
 		q.Name = q.Involved.Name
 		if q.Involved.Kind != nil {
 			q.InvolvedKind = q.Involved.Kind.Name
@@ -36,10 +36,14 @@ func Gettable(k *kind.Kind) bool { return k.FullMethod(kind.Get) != "" || k == k
 
 // Get fetches an object. Unlike Find, it returns the error of the API unchanged.
 func (c *Client) Get(ctx context.Context, k *kind.Kind, namespace, name string) (Item, error) {
-	if k == kind.Coordinator { // the API only lists them
+	// The API has no Get method for coordinators, so search their list.
+	if k == kind.Coordinator {
 		found, _, err := c.List(ctx, k, Query{Request: kind.Request{Name: name}})
+		if err != nil {
+			return Item{}, err
+		}
 		if len(found) == 0 {
-			return Item{}, cmp.Or[error](err, &NotFoundError{Kind: k, Namespace: "", Name: name})
+			return Item{}, &NotFoundError{Kind: k, Namespace: "", Name: name}
 		}
 		return found[0], nil
 	}
@@ -77,7 +81,9 @@ func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Messag
 		}
 		objects = append(objects, page.Objects...)
 		revision = max(revision, page.Revision)
-		if page.Warnings != nil { // lists without warnings may run concurrently, so they must not write the field
+		// Several goroutines may list objects at the same time, and c.Warnings has no lock. Their lists have no warnings, so this condition
+		// avoids a data race.
+		if page.Warnings != nil {
 			c.Warnings = append(c.Warnings, page.Warnings...)
 		}
 	}
@@ -100,9 +106,11 @@ type Change struct {
 // reconnectTimeout is how long a watch retries while the coordinator is unreachable.
 const reconnectTimeout = time.Minute
 
-// Follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when
-// that function returns true or an error, or when ctx is canceled. It also fails if the connection is lost before the initial list
-// is complete, or later for reconnectTimeout. A change of the leader does not count as such a loss.
+// Follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when that
+// function returns true or an error, or when ctx is canceled.
+//
+// If the connection is lost before the initial list is complete, Follow fails at once, unless the cause is a change of the leader. In
+// all other cases it reconnects, and fails only if that takes longer than reconnectTimeout.
 func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q Query, handle func(Change) (done bool, err error)) error {
 	synced := false
 	lost := time.Time{}
@@ -112,13 +120,16 @@ func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q 
 		}
 		switch e.Type {
 		case api.Disconnected:
-			lost = cmp.Or(lost, time.Now())
-			if !synced && !errors.Is(e.Err, api.ErrNotLeader) || time.Since(lost) > reconnectTimeout {
+			if lost.IsZero() {
+				lost = time.Now()
+			}
+			mayReconnect := synced || errors.Is(e.Err, api.ErrNotLeader)
+			if !mayReconnect || time.Since(lost) > reconnectTimeout {
 				return e.Err
 			}
 			continue
 		case api.Synced:
-			lost = (time.Time{})
+			lost = time.Time{}
 			if synced {
 				continue
 			}

@@ -35,7 +35,8 @@ type Printer struct {
 	// Format is the output format from -o, such as "json". A "-file" suffix is removed, so "jsonpath-file" becomes "jsonpath".
 	Format string
 
-	yaml     printers.YAMLPrinter // reused, so that it prints "---" between the objects of a watch
+	// yaml is kept between calls, because it prints "---" before each object of a watch except the first.
+	yaml     printers.YAMLPrinter
 	path     *JSONPath
 	template *printers.GoTemplatePrinter
 	custom   []customColumn
@@ -43,7 +44,7 @@ type Printer struct {
 	Options printers.PrintOptions
 	// WithKind prefixes the names in tables with their kind.
 	WithKind bool
-	// Headers replaces the headers of these columns.
+	// Headers maps the name of a column to the header that is printed instead.
 	Headers map[string]string
 	// table remembers the column widths of the current table. It is nil before the first row.
 	table *tabwriter.Writer

@@ -97,7 +97,8 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		}
 		field := at + "." + kind.String() + "Probe"
 		// The timeout should be shorter than the period. They may be equal at 1 s or less, because 1 s is the minimum in Kubernetes.
-		if p.Timeout > p.Period || p.Timeout == p.Period && p.Period > time.Second {
+		equalsLongPeriod := p.Timeout == p.Period && p.Period > time.Second
+		if p.Timeout > p.Period || equalsLongPeriod {
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
 				fmt.Sprintf("an attempt may take %v, and the next is due after %v", p.Timeout, p.Period),
 				"set the timeout well below the period")
@@ -105,8 +106,11 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		if p.Exec != nil {
 			l.exec(field+".exec.command", c, p.Exec.Command)
 		}
-		if p.TCP != nil && kind != spec.Startup { // a startup probe ends with its first connection
-			port, _ := p.TCP.Port.Resolve(c.Ports) // 0 for an unknown name
+		// Some servers block a client that connects again and again without logging in. A startup probe is harmless, because it ends after
+		// its first successful connection.
+		if p.TCP != nil && kind != spec.Startup {
+			// An unknown port name gives the port 0, which causes no warning.
+			port, _ := p.TCP.Port.Resolve(c.Ports)
 			if harm, remedy := spec.Lockout(port, p.Period); harm != "" {
 				l.add(c, field+".tcpSocket.port", "locks-out", harm, remedy)
 			}
@@ -240,7 +244,8 @@ func (l *linter) measurements(at string, c *spec.Container, kind spec.ProbeKind)
 		return
 	}
 	m := l.measured(c.Name, kind)
-	if kind == spec.Liveness && (m.HTTPStatus == 401 || m.HTTPStatus == 403) {
+	isDenied := m.HTTPStatus == 401 || m.HTTPStatus == 403
+	if kind == spec.Liveness && isDenied {
 		l.add(c, at+".httpGet", "needs-credentials",
 			fmt.Sprintf("the probe gets HTTP status %d, so the container restarts endlessly", m.HTTPStatus),
 			"use a path that needs no credentials, or add an Authorization header to httpHeaders")

@@ -11,10 +11,11 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// podRank says how well a pod suits a command that was given a workload. The highest rank wins, and 0 excludes the pod.
+// podRank rates a pod. If the user names a workload, a command that needs one pod takes the pod with the highest rank. It never takes
+// a pod with the rank 0.
 type podRank func(*musterv1.Pod) int
 
-// runningPod prefers a ready pod to one that only runs.
+// runningPod is a podRank that accepts only running pods, and prefers ready ones.
 func runningPod(p *musterv1.Pod) int {
 	switch {
 	case p.GetMeta().GetDeleteTime() != nil || checkRunning(p) != nil:
@@ -33,7 +34,7 @@ func podWithLogs(p *musterv1.Pod) int {
 	return 2 + runningPod(p)
 }
 
-// troubledPod prefers a pod that is not ready and has not succeeded.
+// troubledPod is a podRank that prefers a pod that is not ready and has not succeeded.
 func troubledPod(p *musterv1.Pod) int {
 	if isReady(p) || p.GetStatus().GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED {
 		return 1
@@ -44,8 +45,12 @@ func troubledPod(p *musterv1.Pod) int {
 // bestPod returns the newest of the pods with the highest rank.
 func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.Pod, err error) {
 	for _, p := range pods {
-		if rank(p) > 0 && (best == nil || rank(p) > rank(best) ||
-			rank(p) == rank(best) && p.GetMeta().GetCreateTime().AsTime().After(best.GetMeta().GetCreateTime().AsTime())) {
+		if rank(p) == 0 {
+			continue
+		}
+		isNewer := p.GetMeta().GetCreateTime().AsTime().After(best.GetMeta().GetCreateTime().AsTime())
+		winsTie := best != nil && rank(p) == rank(best) && isNewer
+		if best == nil || rank(p) > rank(best) || winsTie {
 			best = p
 		}
 	}
@@ -58,7 +63,7 @@ func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.
 // podChooser picks the pod of a workload that a command acts on. A nil pod without an error means that the command is done.
 type podChooser func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error)
 
-// chooseBest returns a podChooser for the pod with the highest rank. It names that pod if there are several.
+// chooseBest returns a podChooser that picks the pod with the highest rank. If the workload has several pods, it prints its choice.
 func chooseBest(rank podRank) podChooser {
 	return func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
 		pod, err := bestPod(t, pods, rank)

@@ -60,9 +60,11 @@ func execCommand(o *command.Options) *cobra.Command {
 
 func runExec(ctx context.Context, o *command.Options, c *object.Client, start *musterv1.ExecStart) error {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // kills the command if it is still running
+	// Canceling the stream kills the command if it is still running.
+	defer cancel()
 	terminal, _ := o.Env.Stdin.(*os.File)
-	if start.GetTty() && (terminal == nil || !term.IsTerminal(int(terminal.Fd()))) {
+	hasTerminal := terminal != nil && term.IsTerminal(int(terminal.Fd()))
+	if start.GetTty() && !hasTerminal {
 		fmt.Fprintln(o.Env.Stderr, "stdin is not a terminal: the command runs without one")
 		start.Tty = false
 	}
@@ -77,7 +79,8 @@ func runExec(ctx context.Context, o *command.Options, c *object.Client, start *m
 	if err := in.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	first, err := stream.Recv() // fails if the coordinator rejects the request
+	// If the coordinator rejects the request, the error arrives here.
+	first, err := stream.Recv()
 	if err != nil {
 		return execError(ctx, o, c, start, err)
 	}
@@ -96,7 +99,8 @@ func runExec(ctx context.Context, o *command.Options, c *object.Client, start *m
 		in.forwardResizes(ctx, terminal)
 	}
 	if start.GetStdin() {
-		go in.copy(o.Env.Stdin) // a read from stdin cannot be canceled, so this may block until the process exits
+		// A read from stdin cannot be canceled, so this goroutine may block until the process exits.
+		go in.copy(o.Env.Stdin)
 	}
 	return execError(ctx, o, c, start, copyExecOutput(o, stream))
 }

@@ -142,7 +142,7 @@ func (p *logPrinter) printPods(ctx context.Context, c *object.Client, pods ...*m
 	} else if len(requests) > p.maxFollowed {
 		return cli.Usagef("-f would follow %d logs, but the limit is %d: raise --max-log-requests", len(requests), p.maxFollowed)
 	}
-	// A Logger writes one whole line at a time.
+	// With -f, several goroutines print at the same time. A Logger has a lock, so their lines are not mixed.
 	stdout, stderr := log.New(p.o.Env.Stdout, "", 0), log.New(p.o.Env.Stderr, "", 0)
 	for _, req := range requests {
 		group.Go(func() error {

@@ -176,12 +176,14 @@ func targetPorts(s *musterv1.Service, ports []portPair) ([]portPair, error) {
 		for _, port := range s.GetSpec().GetPorts() {
 			number := strconv.Itoa(int(port.GetPort()))
 			have = append(have, number)
-			if number != p.remote && (port.GetName() == "" || port.GetName() != p.remote) {
+			matchesName := port.GetName() != "" && port.GetName() == p.remote
+			if number != p.remote && !matchesName {
 				continue
 			}
 			if port.GetProtocol() == musterv1.Protocol_PROTOCOL_UDP {
 				udp = true
-				continue // keep looking: the Service may have a TCP port with the same number
+				// Keep looking, because the Service may also have a TCP port with the same number.
+				continue
 			}
 			found = true
 			if p.same {
@@ -349,7 +351,8 @@ func (f *forwarder) serve(ctx context.Context, conn *net.TCPConn, port int) {
 		conn.Close()
 		return
 	}
-	_ = conn.SetLinger(0) // reset the connection, so that the local client sees the failure
+	// Make Close reset the connection, so that the local client sees the failure.
+	_ = conn.SetLinger(0)
 	conn.Close()
 	if ctx.Err() != nil {
 		return
@@ -373,7 +376,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	if _, err := stream.Recv(); err != nil { // fails if the agent cannot connect to the pod
+	// The first response confirms the connection. If the agent cannot connect to the pod, the error arrives here.
+	if _, err := stream.Recv(); err != nil {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -389,7 +393,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 		select {
 		case broken := <-local:
 			if broken != nil {
-				return nil // a local disconnect is not an error
+				// The stream has failed only because the local client has disconnected. That is not an error.
+				return nil
 			}
 		default:
 		}
@@ -404,7 +409,8 @@ func toPod(conn *net.TCPConn, stream musterv1.PodService_PortForwardPodClient) e
 	for {
 		n, err := conn.Read(buf)
 		if n > 0 && stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_Data{Data: buf[:n]}}) != nil {
-			return nil // fromPod reports stream errors
+			// The stream has failed. fromPod gets the same error and reports it.
+			return nil
 		}
 		if errors.Is(err, io.EOF) {
 			_ = stream.Send(&musterv1.PortForwardPodRequest{Input: &musterv1.PortForwardPodRequest_DataClosed{DataClosed: true}})

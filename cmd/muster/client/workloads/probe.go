@@ -46,7 +46,9 @@ For a check, show the latest attempts, or the last 50 changes of each target. Wi
 			"  muster probe history web -c main --kind liveness -o json\n" +
 			"  muster probe history check/shop --since 12h",
 		PreRunE: func(*cobra.Command, []string) (err error) {
-			if since+step > 0 && (since == 0 || onlyChanges || req.Limit != 0) {
+			wantsLatency := since > 0 || step > 0
+			fitsLatency := since > 0 && !onlyChanges && req.Limit == 0
+			if wantsLatency && !fitsLatency {
 				return cli.Usagef("--since excludes --changes and --limit, and --step needs --since")
 			}
 			if req.Limit < 0 || req.Limit > 10000 {
@@ -79,7 +81,8 @@ For a check, show the latest attempts, or the last 50 changes of each target. Wi
 	return cmd
 }
 
-// probeHistory prints the attempts from the pod's agent, and the stored changes that these attempts can't show.
+// probeHistory prints the attempts that the pod's current agent has recorded. Before them, it prints the stored changes of the
+// verdicts from the pod's earlier nodes. If the agent can't be asked, it prints all stored changes instead.
 func probeHistory(
 	ctx context.Context, o *command.Options, c *object.Client, req *musterv1.ListProbeResultsRequest, onlyChanges bool,
 ) error {

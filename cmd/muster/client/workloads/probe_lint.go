@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -88,7 +87,10 @@ func lintFiles(ctx context.Context, o *command.Options, files []string, opts man
 		}
 		all = append(all, lintWarnings(x.Ref(), x.Lint())...)
 	}
-	return cmp.Or(printLint(o, all), cli.ReportedIf(bad))
+	if err := printLint(o, all); err != nil {
+		return err
+	}
+	return cli.ReportedIf(bad)
 }
 
 func lintPods(ctx context.Context, o *command.Options, c *object.Client, names []string) error {

@@ -118,7 +118,9 @@ func runProbes(ctx context.Context, o *command.Options, r probeRunFlags) error {
 		for _, c := range pod.Spec.AllContainers() {
 			for _, probeKind := range spec.ProbeKinds {
 				p := podconfig.ExpandProbe(c, probeKind)
-				if p != nil && (r.container == "" || r.container == c.Name) && (r.kind == "" || strings.EqualFold(r.kind, probeKind.String())) {
+				matchesContainer := r.container == "" || r.container == c.Name
+				matchesKind := r.kind == "" || strings.EqualFold(r.kind, probeKind.String())
+				if p != nil && matchesContainer && matchesKind {
 					trials = append(trials, trial{x.Ref(), pod, c, probeKind, p})
 				}
 			}
@@ -184,7 +186,8 @@ func runTrials(ctx context.Context, o *command.Options, trials []trial, host str
 			a.Result = spec.ResultFailure
 			failed++
 		default:
-			failed++ // a probe that cannot run counts as failed
+			// A probe that cannot run also counts as failed.
+			failed++
 		}
 		if err := show(t, &a); err != nil {
 			return tried, failed, err

@@ -67,7 +67,10 @@ type topFunc func(ctx context.Context, o *command.Options, c *object.Client, t *
 // true, the argument may also have the form pod/NAME.
 func (t *topFlags) run(o *command.Options, isPod bool, show topFunc) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) (err error) {
-		name := cmp.Or(args...)
+		name := ""
+		if len(args) > 0 {
+			name = args[0]
+		}
 		if isPod {
 			name, err = object.PodName(name)
 		}

@@ -57,7 +57,8 @@ func choosePodToExplain(o *command.Options, t object.Name, workload object.Item,
 		return chooseBest(troubledPod)(o, t, workload, pods)
 	}
 	fmt.Fprintf(o.Env.Stdout, "%s: %s\n", workload.Ref(), state)
-	pod, _ := bestPod(t, pods, troubledPod) // without a pod, the state is the whole explanation
+	// Ignore the error for a workload without pods. Its state is then the whole explanation.
+	pod, _ := bestPod(t, pods, troubledPod)
 	return pod, nil
 }
 
