@@ -102,6 +102,9 @@ func TestEachReceiverHasOneLineWithItsState(t *testing.T) {
 }
 
 func TestAlertsAreListedInFullAndWhyShowsThoseOfItsTarget(t *testing.T) {
+	if testing.Short() {
+		t.Skip("lists many alerts")
+	}
 	target := func(namespace, check string) verdict.TargetID {
 		return verdict.TargetID{Check: spec.ObjectName{Namespace: namespace, Name: check}, URL: "http://x/"}
 	}

@@ -124,6 +124,9 @@ func TestBatchEndsAtNewKindOrRepeatedName(t *testing.T) {
 }
 
 func TestOutputOfGetAppliesWithoutWarnings(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs many commands")
+	}
 	s := newShell(t, aCluster(t))
 	for _, what := range []string{"pods", "pod/web", "deployments"} {
 		for _, format := range []string{"yaml", "json"} {
@@ -189,6 +192,9 @@ func shellWithAlerter(t *testing.T, alerter fixedAlerter) *shell {
 }
 
 func TestReplaceChangesEveryImmutableField(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs many commands")
+	}
 	s := realShell(t)
 	for i, c := range []struct{ version, kind, body, from, to string }{
 		{"v1", "Pod", "spec: {containers: [{name: c, command: [VALUE]}]}", "a", "b"},
@@ -220,6 +226,9 @@ func TestReplaceChangesEveryImmutableField(t *testing.T) {
 }
 
 func TestReplaceReportsDeletionAfterTimeout(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a timeout")
+	}
 	t.Parallel()
 	s := realShell(t)
 	s.runWith(stored, "apply", "-f", "-")

@@ -149,6 +149,9 @@ func TestAnEditSaysWhenItDeletesHistory(t *testing.T) {
 }
 
 func TestWaitSeesEachVerdictOfAFlappingTarget(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for real probes")
+	}
 	t.Parallel()
 	s, url, status := checkShell(t)
 	s.runWith(`{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop}, spec: {periodSeconds: 1, failureThreshold: 1, targets: ["`+
@@ -254,6 +257,9 @@ func TestApplyChecksTheObjectsThatACheckNames(t *testing.T) {
 }
 
 func TestTargetsOfAllChecksArePagedInOrder(t *testing.T) {
+	if testing.Short() {
+		t.Skip("lists 1,600 targets")
+	}
 	s := realShell(t)
 	var want []string
 	for _, name := range []string{"a", "a-b", "a.b", "b"} {

@@ -247,6 +247,8 @@ func newCredentials(t testing.TB, address string) (*tls.Config, clientconfig.Con
 	server := &tls.Config{
 		Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}},
 		ClientCAs:    pool, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
+		// Each command makes a handshake, and the default hybrid key exchange needs more CPU time.
+		CurvePreferences: []tls.CurveID{tls.X25519},
 	}
 	return server, clientconfig.Context{
 		Name: "test", Server: address, CA: block("CERTIFICATE", ca.Raw), Certificate: block("CERTIFICATE", cert.Raw),

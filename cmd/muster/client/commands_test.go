@@ -185,6 +185,9 @@ func TestStatusAsTextAndJSON(t *testing.T) {
 }
 
 func TestDeleteWaitsUntilObjectIsGone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a timeout")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -338,6 +341,9 @@ func TestWatchResumesAfterCoordinatorRestart(t *testing.T) {
 }
 
 func TestGetWatchPrintsListAndThenChanges(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a timeout")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -492,6 +498,9 @@ func TestDescribeShowsProbesConditionsAndEvents(t *testing.T) {
 }
 
 func TestObjectsHaveKubernetesShape(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a command for each field")
+	}
 	f := aCluster(t)
 	p := webPod("full", "n1", true)
 	p.Meta.DeleteTime, p.Meta.DeleteGrace = timestamppb.New(time.Date(2026, 1, 2, 3, 4, 5, 600e6, time.UTC)), seconds(2)

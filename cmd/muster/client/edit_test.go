@@ -51,6 +51,9 @@ func editShell(t *testing.T, kindName string) *shell {
 }
 
 func TestEditChangesEveryKindThatApplyAccepts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a cluster and an editor for each kind")
+	}
 	temp := t.TempDir()
 	for _, k := range kind.Listable() {
 		if !manifest.IsStoredKind(k.Name) {

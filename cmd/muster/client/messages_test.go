@@ -239,9 +239,11 @@ func TestEveryKindSupportsLabelDiffAndReapply(t *testing.T) {
 	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 7 {
 		t.Fatalf("%+v", a)
 	}
-	for _, object := range []string{
-		"pod/web", "deployment/site", "service/site", "configmap/conf", "secret/key", "poddisruptionbudget/most", "check/shop",
-	} {
+	objects := []string{"pod/web", "deployment/site", "service/site", "configmap/conf", "secret/key", "poddisruptionbudget/most", "check/shop"}
+	if testing.Short() {
+		objects = objects[:2]
+	}
+	for _, object := range objects {
 		if out := s.ok("label", object, "team=blue"); out != object+" labeled\n" {
 			t.Errorf("label: %q", out)
 		}

@@ -118,6 +118,9 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 }
 
 func TestPortForwardLimitsConnections(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens more than 100 connections")
+	}
 	s := newShell(t, aCluster(t))
 	stdout, stderr, stop := s.background("port-forward", "pod/web", ":80", "--address=127.0.0.1")
 	defer stop()

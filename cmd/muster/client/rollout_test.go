@@ -203,6 +203,9 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 }
 
 func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for retries and a timeout")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -241,6 +244,9 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 }
 
 func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a drain")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	s := newShell(t, f)
@@ -261,6 +267,9 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 }
 
 func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for two drains")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	p := webPod("web", "n1", true)
@@ -280,6 +289,9 @@ func TestDrainNeedsFlagForPodsWithEmptyDir(t *testing.T) {
 }
 
 func TestDrainNeedsForceForPodsWithLocalData(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a drain")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	p := webPod("web", "n1", true)

@@ -22,6 +22,9 @@ func TestMain(m *testing.M) {
 
 // TestScripts runs the client commands as processes. Each script has a separate cluster.
 func TestScripts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process for each command")
+	}
 	testscript.Run(t, testscript.Params{
 		Dir: filepath.Join("testdata", "script"),
 		Setup: func(e *testscript.Env) error {

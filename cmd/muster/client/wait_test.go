@@ -6,6 +6,9 @@ import (
 )
 
 func TestWaitPrintsObjectsInArgumentOrder(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a timeout")
+	}
 	t.Parallel()
 	f := aCluster(t)
 	f.setPod(webPod("web3", "n1", true))

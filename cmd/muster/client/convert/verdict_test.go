@@ -32,6 +32,9 @@ import (
 )
 
 func TestTranslatedModulesGiveTheVerdictsOfBlackboxExporter(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a real blackbox_exporter")
+	}
 	const program = "prometheus-blackbox-exporter"
 	if _, err := exec.LookPath(program); err != nil && os.Getenv("CI") != "true" {
 		t.Skip(program + " is not installed")
