@@ -51,6 +51,7 @@ func TestPromiseHoldsInRandomHistories(t *testing.T) {
 // Only long runs draw these histories.
 func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
 	for name, seed := range map[string]uint64{
+		"a suspect outpost returns with the uplink":              788,
 		"a node often meets the end of a crash":                  973,
 		"an edit during the wait for another zone":               2778,
 		"a takeover while a suspect node fails only a few hosts": 3828,

@@ -74,8 +74,23 @@ func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 		}
 	}
 	return t.has(func(vote *voteState) bool {
-		return vote.node.zone != zone && vote.node.available && !t.unsound(vote.node)
+		if vote.node.zone == zone || !vote.node.available {
+			return false
+		}
+		return !t.unsound(vote.node) || t.failedBeforeSuspectReturned(vote.node)
 	})
+}
+
+// failedBeforeSuspectReturned reports whether a node is suspect, and a vote fails by an attempt from before that node connected.
+//
+// When a broken uplink works again, the nodes of the other zones reconnect before the failing nodes make their next attempts. A sound
+// node then still has to vote, and that holds the verdict. A suspect has no vote that counts. So its zone must count until the failing
+// nodes have tried again, or the old failures would make a healthy target Down.
+func (t *targetState) failedBeforeSuspectReturned(node *nodeState) bool {
+	if !node.suspect() || t.current().Verdict == check.Down {
+		return false
+	}
+	return t.has(func(vote *voteState) bool { return vote.fails() && vote.cause.Time.Before(node.Connected) })
 }
 
 func (t *targetState) count(selected func(*voteState) bool) (total int) {
