@@ -37,10 +37,10 @@ const (
 	CronJobMissed          = "CronJobMissed"
 )
 
-// LastHop is the name of an annotation; see Alert.Annotations.
+// LastHop is the name of the annotation with the last router that answers; see Alert.Annotations.
 const LastHop = "last_hop"
 
-// The values of the label "severity". A check's own label may have another one.
+// The values of the label "severity". A check can set other values with its own label of that name.
 const (
 	Critical = "critical"
 	Warning  = "warning"
@@ -78,7 +78,7 @@ type Alert struct {
 	Page string `json:"page,omitempty"`
 	// Receivers has the names that the alert's check lists. Empty means the default.
 	Receivers []string `json:"receivers,omitempty"`
-	// Targets has the targets of the annotation with that name.
+	// Targets is set in an alert about a group of targets. It has the same targets as the annotation "targets".
 	Targets []verdict.TargetID `json:"targets,omitempty"`
 }
 
@@ -94,7 +94,8 @@ func New(name, severity string, since time.Time, title, summary, description str
 // Firing reports whether the alert has not ended.
 func (a *Alert) Firing() bool { return a.EndsAt.IsZero() }
 
-// Ended returns the last state of a firing alert. Its end is never before its start, which may be from another clock.
+// Ended returns a copy of a firing alert that has ended at the given time. The start may come from the clock of another leader, and be
+// later than the end. In that case the end is set to the start.
 func (a *Alert) Ended(resolution string, end time.Time) *Alert {
 	last := *a
 	last.EndsAt = end
@@ -111,17 +112,19 @@ type Evaluation struct {
 	Now time.Time
 	// TermStart is when this leader began to collect evidence.
 	TermStart time.Time
-	// Restored means that the firing alerts are from a snapshot, and are about to be sent again. The stale ones must end at once.
+	// Restored means that the firing alerts come from a snapshot, and will soon be sent again. Alerts whose problem is gone must then end
+	// without the usual wait.
 	Restored bool
 	// Route returns the sorted names of the existing receivers that get an alert with the given Alert.Receivers.
 	Route func(receivers []string) []string
 	// Firing has the firing alerts, including those of earlier leaders. Only Fire and End change it.
 	Firing map[Key]*Alert
-	// Changed has the states for the receivers.
+	// Changed has the alerts that have begun, changed or ended in this evaluation. They are sent to the receivers.
 	Changed map[Key]*Alert
 }
 
-// Fire begins an alert. If it fires already, its receivers get the new texts. If only Alert.Receivers differs, only the new ones do.
+// Fire begins an alert, or updates it if it already fires. After an update, the receivers get the new texts. If only Alert.Receivers has
+// changed, only the added receivers get a message.
 func (e *Evaluation) Fire(key Key, alert *Alert) {
 	e.Firing[key] = alert
 	e.Changed[key] = alert

@@ -26,9 +26,9 @@ const (
 type checkEvaluation struct {
 	*Evaluation
 	table *verdict.Table
-	// named has the names of the alerts about each target.
+	// named maps each target to the names of the firing alerts that include it.
 	named map[verdict.TargetID][]string
-	// failingChecks has the checks with CheckDown or ChecksUnconfirmed.
+	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires.
 	failingChecks map[spec.ObjectName]bool
 }
 
@@ -80,12 +80,12 @@ func (c *checkEvaluation) index(key Key, alert *Alert) {
 	}
 }
 
-// names reports whether one of these alerts fires for a target.
+// names reports whether one of the given alerts fires for a target.
 func (c *checkEvaluation) names(target *verdict.Facts, alerts ...string) bool {
 	return slices.ContainsFunc(c.named[target.ID], func(name string) bool { return slices.Contains(alerts, name) })
 }
 
-// groupKey has what the targets of one alert have in common.
+// groupKey identifies the targets that may share one alert.
 type groupKey struct {
 	rule             *targetRule
 	cause, receivers string
@@ -122,7 +122,7 @@ func (c *checkEvaluation) beginAlerts() {
 	}
 }
 
-// causeOf returns the label "cause" for a group with this target.
+// causeOf returns the value of the label "cause" for an alert about a group that includes this target.
 func causeOf(target *verdict.Facts) string {
 	switch {
 	case target.State.Reason == check.ReasonDependency:
@@ -146,7 +146,9 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 		alert.Labels["severity"] = rule.severity
 	}
 	key := Key{Name: rule.name, Target: targets[0].ID}
-	if rule.grouped { // Alertmanager passes on only alerts with new labels
+	// Alertmanager identifies an alert by its labels, and would take a second group for a repeat of the first. So each group gets a
+	// unique label "batch".
+	if rule.grouped {
 		key = Key{Name: rule.name, Subject: fmt.Sprintf("%.6x", sha256.Sum256(fmt.Append(nil, key, c.Now)))}
 		alert.Labels["cause"] = group.cause
 		alert.Labels["batch"] = key.Subject
@@ -155,7 +157,8 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	c.index(key, alert)
 }
 
-// updateAlert ends an alert, removes the recovered targets from it, or follows a change of its receivers or its last hop.
+// updateAlert updates a firing alert about targets. It ends the alert if all targets have recovered. Otherwise it removes the recovered
+// targets, or applies a change of the receivers or of the last hop.
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
@@ -222,8 +225,8 @@ func explain(target *verdict.Facts) string {
 	return cmp.Or(target.State.Message, "it is Up, but not steady yet")
 }
 
-// describe returns an alert about targets, without their labels. The reason is an annotation, because a changed label would make a
-// second alert.
+// describe returns an alert about targets. The caller adds the labels of the targets. The reason of the verdict is an annotation and not
+// a label. It can change during an outage, and receivers would take a changed label for a second alert.
 func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
 	first := targets[0]
 	id := first.ID
@@ -289,7 +292,8 @@ func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
 	return labels
 }
 
-// updateSuspects keeps one alert for each suspect node. A new leader learns the suspects from these alerts.
+// updateSuspects keeps one alert for each suspect node. Suspects are not stored elsewhere, so a new leader restores them from these
+// alerts.
 func (c *checkEvaluation) updateSuspects() {
 	for key := range c.Firing {
 		if key.Name != CheckNodeSuspect {

@@ -11,17 +11,19 @@ import (
 )
 
 const (
-	// clusterWait leaves time for a takeover and for collecting a chat message, within 90 s of a power loss.
+	// clusterWait is how long a problem of the cluster must last before its alert begins. A message must arrive within 90 s of a power
+	// loss. The remaining time is for a takeover and for collecting a chat message.
 	clusterWait = 50 * time.Second
-	// outpostWait is shorter, because a silent outpost stays Ready for up to 35 s.
+	// outpostWait replaces clusterWait for a lost outpost. It is shorter, because a silent outpost stays Ready for up to 35 s.
 	outpostWait = 38 * time.Second
-	// effectWait is for problems that a lost node can cause, so that its alert comes first.
+	// effectWait is the wait for problems that a lost node can cause. It is longer than clusterWait, so that NodeLost comes first.
 	effectWait = 65 * time.Second
 	// fullShare is the share of its quota at which the store is almost full.
 	fullShare = 0.8
-	// A certificate gets an alert this long before it expires. A coordinator should have renewed its own 30 days before.
+	// These constants say how long before its expiry a certificate gets an alert. A coordinator normally renews its certificate 30 days
+	// before the expiry, so the alert means that the renewal fails.
 	caNotice, coordinatorNotice = 180 * 24 * time.Hour, 7 * 24 * time.Hour
-	// maxNamedPods limits the waiting pods, and the moved pods, in the text of an alert about a node.
+	// maxNamedPods limits how many waiting pods, and how many moved pods, an alert about a node lists.
 	maxNamedPods = 5
 )
 
@@ -43,8 +45,8 @@ type Control struct {
 	// Frozen is why failover is frozen.
 	Frozen   string
 	CAExpiry time.Time
-	// SplitGroups is a sentence that names the groups into which the cluster has fallen. It is "" unless the split leaves all nodes
-	// without the verdict Partitioned. SplitNodes has the nodes of all groups.
+	// SplitGroups is a sentence that lists the groups of nodes that can't reach each other. It is set only for a split in which no node
+	// gets the verdict Partitioned. SplitNodes has the nodes of all groups.
 	SplitGroups string
 	SplitNodes  []string
 }
@@ -52,10 +54,10 @@ type Control struct {
 // Coordinator is a coordinator as the leader sees it.
 type Coordinator struct {
 	Name, Host string
-	// Absence is why it is of no use to the quorum, or "".
+	// Absence explains why the coordinator does not count for the quorum. It is "" for a healthy coordinator.
 	Absence  string
 	DiskFull bool
-	// Expiry is that of its certificate, or zero.
+	// Expiry is when the coordinator's certificate expires, or zero if that is unknown.
 	Expiry time.Time
 }
 
@@ -63,10 +65,11 @@ type Coordinator struct {
 type Node struct {
 	Host, Cause       string
 	Outpost, Cordoned bool
-	// Partitioned means that the node has this verdict. Staying then has its unfinished pods of all kinds, except those that must stop.
+	// Partitioned means that the node has the verdict Partitioned. Only then is Staying set. It has the unfinished pods that keep running
+	// on the node.
 	Partitioned bool
 	Staying     []Pod
-	// Pods has the pods that wait for the node. Moves has a text for each pod that has left because of its loss.
+	// Pods has the pods that wait for the node to return. Moves has a sentence for each pod that has moved because the node was lost.
 	Pods  []Pod
 	Moves []string
 }
@@ -74,7 +77,7 @@ type Node struct {
 // drained reports whether a user has taken the node out of service. A cordon has no effect on an outpost.
 func (n *Node) drained() bool { return n.Cordoned && !n.Outpost && len(n.Pods)+len(n.Moves) == 0 }
 
-// ClusterFacts describes what is wrong with the cluster, except with objects whose alerts are turned off.
+// ClusterFacts describes what is wrong with the cluster. It leaves out the objects whose alerts are turned off.
 type ClusterFacts struct {
 	Control
 	// The keys of Nodes and Workloads are the subjects of their alerts.
@@ -82,9 +85,10 @@ type ClusterFacts struct {
 	Workloads map[string]*Workload
 	// Blocked has the nodes with the condition NetworkBlocked, sorted by name. The key is spec.NodePaths.Cause.
 	Blocked map[string][]BlockedNode
-	// Resolution returns why a firing alert ends at once, or "".
+	// Resolution returns why a firing alert must end at once, for example because its object was deleted. Otherwise it returns "".
 	Resolution func(Key, *Alert) string
-	// Why returns the cause that "muster why" gives. It may return "" for some seconds, and the alert then waits.
+	// Why returns the cause of a pod's state, as "muster why" prints it. It returns "" while the cause is being looked up, which can take
+	// some seconds. The alert does not begin during that time.
 	Why func(Pod) string
 }
 
@@ -98,7 +102,7 @@ type Cluster struct {
 	evaluated time.Time
 }
 
-// NewCluster continues the waits of the previous leader.
+// NewCluster returns the rules for a new term. waits is the last stored result of the previous leader's [Cluster.Waits].
 func NewCluster(waits []Wait) *Cluster {
 	c := &Cluster{waits: map[Key]*Wait{}}
 	for _, w := range waits {
@@ -107,7 +111,8 @@ func NewCluster(waits []Wait) *Cluster {
 	return c
 }
 
-// Evaluate begins and ends the alerts. Causes come before their effects.
+// Evaluate begins and ends the alerts. It handles causes, such as a lost node, before their effects, such as a workload without pods. So
+// the rule for an effect can see that an alert already reports the cause.
 func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	c.Evaluation = e
 	c.facts = facts
@@ -151,12 +156,13 @@ func (e *Evaluation) reportsNode(name string) bool {
 	return e.Firing[keyOf(NodeLost, name)] != nil || e.Firing[keyOf(NodePartitioned, name)] != nil
 }
 
-// lossIsCovered reports whether a node that is not Ready gets no NodeLost.
+// lossIsCovered reports whether a node that is not Ready needs no NodeLost, because it is drained or gets NodePartitioned.
 func (c *Cluster) lossIsCovered(name string, node *Node) bool {
 	return node.drained() || c.isPartitioned(name)
 }
 
-// explainPods returns a sentence for each of the first pods, such as "Pod web waits: …". It returns false until all causes are known.
+// explainPods returns a sentence for each of the first maxNamedPods pods, such as "Pod web waits: …". explained is false while the cause
+// of one of them is still unknown.
 func (c *Cluster) explainPods(pods []Pod, verb string) (sentences []string, explained bool) {
 	explained = true
 	for _, pod := range pods[:min(len(pods), maxNamedPods)] {
@@ -181,7 +187,7 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 	if !explained {
 		return
 	}
-	// A chat cuts the text, so the short sentences about moves come first.
+	// A long text is truncated in a chat. So the short sentences about moved pods come first.
 	sentences = slices.Concat(node.Moves[:min(len(node.Moves), maxNamedPods)], sentences, []string{node.Cause})
 	summary := kind + " " + name + " is lost"
 	if len(sentences) > 1 {
@@ -264,7 +270,7 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 // GapKey returns the key of the alert about a gap.
 func GapKey(gap verdict.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
 
-// ReportGap begins and ends the alert about a gap.
+// ReportGap reports a past time in which no leader has watched the targets. The alert begins and ends in the same evaluation.
 func ReportGap(e *Evaluation, gap verdict.Gap) {
 	key := GapKey(gap)
 	summary := fmt.Sprint("muster could not watch for ", gap.To.Sub(gap.From).Round(time.Second))

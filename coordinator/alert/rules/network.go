@@ -9,30 +9,32 @@ import (
 )
 
 const (
-	// partitionWait is a little longer than the 30 s after which the leader stops the pods that can leave a Partitioned node.
+	// partitionWait is how long a node must be Partitioned before its alert begins. After 30 s the leader stops the pods that can move to
+	// other nodes. The wait is a little longer, so that the alert can list the pods that stay.
 	partitionWait = 35 * time.Second
 	// maxNamedNodes limits the nodes in the text of NodeNetworkBlocked.
 	maxNamedNodes = 10
 )
 
-// SplitKey identifies the NodePartitioned about groups of nodes. No node can have its subject as a name.
+// SplitKey identifies the alert NodePartitioned about a cluster that has split into groups. Its subject is no valid node name.
 var SplitKey = keyOf(NodePartitioned, "/split")
 
 // BlockedNode is a node with the condition NetworkBlocked.
 type BlockedNode struct {
 	Name string
-	// Message is that of the condition. It has the ports and the remedy.
+	// Message is the message of the condition. It names the blocked ports, and what to do about them.
 	Message string
 }
 
-// isPartitioned reports whether a node has the verdict Partitioned, or its alert.
+// isPartitioned reports whether a node has the verdict Partitioned, or NodePartitioned fires for it.
 func (c *Cluster) isPartitioned(name string) bool {
 	node := c.facts.Nodes[name]
 	hasVerdict := node != nil && node.Partitioned
 	return hasVerdict || c.fires(NodePartitioned, name)
 }
 
-// judgePartition handles a node that is not Ready. Once NodePartitioned fires, it lasts through all verdicts except Ready.
+// judgePartition is the rule for NodePartitioned. It is called for each node that is not Ready. Once the alert fires, it continues until
+// the node is Ready again, even if the verdict changes in between.
 func (c *Cluster) judgePartition(name string, node *Node) {
 	key := keyOf(NodePartitioned, name)
 	if !c.isPartitioned(name) || !c.due(problem{key: key, wait: partitionWait, covered: node.drained()}) {
@@ -64,9 +66,10 @@ func (c *Cluster) judgeSplit() {
 	}
 }
 
-// withoutPartitioned returns the nodes whose blocked paths no NodePartitioned covers.
+// withoutPartitioned removes the nodes that are partitioned or part of a split. NodePartitioned already reports their blocked paths.
 func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
-	if c.facts.SplitGroups == "" && c.Firing[SplitKey] != nil { // a new leader needs some seconds to find the groups again
+	// The alert about a split fires, but its nodes are unknown. A new leader needs some seconds to find the groups again.
+	if c.facts.SplitGroups == "" && c.Firing[SplitKey] != nil {
 		return nil
 	}
 	inSplit := map[string]bool{}
@@ -76,7 +79,7 @@ func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n BlockedNode) bool { return inSplit[n.Name] || c.isPartitioned(n.Name) })
 }
 
-// judgeBlocked handles the nodes on which the same paths fail in the same way.
+// judgeBlocked is the rule for NodeNetworkBlocked. The nodes have the same cause: the same paths fail on them in the same way.
 func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	key := keyOf(NodeNetworkBlocked, cause)
 	nodes = c.withoutPartitioned(nodes)
@@ -106,7 +109,8 @@ func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	}
 }
 
-// describeBlocked returns the texts of NodeNetworkBlocked. The nodes may use different ports, so the description names its example.
+// describeBlocked returns the texts of NodeNetworkBlocked. The description has the message of the first node. It also names that node,
+// because the others may use different ports.
 func describeBlocked(nodes []BlockedNode) (summary, description string) {
 	first := nodes[0]
 	if len(nodes) == 1 {

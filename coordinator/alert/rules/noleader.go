@@ -2,16 +2,18 @@ package rules
 
 import "time"
 
-// These constants count evaluations, which are a second apart. So a suspended machine or a step of the clock adds nothing.
+// These constants count evaluations, which are a second apart. Unlike a time from the clock, the count does not jump when the machine is
+// suspended or its clock is set.
 const (
-	// leaderlessSeconds leaves time to notice the loss and to collect a chat message, within 75 s.
+	// leaderlessSeconds is how long there must be no leader before the alert begins. A message must arrive within 75 s. The remaining
+	// time is for noticing the loss and for collecting a chat message.
 	leaderlessSeconds = 50
 	// ledSeconds is how long a leader must stay before the alert ends.
 	ledSeconds = 30
 )
 
-// Leaderless returns the rule for one coordinator's NoLeader. A second with a leader cancels only half a second without one, so a
-// leadership that flaps also begins the alert.
+// Leaderless returns the rule for one coordinator's NoLeader. The rule counts the seconds without a leader. Each second with a leader
+// subtracts only half a second, so the alert also begins if leaders come and go.
 func Leaderless(coordinator string, reachesLeader func() bool) func(*Evaluation) {
 	key := Key{Name: NoLeader}
 	var absent, present float64
@@ -30,11 +32,11 @@ func Leaderless(coordinator string, reachesLeader func() bool) func(*Evaluation)
 			present = 0
 			absent++
 		}
-		switch firing := e.Firing[key] != nil; {
-		case firing && present >= ledSeconds:
+		switch fires := e.Firing[key] != nil; {
+		case fires && present >= ledSeconds:
 			absent = 0
 			e.End(key, "resolved", found)
-		case !firing && absent >= leaderlessSeconds:
+		case !fires && absent >= leaderlessSeconds:
 			alert := New(NoLeader, Critical, lost, "No leader: "+coordinator, "Coordinator "+coordinator+" reaches no leader",
 				`Run "muster status" on its machine to see what it needs.`)
 			alert.Labels["coordinator"] = coordinator

@@ -10,13 +10,15 @@ import (
 )
 
 const (
-	// reconnectTime is how long a new leader waits for the nodes before it reports a target without votes.
+	// reconnectTime is how long a new leader waits for the nodes to reconnect before it reports a target without votes.
 	reconnectTime = 30 * time.Second
 	// dependencyWait limits how long a target waits for the alert about its dependency.
 	dependencyWait = 2 * time.Minute
-	// knownTime is how long a target must have a verdict before ChecksUnknown ends. The end then shares a message with that of NodeLost.
+	// knownTime is how long a target must have a verdict again before ChecksUnknown ends. It is chosen so that this end and the end of
+	// NodeLost arrive in the same chat message.
 	knownTime = 25 * time.Second
-	// gapWait is how long the reason Gap waits for the pings in the queues of other coordinators. It may not last for verdict.Grace.
+	// gapWait is the wait of a push check that is Unknown with the reason Gap. In this time, other coordinators can deliver the pings
+	// that they have queued. The usual wait of verdict.Grace is too long, because the state may end before that.
 	gapWait = 10 * time.Second
 )
 
@@ -25,9 +27,10 @@ type targetRule struct {
 	name, severity string
 	// title begins the alert's title, and adjective describes its targets.
 	title, adjective string
-	// begins selects the states that count toward the alert's start, and continues those that prevent its end.
+	// begins reports whether a state of a target counts toward the start of the alert. continues reports whether a state keeps the alert
+	// firing.
 	begins, continues func(check.Transition) bool
-	// replacedBy has the worse alerts.
+	// replacedBy has the names of the more severe alerts. If one of them fires for a target, this alert ends for that target.
 	replacedBy []string
 	// grouped means that targets that become due together share an alert.
 	grouped bool
@@ -38,10 +41,10 @@ func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
 func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
 func isFailing(s check.Transition) bool { return isDown(s) || verdict.MayBeDown(s.Reason) }
 
-// isNotPassing includes Unknown, because that is no evidence of a recovery.
+// isNotPassing is also true for the verdict Unknown, because Unknown is no evidence of a recovery.
 func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) }
 
-// isFlaky reports whether a target is flaky, or was so right before its outage.
+// isFlaky reports whether a target has the reason Flaky, or had it right before it went Down.
 func isFlaky(target *verdict.Facts) bool {
 	for _, state := range slices.Backward(target.Transitions) {
 		if !isDown(state) {
@@ -51,7 +54,7 @@ func isFlaky(target *verdict.Facts) bool {
 	return false
 }
 
-// targetRules has a rule for every state other than Up. The first one whose field "begins" matches applies.
+// targetRules has a rule for every state other than Up. A target gets the first rule whose function "begins" accepts its state.
 var targetRules = []*targetRule{
 	{CheckDown, Critical, "Down", "Down", isDown, isNotPassing, nil, false},
 	{ChecksUnconfirmed, Critical, "Unconfirmed outage", "failing, but unconfirmed", isFailing, isNotPassing, []string{CheckDown}, true},
@@ -61,8 +64,8 @@ var targetRules = []*targetRule{
 
 var unknownRule = &targetRule{ChecksUnknown, Warning, "Unknown", "Unknown", verdict.Unjudged, verdict.Unjudged, nil, true}
 
-// decision is the reason why an alert about a target begins or not. Only the first three may hold without a time limit: they are the
-// exceptions of the promise.
+// decision is the reason why an alert about a target begins or not. docs/alerts.md promises an alert for every bad target, with three
+// exceptions: muted, alreadyNamed and covered. All other reasons to wait end after a limited time.
 type decision string
 
 const (
@@ -99,7 +102,8 @@ func (c *checkEvaluation) allNodesLost(target *verdict.Facts) bool {
 
 // decideStart decides whether a rule's alert about a target begins now.
 func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) decision {
-	// A check with other receivers covers nothing: its alert may never be delivered, and other people would read it.
+	// An alert about a dependency can replace the alert about this target. That is only allowed if it goes to the same receivers.
+	// Otherwise the people who are responsible for this target might get no message.
 	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *check.Check) bool {
 		return isMuted(dependency, c.Now) || !c.reachesReceivers(dependency, target.Check)
 	})
@@ -112,7 +116,8 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 		return covered
 	case !c.hasEvidence(rule, target):
 		return awaitsEvidence
-	case c.allNodesLost(target): // the message about the nodes also names what they have probed
+	// NodeLost already fires for all nodes of the target. Don't wait, so that the same message can name the target.
+	case c.allNodesLost(target):
 		return begins
 	case !c.lasted(rule, target, 0):
 		return awaitsTime
@@ -130,7 +135,8 @@ func (c *checkEvaluation) reachesReceivers(dependency, check *check.Check) bool 
 	return !slices.ContainsFunc(c.Route(check.Spec.Receivers), func(name string) bool { return !slices.Contains(reached, name) })
 }
 
-// hasEvidence is false for a verdict that is only held, for example after a takeover. That lasts for verdict.Grace at most.
+// hasEvidence reports whether current votes support the target's verdict. While votes are missing, for example after a takeover, a target
+// keeps its old verdict without evidence. That lasts for verdict.Grace at most.
 func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
@@ -143,8 +149,10 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 	return target.Failing > 0
 }
 
-// lasted reports whether a target has been bad for its check's wait and the extra time. Until an alert names the target, all bad states
-// count toward a long wait. So a target can't escape by changing between them.
+// lasted reports whether a target has been bad for its check's alertAfter plus the extra time.
+//
+// A target may alternate between bad states, such as Down and Unknown, so that no single state lasts long enough. Therefore all bad
+// states count together while no alert names the target. The rule's own state must then last for at most a minute.
 func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration) bool {
 	if !rule.begins(target.State) {
 		return false
@@ -156,12 +164,14 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	if target.State.Reason == check.ReasonGap {
 		return c.Now.Sub(target.State.Time) >= gapWait+extra
 	}
-	if target.State.Reason == check.ReasonUnconfirmed { // unlike Down, this state begins only after a wait for more votes
+	// Unlike Down, this state begins only after the target has waited for more votes. That time counts toward the wait.
+	if target.State.Reason == check.ReasonUnconfirmed {
 		waited := target.Undecided - c.Now.Sub(target.State.Time)
 		wait -= min(max(waited, 0), verdict.Grace, wait)
 	}
 	own := historyOf(target, rule.begins, c.Now)
-	if rule.name == CheckDown && isFlaky(target) && c.names(target, CheckWarning) { // its short outages come by chance
+	// A flaky target has short outages by chance, and CheckWarning already reports it. So flapping alone does not begin CheckDown.
+	if rule.name == CheckDown && isFlaky(target) && c.names(target, CheckWarning) {
 		return own.mostlyBad(wait+extra, c.Now)
 	}
 	if own.lasted(wait, extra, c.Now) {
@@ -173,7 +183,8 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	return waitIsOver && own.lasted(min(wait, time.Minute), extra, c.Now)
 }
 
-// groupWait returns how long the first target of a group waits for the others. Their attempts are spread over a period.
+// groupWait returns how long the first due target of a group waits for the others. Targets with the same problem become due at different
+// times, because their attempts are spread over the check's period.
 func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
 	if !r.grouped {
 		return 0
@@ -184,13 +195,19 @@ func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
 	return min(target.Check.Spec.Probe.Period, 30*time.Second) + 5*time.Second
 }
 
-// ending says why and since when an alert no longer applies to a target. The zero value means that it still does.
+// ending says why and since when an alert no longer applies to a target. The zero value means that the alert still applies.
 type ending struct {
 	resolution string
 	since      time.Time
-	// awaitsGroup means that the alert's other targets may follow soon.
+	// awaitsGroup means that the update of the alert should wait, because its other targets may recover soon.
 	awaitsGroup bool
 }
+
+// NowUp is the resolution of an alert whose targets are Up again.
+var NowUp = resolutionFor(check.Up)
+
+// resolutionFor returns the resolution of an alert that ends because its target has got another verdict.
+func resolutionFor(current check.Verdict) string { return "now " + string(current) }
 
 // decideEnd decides whether a rule's alert still applies to a target. The target is nil if it was removed.
 func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) ending {
@@ -200,7 +217,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	case isMuted(target.Check, c.Now):
 		return ending{resolution: "paused", since: c.Now}
 	case c.names(target, rule.replacedBy...):
-		return ending{resolution: "now " + string(target.State.Verdict), since: c.Now}
+		return ending{resolution: resolutionFor(target.State.Verdict), since: c.Now}
 	case rule.continues(target.State) || target.Passing+target.Failing == 0:
 		return ending{}
 	}
@@ -214,7 +231,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	if overdue < 0 && !c.Restored {
 		return ending{}
 	}
-	return ending{"now " + string(target.State.Verdict), recovered, overdue < rule.groupWait(target)}
+	return ending{resolutionFor(target.State.Verdict), recovered, overdue < rule.groupWait(target)}
 }
 
 // keepFiringFor returns how long a target must be well before its alert ends. The name is from Prometheus' alerting rules.
@@ -226,7 +243,8 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Dur
 	}
 	limit := max(verdict.SteadyAfter, wait)
 	recent := past.series(limit)
-	if target.Check.Spec.Probe.Push != nil && recent.count < flapIntervals { // the next run may be a day away
+	// A push check may get its next ping only a day later, so waiting would bring no more evidence.
+	if target.Check.Spec.Probe.Push != nil && recent.count < flapIntervals {
 		return 0
 	}
 	if recent.count > 1 {

@@ -7,60 +7,122 @@ import (
 )
 
 const (
-	// recoveryTime is how long a problem must be absent before its alert ends. steadyTime replaces it after flapping.
+	// recoveryTime is how long a problem must be absent before its alert ends. After flapping, steadyTime applies instead.
 	recoveryTime, steadyTime = 30 * time.Second, 150 * time.Second
-	// A problem that returns after minBreak or more is a relapse. maxRelapses of them fill a wait, however short they are.
+	// A problem that returns after it was absent for at least minBreak is a relapse. Each relapse counts as a share of the problem's
+	// wait, so that the alert begins after maxRelapses, however short they are.
 	minBreak, maxRelapses = 5 * time.Second, 5
-	// notableTime separates trouble from an ordinary start or restart.
+	// notableTime is how long a problem must have lasted to be more than an ordinary start or restart.
 	notableTime = 10 * time.Second
-	// maxStep limits the time that one evaluation counts, because the machine may have been suspended.
+	// maxStep limits the time that one evaluation adds to a Wait, because the machine may have been suspended since the last one.
 	maxStep = 5 * time.Second
 	// maxSavedWaits limits the result of Cluster.Waits to about 100 kB.
 	maxSavedWaits = 500
 )
 
-// Wait is the progress of a problem toward the start or end of its alert. It is stored as JSON. It has only durations, so the next
-// leader can continue with any clock.
+// Wait is the progress of a problem toward the start or the end of its alert. It is stored as JSON. Only durations are stored, so the
+// next leader can continue even if its clock differs.
+//
+// A Wait is in one of four states. The state is not stored, because it follows from Good and from whether the alert fires:
+//
+//	              problem is present   problem is absent
+//	no alert      pending              dormant
+//	alert fires   firing               recovering
+//
+// The transitions are:
+//
+//	(no Wait)  → pending     the problem appears
+//	pending    → firing      Bad reaches the problem's wait
+//	pending    ⇄ dormant     the problem disappears, or returns; Bad is kept, unless a new version was rolled out
+//	firing     ⇄ recovering  the problem disappears, or returns
+//	recovering → dormant     Good reaches the larger of Hold and recoveryTime, and the alert ends
+//	dormant    → (no Wait)   Good reaches the larger of Hold and steadyTime
+//
+// Two shortcuts exist. After a restore, a recovering alert ends when Good reaches minBreak. And a Wait is deleted at once if its alert
+// ends for another reason, such as the deletion of its object.
+//
+// These invariants hold after each evaluation:
+//
+//   - Each firing alert of [Cluster] has a Wait.
+//   - Good is 0 while the problem is present. Only then does Bad grow, and only up to the problem's wait.
+//   - Hold never decreases.
 type Wait struct {
 	Key Key
-	// Bad is the sum of the problem's times, up to its wait. Good is the time since the problem was last seen.
-	Bad, Good time.Duration
-	// Hold is the value of Good that ends the alert, if it is above recoveryTime.
-	Hold    time.Duration
+	// Bad is the total time for which the problem was present, plus a share of the wait for each relapse. It does not grow while
+	// another alert covers the problem. When the alert ends, Bad is set to notableTime, so that a quick return counts as flapping.
+	Bad time.Duration
+	// Good is the time since the problem was last present.
+	Good time.Duration
+	// Hold is how long the problem must be absent before its alert ends. Values below recoveryTime have no effect.
+	Hold time.Duration
+	// Version is the problem's version when it was last present.
 	Version string
-	// NamedBy is the node whose NodeLost has named this coordinator.
+	// NamedBy is used only for CoordinatorUnreachable. It is the node whose NodeLost already reports this coordinator.
 	NamedBy string
 
-	start, seen time.Time
+	// start becomes the StartsAt of the alert. It is zero until the problem is present, and again after the alert has ended.
+	start time.Time
+	// seen is the time of the last evaluation in which the problem was present.
+	seen time.Time
 }
+
+// waitState is the state of a [Wait].
+type waitState int
+
+const (
+	pending waitState = iota
+	firing
+	recovering
+	dormant
+)
+
+// stateOf returns the state of a Wait as of the last evaluation that has updated it.
+func (c *Cluster) stateOf(w *Wait) waitState {
+	fires := c.Firing[w.Key] != nil
+	present := w.Good == 0
+	switch {
+	case fires && present:
+		return firing
+	case fires:
+		return recovering
+	case present:
+		return pending
+	}
+	return dormant
+}
+
+// hasAlert reports whether the alert fires in this state.
+func (s waitState) hasAlert() bool { return s == firing || s == recovering }
 
 // problem is something that is wrong in this evaluation.
 type problem struct {
-	key        Key
+	key Key
+	// wait is how long the problem must last before its alert begins. hold is the least value for Wait.Hold.
 	wait, hold time.Duration
-	// covered means that another firing alert names the cause. The problem's own alert then neither begins nor ends.
+	// covered means that another firing alert already reports the cause. The problem's own alert then neither begins nor ends.
 	covered bool
-	// version changes with each rollout. The start of a new version is no relapse.
+	// version changes with each rollout of a workload. New pods are unready while they start, and that must not count as a relapse.
 	version string
 }
 
-// due counts a problem, and reports whether its alert must begin.
+// due records that a problem is present in this evaluation. It reports whether the problem's alert must begin.
 func (c *Cluster) due(p problem) bool {
-	firing := c.Firing[p.key] != nil
 	w := c.waits[p.key]
-	rolledOut := w != nil && w.Good > 0 && w.Version != p.version && !firing
+	rolledOut := w != nil && c.stateOf(w) == dormant && w.Version != p.version
 	if w == nil || rolledOut {
 		w = &Wait{Key: p.key}
 		c.waits[p.key] = w
 	}
 	step := c.step
-	if w.Good >= minBreak {
+	if relapse := w.Good >= minBreak; relapse {
 		step += p.wait / maxRelapses
 		if w.Bad >= notableTime {
 			p.hold = max(p.hold, steadyTime)
 		}
 	}
-	w.start = cmp.Or(w.start, c.Now.Add(-w.Bad))
+	if w.start.IsZero() {
+		w.start = c.Now.Add(-w.Bad)
+	}
 	w.seen = c.Now
 	w.Good = 0
 	w.Hold = max(w.Hold, p.hold)
@@ -69,7 +131,7 @@ func (c *Cluster) due(p problem) bool {
 		return false
 	}
 	w.Bad = min(w.Bad+step, p.wait)
-	return !firing && w.Bad == p.wait
+	return c.stateOf(w) == pending && w.Bad == p.wait
 }
 
 // begin fires the alert about a problem that is due. The caller may add labels.
@@ -79,7 +141,8 @@ func (c *Cluster) begin(key Key, severity, title, summary, description string) *
 	return alert
 }
 
-// countRecoveries ends the alerts whose problems have been absent for long enough.
+// countRecoveries updates the waits whose problems are absent in this evaluation. It ends their alerts when they have been absent for
+// long enough.
 func (c *Cluster) countRecoveries() {
 	for key, w := range c.waits {
 		if w.seen.Equal(c.Now) {
@@ -91,7 +154,7 @@ func (c *Cluster) countRecoveries() {
 			continue
 		}
 		w.NamedBy = ""
-		if c.Firing[key] != nil {
+		if c.stateOf(w).hasAlert() {
 			c.End(key, "resolved", c.Now.Add(-w.Good))
 			w.Bad = notableTime
 			w.start = time.Time{}
@@ -102,10 +165,11 @@ func (c *Cluster) countRecoveries() {
 	}
 }
 
-// Waits returns what the next leader needs for NewCluster. The result is constant while the cluster is steady, even if alerts fire.
+// Waits returns the waits that the next leader needs for NewCluster. The result does not change while the cluster is steady, even if
+// alerts fire. So it rarely causes a write to the store.
 func (c *Cluster) Waits() (waits []Wait) {
-	for key, w := range c.waits {
-		if saved := *w; c.Firing[key] != nil {
+	for _, w := range c.waits {
+		if saved := *w; c.stateOf(w).hasAlert() {
 			waits = append(waits, saved)
 		} else if saved.Bad >= notableTime || saved.NamedBy != "" {
 			saved.Good = min(saved.Good, minBreak)

@@ -11,12 +11,13 @@ import (
 )
 
 const (
-	// unavailableWait lets the only pod of a workload stop and start in a rollout.
+	// unavailableWait is the wait for WorkloadUnavailable. It is long enough for a rollout to stop and start a workload's only pod.
 	unavailableWait = 150 * time.Second
-	// maxCrashHold is the time after which an agent no longer counts a container's earlier crashes.
+	// maxCrashHold limits how long a pod must run before PodCrashLooping ends. After the same time, an agent forgets a container's
+	// earlier crashes.
 	maxCrashHold = 10 * time.Minute
-	// maxRunDelay is how late the run of a CronJob may be. A leader must see the last catchUpWait of that time, so that the run can
-	// start after an outage.
+	// maxRunDelay is how late the run of a CronJob may be before CronJobMissed begins. A leader must have been active for the last
+	// catchUpWait of that time. After an outage of the cluster, the run can then still start without an alert.
 	maxRunDelay, catchUpWait = 5 * time.Minute, 30 * time.Second
 )
 
@@ -26,13 +27,13 @@ type Workload struct {
 	spec.ObjectName
 	// Version changes with the spec.
 	Version string
-	// Unavailable means that it should have a ready pod, and has none.
+	// Unavailable means that the workload should have a ready pod, and has none.
 	Unavailable bool
-	// Pods has those that are not ready, sorted by name.
+	// Pods has the workload's pods that are not ready, sorted by name.
 	Pods []Pod
-	// HasMutedPod means that Pods lacks a pod whose alerts are turned off.
+	// HasMutedPod means that a pod is left out of Pods because its alerts are turned off.
 	HasMutedPod bool
-	// Failure is the condition of a failed Job that no success has followed, or nil.
+	// Failure is the condition of a failed Job. It is nil if no Job has failed, or if the CronJob has succeeded since then.
 	Failure *spec.Condition
 	// MissedSince and Waiting are from the status of a CronJob whose due run has not started.
 	MissedSince time.Time
@@ -43,14 +44,15 @@ type Workload struct {
 type Pod struct {
 	Name spec.ObjectName
 	Node string
-	// Waits means that it needs a failover. BacksOff means that a container is in CrashLoopBackOff.
+	// Waits means that the pod needs a failover. BacksOff means that a container is in CrashLoopBackOff. Restarted means that a container
+	// has terminated, and is not ready again.
 	Waits, BacksOff, Restarted, Failed bool
-	// LastRun is how long that container ran before it ended.
+	// LastRun is how long a restarted container ran before it terminated. With several of them, it is the longest time.
 	LastRun time.Duration
 }
 
 func (c *Cluster) judgeWorkload(subject string, w *Workload) {
-	// report counts a problem, which the selected pods have.
+	// report records that a problem is present, and begins its alert if it is due. selects finds the pods that have the problem.
 	report := func(name string, p problem, state string, selects func(Pod) bool) {
 		p.key = keyOf(name, subject)
 		p.version = w.Version
@@ -68,7 +70,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 
 	backsOff := func(p Pod) bool { return p.BacksOff }
 	if i := slices.IndexFunc(w.Pods, backsOff); i >= 0 {
-		hold := min(recoveryTime+2*w.Pods[i].LastRun, maxCrashHold) // to run as long as before is no recovery
+		// A container that crashed after some time has only recovered when it has run for much longer than that.
+		hold := min(recoveryTime+2*w.Pods[i].LastRun, maxCrashHold)
 		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: reported}, "is crash-looping", backsOff)
 	}
 
@@ -78,7 +81,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		report(FailoverWaiting, problem{wait: 2 * effectWait, covered: covered}, "waits for a failover", waitsUnreported)
 	}
 
-	critical := func(name string) bool { // a warning about some pods must not hide the loss of all
+	// Only a critical alert can cover WorkloadUnavailable. A warning about some pods must not hide the loss of all pods.
+	critical := func(name string) bool {
 		return c.fires(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
 	}
 	unreported := func(p Pod) bool {
@@ -94,7 +98,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	}
 }
 
-// beginWorkload fires an alert with the cause of the pod at an index, which is negative if there is none.
+// beginWorkload fires an alert about a workload. Its description is the cause for the pod w.Pods[index]. A negative index means that
+// there is no such pod. The alert does not begin while the cause is being looked up.
 func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 	description := cmp.Or(w.Waiting, "There is no pod to examine")
 	if index >= 0 {
@@ -105,7 +110,8 @@ func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 		description = w.Pods[index].Name.Name + ": " + why
 	}
 	severity := Warning
-	outage := c.waits[keyOf(WorkloadUnavailable, key.Subject)] // crashing pods can be ready for a moment
+	// A crashing pod can be ready for a moment. So the alert is also critical if the workload was unavailable a short time ago.
+	outage := c.waits[keyOf(WorkloadUnavailable, key.Subject)]
 	recentOutage := outage != nil && outage.Good < recoveryTime && key.Name != JobFailed
 	if w.Unavailable || recentOutage {
 		severity = Critical
