@@ -1,10 +1,12 @@
-// Package alert runs the rules, and delivers their alerts. Package rules decides when an alert begins and ends, and package receiver
-// speaks the protocols.
+// Package alert runs the rules, and delivers their alerts. Package rules decides when an alert begins and ends. Package delivery decides
+// what is due, retried or split. Package receiver implements the protocols.
 //
 // Delivery is at least once. Each alert is stored with the state of its deliveries before it is sent, so the next leader loses no
-// notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery
-// fails, the other receivers get an alert, and the heartbeat stops (health.go).
-// Each coordinator also has an Alerter outside of any term, for NoLeader (local.go).
+// notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery fails,
+// the other receivers get an alert, and the heartbeat stops (health.go).
+//
+// The leader's Alerter can't report that there is no leader. So each coordinator runs a second Alerter for the alert NoLeader, also while
+// it does not lead (local.go).
 package alert
 
 import (
@@ -31,17 +33,18 @@ type Committer interface {
 
 // Deps are the components that an Alerter uses.
 type Deps struct {
-	// Rules run in this order each second, also without a receiver. They may call the Alerter.
+	// Rules are called in this order once per second, even if there is no receiver. They may call the Alerter's methods.
 	Rules []func(*rules.Evaluation)
-	// Delivered gets the states that a receiver has accepted, except in reminders. It may be nil.
+	// Delivered is called with the alerts that a receiver has accepted. It is not called for reminders. It may be nil.
 	Delivered func(map[rules.Key]*rules.Alert)
-	// Flush stores the facts that the rules have read. It may be nil.
+	// Flush writes the facts that the rules have read to the store. It is called before alerts are stored. It may be nil.
 	Flush func(context.Context)
 	Store Committer
 	Cache *store.Cache
 	// Generation changes when the store is restored from a snapshot.
 	Generation int64
-	// Relay has another coordinator call [Config.Send]. Its error is Unreachable if none can connect. It may be nil.
+	// Relay sends a message through another coordinator, which calls [Config.Send]. If no coordinator can connect to the receiver, the
+	// error has the field Unreachable set. Relay may be nil.
 	Relay func(ctx context.Context, id string, message receiver.Message) *receiver.Error
 	Log   *slog.Logger
 }
@@ -60,7 +63,8 @@ type Alerter struct {
 
 	mu      sync.Mutex
 	records map[rules.Key]*record
-	// loaded has the stored data of the keys that this term has not written.
+	// loaded has the records as they were in the store when the term began. A record that is still the same is not written again. An
+	// entry is removed when its key is written.
 	loaded map[rules.Key][]byte
 	// evaluated is when the rules last finished.
 	evaluated time.Time
@@ -113,10 +117,12 @@ func (a *Alerter) Run(ctx context.Context) error {
 		}
 		workers.Go(func() { work(ctx, q) })
 	}
-	for first := true; wake.Sleep(ctx, time.Second); first = false {
+	for first := true; ; first = false {
+		if !wake.Sleep(ctx, time.Second) {
+			return nil
+		}
 		a.evaluate(e, first)
 	}
-	return nil
 }
 
 // evaluate runs the rules once, and queues their changes.
@@ -133,7 +139,9 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	for key, state := range e.Changed {
 		a.queueLocked(key, state)
 	}
-	if first { // after the rules, so that a new receiver gets no alert that the same change of the settings has ended
+	// The receivers may have changed since the last term. The new ones get the firing alerts only now, after the rules have run, because
+	// the same change of the settings may have ended some of these alerts.
+	if first {
 		a.rerouteLocked()
 	}
 	if first || len(e.Changed) > 0 {
@@ -144,7 +152,8 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	clear(e.Changed)
 }
 
-// route implements rules.Evaluation.Route. An unknown name stands for the default. If no receiver has that name, all are the default.
+// route implements rules.Evaluation.Route. An unknown name is replaced by the default receiver. If there is no default receiver, it is
+// replaced by all receivers.
 func (a *Alerter) route(wanted []string) (names []string) {
 	if len(wanted) == 0 {
 		wanted = []string{rules.DefaultReceiver}
@@ -181,7 +190,7 @@ func (a *Alerter) routed(r *record, q *queue) bool {
 type Status struct {
 	*rules.Alert
 	Key rules.Key
-	// Delivered and Waiting describe the receivers that have and lack this state.
+	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those that still have to get it.
 	Delivered, Waiting []string
 }
 
@@ -207,7 +216,7 @@ func (a *Alerter) Alerts() (all []Status) {
 	return all
 }
 
-// compare puts firing alerts first.
+// compare sorts firing alerts before ended ones, and then by name and summary.
 func compare(a, b *rules.Alert) int {
 	return cmp.Or(a.EndsAt.Compare(b.EndsAt), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
 		cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))

@@ -1,7 +1,6 @@
 package alert
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
@@ -16,7 +15,7 @@ const (
 	// DefaultRepeatInterval is the same as in Alertmanager.
 	DefaultRepeatInterval = 4 * time.Hour
 	minRepeatInterval     = 10 * time.Second
-	// maxExternalURL limits the bytes of a link's beginning, because a chat message is short.
+	// maxExternalURL limits the length of Config.ExternalURL in bytes. Every link begins with it, and a chat message has little room.
 	maxExternalURL = 256
 )
 
@@ -24,7 +23,7 @@ const (
 type Config struct {
 	// These lists have items of the form [NAME=]URL. They may contain credentials, so they never appear in logs or errors.
 	Alertmanagers, Webhooks, Heartbeats, Chats []string
-	// ExternalURL is the address of the page. Without it, messages have no link.
+	// ExternalURL is the address of muster's web page. Without it, messages have no link.
 	ExternalURL string
 	// RepeatInterval is the time between two reminders. 0 turns them off.
 	RepeatInterval time.Duration
@@ -55,15 +54,17 @@ func isPlainURL(text string) bool {
 // Receivers returns the valid receivers, including heartbeats, and the error of the first invalid one.
 func (c *Config) Receivers() (valid []*receiver.Receiver, err error) {
 	for _, q := range c.queues() {
-		err = cmp.Or(err, q.invalid)
 		if q.invalid == nil {
 			valid = append(valid, q.Receiver)
+		} else if err == nil {
+			err = q.invalid
 		}
 	}
 	return valid, err
 }
 
-// queues returns a queue for each destination. An invalid URL also gets one, because an older build may have stored it.
+// queues returns a queue for each destination. The stored settings may have a URL that an earlier build accepted and this one refuses.
+// Such a URL also gets a queue, so that it shows up as a failing receiver.
 func (c *Config) queues() (all []*queue) {
 	byID := map[string]*queue{}
 	add := func(kind receiver.Kind, settings []string) {

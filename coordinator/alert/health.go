@@ -15,21 +15,23 @@ import (
 )
 
 const (
-	// failingAfter is how long a receiver fails before the others get an alert. A restart of the receiver takes less.
+	// failingAfter is how long a receiver must fail before the other receivers get an alert about it. It is longer than a restart of the
+	// receiver takes.
 	failingAfter      = 2 * time.Minute
 	heartbeatInterval = time.Minute
 	// The heartbeat stops when a notification has waited for maxWait, or the rules have not finished for maxStuck.
 	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
-	// stoppedPause is how often a stopped heartbeat checks whether it can continue.
+	// stoppedPause is the time between two tests of whether a stopped heartbeat can continue.
 	stoppedPause = 10 * time.Second
 )
 
-// health is the result of the attempts to reach a receiver. Retries, reminders and heartbeats store it only if they change between
-// success and failure.
+// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, a retry, a reminder or a
+// heartbeat stores it only if the result changes between success and failure.
 type health struct {
 	LastSuccess, FailingSince time.Time
 	Error                     string
-	// Retried is false if only tests have failed. The receiver may have worked since then.
+	// Retried is true if the failure was seen in a real delivery, which is retried. It is false if only test messages have failed. A test
+	// is not repeated, so the receiver may have recovered since then.
 	Retried bool
 }
 
@@ -75,7 +77,8 @@ func (a *Alerter) setRetrying(q *queue, retrying bool) {
 	}
 }
 
-// failingReceiversLocked is the rule for NotificationsFailing. A failed test alone begins no alert, because no retry would end it.
+// failingReceiversLocked is the rule for the alert NotificationsFailing. A failed test message alone does not begin the alert. The test
+// is not retried, so nothing would end the alert when the receiver recovers.
 func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 	if first {
 		for key := range e.Firing {
@@ -96,15 +99,17 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 			alert := rules.New(key.Name, rules.Critical, q.FailingSince, "Notifications fail: "+q.Name,
 				"Notifications do not reach the receiver "+q.String(), q.Error)
 			alert.Labels["receiver"] = q.Name
-			alert.Labels["receiver_id"] = receiver.ShortHash(q.id)[:6] // too short to confirm a guess of the URL
+			// The URL is a secret. The hash is cut so short that it can't be used to confirm a guess of the URL.
+			alert.Labels["receiver_id"] = receiver.ShortHash(q.id)[:6]
 			e.Fire(key, alert)
 		}
 	}
 }
 
-// beat calls an outside watchdog every minute, as long as alerts would reach a person.
+// beat sends the heartbeat: it calls an outside watchdog every minute, as long as alerts would reach a person.
 func (a *Alerter) beat(ctx context.Context, q *queue) {
-	wake.Wait(ctx, q.woken) // for the first evaluation
+	// Wait until the rules have run once.
+	wake.Wait(ctx, q.woken)
 	for ctx.Err() == nil {
 		if a.heartbeatProblem() != "" {
 			a.setRetrying(q, false)
@@ -129,7 +134,9 @@ func (a *Alerter) heartbeatProblem() string {
 		return stopped + "the rules for alerts are stuck"
 	}
 	for key, r := range a.records {
-		if len(a.names) == 0 && key.Name != rules.NotificationsFailing { // that alert is about a heartbeat, and only a heartbeat ends it
+		// Without a receiver, NotificationsFailing can only be about a heartbeat. It must not stop the heartbeat, because only a
+		// successful heartbeat ends it.
+		if len(a.names) == 0 && key.Name != rules.NotificationsFailing {
 			return stopped + "alerts fire and there is no receiver"
 		}
 		for _, d := range r.Deliveries {
@@ -212,7 +219,8 @@ func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 		return problem
 	}
 	failure := a.send(ctx, q, receiver.Message{Alerts: []*rules.Alert{alert}})
-	if !errors.Is(ctx.Err(), context.Canceled) { // an interrupted command says nothing about the receiver
+	// If the user has interrupted the command, the failure is not the receiver's fault.
+	if !errors.Is(ctx.Err(), context.Canceled) {
 		a.noteResult(q, failure)
 	}
 	if failure != nil {

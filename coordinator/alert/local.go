@@ -13,13 +13,14 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// RunLocal runs one coordinator's own rule about the cluster, until ctx ends. It needs no term and no store, because it keeps its
-// alerts in a file. It calls config each second, and sends no heartbeats.
+// RunLocal runs a rule on this coordinator and delivers its alerts, until ctx ends. It works without a leader and without the store,
+// because it keeps its alerts in the file at path. It sends no heartbeats. It calls config each second, and starts again when the
+// settings have changed.
 func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *Config, path string, log *slog.Logger) {
 	file := &recordFile{records: map[string]*spec.Blob{}, unsaved: make(chan []byte, 1)}
 	data, err := os.ReadFile(path)
@@ -63,7 +64,8 @@ func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *
 	}
 }
 
-// recordFile keeps records in memory, and offers their latest state for saving. So a hanging disk delays no notification.
+// recordFile takes the place of the store for RunLocal. It keeps the records in memory, and passes their latest encoding to a goroutine
+// that writes the file. So a hanging disk delays no notification.
 type recordFile struct {
 	records map[string]*spec.Blob
 	unsaved chan []byte

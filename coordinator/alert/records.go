@@ -17,11 +17,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// restoreDelay is the time in which the rules can end the stale alerts of a snapshot, before all others are sent again.
+// restoreDelay is how long notifications wait after a restore from a snapshot. All firing alerts of the snapshot are then sent again. The
+// delay lets the rules first end those that are out of date.
 const restoreDelay = 15 * time.Second
 
-// record is the latest state of an alert. It exists until the alert has ended and all its receivers know that. An ended alert names its
-// start, so a receiver that was away still learns of the outage.
+// record is the latest state of an alert. It exists until the alert has ended and all its receivers have got the end. Earlier states are
+// not kept. An ended alert includes its start time, so a receiver that has missed the start still learns of the outage.
 type record struct {
 	Key   rules.Key
 	Alert *rules.Alert
@@ -67,7 +68,8 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	old := r.Alert
 	r.Alert = state
 	begins := old == nil || !old.Firing()
-	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) { // a late path must not delay a chat's message
+	// A change of only the last hop is not sent. It must not count as a change here either, or it would delay a chat's message.
+	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) {
 		r.changed = time.Now()
 	}
 	for id, d := range r.Deliveries {
@@ -84,12 +86,14 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	a.markLocked(r)
 }
 
-// differs reports whether a receiver that has one state of an alert needs the other. An end always adds an annotation.
+// differs reports whether two states of an alert differ so much that a receiver must get the new one. It need not compare EndsAt, because
+// the end of an alert always adds the annotation "resolution".
 func differs(a, b *rules.Alert) bool {
 	texts := func(alert *rules.Alert) map[string]string {
 		all := maps.Clone(alert.Annotations)
 		delete(all, rules.LastHop)
-		if alert.Labels["alertname"] == rules.NodeNetworkBlocked { // its texts change with each node that joins or leaves it
+		// The texts of this alert list its nodes. A node that joins or leaves the list is not worth a message.
+		if alert.Labels["alertname"] == rules.NodeNetworkBlocked {
 			delete(all, "summary")
 			delete(all, "description")
 		}
@@ -98,8 +102,11 @@ func differs(a, b *rules.Alert) bool {
 	return !maps.Equal(texts(a), texts(b)) || !a.StartsAt.Equal(b.StartsAt)
 }
 
-// recordLocked returns the record for a new state. Receivers identify an alert by its labels. So a record with other labels ends, and
-// moves to another key until that end is delivered.
+// recordLocked returns the record for a new state of an alert, and creates it if needed.
+//
+// Receivers identify an alert by its labels. If the labels have changed, they see two alerts, and the old one needs an end. So the old
+// record is ended and moved to its replacedKey, where it stays until that end is delivered. If the old labels return before then, the
+// record moves back.
 func (a *Alerter) recordLocked(key rules.Key, state *rules.Alert) *record {
 	if r := a.records[key]; r != nil {
 		if maps.Equal(r.Alert.Labels, state.Labels) {
@@ -135,7 +142,7 @@ func (a *Alerter) addReceivers(r *record) {
 	}
 }
 
-// markLocked keeps a changed record, or deletes it if no receiver needs it.
+// markLocked schedules the write of a changed record. It deletes the record if the alert has ended and all deliveries are finished.
 func (a *Alerter) markLocked(r *record) {
 	a.backlog.MarkLocked(r.Key)
 	a.records[r.Key] = r
@@ -149,8 +156,8 @@ func (a *Alerter) markLocked(r *record) {
 	}
 }
 
-// rerouteLocked adapts the loaded records to this term's receivers. A new one gets the firing alerts. It also gets the ends that
-// waited for a removed one, because it may be that receiver with a corrected URL.
+// rerouteLocked adapts the loaded records to the receivers of this term. A new receiver gets the firing alerts. It also gets the ended
+// alerts that were waiting for a removed receiver, because it may be the same receiver with a corrected URL.
 func (a *Alerter) rerouteLocked() {
 	orphans := 0
 	for _, r := range a.records {
@@ -179,7 +186,7 @@ func (a *Alerter) hasQueue(id string) bool {
 	return slices.ContainsFunc(a.queues, func(q *queue) bool { return q.id == id })
 }
 
-// load continues where the previous leader has stopped.
+// load reads the records that the previous leader has stored.
 func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 	for blob := range records {
 		var s stored
@@ -187,7 +194,8 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 		a.loaded[s.Key] = blob.Data
 		switch {
 		case s.Key == healthKey:
-			a.backlog.MarkLocked(healthKey) // a receiver may have been removed
+			// Write the record again, to drop the entries of removed receivers.
+			a.backlog.MarkLocked(healthKey)
 			for _, q := range a.queues {
 				q.health = s.Health[q.id]
 				q.FailingSince = notAfterNow(q.FailingSince)
@@ -222,7 +230,7 @@ func (a *Alerter) loadAlert(s *stored) {
 	a.markLocked(&s.record)
 }
 
-// notAfterNow corrects a time from a leader whose clock was ahead.
+// notAfterNow replaces a time in the future by the current time. Such a time comes from a leader whose clock was ahead.
 func notAfterNow(t time.Time) time.Time { return spec.Earlier(t, time.Now()) }
 
 // writeLocked implements backlog.Owner.Record.
@@ -249,7 +257,9 @@ func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Dura
 
 // commit implements backlog.Owner.Commit.
 func (a *Alerter) commit(ctx context.Context, txn store.Txn) (int64, error) {
-	if a.deps.Flush != nil { // with older facts than the alert, the next leader would end the alert or begin it again
+	// The facts must be stored before the alerts. If the next leader found facts that are older than an alert, it would end the alert or
+	// begin it again.
+	if a.deps.Flush != nil {
 		a.deps.Flush(ctx)
 	}
 	return a.deps.Store.Commit(ctx, txn)

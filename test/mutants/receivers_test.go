@@ -2,7 +2,7 @@ package mutants
 
 var receiverMutants = []mutant{
 	// A login page counts as an acceptance.
-	{"receivers", "coordinator/alert/receiver/http.go", `MustCompile(r.proof)`, `MustCompile("")`},
+	{"receivers", "coordinator/alert/receiver/http.go", `MustCompile(r.successPattern)`, `MustCompile("")`},
 	// A redirect drops the message.
 	{"receivers", "coordinator/alert/receiver/http.go", `CheckRedirect: keepMethod`, `CheckRedirect: nil`},
 	// A slow acceptance counts as a failure.
@@ -18,7 +18,7 @@ var receiverMutants = []mutant{
 	// A mail counts as delivered before the server's reply.
 	{"receivers", "coordinator/alert/receiver/mail.go", `classify(content.Close(), true)`, `nil`},
 	// The library decides whether a message was delivered.
-	{"receivers", "coordinator/alert/receiver/delivery.go", `cmp.Or(d.failure, err, errNotSent)`, `err`},
+	{"receivers", "coordinator/alert/receiver/delivery.go", "!d.accepted {\n\t\treturn d.explain(err)", "!d.accepted {\n\t\treturn err"},
 	// Pushbullet gets no token.
 	{"receivers", "coordinator/alert/receiver/delivery.go", `address.Scheme != "pushbullet"`, `true`},
 	// Discord loses lines.

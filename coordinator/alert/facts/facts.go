@@ -1,4 +1,5 @@
-// Package facts collects what the rules about the cluster need to know, and stores their waits for the next leader.
+// Package facts collects what the rules about the cluster need to know. It also stores the progress of these rules (rules.Wait) for the
+// next leader.
 //
 // An evaluation reads only the store's cache and the results of background work, so neither the store nor an agent can block it.
 // objects.go finds the nodes and workloads with problems, and network.go the nodes with blocked paths.
@@ -23,31 +24,34 @@ import (
 )
 
 const (
-	// saveInterval is the most progress of a wait that a takeover loses.
+	// saveInterval is the time between two writes of the waits. A takeover loses at most this much of their progress.
 	saveInterval = 10 * time.Second
-	// whyTimeout limits how long an alert waits for a pod's cause. keepTime is how long causes and deleted Jobs are kept.
+	// whyTimeout limits how long an alert waits for the cause of a pod's state. keepTime is how long the Collector remembers such a
+	// cause, and a failed Job that may have been deleted.
 	whyTimeout, keepTime = 7 * time.Second, 15 * time.Second
-	// These limit the concurrent calls of Deps.Why, the waiting ones, and the bytes of a result.
+	// whyWorkers limits the concurrent calls of Deps.Why, maxQuestions the queued calls, and maxCause the bytes of a result.
 	whyWorkers, maxQuestions, maxCause = 8, 1000, 1000
-	// pausePerPod slows the collection while many pods are unwell: with 100,000, it runs every 10 s.
+	// pausePerPod is the pause between two collections, for each unhealthy pod. It limits the CPU time in a large outage: with 100,000
+	// unhealthy pods, the facts are collected every 10 s.
 	pausePerPod = 100 * time.Microsecond
 )
 
-// waitsKey has the result of rules.Cluster.Waits, as JSON.
+// waitsKey is the key under which the result of rules.Cluster.Waits is stored, as JSON.
 var waitsKey = store.Key{Family: store.Config, Name: "alertwaits"}
 
 // Deps are the sources of the facts.
 type Deps struct {
 	// Off ends all alerts about the cluster, and begins none.
 	Off bool
-	// PlannedStart is when a user started the whole cluster, or zero. A gap that began earlier gets no alert.
+	// PlannedStart is when a user started the whole cluster, or zero. The cluster was off on purpose before that time, so a monitoring
+	// gap that began earlier gets no alert.
 	PlannedStart time.Time
 	Store        store.Store
 	Cache        *store.Cache
 	// Control and Why are called in the background, and may take some seconds. Why returns the cause of a pod's state.
 	Control func(context.Context) rules.Control
 	Why     func(context.Context, spec.ObjectName) string
-	// ReportGaps is the method of checks.Checks.
+	// ReportGaps calls its argument for each monitoring gap that is not reported yet. It is the method of checks.Checks.
 	ReportGaps func(func(verdict.Gap) (done bool))
 	Log        *slog.Logger
 }
@@ -67,7 +71,8 @@ type Collector struct {
 	mu      sync.Mutex
 	control rules.Control
 	causes  map[spec.ObjectName]cause
-	// failures has the Jobs that have just failed, with their status. They may be deleted before the next evaluation.
+	// failures has the Jobs that have just failed, with their status, and the time at which the failure was seen. They are kept here,
+	// because a Job may be deleted before the next evaluation.
 	failures map[*spec.Job]time.Time
 }
 
@@ -82,7 +87,8 @@ func New(deps Deps) *Collector {
 	if err := json.Unmarshal(storedWaits(deps.Cache), &waits); err != nil {
 		deps.Log.Warn("cannot read the stored waits of alerts: they begin again", "err", err)
 	}
-	if time.Since(deps.PlannedStart) < time.Minute { // several restarts are no flapping
+	// A user has just started the cluster. Drop the old waits, or several planned restarts would count as a flapping problem.
+	if time.Since(deps.PlannedStart) < time.Minute {
 		waits = nil
 	}
 	return &Collector{
@@ -112,11 +118,12 @@ func (c *Collector) Run(ctx context.Context) error {
 	for range whyWorkers {
 		workers.Go(func() { serve(ctx, c.questions, c.explain) })
 	}
-	for ; ctx.Err() == nil; wake.Sleep(ctx, 2*time.Second) {
+	for ctx.Err() == nil {
 		control := c.deps.Control(ctx)
 		c.mu.Lock()
 		c.control = control
 		c.mu.Unlock()
+		wake.Sleep(ctx, 2*time.Second)
 	}
 	return nil
 }
@@ -132,7 +139,7 @@ func serve[T any](ctx context.Context, queue <-chan T, handle func(context.Conte
 	}
 }
 
-// offer drops an item if the queue is full.
+// offer adds an item to a queue without blocking. It drops the item if the queue is full.
 func offer[T any](queue chan<- T, item T) {
 	select {
 	case queue <- item:
@@ -143,7 +150,7 @@ func offer[T any](queue chan<- T, item T) {
 func (c *Collector) save(ctx context.Context, waits []rules.Wait) {
 	data, _ := json.Marshal(waits) // never fails
 	if !bytes.Equal(data, storedWaits(c.deps.Cache)) {
-		// The next call retries, and StoreAlmostFull reports a lasting failure.
+		// The error is ignored, because the next call writes again. If the store fails for longer, StoreAlmostFull reports that.
 		_, _ = c.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: waitsKey, Value: &spec.Blob{Data: data}}}})
 	}
 }
@@ -167,7 +174,8 @@ func (c *Collector) whyLocked(pod rules.Pod) string {
 	return known.text
 }
 
-// followJobs sees each failure, even if a TTL or a history limit of 0 deletes the Job at once.
+// followJobs watches the store and adds each failed Job to c.failures. Reading the cache once per evaluation would miss some, because a
+// TTL or a history limit of 0 deletes a Job right after its failure.
 func (c *Collector) followJobs(ctx context.Context) {
 	jobs := map[spec.ObjectName]*store.Record{}
 	c.deps.Cache.Follow(ctx, func(view *store.View) {
@@ -193,7 +201,7 @@ func (c *Collector) followJobs(ctx context.Context) {
 	})
 }
 
-// Rule is for alert.Deps.Rules.
+// Rule runs the rules about the cluster, and reports monitoring gaps. Add it to alert.Deps.Rules.
 func (c *Collector) Rule(e *rules.Evaluation) {
 	unwanted := c.deps.Off || len(e.Route(nil)) == 0
 	c.deps.ReportGaps(func(gap verdict.Gap) bool {
@@ -233,7 +241,8 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 }
 
-// Delivered is for alert.Deps.Delivered. Each leader reports a gap until a receiver has accepted it.
+// Delivered marks a monitoring gap as reported when a receiver has accepted its alert. Until then, each new leader reports the gap again.
+// Pass it as alert.Deps.Delivered.
 func (c *Collector) Delivered(alerts map[rules.Key]*rules.Alert) {
 	c.deps.ReportGaps(func(gap verdict.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
 }

@@ -19,7 +19,8 @@ func nodesChanged(view, earlier *store.View) bool {
 	return false
 }
 
-// collectBlocked groups the nodes with the condition NetworkBlocked by their cause. One firewall rule can affect all nodes.
+// collectBlocked groups the nodes with the condition NetworkBlocked by their cause. One firewall rule can affect all nodes, and should
+// cause only one alert.
 func (o *objects) collectBlocked() {
 	before := o.blocked
 	o.blocked = map[string][]rules.BlockedNode{}

@@ -18,21 +18,24 @@ const (
 	// loadTestLabel marks the nodes and pods of "muster loadtest".
 	loadTestLabel = "muster.dev/loadtest"
 	kindPod       = "Pod"
-	// jobStartTime is how long the pod of a Job may take to start. A healthy Job with short pods may never have a ready one.
+	// jobStartTime is how long the pod of a Job may take to start before the Job counts as unavailable. The number of ready pods can't be
+	// used for that, because a healthy Job with short-lived pods may never have a ready one.
 	jobStartTime = 2 * time.Minute
 )
 
 // objects has the nodes and workloads with problems, in one view of the store.
 type objects struct {
 	view *store.View
-	// suspects has the pods that are unwell or have changed. No other pod is read.
+	// suspects has the pods that were unhealthy in the last collection, or have changed since then. A collection reads only these pods.
 	suspects  map[spec.ObjectName]bool
 	nodes     map[string]*rules.Node
 	workloads map[string]*rules.Workload
-	// unready also has the nodes whose alerts are turned off. simulatedLoss is true if a load test has lost a node.
+	// unready has the status of each node that is not Ready. Unlike nodes, it includes those whose alerts are turned off. simulatedLoss
+	// is true if a node of a load test is not Ready.
 	unready       map[string]*spec.NodeStatus
 	simulatedLoss bool
-	// blocked is rules.ClusterFacts.Blocked. unblocked has the resolution for each cause whose last nodes were deleted or muted.
+	// blocked is the value for rules.ClusterFacts.Blocked. unblocked has the causes whose last nodes were deleted or muted. Its values
+	// are the resolutions with which their alerts end.
 	blocked   map[string][]rules.BlockedNode
 	unblocked map[string]string
 }
@@ -52,7 +55,8 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	o.collectNodes()
 	o.collectStatuses()
 	o.collectMoves()
-	unwell := map[spec.ObjectName]bool{} // a new map, because the first one has had all pods
+	// Use a new map, because a map never shrinks, and the first collection has all pods in o.suspects.
+	unwell := map[spec.ObjectName]bool{}
 	for name := range o.suspects {
 		if pod, ok := fleet.LookupPod(view, name); ok && o.addPod(&pod, e.Now) {
 			unwell[name] = true
@@ -70,7 +74,8 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	for job := range failures {
 		o.addFailure(job)
 	}
-	for key, alert := range e.Firing { // the failure of a CronJob outlasts its Job
+	// The alert about a failed run of a CronJob keeps firing after the Job is deleted, until a later run succeeds.
+	for key, alert := range e.Firing {
 		if key.Name == rules.JobFailed && alert.Labels["kind"] == spec.KindCronJob && o.resolution(key, alert) == "" {
 			o.workload(spec.KindCronJob, o.lookup(spec.KindCronJob, workloadName(alert))).Failure = &spec.Condition{}
 		}
@@ -122,7 +127,8 @@ func (o *objects) collectNodes() {
 	}
 }
 
-// collectMoves adds the moves of its current loss to each node. A shutdown moves pods shortly before the verdict changes.
+// collectMoves lists, for each node that is not Ready, the pods that have moved since it was lost. A node that shuts down moves its pods
+// shortly before its verdict changes, so the moves of the minute before that count too.
 func (o *objects) collectMoves() {
 	for move := range store.AllOf[*spec.Failover](o.view, store.Failovers) {
 		planned := move.Cause == "drain" || move.Cause == "move"
@@ -153,7 +159,9 @@ func (o *objects) collectStatuses() {
 					w.MissedSince = status.MissedSince
 					w.Waiting = status.Waiting
 				}
-			case *spec.JobStatus: // the retries of a Job take 10 minutes by default, and a CronJob may replace it before that
+			case *spec.JobStatus:
+				// By default a Job fails only after 10 minutes of retries, and its CronJob may replace it before that. So a Job
+				// that keeps failing counts as unavailable while it waits for a retry.
 				backsOff := status.ConsecutiveFailures > 1 && status.Active == 0
 				noneReady = backsOff && status.Finished() == nil && status.Holds(spec.JobSuspended) == nil
 				if job := failedJob(o.view.Lookup(key), record); job != nil {
@@ -170,7 +178,8 @@ func (o *objects) collectStatuses() {
 	}
 }
 
-// failedJob returns a Job with its status, or nil unless it has failed. Its pods need not have stopped. The records may be nil.
+// failedJob returns a Job with its status if it has failed, and otherwise nil. The Job's pods may still be running. Both records may be
+// nil.
 func failedJob(job, status *store.Record) *spec.Job {
 	if job == nil || status == nil || status.Value.(*spec.JobStatus).Holds(spec.JobFailureTarget) == nil {
 		return nil
@@ -193,7 +202,8 @@ func (o *objects) succeededSince(kind string, name spec.ObjectName, failure time
 	return ok && !status.LastSuccessfulTime.Before(failure)
 }
 
-// addPod adds a pod to the facts of its node and its workload, and reports whether it must be read again.
+// addPod adds a pod to the facts of its node and its workload. It reports whether the next collection must read the pod again, even if it
+// does not change.
 func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	state := p.State(o.view)
 	if state == fleet.Succeeded || p.Labels[loadTestLabel] != "" {
@@ -219,7 +229,9 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	for _, container := range slices.Concat(status.InitContainers, status.Containers) {
 		if end := container.Last.Terminated; end != nil && !container.Ready {
 			pod.Restarted = true
-			pod.LastRun = max(pod.LastRun, end.FinishedAt.Sub(cmp.Or(end.StartedAt, end.FinishedAt)))
+			if !end.StartedAt.IsZero() {
+				pod.LastRun = max(pod.LastRun, end.FinishedAt.Sub(end.StartedAt))
+			}
 		}
 	}
 	pod.BacksOff = state == fleet.CrashLooping
@@ -256,7 +268,8 @@ func (o *objects) lookup(kind string, name spec.ObjectName) spec.Object {
 	return object
 }
 
-// workload returns the facts of an object's topmost owner. No rule sees them if that is deleted, or if the alerts are turned off.
+// workload returns the facts of an object's topmost owner, and adds them to o.workloads. If the owner is deleted, or alerts are turned
+// off, the result is not added. The caller can still fill it in, but no rule sees it.
 func (o *objects) workload(kind string, object spec.Object) *rules.Workload {
 	if object == nil || isObjectMuted(object) {
 		return &rules.Workload{}
@@ -294,7 +307,8 @@ func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
 		return ""
 	}
 	switch object := o.lookup(kind, workloadName(alert)); {
-	case object == nil && o.workloads[key.Subject] != nil: // a Job that was deleted right after its failure
+	// The Job was deleted right after its failure. Its alert must fire until the Collector forgets the failure.
+	case object == nil && o.workloads[key.Subject] != nil:
 		return ""
 	case object == nil:
 		return "deleted"

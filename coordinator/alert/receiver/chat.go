@@ -17,7 +17,7 @@ import (
 
 var schemeName = regexp.MustCompile(`^[a-z]*`)
 
-// parseChats returns a copy of template for each destination of a URL.
+// parseChats parses a URL of --notify. It returns one receiver for each destination in the URL, as a copy of template.
 func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	scheme := schemeName.FindString(strings.ToLower(text))
 	service, known := services[scheme]
@@ -39,14 +39,15 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	if err != nil {
 		return nil, invalid("has a wrong port, or a character that needs percent-encoding")
 	}
-	// The library checks much of a URL only when it sends. A URL is valid if a delivery gets as far as the network.
+	// The library checks many parts of a URL only when it sends. So do a dry run, and accept the URL if the run gets as far as the
+	// network. The library's error is not shown to the user, because it may quote secrets.
 	trial := delivery{service: service, url: *address, note: note{text: "trial"}, session: new(matrixSession), dry: true}
-	err = trial.send(context.Background()) // the library's errors quote secrets
+	err = trial.send(context.Background())
 	server := parseHTTP(trial.server)
 	destinations := *destinationsOf(trial.config)
 	unnamed := slices.Contains(destinations, "") && scheme != "pushbullet" // there it means all devices
 	switch {
-	case strings.Contains(fmt.Sprint(err), format.ErrInvalidConfigKey.Error()):
+	case errors.Is(err, format.ErrInvalidConfigKey):
 		return nil, invalid("has an unknown parameter")
 	case server == nil && trial.server != "":
 		return nil, invalid("has a wrong host or port")

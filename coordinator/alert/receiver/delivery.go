@@ -18,7 +18,8 @@ import (
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
-// delivery takes one message through the library. It is the library's HTTP transport, so it sees what really happens.
+// delivery sends one message with the library shoutrrr. It also acts as the library's HTTP transport. So it sees each request and each
+// response, even if the library hides a failure.
 type delivery struct {
 	service
 	note
@@ -28,26 +29,29 @@ type delivery struct {
 	dry bool
 
 	ctx context.Context
-	// config is the library's view of the URL.
+	// config is the URL as the library has parsed it. Its type depends on the service.
 	config any
-	// endpoint replaces the URL of the library's request, and extra has further fields for its JSON.
+	// endpoint replaces the URL of the library's request, if it is set. extra has fields to add to the request's JSON.
 	endpoint string
 	extra    object
 	insecure bool
 
-	// server is the address of the latest request, as an HTTP URL.
+	// server is the URL of the latest request. For mail, it is the server's address with the prefix "http://".
 	server   string
 	accepted bool
 	failure  error
 }
 
-// errNotSent reaches a user only for a Matrix account that is in no room. Parse finds the other causes.
+// errNotSent means that the library has made no request with the message. Parse refuses the URLs that would cause this. So a user sees
+// the error only for a Matrix account that is in no room.
 var errNotSent = errors.New("found no room or chat to send to")
 
-// send succeeds if the message was accepted and no request failed. The library's result only explains why nothing was sent.
+// send returns nil if the receiver has accepted the message and no request has failed. The library's own result is not trusted. It is
+// only used to explain why nothing was sent.
 func (d *delivery) send(ctx context.Context) (err error) {
 	defer func() {
-		if cause := recover(); cause != nil { // the library indexes some parts of a URL without checking that they exist
+		// The library indexes some parts of a URL without checking that they exist, and then panics.
+		if cause := recover(); cause != nil {
 			err = fmt.Errorf("cannot send: %v", cause)
 		}
 	}()
@@ -55,7 +59,7 @@ func (d *delivery) send(ctx context.Context) (err error) {
 	library, err := d.open()
 	if err != nil {
 		d.session.login.Clear()
-		return cmp.Or(d.failure, err)
+		return d.explain(err)
 	}
 	if mail, ok := d.config.(*smtp.Config); ok {
 		return d.sendMail(mail)
@@ -67,17 +71,30 @@ func (d *delivery) send(ctx context.Context) (err error) {
 		err = library.Send(d.text, &params)
 	}
 	if d.failure != nil || !d.accepted {
-		return cmp.Or(d.failure, err, errNotSent)
+		return d.explain(err)
 	}
 	d.session.accepted.Clear()
 	return nil
 }
 
-// open returns a new instance of the library's service, because several keep the title or the headers of an earlier message.
+// explain returns why a message was not delivered. A failed request says more than the library's error, which may be nil.
+func (d *delivery) explain(libraryErr error) error {
+	switch {
+	case d.failure != nil:
+		return d.failure
+	case libraryErr != nil:
+		return libraryErr
+	}
+	return errNotSent
+}
+
+// open returns a new instance of the library's service. Instances are not reused, because several services keep the title or the headers
+// of an earlier message.
 func (d *delivery) open() (library types.Service, err error) {
 	library = reflect.New(reflect.TypeOf(d.library).Elem()).Interface().(types.Service)
 	address := &d.url
-	if _, known := services[address.Scheme]; !known { // such as generic+https
+	// A scheme such as "generic+https" is a service's own form of URL, which the library must convert first.
+	if _, known := services[address.Scheme]; !known {
 		custom, ok := library.(types.CustomURLService)
 		if !ok {
 			return nil, errNotSent
@@ -99,8 +116,8 @@ func (d *delivery) open() (library types.Service, err error) {
 	return library, err
 }
 
-// RoundTrip makes a request of the library with the delivery's context. The library gets each failure as a cancellation, so it
-// does not retry.
+// RoundTrip makes a request for the library, with the delivery's context. It records a failure in d.failure. The library gets
+// context.Canceled instead, so that it does not retry.
 func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 	if d.url.Scheme == "zulip" && req.URL.Path == "/api/v1/register" { // creates a queue on the server, only to learn its limits
 		return nil, context.Canceled
@@ -114,7 +131,9 @@ func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 		exchange = d.exchangeWithMatrix
 	}
 	body, _ := io.ReadAll(req.Body) // is in memory
-	answer, err := exchange(request{method: req.Method, url: d.server, header: req.Header, body: body, proof: d.proof, insecure: d.insecure})
+	answer, err := exchange(request{
+		method: req.Method, url: d.server, header: req.Header, body: body, successPattern: d.successPattern, insecure: d.insecure,
+	})
 	if err != nil {
 		d.failure = err
 		return nil, context.Canceled
@@ -122,14 +141,14 @@ func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(answer.body))}, nil
 }
 
-// deliver makes the request that has the message.
+// deliver makes the request that contains the message, and records whether the receiver has accepted it.
 func (d *delivery) deliver(r request) (response, error) {
 	answer, err := r.with(d.extra).exchange(d.ctx)
 	d.accepted = err == nil
 	return answer, err
 }
 
-// with sets fields of the body, if that is a JSON object.
+// with returns a copy of the request with extra fields in its body. It changes nothing unless the body is a JSON object.
 func (r request) with(extra object) request {
 	var fields object
 	if extra != nil && json.Unmarshal(r.body, &fields) == nil {

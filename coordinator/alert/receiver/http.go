@@ -26,8 +26,9 @@ type request struct {
 	method, url string
 	header      http.Header
 	body        []byte
-	// proof is a regular expression that matches the body of an acceptance. Some services also answer 200 to a failure.
-	proof string
+	// successPattern is a regular expression that the response's body must match. The status is not enough, because some
+	// services also answer 200 when they fail.
+	successPattern string
 	// insecure accepts any certificate.
 	insecure bool
 }
@@ -35,16 +36,17 @@ type request struct {
 // object is a JSON object.
 type object map[string]any
 
-// response is a receiver's answer. It is empty if there was none.
+// response is a receiver's HTTP response. It is the zero value if no response has arrived.
 type response struct {
 	status int
 	header http.Header
 	body   []byte
 }
 
-func postJSON(url, proof string, value any) request {
+func postJSON(url, successPattern string, value any) request {
 	body, _ := json.Marshal(value) // never fails for the types of this package
-	return request{method: "POST", url: url, header: http.Header{"Content-Type": {"application/json"}}, body: body, proof: proof}
+	header := http.Header{"Content-Type": {"application/json"}}
+	return request{method: "POST", url: url, header: header, body: body, successPattern: successPattern}
 }
 
 // send returns nil if the receiver accepts the request.
@@ -64,7 +66,8 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 	if err != nil {
 		return answer, err
 	}
-	req.Close = true // a kept connection may be dead after an outage of the network
+	// Don't reuse connections. After an outage of the network, an idle connection may be dead.
+	req.Close = true
 	req.Header.Set("User-Agent", "muster/"+version.Version)
 	maps.Copy(req.Header, r.header)
 	client := http.Client{CheckRedirect: keepMethod}
@@ -73,7 +76,8 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 	}
 	resp, err := client.Do(req)
 	if err != nil {
-		err = errors.Unwrap(err) // without the URL
+		// Drop the outer error, because it quotes the URL, which may contain secrets.
+		err = errors.Unwrap(err)
 		netErr, _ := errors.AsType[*net.OpError](err)
 		dialFailed := netErr != nil && netErr.Op == "dial"
 		if dialFailed || connecting.Load() {
@@ -82,10 +86,14 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 		return answer, err
 	}
 	defer resp.Body.Close()
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes)) // the status and a part of the body may be enough
+	// A read error is ignored, because the status and a part of the body may be enough to judge the response.
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	answer = response{resp.StatusCode, resp.Header, bytes.TrimSpace(body)}
-	if answer.status/100 != 2 || !regexp.MustCompile(r.proof).Match(answer.body) {
-		return answer, cmp.Or(ctx.Err(), answer.failure())
+	if answer.status/100 != 2 || !regexp.MustCompile(r.successPattern).Match(answer.body) {
+		if ctx.Err() != nil {
+			return answer, ctx.Err()
+		}
+		return answer, answer.failure()
 	}
 	return answer, nil
 }
@@ -97,7 +105,8 @@ func unreachable(err error) error {
 	return &Error{Text: "cannot connect: " + err.Error(), Unreachable: true}
 }
 
-// keepMethod stops at a redirect that would turn a POST into a GET, because the message would be lost.
+// keepMethod is the redirect policy. It refuses a redirect that would turn a POST into a GET or drop the body, because the message would
+// be lost.
 func keepMethod(req *http.Request, via []*http.Request) error {
 	if req.Method != via[0].Method || req.ContentLength != via[0].ContentLength || len(via) > 5 {
 		return http.ErrUseLastResponse
@@ -106,13 +115,14 @@ func keepMethod(req *http.Request, via []*http.Request) error {
 }
 
 var (
-	// explanation finds the cause in a JSON body, or takes a body of one short line without markup.
+	// explanation finds the cause of a failure in a response. It matches the usual JSON fields, or a whole body that is one short line
+	// without markup.
 	explanation = regexp.MustCompile(`"(?:description|error|errorMessage|message|msg|errmsg)": *"([^"]+)|^([^<{\n]{1,200})$`)
-	// Telegram and Discord also name their pause in the body.
+	// pauseInBody finds the pause before a retry, which Telegram and Discord also put into the body. It matches every text.
 	pauseInBody = regexp.MustCompile(`"retry_after": *([\d.]+)|$`)
 )
 
-// failure describes a response that is no acceptance.
+// failure returns the error for a response that does not accept the message.
 func (r response) failure() error {
 	failure := &Error{Text: fmt.Sprint("status ", r.status), Refused: slices.Contains([]int{400, 413, 414, 422}, r.status)}
 	switch r.status / 100 {
@@ -133,7 +143,7 @@ func (r response) failure() error {
 	return failure
 }
 
-// date returns the time on the receiver's clock.
+// date returns the time on the receiver's clock. If the response has no valid Date header, it returns the local time.
 func (r response) date() time.Time {
 	date, _ := http.ParseTime(r.header.Get("Date"))
 	return cmp.Or(date, time.Now())

@@ -9,20 +9,23 @@ import (
 
 // matrixSession is what a receiver remembers between messages.
 type matrixSession struct {
-	// login has the responses of the login by their method, until the server refuses the token.
+	// login has the server's responses to the login requests, by HTTP method. They are reused until the server refuses the token.
 	login sync.Map
-	// accepted has the last text of each room while another room fails, so that a retry does not repeat it.
+	// accepted has the text that each room has accepted. If a message goes to several rooms and one fails, the retry skips the others. It
+	// is cleared when all rooms have the message.
 	accepted sync.Map
 }
 
-// exchangeWithMatrix answers from the session where the library would repeat a login or a message.
+// exchangeWithMatrix makes a request to a Matrix server. The library logs in for each message, and a retry sends to all rooms again. So
+// requests that have already succeeded are answered from the session.
 func (d *delivery) exchangeWithMatrix(r request) (answer response, err error) {
 	switch room, last := path.Split(r.url); {
 	case last == "login":
 		if known, ok := d.session.login.Load(r.method); ok {
 			return known.(response), nil
 		}
-		// The library has one device for each user, and a login may end the other sessions of its device.
+		// The library always uses the same device ID for a user, and a login may end the other sessions of its device. So each login gets
+		// a random device ID.
 		if answer, err = r.with(object{"device_id": rand.Text()}).exchange(d.ctx); err == nil {
 			d.session.login.Store(r.method, answer)
 		}

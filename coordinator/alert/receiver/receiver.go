@@ -1,8 +1,8 @@
-// Package receiver makes one delivery to a chat, a mail address, a webhook, Alertmanager or a watchdog. Only the receiver's acceptance
-// is a success. Queues and retries belong to package alert.
+// Package receiver makes one attempt to send a message to a chat, a mail address, a webhook, Alertmanager or a watchdog. The attempt
+// succeeds only if the receiver accepts the message. Queues and retries belong to package alert.
 //
-// The library shoutrrr parses the URLs of chats and builds their requests. This package makes those requests and judges the responses,
-// because the library hides failures, loses the message at a redirect, and gives up after 10 s or never.
+// The library shoutrrr parses the URLs of chats and builds their requests. This package sends those requests and judges the responses
+// itself. The library would hide failures and lose the message at a redirect, and its timeout is either 10 s or missing.
 package receiver
 
 import (
@@ -33,7 +33,8 @@ const (
 )
 
 const (
-	// Timeout limits one call of [Receiver.Send]. It is long, because a retry repeats a message that a slow receiver has accepted.
+	// Timeout limits one call of [Receiver.Send]. It is long, because a slow receiver may still accept the message after a timeout. The
+	// retry would then deliver it twice.
 	Timeout = 30 * time.Second
 	// maxResponseBytes limits what is read from a receiver.
 	maxResponseBytes = 64 << 10
@@ -50,7 +51,7 @@ type Receiver struct {
 	Service string
 	// Destination is the server, and the mail address or chat if the URL lists them.
 	Destination string
-	// Collects means that a person reads each message, so changes should wait for others and share one.
+	// Collects means that a person reads each message. Changes then wait for a short time, so that several can share one message.
 	Collects bool
 	// MaxBatch limits the alerts of one message.
 	MaxBatch int
@@ -64,11 +65,12 @@ type Message struct {
 	Alerts []*rules.Alert
 	// Reminder means that the receiver has got these alerts before.
 	Reminder bool
-	// ExternalURL is the address of the page. Without it, the message has no link.
+	// ExternalURL is the address of muster's web page. Without it, the message has no link.
 	ExternalURL string
 }
 
-// link returns the URL of a page, or "". It leaves out the credentials and the query of ExternalURL, which may be the page's token.
+// link returns the URL of a page, or "" if there is no ExternalURL. It leaves out the credentials and the query of ExternalURL, because
+// they may contain the token for the web page.
 func (m Message) link(page string) string {
 	base, err := url.Parse(m.ExternalURL)
 	if err != nil || base.Host == "" {
@@ -92,20 +94,22 @@ type Error struct {
 	// RetryAfter is the pause that the receiver asks for.
 	RetryAfter time.Duration
 
-	// quote may contain secrets. Send hides them, and moves the rest to the end of Text.
+	// quote is a text from the receiver or from a library, which may contain secrets. Send removes the secrets, and appends the rest to
+	// Text.
 	quote string
 }
 
 func (e *Error) Error() string { return e.Text }
 
 var (
-	// nameAndURL matches all texts. An equals sign after the scheme belongs to the URL.
+	// nameAndURL splits a setting of the form [NAME=]URL. It matches every text. An equals sign after the scheme belongs to the URL.
 	nameAndURL = regexp.MustCompile(`(?s)^(?:([^:/=]+)=)?(.*)`)
 	validName  = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 )
 
-// Parse takes a setting of the form [NAME=]URL. It returns one receiver for each mail address or chat, so that they fail separately.
-// It does not use the network. An error names the flag and has an example, but no part of the setting.
+// Parse parses a setting of the form [NAME=]URL, without using the network. It returns one receiver for each mail address or chat, so
+// that the failure of one does not affect the others. An error names the flag and has an example. It quotes no part of the setting, which
+// may contain secrets.
 func Parse(kind Kind, setting string) ([]*Receiver, error) {
 	parts := nameAndURL.FindStringSubmatch(setting)
 	r := Receiver{Name: cmp.Or(parts[1], rules.DefaultReceiver), Kind: kind, ID: ShortHash(parts[2]), Service: string(kind), MaxBatch: 500}
@@ -173,7 +177,8 @@ var (
 	urlPart = regexp.MustCompile(`[\pL\d]{4,}`)
 )
 
-// withoutSecrets hides the parts of the receiver's URL. A server may quote the request, and a token may be in any part of it.
+// withoutSecrets removes credentials and all parts of the receiver's URL from a text. A server may quote the request in its error, and
+// any part of the URL may be a token.
 func (r *Receiver) withoutSecrets(text string) string {
 	text = credentials.ReplaceAllString(text, "…")
 	password, _ := r.url.User.Password()

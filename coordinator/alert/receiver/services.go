@@ -37,8 +37,8 @@ type service struct {
 	// library only gives the type. The library's router would also link the services that muster refuses, and a client for MQTT.
 	library types.Service
 	style   style
-	// proof is the value of request.proof.
-	proof string
+	// successPattern is the value of request.successPattern.
+	successPattern string
 	// example is a URL without its scheme.
 	example string
 }
@@ -77,7 +77,7 @@ const maxText = 1950
 
 var textLimits = map[string]int{"pushover": 1024, "smtp": 32 << 10}
 
-// Values of request.proof. A page of HTML comes from a login portal or from the wrong server.
+// Values of request.successPattern. A page of HTML comes from a login portal or from the wrong server.
 const (
 	anyBody    = ""
 	notHTML    = `^([^<]|$)`
@@ -131,7 +131,7 @@ func (d *delivery) adapt() (params types.Params, complete bool) {
 	case *slack.Config:
 		d.text = escapeTags(d.text)
 		if c.Token.IsAPIToken() {
-			d.proof = jsonOK
+			d.successPattern = jsonOK
 		}
 	case *teams.Config:
 		d.text = codeSpan.ReplaceAllStringFunc(d.text, withoutEmphasis) // a card has no code spans

@@ -18,7 +18,7 @@ import (
 const (
 	maxTitle, maxName, maxPage = 100, 300, 300
 	minReason, maxReason       = 200, 600
-	// reserved is the room for the lines that count what is left out.
+	// reserved is the room for the last line, which says how many alerts and targets are left out.
 	reserved = 80
 )
 
@@ -39,12 +39,12 @@ func urgencyOf(alert *rules.Alert) int {
 	return critical
 }
 
-// isReport reports whether an alert is about the past. Its end is the only message about it.
+// isReport reports whether an alert is about a past event. Such an alert has already ended when it is first sent.
 func isReport(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
 
 // note is a message for people.
 type note struct {
-	// text is complete without the title, and ends with the link.
+	// text can be understood without the title, and ends with the link.
 	title, text, link string
 	urgency           int
 	// to is the mail address or chat, if the URL lists them.
@@ -53,19 +53,20 @@ type note struct {
 	fixedPriority string
 }
 
-// titled is the text for a service without titles.
+// titled returns the title and the text together, for a service that shows no titles.
 func (n note) titled() string { return n.title + "\n" + n.text }
 
-// priority takes a service's priority for each urgency, and selects one.
+// priority selects the priority of the message. levels has the service's values for critical, warning and ended. A priority in the URL
+// overrides them.
 func (n note) priority(levels ...string) string { return cmp.Or(n.fixedPriority, levels[n.urgency]) }
 
-// part is a piece of a text. If not all parts fit, those with the lowest rank stay.
+// part is a piece of a message. If not all parts fit, those with the lowest rank are kept.
 type part struct {
 	text string
 	rank int
-	// unit is what the part counts as if it is left out.
+	// unit is "alerts" or "targets". If the part is left out, the message's last line counts it under this word.
 	unit string
-	// headline is the part that this one needs, or nil.
+	// headline is the first line of the alert to which this part belongs, or nil. The part is shown only if its headline is.
 	headline *part
 	shown    bool
 }
@@ -73,7 +74,8 @@ type part struct {
 // compose writes a message of at most limit bytes, with the worst alerts first.
 func compose(m Message, limit int, style style) note {
 	alerts := slices.SortedFunc(slices.Values(m.Alerts), func(a, b *rules.Alert) int {
-		return cmp.Or(urgencyOf(a)-urgencyOf(b), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]), // checks come first
+		// Sorting by name puts the alerts about checks first.
+		return cmp.Or(urgencyOf(a)-urgencyOf(b), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
 			cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))
 	})
 	worst := alerts[0]
@@ -85,7 +87,8 @@ func compose(m Message, limit int, style style) note {
 		n.link = m.link("/")
 	}
 
-	// The kinds of alerts take turns, so that many of one kind can't push out another. Names rank before most details.
+	// Not all alerts may fit. The first alert of each kind gets rank 0, the second rank 1, and so on. So many alerts of one kind can't
+	// push out another kind. Details get higher ranks than headlines, so they are left out first.
 	var parts []*part
 	turns := map[string]int{}
 	alerts = joinByLastHop(alerts)
@@ -118,10 +121,11 @@ func compose(m Message, limit int, style style) note {
 	return n
 }
 
-// minJoined is the number of targets with the same last hop from which they share a line.
+// minJoined is how many targets must have the same last hop before they share one line of a message.
 const minJoined = 3
 
-// joinByLastHop replaces the alerts about targets that are Down behind the same router by one, at the place of the first.
+// joinByLastHop merges the alerts about targets that are Down behind the same router into one alert. The merged alert takes the place of
+// the first one.
 func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	groups := map[string][]*rules.Alert{}
 	routerOf := func(alert *rules.Alert) string {
@@ -156,7 +160,7 @@ func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	return joined
 }
 
-// fit joins the parts that fit into room, and counts the others.
+// fit joins the parts that fit into room bytes. If it leaves some out, it adds a line with their number.
 func fit(parts []*part, room int) (text string) {
 	missing := map[string]int{}
 	for _, p := range slices.SortedStableFunc(slices.Values(parts), func(a, b *part) int { return a.rank - b.rank }) {
@@ -191,7 +195,7 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	case reminder:
 		title = "Reminder: " + title
 	case urgencyOf(alert) != ended:
-	case alert.Annotations["resolution"] == "now Up" && alert.Labels["check"] != "":
+	case alert.Annotations["resolution"] == rules.NowUp && alert.Labels["check"] != "":
 		title = "Up: " + alert.Labels["check"]
 	default:
 		title = "Ended: " + title
@@ -199,7 +203,7 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	return excerpt.Truncate(safeName(title), maxTitle)
 }
 
-// countOf takes alerts that are sorted by urgency.
+// countOf returns the end of a title, such as " (2 new, 1 resolved)". The alerts must be sorted by urgency.
 func countOf(alerts []*rules.Alert, reminder bool) string {
 	problems := slices.IndexFunc(alerts, func(alert *rules.Alert) bool { return urgencyOf(alert) == ended })
 	switch {
@@ -222,7 +226,7 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 	if name == rules.CheckDown || name == rules.CheckWarning {
 		verdict := strings.TrimPrefix(name, "Check")
 		switch target, check := alert.Labels["instance"], alert.Labels["check"]; {
-		case target == "": // from joinByLastHop
+		case target == "": // joinByLastHop has merged several alerts, so there is no single target
 		case reminder:
 			return safeName(fmt.Sprintf("%s is still %s, for %s (check/%s)", target, verdict, length, check))
 		case !alert.Firing():
@@ -251,12 +255,13 @@ func votesAndTimes(alert *rules.Alert) string {
 var (
 	// markup matches the start of a mention, a tag or a Markdown link.
 	markup = regexp.MustCompile(`[@<]|\]\(`)
-	// address matches what makes a chat link a text by itself: a scheme, a domain or an IP address.
+	// address matches the parts of a text that a chat turns into a link: a scheme, a domain or an IP address.
 	address  = regexp.MustCompile(`[.:][\pL/]|\.\d+\.\d`)
 	longWord = regexp.MustCompile(`(\S{160})\S+`)
 )
 
-// disarm puts a zero-width space after the first byte of each match. People read the same text, but a chat finds no syntax in it.
+// disarm puts a zero-width space after the first byte of each match. The text looks the same to a person, but a chat no longer treats the
+// match as a link or a mention.
 func disarm(syntax *regexp.Regexp, text string) string {
 	return syntax.ReplaceAllStringFunc(text, func(match string) string { return match[:1] + "\u200b" + match[1:] })
 }
@@ -265,12 +270,13 @@ func withoutMarkup(text string) string {
 	return disarm(markup, strings.ReplaceAll(excerpt.OneLine(excerpt.Head(text, 4096)), "`", "'"))
 }
 
-// safeName prepares a text that names objects and targets. An admin has chosen those, so a target's URL stays a link.
+// safeName removes markup from a text that names objects and targets, and limits its length. An admin has chosen those names, so a
+// target's URL may stay a link.
 func safeName(text string) string {
 	return excerpt.Truncate(longWord.ReplaceAllString(withoutMarkup(text), "$1…"), maxName)
 }
 
-// style is what encloses a reason, so that the service does not format it.
+// style is the mark that is put before and after a reason, so that the service does not format the reason.
 type style string
 
 const (
@@ -278,7 +284,8 @@ const (
 	markdown style = "`"
 )
 
-// reason prepares a text that may quote a target, a pod or a node. It begins with a colon, unless it is empty.
+// reason prepares an untrusted text, which may quote a target, a pod or a node. It disables markup and links, and limits the length. The
+// result begins with a colon, unless it is empty.
 func (s style) reason(text string, limit int) string {
 	text = excerpt.Truncate(disarm(address, withoutMarkup(text)), limit)
 	if text == "" {

@@ -16,9 +16,11 @@ import (
 const (
 	// expireAfter is when Alertmanager resolves an alert that muster has stopped repeating.
 	expireAfter = time.Hour
-	// reportFor is how long a report about the past is active. Alertmanager passes on nothing that ends within its group_wait.
+	// reportFor is how long an alert about a past event fires in Alertmanager. It must fire for some time, because Alertmanager does not
+	// pass on an alert that ends within its group_wait.
 	reportFor = 10 * time.Minute
-	// maxSkew is the difference from Alertmanager's clock that needs no correction. Repeating the ended alerts covers it.
+	// maxSkew is the largest difference from Alertmanager's clock that is not corrected. Alertmanager may ignore an end because of such a
+	// difference, but ended alerts are sent several times.
 	maxSkew = time.Minute
 )
 
@@ -33,8 +35,8 @@ func (m Message) encode(alert *rules.Alert, start, end time.Time) object {
 	}
 }
 
-// sendWebhook sends the JSON of Alertmanager's webhook, version 4. A report about the past is also listed as firing, because many
-// programs ignore the end of an alert that they don't know.
+// sendWebhook sends the JSON of Alertmanager's webhook, version 4. An alert about a past event is listed twice, as firing and as
+// resolved. Many programs ignore the end of an alert that they have not seen firing.
 func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
 	for _, alert := range m.Alerts {
 		if isReport(alert) {
@@ -50,7 +52,8 @@ func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
 		maps.DeleteFunc(labels, func(name, value string) bool { return alert.Labels[name] != value })
 		maps.DeleteFunc(annotations, func(name, value string) bool { return alert.Annotations[name] != value })
 		fingerprint := fnv.New64a()
-		fmt.Fprintf(fingerprint, "%q", alert.Labels) // in the order of the names
+		// fmt prints a map in the order of its keys, so the same labels always give the same fingerprint.
+		fmt.Fprintf(fingerprint, "%q", alert.Labels)
 		fields := m.encode(alert, alert.StartsAt, alert.EndsAt)
 		fields["fingerprint"] = fmt.Sprintf("%016x", fingerprint.Sum64())
 		fields["status"] = "resolved"
@@ -66,7 +69,8 @@ func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
 	}).send(ctx)
 }
 
-// alertmanagerSender converts times to Alertmanager's clock, which decides whether an alert has ended.
+// alertmanagerSender returns the function that sends to an Alertmanager. Alertmanager uses its own clock to decide whether an alert has
+// ended. So the function reads that clock from each response. If it differs too much, the alerts are sent again with corrected times.
 func alertmanagerSender(endpoint url.URL) func(context.Context, Message) error {
 	const path = "/api/v2/alerts"
 	endpoint.Path = strings.TrimSuffix(strings.TrimSuffix(endpoint.Path, "/"), path) + path
