@@ -42,7 +42,9 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 		return nil, invalid("check", "must be NAMESPACE/NAME")
 	}
 	selected := func(id verdict.TargetID) bool {
-		return (check == "" || check == id.Check.String()) && (url == "" || url == id.URL)
+		checkMatches := check == "" || check == id.Check.String()
+		urlMatches := url == "" || url == id.URL
+		return checkMatches && urlMatches
 	}
 	byKey := map[string]alert.Status{}
 	for _, a := range s.Alerts() {
@@ -56,7 +58,8 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 		a := byKey[keys[i]]
 		texts := map[string]string{}
 		for name, text := range a.Annotations {
-			texts[name] = strings.ToValidUTF8(text, "\uFFFD") // protobuf would refuse the whole page
+			// Protobuf refuses invalid UTF-8, so one such text would make the whole response fail.
+			texts[name] = strings.ToValidUTF8(text, "\uFFFD")
 		}
 		return &musterv1.Alert{
 			Name: a.Key.Name, Labels: a.Labels, Annotations: texts, StartTime: timestamppb.New(a.StartsAt),
@@ -97,7 +100,7 @@ func sendsAlerts(c *check.Check) bool {
 	return !c.Spec.NoAlert && c.Annotations[spec.AnnotationAlert] != "false"
 }
 
-// receiverWarnings says why the alerts of a check may not reach its receivers.
+// receiverWarnings returns the reasons why the alerts of a check may not reach its receivers.
 func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 	if !sendsAlerts(c) {
 		return nil
@@ -125,7 +128,8 @@ func (a *API) lacksReceiver() bool {
 	return false
 }
 
-// LogMissingReceiver blocks until ctx ends, or until it has logged that there are checks and no receiver.
+// LogMissingReceiver logs one warning as soon as the cluster has checks that send alerts, but no receiver. It blocks until then, or until
+// ctx ends.
 func (a *API) LogMissingReceiver(ctx context.Context) error {
 	for !a.lacksReceiver() {
 		if !wake.Sleep(ctx, 5*time.Second) {

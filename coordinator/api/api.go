@@ -29,8 +29,8 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -140,7 +140,7 @@ type API struct {
 	allocator *servicenet.Allocator
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
-	// versions has the objects that the watches of each kind share.
+	// versions lets all watches of a kind share the objects that they send, which saves memory.
 	versions map[*kind.Kind]*versions
 }
 

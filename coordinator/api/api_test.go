@@ -37,10 +37,10 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 // fixture serves the API in process, on an in-memory store. It also fakes the leader, the sessions and the tokens.

@@ -40,7 +40,7 @@ func (a *API) history(id verdict.TargetID) (record *check.TargetRecord, at time.
 	return record, at
 }
 
-// setUptime sets a target's uptime and downtime for the range that begins since ago. It does nothing if since is 0.
+// setUptime sets a target's uptime and downtime over the most recent period of the length since. It does nothing if since is 0.
 func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 	if since == 0 {
 		return
@@ -51,7 +51,8 @@ func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 	}
 }
 
-// lookupOneTarget is like lookupTarget, but the result has a URL.
+// lookupOneTarget is like lookupTarget, but always selects one target. A request without a target is valid only if the check has a single
+// one.
 func (s *checkService) lookupOneTarget(req targetRequest) (verdict.TargetID, error) {
 	id, check, err := s.lookupTarget(req)
 	if err != nil || id.URL != "" {
@@ -74,7 +75,8 @@ func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheck
 		return nil, notFound("check", id.Check)
 	}
 	record.Transitions = slices.Clone(record.Transitions)
-	for i, state := range record.Transitions { // an outage keeps its message longer than its transition does
+	// Old transitions lose their message earlier than outages do. Copy a missing message from the outage that began with the transition.
+	for i, state := range record.Transitions {
 		for _, outage := range record.Outages {
 			if state.Message == "" && outage.StartTime.Equal(state.Time) && outage.Reason == state.Reason {
 				record.Transitions[i].Message = outage.Message
@@ -86,9 +88,15 @@ func (s *checkService) GetCheckHistory(_ context.Context, req *musterv1.GetCheck
 
 func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckSeriesRequest) (*musterv1.GetCheckSeriesResponse, error) {
 	id, err := s.lookupOneTarget(req)
-	since, sinceErr := parseDuration("since", req.GetSince(), math.MaxInt64)
-	step, stepErr := parseDuration("step", req.GetStep(), 30*spec.Day)
-	if err := cmp.Or(err, sinceErr, stepErr); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	since, err := parseDuration("since", req.GetSince(), math.MaxInt64)
+	if err != nil {
+		return nil, err
+	}
+	step, err := parseDuration("step", req.GetStep(), 30*spec.Day)
+	if err != nil {
 		return nil, err
 	}
 	since = cmp.Or(since, spec.Day)
@@ -104,7 +112,7 @@ func (s *checkService) GetCheckSeries(_ context.Context, req *musterv1.GetCheckS
 	return resp, nil
 }
 
-// listedOutage is an outage with its target and its place in the list.
+// listedOutage is an outage with its target and its sort key.
 type listedOutage struct {
 	check.Outage
 	id  verdict.TargetID
@@ -114,8 +122,11 @@ type listedOutage struct {
 func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesRequest) (*musterv1.ListOutagesResponse, error) {
 	f := req.GetFilter()
 	filter, err := s.filter(f, math.MaxInt64)
-	size, after, pageErr := parsePage(req.GetPageSize(), req.GetPageToken())
-	if err := cmp.Or(err, pageErr); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	size, after, err := parsePage(req.GetPageSize(), req.GetPageToken())
+	if err != nil {
 		return nil, err
 	}
 	var ids []verdict.TargetID
@@ -127,7 +138,8 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 	if filter.since > 0 {
 		from = time.Now().Add(-filter.since)
 	}
-	// The outages of this page start between oldest and newest, in Unix nanoseconds. The others are skipped without building a key.
+	// Outages are listed newest first. Those of this page start between oldest and newest, which are Unix nanoseconds. newest comes from
+	// the page token, and oldest rises when a page is full. Other outages are skipped early, to save the cost of their sort keys.
 	var outages []listedOutage
 	var oldest, rank int64
 	_, _ = fmt.Sscanf(after, "%016x", &rank) // the token of the first page is empty, and rank stays 0
@@ -155,7 +167,8 @@ func (s *checkService) ListOutages(_ context.Context, req *musterv1.ListOutagesR
 		}
 		for _, outage := range all {
 			start := outage.StartTime.UnixNano()
-			if start < oldest || start > newest || !outage.EndTime.IsZero() && !outage.EndTime.After(from) {
+			endedBeforeRange := !outage.EndTime.IsZero() && !outage.EndTime.After(from)
+			if start < oldest || start > newest || endedBeforeRange {
 				continue
 			}
 			if key := sortKey(fmt.Sprintf("%016x", math.MaxInt64-start), targetKey(id)); key > after {

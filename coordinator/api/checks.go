@@ -37,7 +37,8 @@ func (a *API) checks() *resource {
 	}
 }
 
-// checkWithStatus returns the hook withStatus whose uptime goes back by since. 0 selects the usual 30 days.
+// checkWithStatus returns a function for resource.withStatus. The status has the uptime over the most recent period of the length since.
+// 0 selects the usual 30 days.
 func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
 	return func(_ *store.View, object spec.Object) kind.Message {
 		c := object.(*check.Check)
@@ -49,14 +50,15 @@ func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object
 	}
 }
 
-// keepsCheckSpec lets users pause and label a check that validation would now refuse.
+// keepsCheckSpec implements resource.keepsSpec. It lets users pause and label a stored check whose spec this build would refuse.
 func (a *API) keepsCheckSpec(object spec.Object) bool {
 	c := object.(*check.Check)
 	old, _, exists := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
 	return exists && reflect.DeepEqual(old.Spec, c.Spec)
 }
 
-// keepPause keeps a running pause when a manifest is applied. Only an update of a check that the client has read ends it.
+// keepPause keeps a check paused when its manifest is applied again, although the manifest lacks the annotations of the pause. To end a
+// pause, a client must read the check and update it.
 func keepPause(req kind.Request, old, object spec.Object, _ *kind.Response) {
 	if was, _ := old.(*check.Check); was != nil && req.AllowMissing && time.Now().Before(was.PausedUntil()) {
 		keepAnnotations(old, object, spec.AnnotationPauseUntil, spec.AnnotationPauseReason)
@@ -75,7 +77,8 @@ func keepAnnotations(old, object spec.Object, keys ...string) {
 	object.ObjectMeta().Annotations = annotations
 }
 
-// warnOfLostHistory warns about an edit that deletes the history of targets; see verdict.Table.SetCheck.
+// warnOfLostHistory warns if an edit removes targets, because that deletes their history. An edit that replaces exactly one URL keeps the
+// history; see verdict.Table.SetCheck.
 func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Response) {
 	if old == nil {
 		return
@@ -114,15 +117,19 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 			message := fmt.Sprintf("the cluster would have %d targets, at most %d", total, check.MaxClusterTargets)
 			problems = append(problems, validation.FieldError{Path: "spec.targets", Kind: validation.Forbidden, Message: message})
 		}
-		if push != nil && t.Pushes.Len() >= check.MaxPushChecks && (old == nil || old.Spec.Probe.Push == nil) {
+		becomesPush := push != nil && (old == nil || old.Spec.Probe.Push == nil)
+		if becomesPush && t.Pushes.Len() >= check.MaxPushChecks {
 			message := fmt.Sprintf("a cluster has at most %d push checks", check.MaxPushChecks)
 			problems = append(problems, validation.FieldError{Path: "spec.push", Kind: validation.Forbidden, Message: message})
 		}
+		// Follow the chain of dependencies, to find a cycle or a missing check.
 		for name, seen := c.Spec.DependsOn, map[string]bool{}; name != "" && !seen[name]; {
 			next := t.Check(spec.ObjectName{Namespace: c.Namespace, Name: name})
 			if name == c.Name {
 				message := "checks must not depend on each other in a cycle"
-				problems = append(problems, validation.FieldError{Path: "spec.dependsOn", Kind: validation.Invalid, Value: c.Spec.DependsOn, Message: message})
+				problems = append(problems, validation.FieldError{
+					Path: "spec.dependsOn", Kind: validation.Invalid, Value: c.Spec.DependsOn, Message: message,
+				})
 			} else if next == nil && name == c.Spec.DependsOn {
 				warn("spec.dependsOn", fmt.Sprintf("the check %s does not exist, so the field has no effect yet", name))
 			}
@@ -145,15 +152,18 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 	return problems
 }
 
-// checkWarning warns if the check that a Service names can't give it endpoints.
+// checkWarning is for a Service that takes its endpoints from a check. It warns if the check is missing, or has targets that can't be
+// endpoints.
 func (a *API) checkWarning(service *spec.Service) []validation.FieldError {
 	name := service.Annotations[spec.AnnotationCheck]
 	message := ""
 	c, _, ok := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
 	s := service.Spec
-	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String()) // its own address is allocated later
+	// A new Service has no address yet, so use one from the same range.
+	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String())
 	refused := func(url string) bool {
-		t, _ := check.ParseTarget(url) // it is valid
+		// The error is ignored, because the targets of a stored check are valid.
+		t, _ := check.ParseTarget(url)
 		ip, _ := netip.ParseAddr(t.Host)
 		return !s.Accepts(ip)
 	}
@@ -182,8 +192,11 @@ type targetFilter struct {
 
 func (s *checkService) filter(f *musterv1.CheckTargetFilter, maxSince time.Duration) (targetFilter, error) {
 	sel, err := selector(f.GetLabelSelector())
-	since, sinceErr := parseDuration("filter.since", f.GetSince(), maxSince)
-	if err := cmp.Or(err, sinceErr); err != nil {
+	if err != nil {
+		return targetFilter{}, err
+	}
+	since, err := parseDuration("filter.since", f.GetSince(), maxSince)
+	if err != nil {
 		return targetFilter{}, err
 	}
 	want, err := wire.CheckVerdictFromProto(f.GetVerdict())
@@ -198,7 +211,10 @@ func (s *checkService) filter(f *musterv1.CheckTargetFilter, maxSince time.Durat
 		},
 		lookup: func(id verdict.TargetID) *check.TargetStatus {
 			g, c := s.deps.Checks.Target(id)
-			if g == nil || !sel.Matches(c.Labels) || want != "" && want != g.Verdict || f.GetNode() != "" && !slices.ContainsFunc(g.Votes, onNode) {
+			switch {
+			case g == nil || !sel.Matches(c.Labels),
+				want != "" && want != g.Verdict,
+				f.GetNode() != "" && !slices.ContainsFunc(g.Votes, onNode):
 				return nil
 			}
 			return g
@@ -237,8 +253,11 @@ func (s *checkService) ListCheckTargets(
 	_ context.Context, req *musterv1.ListCheckTargetsRequest,
 ) (*musterv1.ListCheckTargetsResponse, error) {
 	filter, err := s.filter(req.GetFilter(), maxUptimeRange)
-	n, after, pageErr := parsePage(req.GetPageSize(), req.GetPageToken())
-	if err := cmp.Or(err, pageErr); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	n, after, err := parsePage(req.GetPageSize(), req.GetPageToken())
+	if err != nil {
 		return nil, err
 	}
 	var ids []verdict.TargetID

@@ -78,7 +78,8 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	return resp, nil
 }
 
-// nodeWarning counts the renewing nodes for which cause is not empty, and describes the first. It returns nil if there is none.
+// nodeWarning returns a warning about the nodes for which cause returns a text. It counts them, and describes the first one. It skips
+// nodes that don't renew their lease, and returns nil if no node has the problem.
 func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
 		return !n.Verdict().Renews() || n.Info == nil || cause(n.Info) == ""
@@ -90,7 +91,7 @@ func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo)
 	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
 }
 
-// partitionWarning names the Partitioned nodes, with the evidence about the first. It returns nil if there is none.
+// partitionWarning names the Partitioned nodes, and adds the cause of the first one's verdict. It returns nil if there is none.
 func partitionWarning(nodes []*fleet.Node) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool { return n.Verdict() != spec.VerdictPartitioned })
 	if len(affected) == 0 {
@@ -146,7 +147,9 @@ func (s *clusterService) ListMembers(context.Context, *musterv1.ListMembersReque
 func (s *clusterService) ListFailovers(_ context.Context, req *musterv1.ListFailoversRequest) (*musterv1.ListFailoversResponse, error) {
 	var all []*spec.Failover
 	for f := range store.AllOf[*spec.Failover](s.deps.Cache.View(), store.Failovers) {
-		if (req.GetNamespace() == "" || req.GetNamespace() == f.Pod.Namespace) && (req.GetPod() == "" || req.GetPod() == f.Pod.Name) {
+		namespaceMatches := req.GetNamespace() == "" || req.GetNamespace() == f.Pod.Namespace
+		podMatches := req.GetPod() == "" || req.GetPod() == f.Pod.Name
+		if namespaceMatches && podMatches {
 			all = append(all, f)
 		}
 	}

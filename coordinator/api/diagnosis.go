@@ -42,7 +42,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 			f.Events = append(f.Events, *e)
 		}
 	}
-	for _, claim := range p.Spec.Claims() { // the claim's own event expires, but the data stays
+	// The event about data that was left on a node expires, but the data stays. So create the event again from the claim's state.
+	for _, claim := range p.Spec.Claims() {
 		if warning := s.claimWarning(p.Namespace, claim); warning != "" {
 			f.Events = append(f.Events, spec.Event{Reason: spec.ReasonDataLeftBehind, Message: warning, LastTime: f.Now})
 		}
@@ -74,7 +75,7 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
 }
 
-// Why returns the cause of a pod's state for an alert. For a pod on a node that is not Ready, that is why it has not moved.
+// Why returns the cause of a pod's state, for the text of an alert. If the pod's node is not Ready, it returns why the pod has not moved.
 func (a *API) Why(ctx context.Context, name spec.ObjectName) string {
 	view := a.deps.Cache.View()
 	pod, _ := fleet.LookupPod(view, name)

@@ -31,7 +31,8 @@ func (a *API) selectorWarning(object spec.Object) []validation.FieldError {
 	return []validation.FieldError{{Path: "subsets", Warning: true, Message: "ignored as long as the Service has a selector or a check"}}
 }
 
-// explainMissing returns err, unless it only means that the endpoints are computed and not stored.
+// explainMissing improves the error of a write. Endpoints that the coordinator computes are not in the store, so a write fails with
+// store.ErrNotFound although a user can see them. All other errors are returned unchanged.
 func (s *endpointsService) explainMissing(err error, namespace, name string) error {
 	if errors.Is(err, store.ErrNotFound) && s.computesEndpoints(namespace, name) {
 		return invalid("name", "these endpoints are computed from pods or a check: edit or delete the Service instead")

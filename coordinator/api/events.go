@@ -14,8 +14,9 @@ import (
 type eventService struct{ resource }
 
 func eventMatches(req kind.Request, e *spec.Event) bool {
-	return matchesName(req, spec.ObjectName{Namespace: e.Namespace, Name: e.Involved.Name}) &&
-		(req.InvolvedKind == "" || req.InvolvedKind == e.Involved.Kind) && (req.Node == "" || req.Node == e.Node)
+	kindMatches := req.InvolvedKind == "" || req.InvolvedKind == e.Involved.Kind
+	nodeMatches := req.Node == "" || req.Node == e.Node
+	return kindMatches && nodeMatches && matchesName(req, spec.ObjectName{Namespace: e.Namespace, Name: e.Involved.Name})
 }
 
 func eventSortKey(rec *store.Record) string {

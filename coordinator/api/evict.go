@@ -117,8 +117,8 @@ func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	return s.deps.Cache.View(), nil
 }
 
-// checkMovable returns an error if p, a pod that no owner replaces, can't be moved. failingOver is true if the pod is already leaving a
-// lost node.
+// checkMovable is for a pod that must be moved, because no owner would replace it. It returns an error if the pod can't be moved.
+// failingOver is true if the pod is already leaving a lost node.
 func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disruption.Pod) (failingOver bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
 	switch {

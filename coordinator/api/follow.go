@@ -76,7 +76,8 @@ func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) erro
 		return err
 	}
 	for _, c := range p.Spec.AllContainers() {
-		if (container == "" || container == c.Name) && slices.ContainsFunc(kinds, func(k spec.ProbeKind) bool { return c.Probe(k) != nil }) {
+		selected := container == "" || container == c.Name
+		if selected && slices.ContainsFunc(kinds, func(k spec.ProbeKind) bool { return c.Probe(k) != nil }) {
 			return nil
 		}
 	}

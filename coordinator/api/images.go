@@ -73,8 +73,8 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 		}
 	}()
 	images, err := s.ask(ctx, first.GetNode(), &agentv1.ImageAsk{Operation: &agentv1.ImageAsk_Import{Import: true}}, archive)
-	if err != nil {
-		err = cmp.Or(context.Cause(ctx), err)
+	if cause := context.Cause(ctx); err != nil && cause != nil {
+		err = cause
 	}
 	var names []string
 	for _, image := range images {
@@ -91,25 +91,28 @@ func (s *imageService) ImportImages(stream musterv1.ImageService_ImportImagesSer
 // agent reads. At most 64 KiB are in flight, so an import does not delay lease renewals on the same connection.
 func relayArchive(
 	ctx context.Context, m *musterv1.ImportImagesRequest, from musterv1.ImageService_ImportImagesServer, to chan<- *agentv1.InteractResponse,
-) (err error) {
+) error {
 	send := func(part *agentv1.InteractResponse) {
 		select {
 		case to <- part:
 		case <-ctx.Done():
 		}
 	}
-	for ; err == nil; m, err = from.Recv() {
+	for {
 		part, err := inputData("data", m.GetData())
 		if err != nil {
 			return err
 		}
 		send(part)
+		m, err = from.Recv()
+		if errors.Is(err, io.EOF) {
+			send(inputClosed())
+			return nil
+		}
+		if err != nil {
+			return err
+		}
 	}
-	if !errors.Is(err, io.EOF) {
-		return err
-	}
-	send(inputClosed())
-	return nil
 }
 
 func checkImageName(name string) error {
@@ -152,8 +155,11 @@ func (s *imageService) ask(
 		}
 		return nil
 	})
-	if !done {
-		return nil, cmp.Or(err, fmt.Errorf("ask node %s: %w", node, ErrNodeUnreachable))
+	switch {
+	case done:
+		return images, nil
+	case err != nil:
+		return nil, err
 	}
-	return images, nil
+	return nil, fmt.Errorf("ask node %s: %w", node, ErrNodeUnreachable)
 }

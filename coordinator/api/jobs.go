@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// outageWarning warns about a Job, or the Jobs of a CronJob, that the outage of one coordinator would fail.
+// outageWarning warns if the outage of a single coordinator would make a Job fail. Without a leader, agents stop their fenced pods, and
+// each stopped pod uses up one retry. The warning also applies to the Jobs of a CronJob.
 func (a *API) outageWarning(object spec.Object) []validation.FieldError {
 	at := "spec"
 	job, _ := object.(*spec.Job)
@@ -27,19 +28,21 @@ func (a *API) outageWarning(object spec.Object) []validation.FieldError {
 	return []validation.FieldError{{Path: at + ".backoffLimit", Warning: true, Message: message}}
 }
 
-// survivesFence reports whether a Job has a retry for each pod that runs at the same time.
+// survivesFence reports whether a Job has enough retries to lose all its running pods once.
 func survivesFence(s *spec.JobSpec) bool {
 	pods := *s.Parallelism
 	if s.Completions != nil {
 		pods = min(pods, *s.Completions)
 	}
-	if s.Template.Spec.RestartPolicy == spec.RestartOnFailure { // restarts reach the limit one step earlier
+	// With this policy, the Job fails when it reaches the limit. Otherwise it fails only when it exceeds the limit.
+	if s.Template.Spec.RestartPolicy == spec.RestartOnFailure {
 		return pods < *s.BackoffLimit
 	}
 	return pods <= *s.BackoffLimit
 }
 
-// hasFencedPods reports whether the pods of a Job get the class Fenced. A missing claim counts as local, which is the default.
+// hasFencedPods reports whether the pods of a Job get the failover class Fenced. The class depends on whether they use local storage. A
+// claim that does not exist yet counts as local, because that is the default.
 func (a *API) hasFencedPods(job *spec.Job) bool {
 	pod := spec.Pod{Meta: spec.Meta{Annotations: job.Template().Annotations}, Spec: new(job.Template().Spec)}
 	local := slices.ContainsFunc(pod.Spec.Claims(), func(name string) bool {

@@ -50,9 +50,12 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	return pb
 }
 
-// connected reports whether a node's agent has a session.
+// connected reports whether a node's agent has a session. An outpost has none, so its stream of votes counts instead.
 func (s *nodeService) connected(n *fleet.Node) bool {
-	return s.deps.Sessions.Connected(n.Name) || n.Outpost() && s.deps.Checks.Connected(n.Name)
+	if s.deps.Sessions.Connected(n.Name) {
+		return true
+	}
+	return n.Outpost() && s.deps.Checks.Connected(n.Name)
 }
 
 // podsOn returns the number of pods that are bound to a node.
@@ -61,11 +64,12 @@ func (a *API) podsOn(node string) (n int32) {
 	return n
 }
 
-// podsThatNeed counts the pods that prevent the deletion of a node. A workload's finished pods don't.
+// podsThatNeed counts the pods that prevent the deletion of a node. The finished pods of a workload don't count.
 func (a *API) podsThatNeed(node string) (n int) {
 	a.deps.Fleet.Read(func(f *fleet.Index) {
 		for _, p := range f.ByNode[node] {
-			if !p.EndsWithNode() && (p.Owner == nil || !p.Phase().Final()) {
+			finishedInWorkload := p.Owner != nil && p.Phase().Final()
+			if !p.EndsWithNode() && !finishedInWorkload {
 				n++
 			}
 		}
@@ -184,10 +188,13 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 			return nil, fmt.Errorf("metadata.labels: %w: only an admin may change the labels of an outpost", trust.ErrDenied)
 		}
 		info := *n.Info
-		info.Labels = nil // all labels move to the Node, so that each can be removed
+		// Move all labels from the node's info to the Node object, so that an admin can also remove those that came from the token.
+		info.Labels = nil
 		writes = append(writes, store.Write{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Value: &info})
 	case n.Outpost() && old != nil:
-		node.Labels = old.Labels // the cache may lag behind an admin's change
+		// The request does not change the labels, according to the cache. The cache may lag behind an admin's change, so keep the stored
+		// labels.
+		node.Labels = old.Labels
 	case n.Info != nil:
 		// Don't store labels that the agent already reports with the same value. A stored copy would override later changes by the agent.
 		for k, v := range n.Info.Labels {

@@ -16,7 +16,8 @@ func (a *API) notices() *resource {
 	return &resource{
 		API: a, kind: kind.Notice, warn: a.noticeProblems, statusInMemory: true,
 		beforeWrite: func(req kind.Request, old, object spec.Object, _ *kind.Response) {
-			if old != nil && req.AllowMissing { // applying a schedule again must not reopen its window
+			// A user may have ended the current window early. Applying the manifest again must not undo that.
+			if old != nil && req.AllowMissing {
 				keepAnnotations(old, object, spec.AnnotationResumed)
 			}
 		},
@@ -56,7 +57,9 @@ func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldErr
 		problems = append(problems, validation.FieldError{Path: "spec.selector", Warning: true, Message: "selects no check yet"})
 	}
 	if end := n.Spec.EndTime; n.Spec.Type == check.NoticeMaintenance && !end.IsZero() && end.Before(a.deps.Now()) {
-		problems = append(problems, validation.FieldError{Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change"})
+		problems = append(problems, validation.FieldError{
+			Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change",
+		})
 	}
 	return problems
 }

@@ -182,8 +182,8 @@ func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.R
 	}
 }
 
-// warnOfMissingAccount warns if a pod names a ServiceAccount that does not exist. Kubernetes refuses such a pod. Dry runs skip the
-// warning, because they don't store an account from the same file.
+// warnOfMissingAccount warns if a pod names a ServiceAccount that does not exist. Kubernetes would refuse such a pod. A dry run does not
+// warn, because the account may be in the same file, and a dry run does not store it.
 func (a *API) warnOfMissingAccount(pod *spec.Pod, resp *kind.Response) {
 	key := store.Key{Family: store.ServiceAccounts, Namespace: pod.Namespace, Name: pod.Spec.ServiceAccount()}
 	if _, _, ok := store.Get[*spec.ServiceAccount](a.deps.Cache.View(), key); !ok && key.Name != "default" {

@@ -9,8 +9,8 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 type probeService struct {
@@ -46,9 +46,10 @@ func (s *probeService) filter(f *musterv1.ProbeFilter) (out probes.Filter, err e
 	}
 	out = probes.Filter{Namespace: f.GetNamespace(), Pod: f.GetPod(), Node: f.GetNode()}
 	out.Match = func(r *probes.Row) bool {
-		if f.GetContainer() != "" && f.GetContainer() != r.ID.Container ||
-			kind != 0 && kind != r.ID.Kind ||
-			!anyVerdict && verdict != r.Verdict {
+		switch {
+		case f.GetContainer() != "" && f.GetContainer() != r.ID.Container,
+			kind != 0 && kind != r.ID.Kind,
+			!anyVerdict && verdict != r.Verdict:
 			return false
 		}
 		if f.GetLabelSelector() == "" {
@@ -121,7 +122,9 @@ func (s *probeService) ListVerdictChanges(
 	}
 	resp := &musterv1.ListVerdictChangesResponse{Epoch: p.Epoch}
 	for _, c := range s.deps.Probes.Changes(s.deps.Cache, p.Pod) {
-		if (req.GetContainer() == "" || req.GetContainer() == c.Container) && (kind == 0 || kind == c.Kind) {
+		containerMatches := req.GetContainer() == "" || req.GetContainer() == c.Container
+		kindMatches := kind == 0 || kind == c.Kind
+		if containerMatches && kindMatches {
 			resp.Changes = append(resp.Changes, wire.VerdictChangeToProto(&c))
 		}
 	}

@@ -95,7 +95,7 @@ func (a *API) ask(ctx context.Context, node string, ask *agentv1.Ask, take func(
 	})
 }
 
-// receiveStart returns the start of an exec or a port forward, which must be the first message of the stream.
+// receiveStart receives the first message of an exec or a port forward, and returns its field "start", which is required.
 func receiveStart[S any, M interface{ GetStart() *S }](recv func() (M, error)) (*S, error) {
 	m, err := firstMessage(recv)
 	if err == nil && m.GetStart() == nil {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,8 +26,8 @@ type resource struct {
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []validation.FieldError
-	// keepsSpec reports whether an object has the stored spec. Errors in that spec are then warnings, because an earlier build has
-	// accepted it.
+	// keepsSpec reports whether an update leaves the stored spec unchanged. Errors in that spec then become warnings, because an earlier
+	// build has accepted it.
 	keepsSpec func(spec.Object) bool
 	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
@@ -45,7 +44,7 @@ type resource struct {
 	// withStatus converts an object to a proto message and adds its status. It replaces Kind.ToProto for kinds whose status is
 	// not stored in the object.
 	withStatus func(*store.View, spec.Object) kind.Message
-	// withStatusSince returns the replacement of withStatus for a list whose filter has the field "since".
+	// withStatusSince is for a list request whose filter has the field "since". It returns a function that replaces withStatus.
 	withStatusSince func(time.Duration) func(*store.View, spec.Object) kind.Message
 	// statusFamilies lists the types of store records that withStatus reads.
 	statusFamilies []store.Family
@@ -109,7 +108,9 @@ func (r *resource) get(_ context.Context, req kind.Request) (resp kind.Response,
 
 // matchesName reports whether n matches req.Namespace and req.Name. An empty field matches everything.
 func matchesName(req kind.Request, n spec.ObjectName) bool {
-	return (req.Namespace == "" || req.Namespace == n.Namespace) && (req.Name == "" || req.Name == n.Name)
+	namespaceMatches := req.Namespace == "" || req.Namespace == n.Namespace
+	nameMatches := req.Name == "" || req.Name == n.Name
+	return namespaceMatches && nameMatches
 }
 
 // metaMatcher returns a function that reports whether an object matches the request's namespace, name and label selector.
@@ -132,8 +133,11 @@ func (r *resource) names(v *store.View, match func(*spec.Meta) bool) (names []sp
 func (r *resource) list(_ context.Context, req kind.Request) (resp kind.Response, err error) {
 	req.Namespace = r.namespace(req.Namespace)
 	match, err := metaMatcher(req)
-	since, sinceErr := parseDuration("filter.since", req.Since, maxUptimeRange)
-	if err := cmp.Or(err, sinceErr); err != nil {
+	if err != nil {
+		return resp, err
+	}
+	since, err := parseDuration("filter.since", req.Since, maxUptimeRange)
+	if err != nil {
 		return resp, err
 	}
 	if since > 0 {
@@ -361,7 +365,10 @@ func (r *resource) delete(ctx context.Context, req kind.Request) (kind.Response,
 	}
 	return retryOnConflict(func() (resp kind.Response, err error) {
 		object, revision, err := r.read(ctx, name, req.UID)
-		if err := cmp.Or(err, checkRevision(r.key(name), req.Revision, revision)); err != nil {
+		if err != nil {
+			return resp, err
+		}
+		if err := checkRevision(r.key(name), req.Revision, revision); err != nil {
 			return resp, err
 		}
 		writes := []store.Write{{Key: r.key(name)}}

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -46,7 +45,9 @@ func (a *API) proxyWarning(s spec.Object) []validation.FieldError {
 		if why := rec.Value.(*spec.NodeInfo).ServiceProxyUnavailable; why != "" {
 			this := rec.Key.Name + ": " + why
 			count++
-			example = min(cmp.Or(example, this), this)
+			if example == "" || this < example {
+				example = this
+			}
 		}
 	}
 	if count == 0 || !s.(*spec.Service).Spec.NeedsAddress() {
@@ -54,5 +55,6 @@ func (a *API) proxyWarning(s spec.Object) []validation.FieldError {
 	}
 	const format = "virtual addresses and node ports do not work on %d of %d nodes (%s); " +
 		"there the name resolves to the pods, and clients have to dial the targetPort"
-	return []validation.FieldError{{Path: "spec.clusterIP", Warning: true, Message: fmt.Sprintf(format, count, v.Len(store.NodeInfo), example)}}
+	message := fmt.Sprintf(format, count, v.Len(store.NodeInfo), example)
+	return []validation.FieldError{{Path: "spec.clusterIP", Warning: true, Message: message}}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// surgeWarnings warns if a rolling update must start a new pod before it stops an old one, but the two pods exclude each other.
+// surgeWarnings warns if a rolling update can never finish. That happens if it must start a new pod before it stops an old one, but the
+// two pods can't run at the same time.
 func surgeWarnings(v *store.View, w spec.Workload, pod *spec.Pod) []string {
 	var strategy string
 	sameNode := pod.Spec.NodeName != "" || pod.Spec.NodeSelector[spec.LabelHostname] != ""
@@ -37,7 +38,9 @@ func twinConflict(v *store.View, pod *spec.Pod, sameNode bool) string {
 		if exists && slices.Contains(claim.Spec.AccessModes, spec.ReadWriteOncePod) {
 			return "the claim " + name + " in spec.template.spec.volumes is ReadWriteOncePod"
 		}
-		sameNode = sameNode || exists && !claim.Spec.ManyNodes()
+		if exists && !claim.Spec.ManyNodes() {
+			sameNode = true
+		}
 	}
 	if sameNode && len(pod.Spec.HostPorts()) > 0 {
 		return "both need the same hostPort of one node (spec.template.spec.containers[].ports)"

@@ -49,7 +49,7 @@ type version struct {
 	checked int64
 }
 
-// versions lets the watches of one kind share their objects. It keeps a version only as long as a watch does.
+// versions lets the watches of one kind share their objects. It has only weak pointers, so a version is freed when no watch uses it.
 type versions struct {
 	mu     sync.Mutex
 	latest map[spec.ObjectName]weak.Pointer[version]
@@ -58,7 +58,8 @@ type versions struct {
 // noRevision is passed to versions.get for objects that can change without a write to the store.
 const noRevision = -1
 
-// get returns the version of an object at a store revision. It calls convert, unless it has just done so for the same revision.
+// get returns the version of an object at a store revision. It calls convert to build the object, unless the last call for this object
+// had the same revision. If the object has not changed, get returns the existing version.
 func (s *versions) get(name spec.ObjectName, revision int64, convert func() kind.Message) *version {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,11 +109,11 @@ func (s sentObjects) update(name spec.ObjectName, current *version) kind.Respons
 	return kind.Response{}
 }
 
-// run sends the existing objects and then their changes, until ctx is done or the client falls too far behind. If the request
-// resumes an earlier watch, only the changes are sent.
+// run sends the existing objects and then their changes, until ctx is done or the client falls too far behind. If the request resumes an
+// earlier watch, only the changes are sent.
 //
-// A client that stops reading blocks send without a time limit. So run keeps no view of the store during a send, and frees the sent
-// objects as soon as the cache drops the subscription.
+// If a client stops reading, send blocks without a time limit. Such a client must not hold on to much memory. So run keeps no view of the
+// store during a send, and frees the sent objects as soon as the cache drops the subscription.
 func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
 	interest := store.Interest{Families: w.families, Namespace: req.Namespace}
 	last := req.Revision // the client has all changes up to this revision
@@ -133,7 +134,8 @@ func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, 
 	sent.Store(&sentObjects{})
 	sub.OnDrop(func() { sent.Store(nil) })
 	if req.Revision <= 0 {
-		for _, name := range existing { // complete the list even after a drop, so that the client can resume
+		// Send the whole list even if the subscription is dropped in between. The client can only resume a watch after a complete list.
+		for _, name := range existing {
 			resp := cmp.Or(sent.Load(), &sentObjects{}).update(name, w.lookup(cache.View(), name))
 			if resp.Object != nil {
 				if err := send(resp); err != nil {
@@ -201,8 +203,9 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 	return out
 }
 
-// While agents return after a takeover, a watch may send freeMessages at full speed, and then pacedMessages per pacePause. The agents
-// need the CPU time before their leases expire. Only watches of pods, probes and events are long enough to matter.
+// After a takeover, all agents reconnect, and the leader needs its CPU time to renew their leases before they expire. So large watches
+// are slowed down in that time. A watch sends its first freeMessages at full speed, and then pacedMessages per pacePause. Only the
+// watches of pods, probes and events are large enough to need this.
 const (
 	freeMessages, pacedMessages = 2000, 100
 	pacePause                   = 100 * time.Millisecond

@@ -52,7 +52,8 @@ func (a *API) workloads(k *kind.Kind) *resource {
 	return r
 }
 
-// beforeWorkloadWrite completes an applied workload. If it has new host ports or rights, the response says why no node fits its pods.
+// beforeWorkloadWrite completes an applied workload, and adds warnings. If the pods need new host ports or rights and fit on no node, a
+// warning gives the reason.
 func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
 	w := object.(spec.Workload)
 	was := &spec.PodSpec{}
@@ -68,8 +69,10 @@ func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, 
 	ports := pod.Spec.HostPorts()
 	rights := pod.Spec.Rights()
 	privilege := pod.Spec.Privilege(false)
-	if len(ports) > 0 && !slices.Equal(ports, was.HostPorts()) || len(rights) > 0 && !slices.Equal(rights, was.Rights()) ||
-		privilege != "" && privilege != was.Privilege(false) {
+	newPorts := len(ports) > 0 && !slices.Equal(ports, was.HostPorts())
+	newRights := len(rights) > 0 && !slices.Equal(rights, was.Rights())
+	newPrivilege := privilege != "" && privilege != was.Privilege(false)
+	if newPorts || newRights || newPrivilege {
 		if _, why := a.deps.Leader.DryRun(pod); why != "" {
 			resp.Warnings = append(resp.Warnings, why)
 		}
