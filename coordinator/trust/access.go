@@ -1,7 +1,6 @@
 package trust
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,7 +45,8 @@ const (
 	agentsOnly
 	// coordinatorsOnly is the class of methods that need the certificate of a coordinator.
 	coordinatorsOnly
-	// pings is like write, but also allows a coordinator. Such calls are not audited, because anyone can cause them.
+	// pings is the class of the method that delivers the pings of push checks. It allows editors, admins and coordinators. These calls
+	// are not audited, because anyone can cause them by sending a ping to a coordinator.
 	pings
 )
 
@@ -170,7 +170,8 @@ func Allow(p identity.Principal, method string) error {
 		c == nodesOnly && p.Kind == identity.KindNode && p.Role != identity.RoleOutpost,
 		c == agentsOnly && p.Kind == identity.KindNode,
 		c == coordinatorsOnly && p.Kind == identity.KindCoordinator,
-		c == pings && (p.Kind == identity.KindCoordinator || p.Kind == identity.KindUser && rank[p.Role] >= write),
+		c == pings && p.Kind == identity.KindCoordinator,
+		c == pings && p.Kind == identity.KindUser && rank[p.Role] >= write,
 		p.Kind == identity.KindUser && rank[p.Role] >= c:
 		return nil
 	}
@@ -216,10 +217,12 @@ func principal(ctx context.Context) identity.Principal {
 	return p
 }
 
-// These keys of gRPC metadata name the original caller of a call that a coordinator passes on: its URI or "anonymous", and its address.
+// When a coordinator forwards a call, it names the original caller under these keys of the gRPC metadata. callerKey has the caller's URI
+// or "anonymous", and callerAddressKey has its network address.
 const callerKey, callerAddressKey = "muster-caller", "muster-caller-address"
 
-// OnBehalf returns a context for a call in the name of the caller in ctx. Only a coordinator may make such a call.
+// OnBehalf returns a context for forwarding a call. The next coordinator then treats the call as one from the caller in ctx. It accepts
+// such a call only from a coordinator.
 func OnBehalf(ctx context.Context) context.Context {
 	caller, address := "anonymous", ""
 	if p := principal(ctx); p.Kind != "" {
@@ -233,7 +236,7 @@ func OnBehalf(ctx context.Context) context.Context {
 
 type forwardedKey struct{}
 
-// Forwarded reports whether another coordinator has passed the call on.
+// Forwarded reports whether another coordinator has forwarded the call.
 func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
 
 // authorize checks that the caller may call method, and returns a context with its principal.
@@ -245,20 +248,27 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 		}
 		p = identity.Principal{}
 		if uri, err := url.Parse(named[0]); err == nil {
-			p, _ = identity.FromURI(uri) // the zero value is anonymous
+			// An invalid URI gives the zero value, which is a caller without a certificate.
+			p, _ = identity.FromURI(uri)
 		}
 		ctx = context.WithValue(ctx, forwardedKey{}, strings.Join(metadata.ValueFromIncomingContext(ctx, callerAddressKey), ","))
 	}
-	return context.WithValue(ctx, principalKey{}, p), cmp.Or(users.check(p), Allow(p, method))
+	ctx = context.WithValue(ctx, principalKey{}, p)
+	if err := users.check(p); err != nil {
+		return ctx, err
+	}
+	return ctx, Allow(p, method)
 }
 
-// Screen returns a check for the start of a call, before gRPC reads its first message. It refuses revoked certificates, and the calls that
-// a node may not make. Access refuses the calls of users, because their audit log names the object in the request.
+// Screen returns a function that checks a call before gRPC reads its first message. The function refuses revoked certificates, and the
+// calls that a node may not make. It leaves the forbidden calls of users to [Access], because their audit log needs the name of the
+// object from the request.
 func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method string) (identity.Principal, error) {
 	refused := &telemetry.LineLimiter{}
 	return func(ctx context.Context, method string) (identity.Principal, error) {
 		p := principal(ctx)
-		// A deleted agent learns of its deletion only from the call that follows its search for the leader.
+		// An agent first calls GetLeader, and then connects to the leader. Only the error of that second call tells the agent that its
+		// node was deleted. So GetLeader must also work with a revoked certificate.
 		if method == "/muster.v1.CoordinatorService/GetLeader" {
 			return p, nil
 		}

@@ -55,7 +55,8 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 			case f == nil || !m.Has(f) || f.Message() != nil:
 			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // an unknown enum value has no name
 				attrs = append(attrs, slog.String(string(name), string(f.Enum().Values().ByNumber(m.Get(f).Enum()).Name())))
-			case f.Kind() == protoreflect.StringKind: // the request may be invalid, and as large as a message
+			// The request is not validated yet, so a string can be as large as a whole message. Log only its beginning.
+			case f.Kind() == protoreflect.StringKind:
 				attrs = append(attrs, slog.String(string(name), fmt.Sprintf("%.512s", m.Get(f))))
 			default:
 				attrs = append(attrs, slog.Any(string(name), m.Get(f).Interface()))

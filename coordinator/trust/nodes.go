@@ -27,7 +27,8 @@ var (
 
 const nodePrefix = "node."
 
-// rejoinPause is the least time between two joins of one name with ephemeral tokens. The first outpost can connect in that time.
+// rejoinPause is the minimum time between two joins under the same name with ephemeral tokens. It gives the first outpost time to connect
+// before a second one can replace it.
 const rejoinPause = 10 * time.Second
 
 func nodeKey(node string) store.Key { return store.Key{Family: store.Config, Name: nodePrefix + node} }
@@ -50,9 +51,9 @@ type nodeRecord struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// CA is the identity.Principal.CA of the certificate that the node uses.
 	CA int `json:"ca,omitempty"`
-	// Deleted is the Series at the last deletion of a node with this name, or zero.
+	// Deleted is the value that Series got when a node with this name was last deleted. It is zero if that has never happened.
 	Deleted int64 `json:"deleted,omitempty"`
-	// Labels are those of the token with which an outpost has joined.
+	// Labels has the labels of the token with which an outpost has joined.
 	Labels map[string]string `json:"labels,omitempty"`
 	// Ephemeral is true if that token was ephemeral.
 	Ephemeral bool `json:"ephemeral,omitempty"`
@@ -162,9 +163,11 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	if err != nil {
 		return 0, err
 	}
-	// A token with other labels would gain those of the outpost that it replaces.
+	// An ephemeral token may replace an outpost only if it has the same labels as that outpost's token. Otherwise the new outpost would
+	// gain the labels of the old one.
 	replaces := token.Ephemeral && r.Ephemeral && maps.Equal(token.Labels, r.Labels)
-	missed := !a.Rotating() && r.CA != a.generation()
+	missedRotation := !a.Rotating() && r.CA != a.generation()
+	mayRejoin := missedRotation && !token.Ephemeral
 	switch {
 	case replaces && a.now().Sub(time.UnixMilli(r.Series)).Abs() < rejoinPause:
 		return 0, fmt.Errorf("%w: it has just joined", ErrNodeExists)
@@ -172,10 +175,11 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 		if err := a.requireUnreachable(ctx, node, t); err != nil {
 			return 0, err
 		}
-	case exists && (!missed || token.Ephemeral):
+	case exists && !mayRejoin:
 		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
-	// With the old CA, the node can repeat a join whose response is lost.
+	// A node that rejoins after a missed rotation keeps the old CA in its record for now. If the response to its join is lost, it then
+	// still counts as having missed the rotation, and can join again.
 	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: token.Labels, Ephemeral: token.Ephemeral}
 	if !exists || replaces {
 		next.CA = a.generation()
@@ -191,8 +195,8 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	return next.Series, err
 }
 
-// requireUnreachable returns ErrNodeExists unless an outpost is Unreachable, and makes that a condition of t. It uses the stored
-// verdict, because a new leader has no streams yet.
+// requireUnreachable returns ErrNodeExists unless an outpost is Unreachable. It adds a condition to t, so that t fails if the verdict
+// changes. It reads the stored verdict and not the list of open streams, because a new leader has no streams yet.
 func (a *Authority) requireUnreachable(ctx context.Context, node string, t *store.Txn) error {
 	rec, err := a.store.Get(ctx, store.Key{Family: store.NodeStatus, Name: node})
 	if err != nil && !errors.Is(err, store.ErrNotFound) {

@@ -21,16 +21,19 @@ func (a *Authority) Step() int { return a.step }
 // Rotating reports whether a rotation has started and not finished.
 func (a *Authority) Rotating() bool { return a.previous != nil }
 
-// generation is the identity.Principal.CA of new certificates.
+// generation counts the CAs of the cluster, starting at 0. New certificates have it as their identity.Principal.CA.
 func (a *Authority) generation() int { return (a.step + 1) / 2 }
 
-// Behind reports whether a coordinator's credentials are from a later step.
+// Behind reports whether a coordinator's credentials come from a later step of a rotation than this Authority.
 func (a *Authority) Behind(c *identity.Credentials) bool {
 	ca := c.Principal().CA
-	return a.generation() < ca || a.generation() == ca && a.Rotating() && c.Previous == nil
+	missedStart := a.generation() < ca
+	missedEnd := a.generation() == ca && a.Rotating() && c.Previous == nil
+	return missedStart || missedEnd
 }
 
-// Stored returns an Authority with the keys in the view. An Authority never changes its keys, so a coordinator must restart to use them.
+// Stored returns an Authority with the keys that are stored in the view. It returns a itself if they have not changed. An Authority never
+// changes its keys, so a coordinator must restart to use new ones.
 func (a *Authority) Stored(v *store.View) (*Authority, error) {
 	rec := v.Lookup(caKey)
 	if rec == nil || rec.Revision <= a.revision {
@@ -40,7 +43,7 @@ func (a *Authority) Stored(v *store.View) (*Authority, error) {
 	return &b, b.load(*rec)
 }
 
-// RestartsLast returns the argument of the last call of Advance.
+// RestartsLast returns the ID of the coordinator that should restart last for the current step. It was passed to Advance.
 func (a *Authority) RestartsLast() string { return a.restartsLast }
 
 // Advance stores the next step: it starts a rotation, or finishes the one that is under way. restartsLast is the ID of the coordinator
@@ -59,7 +62,8 @@ func (a *Authority) Advance(ctx context.Context, restartsLast string) (revision 
 	if a.ca.MaxPathLenZero {
 		return 0, fmt.Errorf("%w: the CA's certificate does not allow it to sign a successor", ErrRotationBlocked)
 	}
-	// The subject keeps the cluster's ID. It must also differ from the old subject, or the bridge would look self-signed.
+	// The new CA's subject contains the cluster's ID, which must not change. The subject must also differ from the old one. Otherwise the
+	// bridge, which is the new CA's certificate signed by the old CA, would look self-signed.
 	err = b.createCA(pkix.Name{
 		CommonName: fmt.Sprint(caName, " ", b.generation()+1), OrganizationalUnit: []string{identity.ClusterHash(a.ca)},
 	})
@@ -75,7 +79,8 @@ func (a *Authority) Advance(ctx context.Context, restartsLast string) (revision 
 	if err != nil {
 		return 0, err
 	}
-	b.previous, b.nextGossip = a.ca, newGossipKey()
+	b.previous = a.ca
+	b.nextGossip = newGossipKey()
 	return b.save(ctx)
 }
 
@@ -88,8 +93,8 @@ func (a *Authority) NodeHasCurrentCA(v *store.View, node string) bool {
 	return r.CA == a.generation()
 }
 
-// recordCA stores which CA has signed the certificate that a node uses. A certificate that was only sent to the node proves nothing,
-// because the node may have failed to save it.
+// recordCA stores which CA has signed the certificate that a node uses in its call. It is not enough that a new certificate was sent to
+// the node, because the node may have failed to save it.
 func (a *Authority) recordCA(ctx context.Context, node identity.Principal) error {
 	if a.step == 0 {
 		return nil

@@ -26,13 +26,15 @@ import (
 const (
 	MinTTL, MaxTTL, DefaultTTL = time.Minute, 30 * 24 * time.Hour, time.Hour
 	MaxUses, DefaultUses       = 1000, 1
-	// MaxEphemeralTTL is longer, because an outpost without a lasting disk needs its token at each start.
+	// MaxEphemeralTTL is the limit for ephemeral tokens. It is longer than MaxTTL, because an outpost without a persistent disk needs its
+	// token at each start.
 	MaxEphemeralTTL = caLife
 	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
-	// maxLabels limits the labels of a token, because each check of its outpost's certificate decodes them.
+	// maxLabels limits the labels of a token. They are copied to the outpost's nodeRecord, which is decoded each time its certificate is
+	// checked.
 	maxLabels = 64
-	// maxJoinsPerUse limits the retries of a join. They need no certificate, and each is a write.
+	// maxJoinsPerUse limits how often a client may retry a join. A retry needs no certificate, and each one writes to the store.
 	maxJoinsPerUse = 50
 )
 
@@ -77,7 +79,8 @@ type tokenRecord struct {
 	// SecretHash is SHA-256 of the secret.
 	SecretHash []byte `json:"secret_hash"`
 	Revoked    bool   `json:"revoked,omitempty"`
-	// CA is like identity.Principal.CA. The hash in a token is public, so it can't keep an old token from being used.
+	// CA is the generation of the CA when the token was created; see identity.Principal.CA. A rotation revokes old tokens by this field.
+	// The CA's hash in the token can't do that, because it is public, and a client could replace it.
 	CA int `json:"ca,omitempty"`
 	// Users has one entry for each use of the token. An entry is a hash of the client's name and public key. If a client retries
 	// with the same key, the retry does not count as another use.
@@ -86,7 +89,8 @@ type tokenRecord struct {
 	Joins int `json:"joins,omitempty"`
 	// Labels are given to each outpost that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is described at Create. The entries of Users then depend only on the name.
+	// Ephemeral marks a token for outposts without a persistent disk; see Create. Such an outpost has a new key at each start, so the
+	// entries of Users are hashes of only the name.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
@@ -96,11 +100,11 @@ const tokenPrefix = "token."
 
 func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name: tokenPrefix + id} }
 
-// Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is
-// zero, the default applies. Create also deletes expired tokens.
+// Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is zero, the
+// default applies. Create also deletes expired tokens.
 //
-// An ephemeral token is for outposts without a lasting disk. It may replace an Unreachable outpost that has joined with an ephemeral
-// token and the same labels. Each name counts as one use, however often it joins.
+// An ephemeral token is for outposts without a persistent disk. An outpost with such a token may replace an Unreachable outpost of the
+// same name, if that one has joined with an ephemeral token and the same labels. Each name counts as one use, however often it joins.
 func (a *Authority) Create(
 	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
@@ -125,7 +129,11 @@ func (a *Authority) Create(
 		return "", fmt.Errorf("%w: labels: at most %d", ErrTokenBounds, maxLabels)
 	}
 	for key, value := range labels {
-		if why := cmp.Or(validation.CheckLabelKey(key), validation.CheckLabelValue(value)); why != "" {
+		why := validation.CheckLabelKey(key)
+		if why == "" {
+			why = validation.CheckLabelValue(value)
+		}
+		if why != "" {
 			return "", fmt.Errorf("%w: labels: %.80q: %s", ErrTokenBounds, key+"="+value, why)
 		}
 	}
@@ -164,7 +172,12 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 	var tokens []Token
 	for _, rec := range recs {
 		id, r, err := parseToken(rec)
-		if err == nil && r != nil && !a.tokenRevoked(r) && (r.usesLeft() > 0 || r.Ephemeral) && a.now().Before(r.Expires) {
+		if err != nil || r == nil {
+			continue
+		}
+		// An ephemeral token without uses left still admits the names that have used it.
+		admits := r.usesLeft() > 0 || r.Ephemeral
+		if admits && !a.tokenRevoked(r) && a.now().Before(r.Expires) {
 			tokens = append(tokens, Token{
 				ID: id, Role: r.Role, CreateTime: r.Created, ExpireTime: r.Expires, UsesLeft: r.usesLeft(), Labels: r.Labels, Ephemeral: r.Ephemeral,
 			})
@@ -209,15 +222,19 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
 	begin := func(token *tokenRecord, t *store.Txn) (err error) {
 		token.Joins++
-		if token.Joins > maxJoinsPerUse*token.Uses && !token.Ephemeral { // rejoinPause limits those
+		// An ephemeral token is used again at each start of its outpost. rejoinPause limits its joins instead.
+		if token.Joins > maxJoinsPerUse*token.Uses && !token.Ephemeral {
 			return ErrTokenUsed
 		}
 		p.Series, err = a.startSeries(ctx, node, token, t)
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
-	known, _ := parseNode(a.users.view().Lookup(nodeKey(node))) // begin reports the error
-	who := fmt.Sprint(role, "/", node, "/", known.Deleted)      // after a deletion, a retry counts as another use
+	// An error is ignored here, because begin reads the record again and reports it.
+	known, _ := parseNode(a.users.view().Lookup(nodeKey(node)))
+	// A retry by the same client is free. The client's identity includes the last deletion of the node, so that a deleted node needs
+	// another use of the token.
+	who := fmt.Sprint(role, "/", node, "/", known.Deleted)
 	if err := a.redeem(ctx, tokenID, secret, who, req, fits, begin); err != nil {
 		return nil, nil, err
 	}
@@ -232,7 +249,10 @@ func (a *Authority) JoinCoordinator(
 	ctx context.Context, id, secret, name string, csr []byte, check func() error,
 ) (cert, ca []byte, err error) {
 	req, err := parseCSR(csr)
-	if err := cmp.Or(err, checkNodeName(name)); err != nil {
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := checkNodeName(name); err != nil {
 		return nil, nil, err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleCoordinator }
@@ -241,7 +261,10 @@ func (a *Authority) JoinCoordinator(
 		if exists {
 			return fmt.Errorf("%w: --name %s is the name of a node: choose another one", ErrRequest, name)
 		}
-		return cmp.Or(err, check())
+		if err != nil {
+			return err
+		}
+		return check()
 	}); err != nil {
 		return nil, nil, err
 	}
@@ -265,7 +288,9 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 		p.Role = r
 		return r.ForUsers()
 	}
-	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series) // after a revocation, a retry counts as another use
+	// A retry by the same client is free. The client's identity includes the user's series, so that a revoked user needs another use of
+	// the token.
+	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series)
 	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(_ *tokenRecord, t *store.Txn) error {
 		return a.updateUser(ctx, name, t, func(u *User) {
 			p.Series = u.Series
@@ -398,7 +423,8 @@ func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	return nil
 }
 
-// tokenRevoked reports whether an admin has revoked a token, or has finished a rotation that started after its creation.
+// tokenRevoked reports whether a token is revoked. An admin can revoke it directly. The end of a rotation also revokes all tokens that
+// were created before the rotation started.
 func (a *Authority) tokenRevoked(r *tokenRecord) bool { return r.Revoked || r.CA < a.step/2 }
 
 // updateToken reads a token, passes it to f, and writes it back if f returns true. f may modify the token and extend the

@@ -71,7 +71,7 @@ type Authority struct {
 	key    *ecdsa.PrivateKey
 	gossip []byte
 	users  *Users
-	// revision is that of the record from which the keys were loaded. The following fields are described at caRecord.
+	// revision is the store revision of the record from which the keys were loaded. caRecord describes the following fields.
 	revision         int64
 	step             int
 	restartsLast     string
@@ -90,10 +90,11 @@ type caRecord struct {
 	Gossip      []byte `json:"gossip"`
 	// Format is the format of the whole store. It is part of this record, because every cluster writes this record first.
 	Format int `json:"format"`
-	// Step and RestartsLast are the results of the Authority's methods.
+	// Step and RestartsLast describe the progress of a rotation; see Authority.Step and Authority.RestartsLast.
 	Step         int    `json:"step,omitempty"`
 	RestartsLast string `json:"restarts_last,omitempty"`
-	// These are set only during a rotation. See identity.Credentials. NextGossip replaces Gossip when the rotation finishes.
+	// These fields are set only during a rotation. Previous is the old CA's certificate, and Bridge is the new CA's certificate signed by
+	// the old CA; see identity.Credentials. NextGossip replaces Gossip when the rotation finishes.
 	Bridge     []byte `json:"bridge,omitempty"`
 	Previous   []byte `json:"previous,omitempty"`
 	NextGossip []byte `json:"next_gossip,omitempty"`
@@ -102,8 +103,8 @@ type caRecord struct {
 // storeFormat is the format of stores that this build reads and writes.
 const storeFormat = 2
 
-// CheckFormat returns version.ErrFormat if the store has another format. It writes nothing, so call it before the
-// first write. An empty store passes. So does a damaged CA record, which Open reports.
+// CheckFormat returns version.ErrFormat if the store has another format. It writes nothing, so call it before the first write. It returns
+// nil for an empty store. It also returns nil if the CA's record is damaged, because Load reports that.
 func CheckFormat(ctx context.Context, s Store) error {
 	rec, err := s.Get(ctx, caKey)
 	var r caRecord
@@ -116,7 +117,8 @@ func CheckFormat(ctx context.Context, s Store) error {
 	return version.CheckFormat("the store", r.Format, storeFormat)
 }
 
-// New returns an Authority with a new CA. It can only issue certificates before Load. If now is nil, time.Now is used.
+// New returns an Authority with a new CA. Until Load is called, it has no store, and can do nothing but issue certificates. If now is
+// nil, time.Now is used.
 func New(now func() time.Time) (*Authority, error) {
 	a := &Authority{now: now, gossip: newGossipKey(), isCoordinator: func(string) bool { return false }}
 	if now == nil {
@@ -139,8 +141,9 @@ func (a *Authority) createCA(subject pkix.Name) (err error) {
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(), Subject: subject, NotBefore: a.now().Add(-backdate), NotAfter: a.now().Add(caLife),
-		IsCA: true, BasicConstraintsValid: true, MaxPathLen: 1, // for the bridge to its successor
-		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		IsCA: true, BasicConstraintsValid: true,
+		MaxPathLen: 1, // in a rotation, this CA signs the certificate of the next CA
+		KeyUsage:   x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, a.key.Public(), a.key)
 	if err == nil {
@@ -170,7 +173,8 @@ func (a *Authority) Load(ctx context.Context, s Store) error {
 // callback returns true.
 func (a *Authority) With(s Store, isCoordinator func(name string) bool) *Authority {
 	b := *a
-	b.store, b.isCoordinator = s, isCoordinator
+	b.store = s
+	b.isCoordinator = isCoordinator
 	return &b
 }
 
@@ -250,7 +254,10 @@ func (a *Authority) chain() []byte {
 
 // trusts reports whether the callback accepts the current CA or, during a rotation, the old one.
 func (a *Authority) trusts(is func(ca *x509.Certificate) bool) bool {
-	return is(a.ca) || a.Rotating() && is(a.previous)
+	if is(a.ca) {
+		return true
+	}
+	return a.Rotating() && is(a.previous)
 }
 
 // GossipKey returns the 32-byte key that encrypts gossip.
@@ -352,7 +359,7 @@ func checkNodeName(name string) error {
 // checkUserName allows only names that are safe to print and log.
 func checkUserName(name string) error {
 	ok := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("-_.@+", r)
+		return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("-_.@+", r)
 	}
 	if name == "" || len(name) > maxName || strings.ContainsFunc(name, func(r rune) bool { return !ok(r) }) {
 		return fmt.Errorf("%w: the name %.80q: want 1 to %d letters, digits and -_.@+", ErrRequest, name, maxName)

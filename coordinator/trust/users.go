@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxUsers limits the user names with unexpired certificates. They share one record.
+// maxUsers limits the number of user names with unexpired certificates, because all of them are stored in one record.
 const maxUsers = 1000
 
 var usersKey = store.Key{Family: store.Config, Name: "users"}
@@ -63,14 +63,16 @@ func parseUsers(rec *store.Record) *userTable {
 type Users struct {
 	view   func() *store.View
 	latest atomic.Pointer[userTable]
-	// streams has the caller of each open stream. The key is a channel for one error, which ends the stream.
+	// streams has an entry for each open stream of a user. The key is a channel, and an error sent to it ends the stream. The value is
+	// the caller's identity.Principal.
 	streams sync.Map
 }
 
 // NewUsers returns Users that read the given view of the store.
 func NewUsers(view func() *store.View) *Users { return &Users{view: view} }
 
-// Load reads the users from a store. They count until the view has them, which needs a quorum.
+// Load reads the users directly from a store. The result is used until the view has the record. The view may stay empty for long, because
+// filling it needs a quorum.
 func (u *Users) Load(ctx context.Context, s Store) error {
 	t, err := readUsers(ctx, s)
 	if err == nil {
@@ -94,7 +96,8 @@ func readUsers(ctx context.Context, s Store) (*userTable, error) {
 func (u *Users) table() *userTable {
 	rec := u.view().Lookup(usersKey)
 	t := u.latest.Load()
-	if t == nil || rec != nil && rec.Revision != t.revision {
+	outdated := t != nil && rec != nil && rec.Revision != t.revision
+	if t == nil || outdated {
 		t = parseUsers(rec)
 		u.latest.Store(t)
 	}
@@ -119,15 +122,16 @@ func (u *Users) check(p identity.Principal) error {
 	return errors.Join(t.err, t.revoked.Check(p))
 }
 
-// serveStream runs the handler of a user's stream, and returns identity.ErrRevoked as soon as the user is revoked. It does not wait for
-// the handler then, because only the end of the stream unblocks one that sends to a stalled client.
+// serveStream runs the handler of a user's stream, and returns identity.ErrRevoked as soon as the user is revoked. In that case it does
+// not wait for the handler. The handler may be blocked in a send to a stalled client, and only the end of the stream unblocks it.
 func (u *Users) serveStream(ctx context.Context, handle func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	revoked, handled := make(chan error, 1), make(chan error, 1)
 	u.streams.Store(revoked, Principal(ctx))
 	defer u.streams.Delete(revoked)
-	if err := u.check(Principal(ctx)); err != nil { // Run may have missed this stream
+	// The user may have been revoked just before the stream was registered, and then Run has missed it.
+	if err := u.check(Principal(ctx)); err != nil {
 		return err
 	}
 	go func() { handled <- handle(ctx) }()
@@ -183,15 +187,20 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 	return err
 }
 
-// RevokeUser revokes all certificates that were issued for a name so far, and returns the revision of that write. The name need not be
-// known: the certificates in client.yaml are not recorded, and a restore forgets the newest ones.
+// RevokeUser revokes all certificates that were issued for a name so far, and returns the revision of that write. It also accepts a name
+// that is not in the list of users. The list lacks the certificates in client.yaml, and after a restore it lacks those that were issued
+// since the snapshot.
 func (a *Authority) RevokeUser(ctx context.Context, name string) (revision int64, err error) {
 	if err := checkUserName(name); err != nil {
 		return 0, err
 	}
 	for range maxAttempts {
 		var t store.Txn
-		if err = a.updateUser(ctx, name, &t, func(u *User) { u.Role, u.Series = "", nextSeries(u.Series, a.now()) }); err == nil {
+		err = a.updateUser(ctx, name, &t, func(u *User) {
+			u.Role = ""
+			u.Series = nextSeries(u.Series, a.now())
+		})
+		if err == nil {
 			revision, err = a.store.Commit(ctx, t)
 		}
 		if !errors.Is(err, store.ErrConflict) {
