@@ -21,8 +21,8 @@ const (
 	// queueSize limits the number of events that wait to be written. If the queue is full, new events are dropped, because the
 	// oldest events usually show the cause of a problem.
 	queueSize = 4096
-	// maxEventBytes limits the encoded size of an event, and so the queue to 32 MiB. A full batch then fits into one commit. The
-	// events of internal/event are much smaller.
+	// maxEventBytes limits the encoded size of an event. With this limit, the queue needs at most 32 MiB, and a full batch fits into one
+	// commit. The events of internal/event are much smaller.
 	maxEventBytes = 8 << 10
 )
 

@@ -16,7 +16,8 @@ func Agents(cache *store.Cache) http.HandlerFunc {
 		Labels  map[string]string `json:"labels"`
 	}
 	return func(w http.ResponseWriter, _ *http.Request) {
-		if cache.View().Revision() == 0 { // after an error, Prometheus keeps its targets
+		// Return an error and not an empty list, because Prometheus then keeps the targets that it has.
+		if cache.View().Revision() == 0 {
 			http.Error(w, "this coordinator has not read the store yet", http.StatusServiceUnavailable)
 			return
 		}

@@ -52,7 +52,8 @@ var help = telemetry.Help{
 	"muster_cronjob_last_success_timestamp_seconds": "Unix time at which a Job of the CronJob last completed, or 0.",
 }
 
-// Register adds the metrics about the cluster's state to m. They exist only while leads returns true, so no series is doubled.
+// Register adds the metrics about the cluster's state to m. They are reported only while leads returns true. So Prometheus gets each
+// series from only one coordinator.
 func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool) error {
 	return m.Observe(help, func(report telemetry.Report) {
 		if !leads() {
@@ -128,7 +129,8 @@ func reportCapacity(report telemetry.Report, nodes []fleet.Node, pods []fleet.Po
 		if total.pods == 0 || n.Info.ShuttingDown || n.Info.NetworkUnavailable != "" {
 			continue
 		}
-		if n.Verdict() == spec.VerdictReady && n.Info.CannotStart == "" && (n.User == nil || !n.User.Unschedulable) {
+		cordoned := n.User != nil && n.User.Unschedulable
+		if n.Verdict() == spec.VerdictReady && n.Info.CannotStart == "" && !cordoned {
 			free.milliCPU += max(0, total.milliCPU-used.milliCPU)
 			free.memory += max(0, total.memory-used.memory)
 			free.pods += max(0, total.pods-used.pods)

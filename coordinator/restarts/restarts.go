@@ -160,7 +160,9 @@ func (t *Table) apply(v *store.View, changes store.Changes) {
 func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	p, ok := fleet.LookupPod(v, name)
 	ok = ok && p.Owner != nil && p.Owner.Kind == "Deployment" && p.Binding != nil && !p.Deleting() && !p.Stopped()
-	ok = ok && (p.Current() == nil || !p.Current().Status.Phase.Final())
+	if ok && p.Current() != nil && p.Current().Status.Phase.Final() {
+		ok = false
+	}
 	if was, known := t.byPod[name]; known && (!ok || was != p.Owner.UID) {
 		o := t.owners[was]
 		delete(t.byUID, o.pods[name].UID)

@@ -13,12 +13,12 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 const (
@@ -111,7 +111,9 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 	if err := mark.CheckSpace(minFreeBytes); err != nil {
 		return err
 	}
-	alive := filepath.Join(dir, datadir.AliveFile) // the verdicts of checks are unknown since the snapshot
+	// The time of this file tells the coordinator when the cluster last ran. Set it to the time of the snapshot, because the verdicts of
+	// checks are unknown since then.
+	alive := filepath.Join(dir, datadir.AliveFile)
 	if err := errors.Join(os.WriteFile(alive, nil, 0o600), os.Chtimes(alive, state.Time, state.Time)); err != nil {
 		return err
 	}
@@ -174,7 +176,8 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 	}
 	switch family {
 	case store.Events, store.Leader:
-		return false, nil // events depend on etcd leases, which are not restored, and the leader is gone
+		// Events depend on etcd leases, which are not restored. The old leader no longer exists.
+		return false, nil
 	case store.Config:
 		// Drop the list of the old coordinators, and the state of any earlier restore.
 		return r.Key != Key.String() && r.Key != "config/coordinators", nil

@@ -35,7 +35,7 @@ type State struct {
 	Snapshot int64 `json:"snapshot"`
 	// Time is when the snapshot was taken.
 	Time time.Time `json:"time"`
-	// RestoreTime is when it was restored. The store knows nothing about the time in between.
+	// RestoreTime is when the snapshot was restored. The store has no data about the time between Time and RestoreTime.
 	RestoreTime time.Time `json:"restore_time"`
 	// Longest is the longest lease TTL that a coordinator may have granted before the restore.
 	Longest time.Duration `json:"longest_ns"`
@@ -253,13 +253,16 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 	for _, p := range pods {
 		// Skip bindings that were written after the restore. Also skip a binding if its node still has the pod and no node has
 		// reported a later epoch.
-		if p.Binding == nil || p.Epoch > s.Generation || w.confirmed[binding{p.UID, p.Epoch}] && !w.superseded[p.UID] {
+		keepsBinding := w.confirmed[binding{p.UID, p.Epoch}] && !w.superseded[p.UID]
+		if p.Binding == nil || p.Epoch > s.Generation || keepsBinding {
 			continue
 		}
 		if p.RunsOnce() { // a new binding would make the pod run a second time
 			continue
 		}
-		if !over && (p.Binding.Class != spec.Fast || p.FailoverClass() != spec.Fast || !w.reported[p.Node()]) {
+		mayRunTwice := p.Binding.Class == spec.Fast && p.FailoverClass() == spec.Fast
+		needsNoWait := mayRunTwice && w.reported[p.Node()]
+		if !over && !needsNoWait {
 			continue
 		}
 		if h := p.Current(); h != nil && h.Status.Phase.Final() && !w.reported[p.Node()] {

@@ -2,7 +2,6 @@ package snapshot
 
 import (
 	"bufio"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -22,10 +21,11 @@ func Save(path string, replace bool, write func(io.Writer) error) (*Summary, err
 		return nil, fmt.Errorf("save %s: %w", path, errors.Unwrap(err))
 	}
 	defer os.Remove(f.Name())
-	out := bufio.NewWriterSize(f, 1<<20)
-	if err := cmp.Or(write(out), out.Flush(), f.Sync(), f.Close()); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+	err = writeAndClose(f, write)
+	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		return nil, fmt.Errorf("save %s: the disk is full: free some space, or choose another directory", path)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	summary, err := Read(f.Name(), nil)
@@ -36,6 +36,22 @@ func Save(path string, replace bool, write func(io.Writer) error) (*Summary, err
 		return nil, fmt.Errorf("save %s: %w", path, err)
 	}
 	return summary, atomicfile.SyncParent(path)
+}
+
+// writeAndClose fills a file with the callback's output and syncs it. It also closes the file after an error.
+func writeAndClose(f *os.File, write func(io.Writer) error) error {
+	defer f.Close()
+	out := bufio.NewWriterSize(f, 1<<20)
+	if err := write(out); err != nil {
+		return err
+	}
+	if err := out.Flush(); err != nil {
+		return err
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	return f.Close()
 }
 
 func tempPattern(name string) string { return "." + name + ".*.tmp" }

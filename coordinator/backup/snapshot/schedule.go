@@ -20,7 +20,8 @@ const (
 	timeLayout = "20060102T150405Z.snapshot"
 	// maxSleep limits how long Scheduler.Run sleeps. Waking up regularly lets it retry a failed snapshot and notice clock changes.
 	maxSleep = time.Minute
-	// abandonedAfter is the age at which an unfinished file is deleted. Another coordinator may be writing a younger one.
+	// abandonedAfter is the age at which a temporary file is deleted. A newer one is kept, because another coordinator may still be
+	// writing it.
 	abandonedAfter = 10 * time.Minute
 )
 

@@ -187,7 +187,8 @@ func parseRecord(b []byte) (r Record, err error) {
 		if used <= 0 {
 			return r, broken
 		}
-		*to, b = int64(n), b[used:]
+		*to = int64(n)
+		b = b[used:]
 	}
 	r.Value = b
 	return r, nil

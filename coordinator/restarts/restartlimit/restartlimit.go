@@ -50,6 +50,7 @@ type Decision struct {
 // pod is the limiter's state for one binding.
 type pod struct {
 	Pod
+	// known is true if the pod's agent has reported, or if the pod is so new that no earlier coordinator knew it.
 	known bool
 	// allowed is true if the limiter permits the pod to restart.
 	allowed bool
@@ -65,10 +66,18 @@ type pod struct {
 	restarted bool
 	// restartedAt is when the pod was last restarted, on the monotonic clock.
 	restartedAt time.Duration
-	live        bool
+	// live is true if the pod has passed its liveness probe since its last restart.
+	live bool
 }
 
 // Limiter limits the restarts of one Deployment. It is not safe for concurrent use. All times are readings of one monotonic clock.
+//
+// A Limiter has two states:
+//
+//   - Normal, while limiting is false. Up to Decision.Max pods have a permit, and release is nil. The state changes to limiting when
+//     more than Max pods are failing and at least one of them is deferred.
+//   - Limiting, while limiting is true. No pod has a permit, except the one that release names. The state changes back when at most
+//     Max pods are failing and none is deferred.
 type Limiter struct {
 	settings spec.RestartLimit
 	replicas int
@@ -77,8 +86,10 @@ type Limiter struct {
 	pods     map[Key]*pod
 
 	limiting bool
-	since    time.Duration
-	resumed  bool
+	// The following fields have a meaning only while limiting is true. since is when that state began.
+	since time.Duration
+	// resumed is true if a user has asked to run the deferred restarts.
+	resumed bool
 	// belowLimit is true while at most Decision.Max pods are failing.
 	belowLimit      bool
 	belowLimitSince time.Duration
@@ -95,7 +106,8 @@ func New(now time.Duration, version uint64) *Limiter {
 
 // Set updates the settings and the desired replica count, and replaces the set of pods.
 func (g *Limiter) Set(settings spec.RestartLimit, replicas int, pods []Pod) {
-	g.settings, g.replicas = settings, replicas
+	g.settings = settings
+	g.replicas = replicas
 	present := make(map[Key]bool, len(pods))
 	for _, p := range pods {
 		present[p.Key] = true
@@ -226,7 +238,8 @@ func (g *Limiter) Decide(now time.Duration) Decision {
 		g.belowLimit = false
 		g.release = nil
 	case g.limiting && d.Failing <= d.Max && d.Deferred == 0:
-		g.limiting, g.release = false, nil
+		g.limiting = false
+		g.release = nil
 	}
 	if g.limiting {
 		g.limit(now, &d)
@@ -271,7 +284,11 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	if g.belowLimit {
 		d.recheck(now, g.belowLimitSince+g.settings.Window)
 	}
-	if g.release != nil || !forced && (!g.belowLimit || now < g.belowLimitSince+g.settings.Window) {
+	if g.release != nil {
+		return
+	}
+	belowLimitForWindow := g.belowLimit && now >= g.belowLimitSince+g.settings.Window
+	if !forced && !belowLimitForWindow {
 		return
 	}
 	waiting := g.ordered(func(p *pod) bool { return p.deferred }, longestDeferred)

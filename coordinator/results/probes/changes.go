@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxPodChanges limits the older changes in a pod's record. With each probe's latest change, the record of even the largest pod
-// then has fewer than 1,000 changes, and stays below store.MaxValueBytes.
+// maxPodChanges limits the changes in a pod's record. The latest change of each probe is kept even above this limit. The record of the
+// largest possible pod then has fewer than 1,000 changes, and stays below store.MaxValueBytes.
 const maxPodChanges = 800
 
 // Unstored contains the changes of a pod's verdicts that the store may not have yet. It is never modified.
@@ -22,7 +22,7 @@ type Unstored struct {
 	changes []spec.VerdictChange
 }
 
-// Write returns the write that adds the changes to the pod's record in v. It is safe to repeat.
+// Write returns a store write that adds the changes to the pod's record in v. Applying the same changes twice does no harm.
 func (u *Unstored) Write(v *store.View) store.Write {
 	record := &spec.ProbeRecord{UID: u.UID, Changes: merge(stored(v, u.Pod, u.UID), u.changes...)}
 	return store.Write{Key: store.ProbesKey(u.Pod), Value: record}
@@ -57,8 +57,8 @@ func (t *Table) AllUnstored() []*Unstored {
 	return slices.Collect(maps.Values(t.unstored))
 }
 
-// Release drops u, unless more changes of its pod have arrived. Call it when the store's cache has the changes, or when the pod is
-// deleted. u may be nil.
+// Release forgets the changes in u. It does nothing if more changes of the pod have arrived since u was returned. Call it when the
+// store's cache has the changes, or when the pod is deleted. u may be nil.
 func (t *Table) Release(u *Unstored) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -67,7 +67,8 @@ func (t *Table) Release(u *Unstored) {
 	}
 }
 
-// ShareCauses makes the table use the causes in a pod's stored record, so that they are in memory only once.
+// ShareCauses saves memory. If a probe's cause is also in the pod's stored record, the table drops its own copy and points to the
+// record's.
 func (t *Table) ShareCauses(r *spec.ProbeRecord) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -80,7 +81,9 @@ func (t *Table) ShareCauses(r *spec.ProbeRecord) {
 
 // Changes returns the stored and unstored changes of a pod's verdicts, oldest first. The caller must not modify them.
 func (t *Table) Changes(cache *store.Cache, p *spec.Pod) []spec.VerdictChange {
-	u := t.Unstored(p.UID) // before the cache, or a concurrent Release could hide changes
+	// Read the unstored changes before the cache. In the other order, a change could be stored and released between the two reads, and be
+	// missing from both.
+	u := t.Unstored(p.UID)
 	changes := stored(cache.View(), p.Key(), p.UID)
 	if u == nil {
 		return changes
@@ -116,7 +119,9 @@ func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.Verdict
 	newer := map[spec.ProbeID]int{}
 	for _, c := range slices.Backward(all) {
 		id := spec.ProbeID{Container: c.Container, Kind: c.Kind}
-		if n := newer[id]; n == 0 || n < spec.MaxVerdictChanges && len(kept) < maxPodChanges {
+		isLatest := newer[id] == 0
+		fits := newer[id] < spec.MaxVerdictChanges && len(kept) < maxPodChanges
+		if isLatest || fits {
 			kept = append(kept, c)
 		}
 		newer[id]++
@@ -127,11 +132,14 @@ func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.Verdict
 
 // sameAttempt reports whether a and b are the same attempt of a probe, or both nil.
 func sameAttempt(a, b *spec.Attempt) bool {
-	return a == b || a != nil && b != nil && a.Start.Equal(b.Start)
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Start.Equal(b.Start)
 }
 
-// Declared returns the states of a pod's probes in the given epoch, as far as the changes show them. A probe without a change in
-// that epoch has the verdict unknown.
+// Declared returns the states of a pod's probes in the given epoch. It takes each verdict from the probe's last change. A probe without a
+// change in that epoch has the verdict unknown.
 func Declared(p *spec.Pod, epoch int64, changes []spec.VerdictChange) []spec.ProbeState {
 	var out []spec.ProbeState
 	for _, c := range p.Spec.AllContainers() {

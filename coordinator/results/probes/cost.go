@@ -6,9 +6,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// idleSlack is extra time to wait for a probe's results before assuming that the probe has stopped running. Results can arrive
+// idleGrace is extra time to wait for a probe's results before assuming that the probe has stopped running. Results can arrive
 // late, because agents send them only once per second, or less often under load.
-const idleSlack = 5 * time.Second
+const idleGrace = 5 * time.Second
 
 // Cost is the average resource use of a probe over its recent attempts.
 type Cost struct {
@@ -39,7 +39,7 @@ func (t *Table) Cost(id spec.ProbeID, now time.Time) Cost {
 }
 
 // costOf computes the cost of a probe from its attempts, which must be sorted oldest first. The argument quiet is the time since the
-// latest attempt arrived. If quiet exceeds 2 × max(period, longest attempt) + idleSlack, the probe counts as stopped and
+// latest attempt arrived. If quiet exceeds 2 × max(period, longest attempt) + idleGrace, the probe counts as stopped and
 // AttemptsPerMinute is 0.
 func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 	c := Cost{AttemptsPerMinute: -1, CPU: -1}
@@ -57,7 +57,7 @@ func costOf(attempts []spec.Attempt, period, quiet time.Duration) Cost {
 		c.CPU = total / time.Duration(measured)
 	}
 	n := len(attempts)
-	if quiet > 2*longest+idleSlack {
+	if quiet > 2*longest+idleGrace {
 		c.AttemptsPerMinute = 0
 	} else if span := attempts[n-1].Start.Sub(attempts[0].Start); span > 0 {
 		c.AttemptsPerMinute = float64(n-1) / span.Minutes()

@@ -18,8 +18,8 @@ import (
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -27,7 +27,8 @@ const (
 	RingSize = 8
 	// maxText limits each text that is kept from an agent, in bytes. The rest is cut off.
 	maxText = 2 << 10
-	// minGarbage is how many removed pods Table.order may contain before a cleanup is worthwhile.
+	// minGarbage avoids frequent cleanups of a small table. Table.order is cleaned up when its removed pods outnumber the existing ones
+	// by more than this.
 	minGarbage = 1000
 )
 
@@ -55,8 +56,10 @@ type Filter struct {
 }
 
 func (f *Filter) matches(e *entry) bool {
-	if f.Namespace != "" && f.Namespace != e.pod.name.Namespace || f.Pod != "" && f.Pod != e.pod.name.Name ||
-		f.Node != "" && f.Node != e.pod.node {
+	switch {
+	case f.Namespace != "" && f.Namespace != e.pod.name.Namespace,
+		f.Pod != "" && f.Pod != e.pod.name.Name,
+		f.Node != "" && f.Node != e.pod.node:
 		return false
 	}
 	if f.Match == nil {
@@ -217,7 +220,8 @@ func (e *entry) newest() *sample {
 	return &e.ring[(e.n-1)%RingSize]
 }
 
-// rowWithLast returns the probe's state including its last attempt. After a coordinator's start, only the stored cause is known.
+// rowWithLast returns the probe's state including its last attempt. A coordinator that has just started has no attempts. It then uses the
+// stored attempt that caused the verdict.
 func (e *entry) rowWithLast() Row {
 	r := e.row()
 	r.Last = e.cause
@@ -251,7 +255,7 @@ type Table struct {
 	pods map[string]*pod // by uid
 	// reporting has the nodes whose verdicts are up to date. The verdicts of all other nodes are stale.
 	reporting map[string]bool
-	// unstored has the changes that the store may not have yet, by pod UID. An entry outlives the removal of its pod from the table.
+	// unstored has the changes that the store may not have yet, by pod UID. An entry stays even if its pod is removed from the table.
 	unstored map[string]*Unstored
 	subs     map[*Subscription]struct{}
 	// order lists the pods, sorted by namespace, name and UID.
@@ -288,7 +292,7 @@ func (t *Table) SetStale(node string, stale bool, uids []string) {
 	}
 }
 
-// updateStaleLocked gives a pod the staleness of its node. p may be nil.
+// updateStaleLocked marks a pod as stale or not, depending on its node, and notifies subscribers of a change. p may be nil.
 func (t *Table) updateStaleLocked(p *pod) {
 	if p == nil {
 		return
@@ -436,7 +440,12 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 			continue // SetVerdict has already stored this attempt, including its output
 		}
 		if a.Result != spec.ResultUnknown {
-			if last != nil && last.result == uint8(a.Result) || last == nil && a.Result == e.verdict {
+			// Without an earlier attempt, compare with the verdict.
+			continuesRun := a.Result == e.verdict
+			if last != nil {
+				continuesRun = last.result == uint8(a.Result)
+			}
+			if continuesRun {
 				e.run++
 			} else {
 				e.run = 1
@@ -458,7 +467,8 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	if e == nil {
 		return
 	}
-	agentForgot := s.Reason == spec.ReasonAgentRestarted && s.Cause == nil // it does not know when or why the verdict was reached
+	// A restarted agent does not know when or why a verdict was reached. If the verdict is the same, keep the table's time and cause.
+	agentForgot := s.Reason == spec.ReasonAgentRestarted && s.Cause == nil
 	if agentForgot && s.Verdict == e.verdict && !e.since.IsZero() {
 		return
 	}
@@ -501,7 +511,8 @@ func (t *Table) Digests(probes []Handle) []uint64 {
 	return digests
 }
 
-// SetRunLength is like SetVerdict, for a probe whose digest the agent has confirmed. Its last n results equal its verdict.
+// SetRunLength sets how many results in a row have agreed with the probe's verdict. It replaces SetVerdict if the agent has confirmed the
+// probe's digest, because the rest of the state is then up to date.
 func (t *Table) SetRunLength(h Handle, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -677,7 +688,8 @@ func (s *Subscription) Take(n int) (changes []Change) {
 			changes = append(changes, Change{Deleted, e.rowWithLast()})
 		}
 	}
-	if len(s.order) == 0 && len(changes) > 0 { // a map never shrinks, and these may have held every probe
+	// The queue is empty. Free its memory, because a map never shrinks, and the initial list may have put every probe into it.
+	if len(s.order) == 0 && len(changes) > 0 {
 		s.order = nil
 		s.changed = map[*entry]bool{}
 	}
