@@ -4,6 +4,22 @@
 //
 // resource.go implements the standard methods for every kind in internal/model/kind, and watch.go implements watches. The files named
 // after kinds add their special behaviour. errors.go maps Go errors to gRPC statuses.
+//
+// # ServiceAccounts
+//
+// Many charts list their pull secrets only in a ServiceAccount. So muster stores ServiceAccounts, with imagePullSecrets as their only
+// field. The API stores a pod as the user wrote it, and fleet.Pod.InheritPullSecrets adds the secrets each time the pod is sent to an
+// agent. So the order of applies does not matter, "muster diff" shows only the user's changes, and agents need not know the kind.
+//
+// Kubernetes copies the secrets when it creates the pod. A pod that is applied before its account would then never get them. Copying
+// them in "muster apply" would miss the accounts from other applies, and the other clients of the API.
+//
+// # muster why
+//
+// Recent probe results can't explain why a container was killed an hour ago. So the agent keeps a record of how the last three
+// instances of each container terminated, with up to eight probe attempts each. The coordinator builds the explanation (diagnosis.go),
+// because only it knows about placement and lost nodes. If the agent does not respond in time, it uses the stored status and adds a
+// note. Each time in the explanation comes from the clock of the machine that observed the event.
 package api
 
 import (

@@ -10,6 +10,17 @@
 //   - "users" does the same for all users.
 //
 // Read access to the store's files therefore gives full control of the cluster.
+//
+// # The key for Secrets
+//
+// The values of Secrets are encrypted with AES-256-GCM, and the record's path is authenticated with them. Names, labels and types are
+// not encrypted. The key is a file in the coordinator's data directory, so backups and standby coordinators need a copy. It is not in
+// the store, because a snapshot or an etcd disk would then expose all Secrets.
+//
+// If the file is missing and the store contains Secrets, the coordinator refuses to start. With a new key, the mistake would stay
+// hidden until pods restart. If the file has a different key, Secrets appear without values and with the annotation
+// muster.dev/unreadable, and their pods wait. Applying such a Secret again replaces it. An update without values is refused, because
+// the old key may still be found.
 package trust
 
 import (

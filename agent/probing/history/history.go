@@ -2,6 +2,11 @@
 //
 // The latest attempts of each probe are in memory (ring.go), together with the probe's total CPU time. All attempts also go to an
 // optional file of fixed size that survives agent restarts (file.go). Clients can follow new attempts.
+//
+// The file is a memory-mapped ring of independent blocks of 256 KiB. It survives kill -9, and blocks that a power loss has damaged are
+// skipped. An attempt takes 34 to 75 bytes and 178 ns. Disk space is allocated in advance, because a write to a page without space
+// kills the process. A library such as bbolt would need system calls for each write. Outputs are not deduplicated across the whole
+// file, because the index would outlive the blocks that it points to.
 package history
 
 import (

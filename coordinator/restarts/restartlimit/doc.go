@@ -23,5 +23,17 @@
 // pass its liveness probe. Limiting ends when no pod is deferred and at most Max pods are failing.
 //
 // The limit holds even if messages are late or sessions break. It can be exceeded only after a user resumes restarts or
-// ReleaseAfter expires.
+// ReleaseAfter expires. model_test.go checks this with broken sessions, late messages and restarts of the coordinator.
+//
+// # Why it works this way
+//
+// In Kubernetes, a liveness probe that checks a dependency restarts every replica when that dependency fails
+// (kubernetes/kubernetes#66230 and #123204). These other ways to prevent that were rejected:
+//
+//   - A quota of restarts for each agent. One pod could use up the quota of the others, and counts are hard to reconcile after lost
+//     messages.
+//   - Releasing all deferred restarts together. This restarted pods that would have passed their next probe.
+//   - No limit while the coordinator is down. Disconnected nodes could then restart everything. The price of the limit is that a hung
+//     pod may wait for ReleaseAfter.
+//   - Settings in the pod template. Changing them would cause a rollout.
 package restartlimit
