@@ -69,18 +69,20 @@ func (c *Config) queues() (all []*queue) {
 	byID := map[string]*queue{}
 	add := func(kind receiver.Kind, settings []string) {
 		for i, setting := range settings {
-			hash := receiver.ShortHash(setting)
 			parsed, err := receiver.Parse(kind, setting)
 			if err != nil {
 				err = fmt.Errorf("%w (in URL %d of %d)", err, i+1, len(settings))
 				parsed = []*receiver.Receiver{
-					{Name: rules.DefaultReceiver, Kind: kind, ID: hash, Service: string(kind), Destination: fmt.Sprint("URL ", i+1), MaxBatch: 1},
+					{
+						Name: rules.DefaultReceiver, Kind: kind, ID: receiver.ShortHash(setting), Service: string(kind),
+						Destination: fmt.Sprint("URL ", i+1), MaxBatch: 1,
+					},
 				}
 			}
 			for _, r := range parsed {
 				id := string(kind) + "/" + r.ID
 				if byID[id] == nil {
-					byID[id] = &queue{Receiver: r, id: id, settingHash: hash, invalid: err, woken: make(chan struct{}, 1)}
+					byID[id] = &queue{Receiver: r, id: id, invalid: err, woken: make(chan struct{}, 1)}
 					all = append(all, byID[id])
 				}
 				byID[id].names = append(byID[id].names, r.Name)

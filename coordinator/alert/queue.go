@@ -47,7 +47,7 @@ const (
 // queue is the state of one destination. Its notifications are the records that have a delivery with its id.
 type queue struct {
 	*receiver.Receiver
-	id, settingHash string
+	id string
 	// names has several items if the same URL was given with several names.
 	names []string
 	// invalid is set if this build refuses the URL.

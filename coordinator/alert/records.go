@@ -47,8 +47,6 @@ type delivery struct {
 type stored struct {
 	record
 	Generation int64
-	// Waiting has the queue.settingHash of each waiting receiver. Older builds have it in place of Deliveries.
-	Waiting []string
 	// Health is set only at healthKey. Its keys are queue.id.
 	Health map[string]health `json:",omitempty"`
 }
@@ -200,7 +198,7 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 				q.health = s.Health[q.id]
 				q.FailingSince = notAfterNow(q.FailingSince)
 			}
-		case err != nil || s.Alert == nil || s.Alert.Annotations == nil:
+		case err != nil || s.Alert == nil || s.Alert.Annotations == nil || s.Deliveries == nil:
 			a.deps.Log.Warn("cannot read a stored alert: it may be sent again", "err", err)
 		default:
 			a.loadAlert(&s)
@@ -209,15 +207,6 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 }
 
 func (a *Alerter) loadAlert(s *stored) {
-	if s.Deliveries == nil { // an older build has queued the alert for all receivers
-		s.Generation = a.deps.Generation
-		s.Deliveries = map[string]delivery{}
-		for _, q := range a.queues {
-			if a.routed(&s.record, q) {
-				s.Deliveries[q.id] = delivery{Waiting: slices.Contains(s.Waiting, q.settingHash), Begun: true, Since: time.Now()}
-			}
-		}
-	}
 	for id, d := range s.Deliveries {
 		d.Since = notAfterNow(d.Since)
 		s.Deliveries[id] = d
@@ -237,11 +226,9 @@ func notAfterNow(t time.Time) time.Time { return spec.Earlier(t, time.Now()) }
 func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Duration) {
 	write = &store.Write{Key: store.Key{Family: store.Alerts, Name: receiver.ShortHash(fmt.Sprintf("%q", key))}}
 	s := stored{record: *cmp.Or(a.records[key], &record{Key: key}), Generation: a.deps.Generation, Health: map[string]health{}}
-	for _, q := range a.queues {
-		if key == healthKey {
+	if key == healthKey {
+		for _, q := range a.queues {
 			s.Health[q.id] = q.health
-		} else if s.Deliveries[q.id].Waiting {
-			s.Waiting = append(s.Waiting, q.settingHash)
 		}
 	}
 	if s.Alert != nil || key == healthKey {

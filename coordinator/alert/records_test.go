@@ -196,17 +196,21 @@ func TestRestoreRepeatsTheAlertsThatStillFireOnce(t *testing.T) {
 func TestRecordsOfAnOlderBuildLoadWithoutRepeatOrLoss(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.stop()
+		// The build 9872dbbf also lists the waiting receivers in a field of the record, which is no longer read.
+		id := string(receiver.Webhook) + "/" + receiver.ShortHash(hookURL)
 		for name, waiting := range map[string]string{"sent": "null", "waits": `["` + receiver.ShortHash(hookURL) + `"]`} {
-			f.put(rules.Key{Subject: name}, fmt.Sprintf(`{"Key":{"Subject":%[1]q},"Waiting":%s,"Alert":{"labels":{"alertname":%[1]q},`+
-				`"annotations":{"summary":"x"},"startsAt":"1999-01-01T00:00:00Z","endsAt":"0001-01-01T00:00:00Z"}}`, name, waiting))
+			f.put(rules.Key{Subject: name}, fmt.Sprintf(`{"Key":{"Subject":%[1]q},"Generation":3,"Waiting":%s,`+
+				`"Deliveries":{%q:{"Waiting":%t,"Begun":true}},"Alert":{"labels":{"alertname":%[1]q},`+
+				`"annotations":{"summary":"x"},"startsAt":"1999-01-01T00:00:00Z","endsAt":"0001-01-01T00:00:00Z"}}`,
+				name, waiting, id, name == "waits"))
 		}
-		for _, broken := range []string{``, `null`, `{}`, `{"Alert":{}}`} {
+		for _, broken := range []string{``, `null`, `{}`, `{"Alert":{}}`, `{"Alert":{"annotations":{}}}`} {
 			f.put(rules.Key{Name: broken}, broken)
 		}
+		f.cfg = Config{Webhooks: []string{hookURL}}
 		f.deps.Generation = 3
 		f.restart()
 		f.want(time.Minute, "hook", "waits")
-		f.wantMessages(0, "chat", 0)
 		f.end("sent")
 		f.want(20*time.Minute, "hook", "sent ended")
 		f.wantStored(1)

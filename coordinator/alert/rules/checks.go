@@ -162,7 +162,7 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
-	last := ending{resolution: "replaced by an alert that lists its targets", since: c.Now} // for a group of an older build
+	last := ending{resolution: "resolved", since: c.Now}
 	due := false
 	for _, id := range targetsOf(key, alert) {
 		target := c.table.Facts(id)
