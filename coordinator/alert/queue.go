@@ -1,73 +1,55 @@
 package alert
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/internal/model/check"
-	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
-	// A chat collects changes until there has been none for collectQuiet, and at most for maxCollect.
-	collectQuiet, maxCollect = 10 * time.Second, 30 * time.Second
-	// Both times double with each message that is sent while changes keep coming, at most maxDoublings times. The attempts at many
-	// targets are spread over their period, which can be minutes.
-	maxDoublings = 2
-	// maxFlush limits how long a notification waits for the store.
+	// maxFlush limits how long a notification waits until its alert is stored.
 	maxFlush = 2 * time.Second
-
-	// The pause after a failure doubles from minRetry to maxRetry. It is longer if the message may have arrived.
-	minRetry, maxRetry                   = time.Second, 30 * time.Second
-	minUncertainRetry, maxUncertainRetry = time.Minute, 4 * time.Minute
-	// permanentRetry is the pause after a permanent refusal. A change of an alert or a successful test ends it.
-	permanentRetry = 10 * time.Minute
-	// maxPause limits the pause that a receiver can ask for, and the sleep of an idle queue.
-	maxPause = time.Hour
-
-	// Alertmanager forgets an alert that is not repeated, so it gets all of them every refreshInterval. It also ignores an end that is
-	// ahead of its clock. So an end is repeated after firstEndRefresh, and then with the other alerts during endRefreshTime.
-	refreshInterval, firstEndRefresh, endRefreshTime = time.Minute, 10 * time.Second, 15 * time.Minute
-	// briefLifetime is how long a test or a missed alert fires in Alertmanager. It must outlast the usual group_wait of 30 s.
+	// briefLifetime is how long a test, or an alert that has already ended, fires in Alertmanager. Alertmanager passes an alert on
+	// only after its group_wait, which is usually 30 s.
 	briefLifetime = 2 * time.Minute
-
-	// An ended alert is dropped after it has waited for maxEndWait, which covers a weekend, or while there are more than maxRecords.
-	// So a dead receiver can't fill the store.
-	maxEndWait = 72 * time.Hour
+	// maxRecords is the number of stored alerts above which the ended ones are dropped for a failing receiver.
 	maxRecords = 3 * check.MaxClusterTargets
 )
 
-// queue is the state of one destination. Its notifications are the records that have a delivery with its id.
+// queue is the state of one destination. It has no list of notifications. They are the records whose Deliveries have the queue's id.
 type queue struct {
 	*receiver.Receiver
 	id string
 	// names has several items if the same URL was given with several names.
 	names []string
-	// invalid is set if this build refuses the URL.
+	// invalid is the reason why this build refuses the URL, or nil.
 	invalid error
-	woken   chan struct{}
+	// woken is notified when an alert has changed, or a test of the receiver has succeeded.
+	woken chan struct{}
 	// relayed means that another coordinator has delivered the last message.
 	relayed atomic.Bool
 
-	// Only the queue's goroutine uses these fields. refusals counts how often a state was refused in a message of its own.
-	pause    time.Duration
-	reminded time.Time
+	// Only the queue's goroutine uses these fields.
+	schedule delivery.Schedule
+	// backoff is delivery.Pause.Backoff of the last attempt, or 0 if it has succeeded.
+	backoff time.Duration
+	// refusals counts how often the receiver has refused each state of an alert in a message of its own.
 	refusals map[*rules.Alert]int
-	// doublings applies to changes that come before calmAt.
-	doublings int
-	calmAt    time.Time
 
-	// Alerter.mu guards these fields. retrying means that an attempt of this term has failed, and that more will follow.
+	// Alerter.mu guards these fields.
 	health
+	// retrying means that an attempt of this term has failed, and that more will follow.
 	retrying bool
-	dropped  int
+	// dropped counts the ended alerts that the receiver has never got.
+	dropped int
 }
 
 func (q *queue) hasName(name string) bool { return slices.Contains(q.names, name) }
@@ -77,23 +59,28 @@ func (q *queue) String() string {
 	return fmt.Sprintf("%s (%s %s)", q.Name, q.Service, q.Destination)
 }
 
-// notification is a copy of a record, for use without the lock.
+// notification is a copy of a record and of its state at one receiver. It can be used without the lock.
 type notification struct {
 	record
-	delivery
+	delivery.State
+	// source is the original record. It may change while the copy is being sent.
 	source *record
 }
 
-// state returns what a receiver gets. Alertmanager passes on no alert that it only gets as ended, so such an alert fires there briefly.
-func (n notification) state(q *queue) *rules.Alert {
+// alertFor returns the alert as a receiver gets it.
+//
+// An alert may have ended before Alertmanager has got its start. Alertmanager would not pass it on, and the outage would stay unknown.
+// So such an alert gets an end in the future, and fires there for briefLifetime.
+func (n notification) alertFor(q *queue) *rules.Alert {
 	if q.Kind != receiver.Alertmanager || n.Begun || n.Alert.Firing() {
 		return n.Alert
 	}
+	firstSent := n.Since
 	if n.Waiting {
-		n.Since = time.Now()
+		firstSent = time.Now()
 	}
 	brief := *n.Alert
-	brief.EndsAt = n.Since.Add(briefLifetime)
+	brief.EndsAt = firstSent.Add(briefLifetime)
 	return &brief
 }
 
@@ -108,123 +95,94 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 			wake.WaitAtMost(ctx, q.woken, time.Until(next))
 			continue
 		}
+		// Store the alerts first, so that the next leader knows them. If the store fails, they are still sent.
 		flushing, cancel := context.WithTimeout(ctx, maxFlush)
-		a.backlog.Flush(flushing) // if the store fails, send all the same
+		a.backlog.Flush(flushing)
 		cancel()
+
 		failure := a.sendAll(ctx, q, changes, false)
-		if failure == nil || q.blamesContent(failure) {
-			failure = cmp.Or(a.sendAll(ctx, q, reminders, true), failure)
+		if failure == nil || delivery.BlamesContent(failureOf(failure), q.backoff) {
+			if err := a.sendAll(ctx, q, reminders, true); err != nil {
+				failure = err
+			}
 		}
 		if ctx.Err() == nil {
 			a.noteResult(q, failure)
 			a.setRetrying(q, failure != nil)
-			q.rest(ctx, failure)
+			q.pauseAfter(ctx, failure)
 		}
 	}
 }
 
-// rest waits for the time of the next attempt.
-func (q *queue) rest(ctx context.Context, failure *receiver.Error) {
-	switch {
-	case failure == nil:
-		q.pause = 0
+// pauseAfter waits until the next attempt may begin. After a success, it returns at once.
+func (q *queue) pauseAfter(ctx context.Context, failure *receiver.Error) {
+	if failure == nil {
+		q.backoff = 0
 		clear(q.refusals)
 		return
-	case failure.Uncertain:
-		q.pause = min(max(2*q.pause, minUncertainRetry), maxUncertainRetry)
-	default:
-		q.pause = min(max(2*q.pause, minRetry), maxRetry)
 	}
-	wake.Sleep(ctx, min(max(q.pause, failure.RetryAfter), maxPause))
-	if failure.Permanent {
-		wake.WaitAtMost(ctx, q.woken, permanentRetry)
+	pause := delivery.Retry(failureOf(failure), q.backoff)
+	q.backoff = pause.Backoff
+	wake.Sleep(ctx, pause.Sleep)
+	if pause.UnlessChanged > 0 {
+		wake.WaitAtMost(ctx, q.woken, pause.UnlessChanged)
 	}
 }
 
-// due returns the notifications that a receiver should get now. If there are none, next is when that changes.
+// due returns the notifications that a receiver should get now. If there are none, next is when to call it again. It also finishes the
+// deliveries that have expired.
 func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := time.Now()
-	sendAt := now.Add(maxPause)
-	remindAt := sendAt
-	var lastChange time.Time
-	firstChange := now
+	to := delivery.Receiver{
+		Alertmanager: q.Kind == receiver.Alertmanager, Collects: q.Collects, RepeatInterval: a.cfg.RepeatInterval, TermStart: a.started,
+		Failing: q.Error != "", Retrying: q.retrying,
+	}
+	var records []*record
+	var open []delivery.Notification
 	for _, r := range a.records {
-		d, ok := r.Deliveries[q.id]
-		if !ok || d.Finished || a.finishLocked(q, r, d) {
+		state, ok := r.Deliveries[q.id]
+		if !ok || state.Finished {
 			continue
 		}
-		if d.Waiting {
-			changes = append(changes, notification{*r, d, r})
-			firstChange = spec.Earlier(firstChange, d.Since)
-			lastChange = spec.Later(lastChange, r.changed)
-		} else if interval := a.reminderInterval(q, r, d); interval > 0 {
-			reminders = append(reminders, notification{*r, d, r})
-			remindAt = spec.Earlier(remindAt, spec.Later(d.Since, q.reminded).Add(interval))
+		n := delivery.Notification{State: state, Firing: r.Alert.Firing(), Changed: r.changed}
+		if expiry := delivery.Expire(to, n, len(a.records) > maxRecords, now); expiry.Finished() {
+			a.finishLocked(q, r, expiry)
+			continue
 		}
+		n.WantsReminders = r.isCritical() && a.routed(r, q)
+		records = append(records, r)
+		open = append(open, n)
 	}
-	if remindAt.Before(a.started) && q.Kind != receiver.Alertmanager { // an earlier leader has sent that reminder: keep its schedule
-		q.reminded = now.Add(-(now.Sub(remindAt) % a.cfg.RepeatInterval))
-		remindAt = q.reminded.Add(a.cfg.RepeatInterval)
+
+	plan := delivery.Due(to, q.schedule, open, now)
+	q.schedule = plan.Schedule
+	idle := true
+	for i, r := range records {
+		switch plan.Reasons[i] {
+		case delivery.UpToDate:
+			continue
+		case delivery.Collecting:
+		case delivery.SendChange:
+			changes = append(changes, notification{*r, open[i].State, r})
+		case delivery.SendReminder:
+			reminders = append(reminders, notification{*r, open[i].State, r})
+		}
+		idle = false
 	}
-	if remindAt.After(now) {
-		reminders = nil
-	}
-	if len(changes) > 0 {
-		sendAt = q.collectUntil(firstChange, lastChange, now)
-	} else if len(reminders) == 0 {
+	if idle {
 		q.retrying = false
 	}
-	if q.Collects && sendAt.After(now) {
-		changes = nil
-	}
-	return changes, reminders, spec.Earlier(sendAt, remindAt)
+	return changes, reminders, plan.Next
 }
 
-// collectUntil returns when a chat gets the changes of a time span. If that is now, it prepares the wait for the next ones.
-func (q *queue) collectUntil(first, last, now time.Time) time.Time {
-	if first.After(q.calmAt) || q.retrying {
-		q.doublings = 0
-	}
-	calmAt := last.Add(collectQuiet << q.doublings)
-	end := spec.Earlier(calmAt, first.Add(maxCollect<<q.doublings))
-	if !end.After(now) {
-		q.calmAt = calmAt
-		q.doublings = min(q.doublings+1, maxDoublings)
-	}
-	return end
-}
-
-// finishLocked ends the delivery of an ended alert if its time is over, and reports whether it did.
-func (a *Alerter) finishLocked(q *queue, r *record, d delivery) bool {
-	age := time.Since(d.Since)
-	refreshes := age < endRefreshTime || q.Error != "" // without a request, a failing receiver could not recover
-	switch {
-	case r.Alert.Firing(),
-		d.Waiting && age < maxEndWait && len(a.records) <= maxRecords,
-		d.Waiting && !q.retrying, // the cluster was off, or the clock has jumped
-		!d.Waiting && q.Kind == receiver.Alertmanager && refreshes:
-		return false
-	case d.Waiting:
+// finishLocked records that a receiver gets nothing more about an ended alert.
+func (a *Alerter) finishLocked(q *queue, r *record, expiry delivery.Expiry) {
+	if expiry == delivery.EndDropped {
 		q.dropped++
 		a.deps.Log.Error("dropped the notification about an ended alert", "receiver", q.String(), "alert", r.Alert.Annotations["summary"])
 	}
-	r.Deliveries[q.id] = delivery{Finished: true}
+	r.Deliveries[q.id] = delivery.State{Finished: true}
 	a.markLocked(r)
-	return true
-}
-
-// reminderInterval returns the time after which a receiver gets an accepted state again, or 0.
-func (a *Alerter) reminderInterval(q *queue, r *record, d delivery) time.Duration {
-	critical := r.Key.Name == rules.CheckDown || r.Alert.Labels["severity"] == rules.Critical
-	switch {
-	case !r.Alert.Firing() && !d.Since.Before(q.reminded):
-		return firstEndRefresh
-	case q.Kind == receiver.Alertmanager:
-		return refreshInterval
-	case critical && a.routed(r, q):
-		return a.cfg.RepeatInterval
-	}
-	return 0
 }

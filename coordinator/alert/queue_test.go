@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 )
@@ -88,7 +89,7 @@ func TestChatCollectsChangesForALimitedTime(t *testing.T) {
 			f.sleep(time.Second)
 		}
 		f.wantMessages(0, "chat", 2)
-		f.wantMessages(collectQuiet<<maxDoublings, "chat", 1)
+		f.wantMessages(delivery.CollectQuiet<<delivery.MaxDoublings, "chat", 1)
 	})
 	run(t, func(f *fixture) {
 		f.fire("a")
@@ -170,10 +171,10 @@ func TestRefusedAlertsBlockNoOthersAndAreKept(t *testing.T) {
 				t.Errorf("status %d: %d notifications", code, len(got))
 			}
 			f.fire("later")
-			f.want(maxRetry+time.Second, "hook", "later")
+			f.want(delivery.MaxRetry+time.Second, "hook", "later")
 			f.wantWarning("waiting: 3")
 			f.on("hook", nil)
-			f.want(maxRetry, "hook", "poison0", "poison1", "poison2")
+			f.want(delivery.MaxRetry, "hook", "poison0", "poison1", "poison2")
 		})
 	}
 }
@@ -212,7 +213,7 @@ func TestOnlyEndedAlertsExpireAndWithAWarning(t *testing.T) {
 		f.end("b")
 		f.sleep(time.Minute)
 		f.stop()
-		f.sleep(maxEndWait)
+		f.sleep(delivery.MaxEndWait)
 		f.on("hook", nil)
 		f.restart()
 		f.want(time.Minute, "hook", "a", "b ended")

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
@@ -27,20 +28,14 @@ type record struct {
 	Key   rules.Key
 	Alert *rules.Alert
 	// Deliveries has the receivers that get the alert's changes and its end, by queue.id.
-	Deliveries map[string]delivery
+	Deliveries map[string]delivery.State
 	// changed is when the alert last changed, or was loaded.
 	changed time.Time
 }
 
-type delivery struct {
-	// Waiting means that the receiver lacks the latest state.
-	Waiting bool
-	// Since is when the wait began, or when the receiver accepted.
-	Since time.Time
-	// Begun means that the receiver has accepted a firing state.
-	Begun bool
-	// Finished means that the alert has ended, and that the receiver needs nothing more.
-	Finished bool
+// isCritical reports whether the alert is important enough for reminders. CheckDown always is, whatever severity its check has set.
+func (r *record) isCritical() bool {
+	return r.Key.Name == rules.CheckDown || r.Alert.Labels["severity"] == rules.Critical
 }
 
 // stored is a value in the store, as JSON.
@@ -55,9 +50,7 @@ var healthKey = rules.Key{Name: "receivers"}
 
 // await notes that a receiver lacks the latest state.
 func (r *record) await(id string) {
-	if d := r.Deliveries[id]; !d.Waiting {
-		r.Deliveries[id] = delivery{Waiting: true, Begun: d.Begun, Since: time.Now()}
-	}
+	r.Deliveries[id] = r.Deliveries[id].Await(time.Now())
 }
 
 // queueLocked records a new state of an alert.
@@ -118,7 +111,7 @@ func (a *Alerter) recordLocked(key rules.Key, state *rules.Alert) *record {
 	}
 	r := a.records[replacedKey(key, state)]
 	if r == nil {
-		return &record{Key: key, Deliveries: map[string]delivery{}}
+		return &record{Key: key, Deliveries: map[string]delivery.State{}}
 	}
 	delete(a.records, r.Key)
 	a.backlog.MarkLocked(r.Key)

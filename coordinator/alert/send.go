@@ -7,76 +7,67 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxRefusals limits the refusals in a row during a split. It is enough to halve the largest batch down to one alert.
-const maxRefusals = 20
-
-// sendAll sends notifications in as few messages as the receiver accepts. It returns nil if all were accepted.
+// sendAll makes one attempt to send notifications, in as few messages as the receiver accepts. It returns nil if all were accepted.
 //
-// After a refusal it tries one alert alone. If that fails too, the receiver may refuse everything, so the attempt ends after two
-// requests, and the next one tries another alert. Once the receiver has accepted something, refused batches are halved.
+// The receiver may refuse a message because it is too large, or because of one alert in it. That must not block the other alerts, so
+// the message is split; see delivery.Split. Alerts that were refused before come last, so each attempt begins with a different one.
 func (a *Alerter) sendAll(ctx context.Context, q *queue, all []notification, reminder bool) (failure *receiver.Error) {
 	slices.SortFunc(all, func(a, b notification) int {
 		return cmp.Or(q.refusals[a.Alert]-q.refusals[b.Alert], b.changed.Compare(a.changed))
 	})
 	batches := slices.Collect(slices.Chunk(all, q.MaxBatch))
-	accepts := false
-	for allowed := 2; len(batches) > 0; {
+	var progress delivery.Progress
+	for len(batches) > 0 {
 		batch := batches[0]
 		batches = batches[1:]
 		err := a.sendBatch(ctx, q, batch, reminder)
-		throttled := err != nil && 0 < err.RetryAfter && err.RetryAfter <= time.Minute
-		if throttled && len(batch) < len(all) && wake.Sleep(ctx, err.RetryAfter) { // a new attempt would begin with the refused batch
-			err = a.sendBatch(ctx, q, batch, reminder)
+		if err != nil && delivery.RepeatsBatch(failureOf(err), len(batch), len(all)) {
+			if wake.Sleep(ctx, err.RetryAfter) {
+				err = a.sendBatch(ctx, q, batch, reminder)
+			}
 		}
 		if err == nil {
-			accepts = true
-			allowed = maxRefusals
+			progress = delivery.Progress{Accepted: true}
 			continue
 		}
-		if !q.blamesContent(err) {
+		switch action, cut := delivery.Split(failureOf(err), q.backoff, progress, q.refusalsOf(batch)); action {
+		case delivery.EndAttempt:
 			return err
-		}
-		if len(batch) == 1 {
+		case delivery.SetAside:
 			q.refusals[batch[0].Alert]++
 			failure = err
-		} else {
-			cut := q.cut(batch, accepts)
+		case delivery.TryOneAlone, delivery.SplitAtRefused, delivery.Halve:
 			batches = slices.Insert(batches, 0, batch[:cut], batch[cut:])
 		}
-		allowed--
-		if allowed > 0 {
-			continue
+		progress.Refusals++
+		if progress.Exhausted() {
+			untried := len(batches) > 0 && q.refusals[batches[0][0].Alert] == 0
+			err.Permanent = delivery.StaysPermanent(failureOf(err), untried)
+			return err
 		}
-		if err.Refused && len(batches) > 0 && q.refusals[batches[0][0].Alert] == 0 { // the next alert may pass, so it must not wait long
-			err.Permanent = false
-		}
-		return err
 	}
 	return failure
 }
 
-// cut returns where to split a refused batch. accepts means that the receiver has just accepted another one.
-func (q *queue) cut(batch []notification, accepts bool) int {
-	if !accepts {
-		return 1
+// refusalsOf returns how often the receiver has refused each notification of a batch.
+func (q *queue) refusalsOf(batch []notification) []int {
+	counts := make([]int, len(batch))
+	for i, n := range batch {
+		counts[i] = q.refusals[n.Alert]
 	}
-	if i := slices.IndexFunc(batch, func(n notification) bool { return q.refusals[n.Alert] > 0 }); i > 0 {
-		return i
-	}
-	return len(batch) / 2
+	return counts
 }
 
-// blamesContent reports whether other alerts might pass. That includes a lasting error, such as a status 500 for one alert.
-func (q *queue) blamesContent(err *receiver.Error) bool {
-	if err.Unreachable || err.Uncertain || err.RetryAfter > 0 {
-		return false
+func failureOf(err *receiver.Error) delivery.Failure {
+	return delivery.Failure{
+		Unreachable: err.Unreachable, Uncertain: err.Uncertain, Refused: err.Refused, Permanent: err.Permanent, RetryAfter: err.RetryAfter,
 	}
-	return err.Refused || q.pause >= maxRetry
 }
 
 // sendBatch sends one message, and records its acceptance.
@@ -84,7 +75,7 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 	message := receiver.Message{Reminder: reminder}
 	states := map[rules.Key]*rules.Alert{}
 	for _, n := range batch {
-		message.Alerts = append(message.Alerts, n.state(q))
+		message.Alerts = append(message.Alerts, n.alertFor(q))
 		states[n.Key] = n.Alert
 	}
 	slices.SortFunc(message.Alerts, compare)
@@ -92,7 +83,7 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 		return err
 	}
 	if reminder {
-		q.reminded = time.Now()
+		q.schedule.Reminded = time.Now()
 		return nil
 	}
 	if a.deps.Delivered != nil {
@@ -102,15 +93,17 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 	defer a.mu.Unlock()
 	q.LastSuccess = time.Now()
 	a.backlog.MarkLocked(healthKey)
-	for _, n := range batch { // an alert may have changed during the delivery
-		n.source.Deliveries[q.id] = delivery{Waiting: differs(n.source.Alert, n.Alert), Begun: n.Begun || n.Alert.Firing(), Since: time.Now()}
+	for _, n := range batch {
+		// If the alert has changed during the request, the receiver still lacks its latest state.
+		outdated := differs(n.source.Alert, n.Alert)
+		n.source.Deliveries[q.id] = delivery.State{Waiting: outdated, Begun: n.Begun || n.Alert.Firing(), Since: time.Now()}
 		a.markLocked(n.source)
 	}
 	return nil
 }
 
-// send makes one attempt. If the leader can't connect, it sends through another coordinator. It keeps that way until it fails,
-// because a dial without an answer takes long.
+// send sends one message. If the leader can't connect to the receiver, it sends the message through another coordinator. Later
+// messages go through a coordinator at once, until that fails too. Otherwise each of them would first wait for a dial to time out.
 func (a *Alerter) send(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
 	message.ExternalURL = a.cfg.ExternalURL
 	var direct *receiver.Error
@@ -131,7 +124,7 @@ func (a *Alerter) send(ctx context.Context, q *queue, message receiver.Message) 
 	return q.sendDirectly(ctx, message)
 }
 
-// Send makes one attempt for the leader. The arguments are those of Deps.Relay.
+// Send sends one message on behalf of the leader, which can't connect to the receiver. The arguments are those of Deps.Relay.
 func (c *Config) Send(ctx context.Context, id string, message receiver.Message) *receiver.Error {
 	for _, q := range c.queues() {
 		if q.id == id && !slices.Contains(message.Alerts, nil) {

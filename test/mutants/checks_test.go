@@ -42,9 +42,9 @@ var checkMutants = []mutant{
 	// The same refused alert is tried first each time.
 	{"alerts", "coordinator/alert/send.go", `q.refusals[batch[0].Alert]++`, ``},
 	// A receiver that refuses everything gets a storm of requests.
-	{"alerts", "coordinator/alert/send.go", `allowed := 2`, `allowed := maxRefusals`},
+	{"alerts", "coordinator/alert/delivery/retry.go", `p.Refusals >= firstRefusals`, `p.Refusals >= maxRefusals`},
 	// Retry-After is ignored.
-	{"alerts", "coordinator/alert/queue.go", `max(q.pause, failure.RetryAfter)`, `q.pause`},
+	{"alerts", "coordinator/alert/delivery/retry.go", `max(p.Backoff, f.RetryAfter)`, `p.Backoff`},
 	// The heartbeat continues while notifications wait.
 	{"alerts", "coordinator/alert/health.go", `d.Waiting && time.Since(d.Since) >= maxWait`, `d.Waiting && false`},
 

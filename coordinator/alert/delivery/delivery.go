@@ -1,0 +1,112 @@
+// Package delivery decides when a receiver gets its notifications, and what happens after a failed request.
+//
+// The package has no clock, lock or I/O. Each function gets values, changes nothing, and returns a named reason. Package alert keeps
+// the state, makes the requests and waits.
+//
+//   - [Expire] decides whether a receiver still needs anything about an alert.
+//   - [Due] decides which notifications a receiver gets now (due.go).
+//   - [Split] decides how a refused message is divided, and [Retry] when the next attempt follows (retry.go).
+package delivery
+
+import "time"
+
+const (
+	// MaxEndWait is how long the end of an alert waits for a failing receiver before it is dropped. It is long enough for a weekend.
+	MaxEndWait = 72 * time.Hour
+	// endRefreshTime is how long the end of an alert is repeated to Alertmanager. Alertmanager ignores an end that is ahead of its own
+	// clock, so a single request is not enough.
+	endRefreshTime = 15 * time.Minute
+)
+
+// State is the progress of one alert at one receiver. It is stored as JSON. There are three states:
+//
+//	waiting   Waiting is true. The receiver lacks the latest state of the alert.
+//	accepted  Waiting and Finished are false. The receiver is up to date, and may get reminders.
+//	finished  Finished is true, and all other fields are zero. The alert has ended, and the receiver needs nothing more.
+//
+// Each change of the alert leads to waiting. An acceptance leads to accepted, unless the alert has changed during the request. [Expire]
+// decides when the state becomes finished.
+type State struct {
+	Waiting bool
+	// Since is when the state began: when the first unsent change was made, or when the receiver accepted.
+	Since time.Time
+	// Begun means that the receiver has accepted the alert while it was firing.
+	Begun    bool
+	Finished bool
+}
+
+// Await returns the state after a change of the alert. If an earlier change already waits, its time is kept.
+func (s State) Await(now time.Time) State {
+	if s.Waiting {
+		return s
+	}
+	return State{Waiting: true, Begun: s.Begun, Since: now}
+}
+
+// Notification has the facts about one alert at one receiver.
+type Notification struct {
+	State
+	// Firing means that the alert has not ended.
+	Firing bool
+	// WantsReminders means that the alert is critical, and is still routed to this receiver.
+	WantsReminders bool
+	// Changed is when the alert last changed.
+	Changed time.Time
+}
+
+// Receiver has the facts about one receiver.
+type Receiver struct {
+	// Alertmanager means that the receiver forgets an alert that is not repeated.
+	Alertmanager bool
+	// Collects means that a person reads each message, so several changes should share one.
+	Collects bool
+	// RepeatInterval is the time between two reminders. 0 turns them off.
+	RepeatInterval time.Duration
+	// TermStart is when this leader began to send.
+	TermStart time.Time
+	// Failing means that the last request has failed. That may have been a test, or a request of an earlier leader.
+	Failing bool
+	// Retrying means that a delivery of this leader has failed, and will be retried.
+	Retrying bool
+}
+
+// Expiry is the reason why a delivery continues or is finished.
+type Expiry string
+
+// The results of [Expire].
+const (
+	StillFiring  Expiry = "the alert still fires"
+	EndWaits     Expiry = "the receiver has yet to get the end"
+	EndRefreshes Expiry = "Alertmanager gets the end again"
+	EndDelivered Expiry = "the receiver has got the end"
+	EndDropped   Expiry = "the end has waited too long for a failing receiver"
+)
+
+// Finished reports whether the receiver gets nothing more about the alert.
+func (e Expiry) Finished() bool { return e == EndDelivered || e == EndDropped }
+
+// Expire decides whether the delivery of an alert is finished. tooManyAlerts means that the store has reached its limit of alerts.
+//
+// The end of an alert stays in the store until its receivers have it. A dead receiver must not fill the store, so an end is dropped
+// after MaxEndWait, or when there are too many alerts.
+func Expire(r Receiver, n Notification, tooManyAlerts bool, now time.Time) Expiry {
+	if n.Firing {
+		return StillFiring
+	}
+	age := now.Sub(n.Since)
+	if n.Waiting {
+		// An end can also be old because the cluster was off, or the clock has jumped. So it is only dropped after this leader has
+		// tried to deliver it.
+		overLimit := age >= MaxEndWait || tooManyAlerts
+		if overLimit && r.Retrying {
+			return EndDropped
+		}
+		return EndWaits
+	}
+	// A failing receiver recovers only by accepting a request. So it keeps getting the end, even after endRefreshTime.
+	needsRequests := age < endRefreshTime || r.Failing
+	if r.Alertmanager && needsRequests {
+		return EndRefreshes
+	}
+	return EndDelivered
+}
