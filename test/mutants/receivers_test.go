@@ -20,7 +20,7 @@ var receiverMutants = []mutant{
 	// The library decides whether a message was delivered.
 	{"receivers", "coordinator/alert/receiver/delivery.go", "!d.accepted {\n\t\treturn d.explain(err)", "!d.accepted {\n\t\treturn err"},
 	// Pushbullet gets no token.
-	{"receivers", "coordinator/alert/receiver/delivery.go", `address.Scheme != "pushbullet"`, `true`},
+	{"receivers", "coordinator/alert/receiver/delivery.go", `!d.setsClientOnce`, `true`},
 	// Discord loses lines.
 	{"receivers", "coordinator/alert/receiver/services.go", `c.SplitLines = false`, `c.SplitLines = true`},
 	// Matrix gets a login after each failure.

@@ -22,7 +22,7 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	scheme := schemeName.FindString(strings.ToLower(text))
 	service, known := services[scheme]
 	switch {
-	case scheme == "pagerduty" || scheme == "opsgenie":
+	case slices.Contains(incidentServices, scheme):
 		return nil, fmt.Errorf("--notify: %s would never close its incidents: use it through Alertmanager, "+
 			"for example --alertmanager http://alertmanager.example.test:9093", scheme)
 	case strings.HasPrefix(scheme, "http"):
@@ -44,8 +44,8 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 	trial := delivery{service: service, url: *address, note: note{text: "trial"}, session: new(matrixSession), dry: true}
 	err = trial.send(context.Background())
 	server := parseHTTP(trial.server)
-	destinations := *destinationsOf(trial.config)
-	unnamed := slices.Contains(destinations, "") && scheme != "pushbullet" // there it means all devices
+	destinations := *trial.destinationList()
+	unnamed := slices.Contains(destinations, "") && !service.allowsEmptyDestination
 	switch {
 	case errors.Is(err, format.ErrInvalidConfigKey):
 		return nil, invalid("has an unknown parameter")
@@ -73,7 +73,7 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 		r.MaxBatch = math.MaxInt32
 		session := new(matrixSession)
 		r.send = func(ctx context.Context, m Message) error {
-			d := delivery{service: service, url: *address, note: compose(m, cmp.Or(textLimits[scheme], maxText), service.style), session: session}
+			d := delivery{service: service, url: *address, note: compose(m, cmp.Or(service.textLimit, maxText), service.style), session: session}
 			d.to = to
 			d.title = cmp.Or(fixed["title"], d.title)
 			d.fixedPriority = fixed["priority"]

@@ -14,7 +14,6 @@ import (
 	"reflect"
 
 	"github.com/nicholas-fedor/shoutrrr/pkg/format"
-	"github.com/nicholas-fedor/shoutrrr/pkg/services/email/smtp"
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
@@ -61,20 +60,37 @@ func (d *delivery) send(ctx context.Context) (err error) {
 		d.session.login.Clear()
 		return d.explain(err)
 	}
-	if mail, ok := d.config.(*smtp.Config); ok {
-		return d.sendMail(mail)
+	if d.sendItself != nil {
+		return d.sendItself(d)
 	}
-	if list := destinationsOf(d.config); len(*list) > 1 && !d.dry {
+	if list := d.destinationList(); len(*list) > 1 && !d.dry {
 		*list = []string{d.to}
 	}
-	if params, complete := d.adapt(); complete {
-		err = library.Send(d.text, &params)
+	if d.complete != nil && !d.complete(d) {
+		return d.explain(nil)
 	}
+	params := types.Params{"title": d.title}
+	if d.showsNoTitle {
+		d.text = d.titled()
+		clear(params)
+	}
+	if d.adapt != nil {
+		d.adapt(d, params)
+	}
+	err = library.Send(d.text, &params)
 	if d.failure != nil || !d.accepted {
 		return d.explain(err)
 	}
 	d.session.accepted.Clear()
 	return nil
+}
+
+// destinationList returns the list of chats or addresses in the library's config. It is empty for most services.
+func (d *delivery) destinationList() *[]string {
+	if d.destinations == nil || d.config == nil {
+		return new([]string)
+	}
+	return d.destinations(d.config)
 }
 
 // explain returns why a message was not delivered. A failed request says more than the library's error, which may be nil.
@@ -103,11 +119,11 @@ func (d *delivery) open() (library types.Service, err error) {
 			return nil, err
 		}
 	}
-	// Matrix uses the client in Initialize, Mattermost and Teams replace it there, and Pushbullet loses its token if it gets one later.
+	// Some services already use the client in Initialize, and others replace it there. So set it both before and after that call.
 	if setter, ok := library.(types.HTTPClientSetter); ok {
 		client := &http.Client{Transport: d}
 		setter.SetHTTPClient(client)
-		if address.Scheme != "pushbullet" {
+		if !d.setsClientOnce {
 			defer setter.SetHTTPClient(client)
 		}
 	}
@@ -119,19 +135,19 @@ func (d *delivery) open() (library types.Service, err error) {
 // RoundTrip makes a request for the library, with the delivery's context. It records a failure in d.failure. The library gets
 // context.Canceled instead, so that it does not retry.
 func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
-	if d.url.Scheme == "zulip" && req.URL.Path == "/api/v1/register" { // creates a queue on the server, only to learn its limits
+	if d.skips != nil && d.skips(req) {
 		return nil, context.Canceled
 	}
 	d.server = cmp.Or(d.endpoint, req.URL.String())
 	if d.dry {
 		return nil, context.Canceled
 	}
-	exchange := d.deliver
-	if d.url.Scheme == "matrix" {
-		exchange = d.exchangeWithMatrix
+	exchange := (*delivery).deliver
+	if d.exchange != nil {
+		exchange = d.exchange
 	}
 	body, _ := io.ReadAll(req.Body) // is in memory
-	answer, err := exchange(request{
+	answer, err := exchange(d, request{
 		method: req.Method, url: d.server, header: req.Header, body: body, successPattern: d.successPattern, insecure: d.insecure,
 	})
 	if err != nil {

@@ -22,6 +22,14 @@ import (
 	mailurl "github.com/nicholas-fedor/shoutrrr/pkg/services/email/smtp"
 )
 
+var mailService = service{
+	library:      new(mailurl.Service),
+	example:      "USER:PASSWORD@mail.example.test:587/?from=muster@example.test&to=ops@example.test",
+	textLimit:    32 << 10,
+	destinations: func(config any) *[]string { return &config.(*mailurl.Config).ToAddresses },
+	sendItself:   (*delivery).sendMail,
+}
+
 // mailAddress also matches a local name, such as "root".
 var mailAddress = regexp.MustCompile(`^[^\s<>@;,]+(@[^\s<>@;,]+)?$`)
 
@@ -40,7 +48,8 @@ func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 }
 
 // sendMail replaces the library's sender, which takes no context, writes no Message-ID and does not tell which reply it got.
-func (d *delivery) sendMail(c *mailurl.Config) error {
+func (d *delivery) sendMail() error {
+	c := d.config.(*mailurl.Config)
 	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // net/smtp has no LOGIN
 		return errNotSent
 	}

@@ -5,7 +5,18 @@ import (
 	"net/http"
 	"path"
 	"sync"
+
+	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/matrix"
+	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
+
+var matrixService = service{
+	library: new(matrix.Service), example: ":TOKEN@matrix.example.test?rooms=ROOM", successPattern: jsonObject,
+	destinations: func(config any) *[]string { return &config.(*matrix.Config).Rooms },
+	complete:     func(d *delivery) bool { return d.config.(*matrix.Config).Password != "" },
+	adapt:        func(d *delivery, _ types.Params) { d.extra = object{"m.mentions": object{}} },
+	exchange:     (*delivery).exchangeWithMatrix,
+}
 
 // matrixSession is what a receiver remembers between messages.
 type matrixSession struct {

@@ -3,6 +3,8 @@
 //
 // The library shoutrrr parses the URLs of chats and builds their requests. This package sends those requests and judges the responses
 // itself. The library would hide failures and lose the message at a redirect, and its timeout is either 10 s or missing.
+//
+// The table in services.go has one entry for each service, with all that is special about it.
 package receiver
 
 import (

@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"mime"
+	"net/http"
 	"regexp"
 	"strings"
 
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/discord"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/googlechat"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/lark"
-	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/matrix"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/mattermost"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/rocketchat"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/signal"
@@ -19,7 +19,6 @@ import (
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/telegram"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/wecom"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/chat/zulip"
-	"github.com/nicholas-fedor/shoutrrr/pkg/services/email/smtp"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/bark"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/gotify"
 	"github.com/nicholas-fedor/shoutrrr/pkg/services/push/ifttt"
@@ -32,52 +31,44 @@ import (
 	"github.com/nicholas-fedor/shoutrrr/pkg/types"
 )
 
-// service is a scheme of --notify.
+// service has everything that is special about one scheme of --notify. Only library and example are required.
 type service struct {
-	// library only gives the type. The library's router would also link the services that muster refuses, and a client for MQTT.
+	// library is a value of the library's type for the service. It is only used to create more values of that type. The library's
+	// router would do that too, but it also links the services that muster refuses, and a client for MQTT.
 	library types.Service
+	// example is a valid URL without its scheme, for error messages.
+	example string
 	style   style
 	// successPattern is the value of request.successPattern.
 	successPattern string
-	// example is a URL without its scheme.
-	example string
+	// textLimit limits the bytes of a message. 0 means maxText.
+	textLimit int
+	// showsNoTitle means that the service ignores titles. The title then becomes the first line of the text.
+	showsNoTitle bool
+	// setsClientOnce means that the library must get its HTTP client only before Initialize, and not again after it.
+	setsClientOnce bool
+
+	// destinations returns the list of chats or addresses in the library's config. Each of them becomes a receiver of its own.
+	destinations func(config any) *[]string
+	// allowsEmptyDestination means that "" is a valid item of that list.
+	allowsEmptyDestination bool
+
+	// complete reports whether the URL has the parts that the library needs but does not check.
+	complete func(*delivery) bool
+	// adapt changes the message, the library's config or its parameters before the library sends.
+	adapt func(*delivery, types.Params)
+	// skips reports whether a request of the library is unnecessary. Such a request is not made.
+	skips func(*http.Request) bool
+	// exchange makes a request of the library. The default is delivery.deliver.
+	exchange func(*delivery, request) (response, error)
+	// sendItself replaces the library's Send, for a service that does not use HTTP.
+	sendItself func(*delivery) error
 }
 
-var services = map[string]service{
-	"bark":       {new(bark.Service), plain, `"code": *200`, ":KEY@api.day.app"},
-	"discord":    {new(discord.Service), markdown, notHTML, "TOKEN@ID"},
-	"generic":    {new(generic.Service), plain, anyBody, "example.test/hook"},
-	"googlechat": {new(googlechat.Service), markdown, notHTML, googleChatExample},
-	"gotify":     {new(gotify.Service), plain, jsonObject, "gotify.example.test/TOKEN"},
-	"hangouts":   {new(googlechat.Service), markdown, notHTML, googleChatExample},
-	"ifttt":      {new(ifttt.Service), plain, notHTML, "KEY?events=EVENT"},
-	"join":       {new(join.Service), plain, `"success": *true`, ":KEY@join?devices=DEVICE"},
-	"lark":       {new(lark.Service), plain, `"(code|StatusCode)": *0`, "open.larksuite.com/TOKEN"},
-	"matrix":     {new(matrix.Service), plain, jsonObject, ":TOKEN@matrix.example.test?rooms=ROOM"},
-	"mattermost": {new(mattermost.Service), markdown, notHTML, "mattermost.example.test/TOKEN"},
-	"notifiarr":  {new(notifiarr.Service), markdown, notHTML, "KEY?channel=123"},
-	"ntfy":       {new(ntfy.Service), plain, jsonObject, "ntfy.sh/TOPIC"},
-	"pushbullet": {new(pushbullet.Service), plain, jsonObject, "TOKEN/DEVICE"},
-	"pushover":   {new(pushover.Service), plain, notHTML, ":TOKEN@USER"},
-	"rocketchat": {new(rocketchat.Service), markdown, notHTML, "chat.example.test/ID/TOKEN"},
-	"signal":     {new(signal.Service), plain, notHTML, "signal.example.test:8080/+15550100/+15550101"},
-	"slack":      {new(slack.Service), markdown, `^(ok)?$`, "hook:T00000000-B00000000-TOKEN@webhook"},
-	"smtp":       {new(smtp.Service), plain, "", "USER:PASSWORD@mail.example.test:587/?from=muster@example.test&to=ops@example.test"},
-	// A connector of Teams answers "1", or a sentence about the failure.
-	"teams":    {new(teams.Service), markdown, `^\w*$|^\{`, "?host=ESCAPED_URL_OF_THE_WORKFLOW"},
-	"telegram": {new(telegram.Service), markdown, jsonOK, "123456:TOKEN@telegram?chats=CHAT"},
-	"wecom":    {new(wecom.Service), plain, `"errcode": *0`, "KEY"},
-	"zulip":    {new(zulip.Service), markdown, notHTML, "BOT%40example.test:KEY@zulip.example.test?stream=STREAM&topic=TOPIC"},
-}
-
-const googleChatExample = "chat.googleapis.com/v1/spaces/SPACE/messages?key=KEY&token=TOKEN"
-
-// maxText limits the bytes of a message. Several chats accept 2,000 characters. textLimits has the exceptions.
+// maxText is the usual limit for the bytes of a message. Several chats accept 2,000 characters.
 const maxText = 1950
 
-var textLimits = map[string]int{"pushover": 1024, "smtp": 32 << 10}
-
-// Values of request.successPattern. A page of HTML comes from a login portal or from the wrong server.
+// Values of request.successPattern. A page of HTML is no acceptance, because it comes from a login portal or from the wrong server.
 const (
 	anyBody    = ""
 	notHTML    = `^([^<]|$)`
@@ -85,82 +76,149 @@ const (
 	jsonOK     = `"ok": *true`
 )
 
+// incidentServices has the schemes that muster refuses, because it could open their incidents but never close them.
+var incidentServices = []string{"opsgenie", "pagerduty"}
+
+// services has the schemes of --notify.
+var services = map[string]service{
+	"bark": {
+		library: new(bark.Service), example: ":KEY@api.day.app", successPattern: `"code": *200`,
+		complete: func(d *delivery) bool { return d.config.(*bark.Config).DeviceKey != "" },
+		adapt: func(d *delivery, _ types.Params) {
+			c := d.config.(*bark.Config)
+			c.URL = cmp.Or(c.URL, d.link)
+			d.extra = object{"level": d.priority("timeSensitive", "active", "passive")}
+		},
+	},
+	"discord": {
+		library: new(discord.Service), example: "TOKEN@ID", style: markdown, successPattern: notHTML,
+		adapt: func(d *delivery, _ types.Params) {
+			c := d.config.(*discord.Config)
+			// When the library splits a message into lines, later lines overwrite the first ten.
+			c.SplitLines = false
+			c.JSON = false
+			d.extra = object{"allowed_mentions": object{"parse": []string{}}}
+		},
+	},
+	"generic": {
+		library: new(generic.Service), example: "example.test/hook", successPattern: anyBody,
+		// The title parameter is only used if the URL asks for JSON. So the text needs the title too.
+		adapt: func(d *delivery, _ types.Params) { d.text = d.titled() },
+	},
+	"googlechat": googleChat,
+	"gotify": {
+		library: new(gotify.Service), example: "gotify.example.test/TOKEN", successPattern: jsonObject,
+		adapt: func(d *delivery, params types.Params) {
+			params["priority"] = d.priority("8", "5", "2")
+			d.insecure = d.config.(*gotify.Config).InsecureSkipVerify
+		},
+	},
+	"hangouts": googleChat,
+	"ifttt": {
+		library: new(ifttt.Service), example: "KEY?events=EVENT", successPattern: notHTML, showsNoTitle: true,
+		destinations: func(config any) *[]string { return &config.(*ifttt.Config).Events },
+	},
+	"join":       {library: new(join.Service), example: ":KEY@join?devices=DEVICE", successPattern: `"success": *true`},
+	"lark":       {library: new(lark.Service), example: "open.larksuite.com/TOKEN", successPattern: `"(code|StatusCode)": *0`},
+	"matrix":     matrixService,
+	"mattermost": {library: new(mattermost.Service), example: "mattermost.example.test/TOKEN", style: markdown, successPattern: notHTML},
+	"notifiarr":  {library: new(notifiarr.Service), example: "KEY?channel=123", style: markdown, successPattern: notHTML},
+	"ntfy": {
+		library: new(ntfy.Service), example: "ntfy.sh/TOPIC", successPattern: jsonObject,
+		adapt: func(d *delivery, params types.Params) {
+			c := d.config.(*ntfy.Config)
+			params["title"] = mime.QEncoding.Encode("utf-8", d.title)
+			params["priority"] = d.priority("5", "4", "3")
+			c.Click = cmp.Or(c.Click, d.link)
+			c.Markdown = false
+			d.insecure = c.DisableTLSVerification
+		},
+	},
+	"pushbullet": {
+		library: new(pushbullet.Service), example: "TOKEN/DEVICE", successPattern: jsonObject,
+		// The library loses the token if it gets another client after Initialize.
+		setsClientOnce: true,
+		destinations:   func(config any) *[]string { return &config.(*pushbullet.Config).Targets },
+		// An empty target means all devices.
+		allowsEmptyDestination: true,
+	},
+	"pushover": {
+		library: new(pushover.Service), example: ":TOKEN@USER", successPattern: notHTML, textLimit: 1024,
+		adapt: func(d *delivery, params types.Params) {
+			params["priority"] = d.priority("1", "0", "-1")
+			// The URL may ask for the priority "emergency". The library would then use the normal one, so use "high" instead.
+			if d.config.(*pushover.Config).Priority > 1 {
+				params["priority"] = "1"
+			}
+		},
+	},
+	"rocketchat": {
+		library: new(rocketchat.Service), example: "chat.example.test/ID/TOKEN", style: markdown, successPattern: notHTML, showsNoTitle: true,
+	},
+	"signal": {
+		library: new(signal.Service), example: "signal.example.test:8080/+15550100/+15550101", successPattern: notHTML, showsNoTitle: true,
+	},
+	"slack": {
+		library: new(slack.Service), example: "hook:T00000000-B00000000-TOKEN@webhook", style: markdown, successPattern: `^(ok)?$`,
+		adapt: func(d *delivery, _ types.Params) {
+			d.text = escapeTags(d.text)
+			if d.config.(*slack.Config).Token.IsAPIToken() {
+				d.successPattern = jsonOK
+			}
+		},
+	},
+	"smtp":  mailService,
+	"teams": teamsService,
+	"telegram": {
+		library: new(telegram.Service), example: "123456:TOKEN@telegram?chats=CHAT", style: markdown, successPattern: jsonOK,
+		destinations: func(config any) *[]string { return &config.(*telegram.Config).Chats },
+		adapt: func(d *delivery, _ types.Params) {
+			c := d.config.(*telegram.Config)
+			d.text = codeSpan.ReplaceAllString(escapeTags(d.text), "<code>$1</code>")
+			c.ParseMode = telegram.ParseModes.HTML
+			c.Notification = c.Notification && d.urgency != ended
+		},
+	},
+	"wecom": {library: new(wecom.Service), example: "KEY", successPattern: `"errcode": *0`, showsNoTitle: true},
+	"zulip": {
+		library: new(zulip.Service), example: "BOT%40example.test:KEY@zulip.example.test?stream=STREAM&topic=TOPIC",
+		style: markdown, successPattern: notHTML, showsNoTitle: true,
+		// The library registers an event queue on the server, only to learn the server's limits.
+		skips: func(req *http.Request) bool { return req.URL.Path == "/api/v1/register" },
+	},
+}
+
+var googleChat = service{
+	library: new(googlechat.Service), example: "chat.googleapis.com/v1/spaces/SPACE/messages?key=KEY&token=TOKEN",
+	style: markdown, successPattern: notHTML, showsNoTitle: true,
+}
+
+// teamsService sends to a workflow or to a connector of Teams. Both take the same card, but the library only knows workflows.
+var teamsService = service{
+	library: new(teams.Service), example: "?host=ESCAPED_URL_OF_THE_WORKFLOW", style: markdown,
+	// A connector answers "1" if it accepts a message, and otherwise a sentence about the failure.
+	successPattern: `^\w*$|^\{`,
+	complete:       func(d *delivery) bool { return !isTeamsConnector(d) || strings.Count(d.url.Path, "/") >= 3 },
+	adapt: func(d *delivery, _ types.Params) {
+		// A card has no code spans, so it would treat the Markdown in a reason as formatting.
+		d.text = codeSpan.ReplaceAllStringFunc(d.text, withoutEmphasis)
+		if isTeamsConnector(d) {
+			// Give the library the address of a workflow, and send its request to the connector instead.
+			c := d.config.(*teams.Config)
+			d.endpoint = fmt.Sprintf("https://%s/webhookb2/%s@%s/IncomingWebhook%s", c.Host, d.url.User, d.url.Host, d.url.Path)
+			c.Host = "https://unused.logic.azure.com/workflows/"
+		}
+	},
+}
+
+func isTeamsConnector(d *delivery) bool {
+	return strings.HasSuffix(d.config.(*teams.Config).Host, ".webhook.office.com")
+}
+
 var (
 	// escapeTags escapes the three characters that Slack and Telegram reserve.
 	escapeTags = strings.NewReplacer("&", "&amp;", "<", "&lt;", ">", "&gt;").Replace
-	// withoutEmphasis uses characters that look like those of Markdown.
+	// withoutEmphasis replaces the characters for emphasis in Markdown by others that look similar.
 	withoutEmphasis = strings.NewReplacer("*", "∗", "_", "＿", "~", "∼").Replace
 	codeSpan        = regexp.MustCompile("`(.*)`")
 )
-
-// adapt fits the message to its service, and corrects the library. It returns the parameters for the library, and whether the URL
-// has the parts that the library forgets to ask for.
-func (d *delivery) adapt() (params types.Params, complete bool) {
-	params = types.Params{"title": d.title}
-	switch c := d.config.(type) {
-	case *googlechat.Config, *ifttt.Config, *rocketchat.Config, *signal.Config, *wecom.Config, *zulip.Config: // these show no title
-		d.text = d.titled()
-		clear(params)
-	case *generic.Config: // only its JSON has a title
-		d.text = d.titled()
-	case *bark.Config:
-		c.URL = cmp.Or(c.URL, d.link)
-		d.extra = object{"level": d.priority("timeSensitive", "active", "passive")}
-		return params, c.DeviceKey != ""
-	case *discord.Config:
-		c.SplitLines = false // the library would overwrite the first ten lines
-		c.JSON = false
-		d.extra = object{"allowed_mentions": object{"parse": []string{}}}
-	case *gotify.Config:
-		params["priority"] = d.priority("8", "5", "2")
-		d.insecure = c.InsecureSkipVerify
-	case *matrix.Config:
-		d.extra = object{"m.mentions": object{}}
-		return params, c.Password != ""
-	case *ntfy.Config:
-		params["title"] = mime.QEncoding.Encode("utf-8", d.title)
-		params["priority"] = d.priority("5", "4", "3")
-		c.Click = cmp.Or(c.Click, d.link)
-		c.Markdown = false
-		d.insecure = c.DisableTLSVerification
-	case *pushover.Config:
-		params["priority"] = d.priority("1", "0", "-1")
-		if c.Priority > 1 { // the library would send an emergency with the normal priority
-			params["priority"] = "1"
-		}
-	case *slack.Config:
-		d.text = escapeTags(d.text)
-		if c.Token.IsAPIToken() {
-			d.successPattern = jsonOK
-		}
-	case *teams.Config:
-		d.text = codeSpan.ReplaceAllStringFunc(d.text, withoutEmphasis) // a card has no code spans
-		if strings.HasSuffix(c.Host, ".webhook.office.com") {           // a connector takes the same card, but the library only knows workflows
-			d.endpoint = fmt.Sprintf("https://%s/webhookb2/%s@%s/IncomingWebhook%s", c.Host, d.url.User, d.url.Host, d.url.Path)
-			c.Host = "https://unused.logic.azure.com/workflows/"
-			return params, strings.Count(d.url.Path, "/") >= 3
-		}
-	case *telegram.Config:
-		d.text = codeSpan.ReplaceAllString(escapeTags(d.text), "<code>$1</code>")
-		c.ParseMode = telegram.ParseModes.HTML
-		c.Notification = c.Notification && d.urgency != ended
-	}
-	return params, true
-}
-
-// destinationsOf returns the list of the destinations that need a request of their own. It is empty for most services.
-func destinationsOf(config any) *[]string {
-	switch c := config.(type) {
-	case *smtp.Config:
-		return &c.ToAddresses
-	case *telegram.Config:
-		return &c.Chats
-	case *ifttt.Config:
-		return &c.Events
-	case *pushbullet.Config:
-		return &c.Targets
-	case *matrix.Config:
-		return &c.Rooms
-	}
-	return new([]string)
-}

@@ -48,7 +48,7 @@ func TestLongMessageNamesEachKindAndCountsTheRest(t *testing.T) {
 		group := rules.New(rules.ChecksUnknown, rules.Warning, time.Now(), "Unknown", "Targets are Unknown", "")
 		group.Annotations["targets"] = strings.Repeat("http://u/ (check/u)\n", targets)
 		node := rules.New(rules.NodeLost, rules.Critical, time.Now(), "Lost", "Node m3 is lost", "").Ended("resolved", time.Now())
-		limit := rapid.SampledFrom([]int{textLimits["pushover"], maxText}).Draw(t, "limit")
+		limit := rapid.SampledFrom([]int{services["pushover"].textLimit, maxText}).Draw(t, "limit")
 
 		text := compose(Message{Alerts: append(alerts, node, group), ExternalURL: page}, limit, markdown).titled()
 		counted := func(unit string) int {
