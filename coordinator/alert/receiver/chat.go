@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"net/url"
 	"regexp"
 	"slices"
@@ -70,11 +71,13 @@ func parseChats(template Receiver, text string) (all []*Receiver, _ error) {
 		r.Service = scheme
 		r.Destination = strings.TrimPrefix(to+" at "+server.Host, " at ")
 		r.Collects = true
+		r.dialMail = new(net.Dialer).DialContext
 		r.MaxBatch = math.MaxInt32
 		session := new(matrixSession)
 		r.send = func(ctx context.Context, m Message) error {
 			d := delivery{service: service, url: *address, note: compose(m, cmp.Or(service.textLimit, maxText), service.style), session: session}
 			d.to = to
+			d.dial = r.dialMail
 			d.title = cmp.Or(fixed["title"], d.title)
 			d.fixedPriority = fixed["priority"]
 			return d.send(ctx)

@@ -150,7 +150,7 @@ func TestConcurrentMessagesAllArrive(t *testing.T) {
 
 func TestMessageHasAllItsParts(t *testing.T) {
 	forEachSample(t, "heartbeat", func(t *testing.T, n *network, r *Receiver) {
-		r = mustParse(t, r.Kind, strings.Replace(r.url.String(), "title=t", "", 1))[0]
+		r = n.receiver(r.Kind, strings.Replace(r.url.String(), "title=t", "", 1))
 		mustContain(t, n.deliver(r, outages(1)...),
 			"Down: shop", "http://t0.test/ is Down (check/shop)", "got 503, want 2xx", "3 of 3 nodes", "2000-01-01", page+"/target?name=shop")
 	})

@@ -24,6 +24,7 @@ type delivery struct {
 	note
 	url     url.URL
 	session *matrixSession
+	dial    dialFunc
 	// dry stops the delivery before it uses the network.
 	dry bool
 

@@ -91,10 +91,9 @@ func onNetwork(t *testing.T, acceptance string, test func(*testing.T, *network))
 	synctest.Test(t, func(t *testing.T) {
 		n := &network{t: t, dial: func(context.Context) error { return nil }, reply: func(string) string { return "" }}
 		n.answer(200, acceptance)
-		transport, dial := http.DefaultTransport, dialMail
-		defer func() { http.DefaultTransport, dialMail = transport, dial }()
+		transport := http.DefaultTransport
+		defer func() { http.DefaultTransport = transport }()
 		http.DefaultTransport = &http.Transport{DialContext: n.dialer(n.serveHTTP), DialTLSContext: n.dialer(n.serveHTTP)}
-		dialMail = n.dialer(n.serveMail)
 		defer time.Sleep(2 * time.Hour) // until all servers have ended
 		test(t, n)
 	})
@@ -108,7 +107,7 @@ func forEachSample(t *testing.T, excluded string, test func(*testing.T, *network
 		}
 		t.Run(name, func(t *testing.T) {
 			onNetwork(t, s.acceptance, func(t *testing.T, n *network) {
-				r := mustParse(t, s.kind, s.setting())[0]
+				r := n.receiver(s.kind, s.setting())
 				if len(n.take()) > 0 {
 					t.Error("Parse has used the network")
 				}
@@ -127,6 +126,14 @@ func mustParse(t *testing.T, kind Kind, setting string) []*Receiver {
 		t.Fatal(err)
 	}
 	return all
+}
+
+// receiver returns the first receiver of a setting. It sends its mails to this network.
+func (n *network) receiver(kind Kind, setting string) *Receiver {
+	n.t.Helper()
+	r := mustParse(n.t, kind, setting)[0]
+	r.dialMail = n.dialer(n.serveMail)
+	return r
 }
 
 func (n *network) answer(status int, body string, header ...string) {

@@ -8,18 +8,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"mime"
 	"net"
-	"net/mail"
-	"net/smtp"
+	netmail "net/mail"
 	"net/textproto"
 	"net/url"
 	"os"
 	"regexp"
 	"strings"
-	"time"
 
 	mailurl "github.com/nicholas-fedor/shoutrrr/pkg/services/email/smtp"
+	"github.com/wneessen/go-mail"
+	"github.com/wneessen/go-mail/smtp"
 )
 
 var mailService = service{
@@ -30,10 +29,11 @@ var mailService = service{
 	sendItself:   (*delivery).sendMail,
 }
 
-// mailAddress also matches a local name, such as "root".
+// mailAddress matches a valid mail address, or a local name such as "root".
 var mailAddress = regexp.MustCompile(`^[^\s<>@;,]+(@[^\s<>@;,]+)?$`)
 
-// cleanAddresses restores the plus signs of the mail addresses. It reports whether they and the server's address are valid.
+// cleanAddresses restores the plus signs of the mail addresses, which the decoding of the URL has turned into spaces. It reports whether
+// the mail addresses and the server's address are valid.
 func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 	for i, to := range c.ToAddresses {
 		c.ToAddresses[i] = strings.TrimSpace(to)
@@ -44,13 +44,18 @@ func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 			return false
 		}
 	}
-	return parseHTTP("http://"+server.Host) != nil // the library replaces a wrong port with 25
+	// Check the port in the URL itself, because shoutrrr silently replaces an invalid one with 25.
+	return parseHTTP("http://"+server.Host) != nil
 }
 
-// sendMail replaces the library's sender, which takes no context, writes no Message-ID and does not tell which reply it got.
+// sendMail sends the message as a mail. shoutrrr only parses the URL, because its sender takes no context, writes no Message-ID and hides
+// the server's reply.
+//
+// go-mail writes the mail and speaks SMTP. Its package smtp is used instead of its mail.Client, which can't send to a local name, refuses
+// a server without 8BITMIME, and keeps only the text of some replies.
 func (d *delivery) sendMail() error {
 	c := d.config.(*mailurl.Config)
-	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // net/smtp has no LOGIN
+	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // docs/alerts.md says that LOGIN is not supported
 		return errNotSent
 	}
 	server := net.JoinHostPort(c.Host, fmt.Sprint(c.Port))
@@ -58,7 +63,7 @@ func (d *delivery) sendMail() error {
 	if d.dry {
 		return errNotSent
 	}
-	conn, err := dialMail(d.ctx, "tcp", server)
+	conn, err := d.dial(d.ctx, "tcp", server)
 	if err != nil {
 		return unreachable(err)
 	}
@@ -71,10 +76,7 @@ func (d *delivery) sendMail() error {
 	return submit(client, c, d.note)
 }
 
-// dialMail is a variable for tests on fake time.
-var dialMail = new(net.Dialer).DialContext
-
-// limitedConn exists because net/smtp reads a reply of any length.
+// limitedConn limits the bytes that are read from a mail server. go-mail itself reads a reply of any length.
 type limitedConn struct {
 	net.Conn
 	reader io.Reader
@@ -100,7 +102,7 @@ func greet(conn net.Conn, c *mailurl.Config) (*smtp.Client, error) {
 		name, _ = os.Hostname()
 	}
 	if err := client.Hello(name); err != nil {
-		return nil, err
+		return nil, lastCause(err)
 	}
 	offered, _ := client.Extension("STARTTLS")
 	if expected := offered || c.RequireStartTLS; startTLS && expected {
@@ -110,52 +112,64 @@ func greet(conn net.Conn, c *mailurl.Config) (*smtp.Client, error) {
 	}
 	switch c.Auth {
 	case mailurl.AuthTypes.Plain:
-		err = client.Auth(smtp.PlainAuth("", c.Username, c.Password, c.Host))
+		err = client.Auth(smtp.PlainAuth("", c.Username, c.Password, c.Host, false))
 	case mailurl.AuthTypes.CRAMMD5:
 		err = client.Auth(smtp.CRAMMD5Auth(c.Username, c.Password))
 	case mailurl.AuthTypes.OAuth2:
-		err = client.Auth(mailurl.OAuth2Auth(c.Username, c.Password))
+		err = client.Auth(smtp.XOAuth2Auth(c.Username, c.Password))
 	}
 	return client, err
 }
 
-const mailFormat = `From: %s
-To: %s
-Subject: %s
-Date: %s
-Message-ID: <%s@muster>
-X-Priority: %s
-Auto-Submitted: auto-generated
-MIME-Version: 1.0
-Content-Type: text/plain; charset=UTF-8
-Content-Transfer-Encoding: 8bit
-
-%s
-`
+// lastCause returns the last error that err wraps, if it wraps several. When EHLO fails, go-mail tries HELO, and wraps both errors. Only
+// the second one says whether the failure is permanent, because an old server always answers 5xx to EHLO.
+func lastCause(err error) error {
+	if wrapper, ok := err.(interface{ Unwrap() []error }); ok {
+		causes := wrapper.Unwrap()
+		return causes[len(causes)-1]
+	}
+	return err
+}
 
 // submit sends one mail to one address.
 func submit(client *smtp.Client, c *mailurl.Config, n note) error {
 	defer client.Quit() //nolint:errcheck // only the reply to the content decides
-	if err := client.Mail(c.FromAddress); err != nil {
+	// Unlike net/smtp, go-mail does not put the angle brackets around the addresses.
+	if err := client.Mail("<" + c.FromAddress + ">"); err != nil {
 		return classify(err, false)
 	}
-	if err := client.Rcpt(n.to); err != nil {
+	if err := client.Rcpt("<" + n.to + ">"); err != nil {
 		return classify(err, false)
 	}
 	content, err := client.Data()
 	if err != nil {
 		return classify(err, false)
 	}
-	from := c.FromAddress
-	if c.FromName != "" {
-		from = (&mail.Address{Name: c.FromName, Address: from}).String()
+	if _, err := composeMail(c, n).WriteTo(content); err != nil {
+		return err
 	}
-	subject := mime.QEncoding.Encode("utf-8", cmp.Or(c.Subject, n.title))
-	fmt.Fprintf(content, mailFormat, from, n.to, subject, time.Now().Format(time.RFC1123Z), rand.Text(), n.priority("1", "3", "5"), n.text)
 	return classify(content.Close(), true)
 }
 
-// classify marks a 5xx reply as permanent (RFC 5321, 4.2.1).
+// composeMail returns the mail for a message.
+func composeMail(c *mailurl.Config, n note) *mail.Msg {
+	from := c.FromAddress
+	if c.FromName != "" {
+		from = (&netmail.Address{Name: c.FromName, Address: from}).String()
+	}
+	m := mail.NewMsg(mail.WithEncoding(mail.NoEncoding), mail.WithNoDefaultUserAgent())
+	// Msg.From and Msg.To would refuse a local name, such as "root".
+	m.SetGenHeaderPreformatted("From", from)
+	m.SetGenHeaderPreformatted("To", n.to)
+	m.Subject(cmp.Or(c.Subject, n.title))
+	m.SetMessageIDWithValue(rand.Text() + "@muster")
+	m.SetGenHeader(mail.HeaderXPriority, n.priority("1", "3", "5"))
+	m.SetGenHeader("Auto-Submitted", "auto-generated")
+	m.SetBodyString(mail.TypeTextPlain, n.text)
+	return m
+}
+
+// classify marks a 5xx reply as permanent (RFC 5321, 4.2.1). aboutContent means that the reply is to the mail's content.
 func classify(err error, aboutContent bool) error {
 	if reply, ok := errors.AsType[*textproto.Error](err); ok && reply.Code >= 500 {
 		return &Error{quote: err.Error(), Permanent: true, Refused: aboutContent}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http/httptest"
 	"net/mail"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -14,7 +15,7 @@ import (
 
 func TestOnlyTheReplyToTheContentAcceptsAMail(t *testing.T) {
 	onNetwork(t, "", func(t *testing.T, n *network) {
-		r := mustParse(t, Notify, samples["smtp"].setting())[0]
+		r := n.receiver(Notify, samples["smtp"].setting())
 		for _, step := range []string{"", "AUTH", "MAIL", "RCPT", "DATA", ".", "QUIT"} {
 			for _, code := range []string{"451", "550"} {
 				n.reply = func(command string) string {
@@ -38,7 +39,7 @@ func TestOnlyTheReplyToTheContentAcceptsAMail(t *testing.T) {
 
 func TestMailHasItsHeadersAndShortLines(t *testing.T) {
 	onNetwork(t, "", func(t *testing.T, n *network) {
-		r := mustParse(t, Notify, "smtp://a/?from=m@a&to=ops+x@a&fromname=Müller,+Ann")[0]
+		r := n.receiver(Notify, "smtp://a/?from=m@a&to=ops+x@a&fromname=Müller,+Ann")
 		ids := map[string]bool{"": true}
 		for _, filler := range []string{"x", "ü ", "@", "\r\n.\r\n"} {
 			alert := outages(1)[0]
@@ -103,16 +104,51 @@ func TestMailIsEncryptedAsItsURLSays(t *testing.T) {
 				replies := map[string]string{"EHLO localhost": "250-hello\r\n250 STARTTLS", "STARTTLS": "220 start"}
 				n.reply = func(command string) string { return replies[command] }
 			}
-			dialMail = n.dialer(func(conn net.Conn) {
+			r := n.receiver(Notify, fmt.Sprintf("smtp://%s&from=m@a&to=o@a", c.url))
+			r.dialMail = n.dialer(func(conn net.Conn) {
 				if c.server == "TLS" {
 					conn = tls.Server(conn, untrusted.TLS)
 				}
 				n.serveMail(&upgradingConn{conn, untrusted.TLS})
 			})
-			r := mustParse(t, Notify, fmt.Sprintf("smtp://%s&from=m@a&to=o@a", c.url))[0]
 			if err := r.Send(t.Context(), Message{Alerts: outages(1)}); (err == nil) != c.accepted {
 				t.Errorf("%+v: got %v", c, err)
 			}
 		})
 	}
+}
+
+// go-mail 0.8.1 sends an address exactly as it gets it, without the angle brackets that net/smtp adds (smtp/smtp.go, Client.Mail). Its
+// mail.Client turns the local name "root" into "<root@>" (msg.go, GetRecipients), and refuses a server that does not offer 8BITMIME
+// (client.go, sendSingleMsg). The server of this test does not offer it.
+func TestMailReachesALocalNameOnAServerWithoutExtensions(t *testing.T) {
+	onNetwork(t, "", func(t *testing.T, n *network) {
+		var commands []string
+		n.reply = func(command string) string {
+			commands = append(commands, command)
+			return ""
+		}
+		alert := outages(1)[0]
+		alert.Annotations["description"] = "Größe=0"
+		got := n.deliver(n.receiver(Notify, "smtp://a/?from=muster&to=root"), alert)["body"]
+		synctest.Wait()
+		mustContain(t, "\n"+got, "\nFrom: muster\n", "\nTo: root\n", "\nSubject: Down: shop\n", "\nAuto-Submitted: auto-generated\n",
+			"\nDate: ", "@muster>\n", "\nContent-Type: text/plain; charset=UTF-8\n", "\nContent-Transfer-Encoding: 8bit\n", "Größe=0")
+		want := []string{"", "EHLO localhost", "MAIL FROM:<muster>", "RCPT TO:<root>", "DATA", ".", "QUIT"}
+		if len(commands) < len(want) || !slices.Equal(commands[:len(want)], want) {
+			t.Errorf("got the commands %q, want %q", commands, want)
+		}
+	})
+}
+
+// If EHLO and HELO both fail, go-mail 0.8.1 wraps both errors (smtp/smtp.go, Client.hello). errors.As would find the reply to EHLO.
+func TestReplyToHELODecidesIfAServerLacksEHLO(t *testing.T) {
+	onNetwork(t, "", func(_ *testing.T, n *network) {
+		r := n.receiver(Notify, "smtp://a/?from=m@a&to=o@a")
+		for _, code := range []string{"451", "550"} {
+			replies := map[string]string{"EHLO localhost": "502 unknown command", "HELO localhost": code + " sorry"}
+			n.reply = func(command string) string { return replies[command] }
+			n.mustFail(r, Error{Text: code, Permanent: code == "550"})
+		}
+	})
 }

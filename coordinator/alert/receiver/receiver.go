@@ -13,6 +13,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"regexp"
 	"strconv"
@@ -60,7 +61,11 @@ type Receiver struct {
 
 	url  *url.URL
 	send func(context.Context, Message) error
+	// dialMail connects to a mail server.
+	dialMail dialFunc
 }
+
+type dialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 // Message is the content of one delivery. It is empty for a heartbeat, and otherwise has at least one alert.
 type Message struct {

@@ -77,6 +77,9 @@ func TestEachDestinationIsAReceiver(t *testing.T) {
 	} {
 		onNetwork(t, `{"ok":true}`, func(t *testing.T, n *network) {
 			all := mustParse(t, Notify, setting)
+			for _, r := range all {
+				r.dialMail = n.dialer(n.serveMail)
+			}
 			if len(all) != 2 || all[0].ID == all[1].ID || !strings.Contains(all[1].Destination, "bob") {
 				t.Fatalf("%s: got %+v", setting, all)
 			}
@@ -101,7 +104,7 @@ func TestPriorityFollowsTheSeverity(t *testing.T) {
 			alerts[1].Labels["severity"] = rules.Warning
 			alerts[2] = alerts[2].Ended("now Up", time.Now())
 			for i := range alerts {
-				mustContain(t, n.deliver(mustParse(t, Notify, setting)[0], alerts[i:]...), want[i])
+				mustContain(t, n.deliver(n.receiver(Notify, setting), alerts[i:]...), want[i])
 			}
 		})
 	}
