@@ -21,6 +21,9 @@
 // hidden until pods restart. If the file has a different key, Secrets appear without values and with the annotation
 // muster.dev/unreadable, and their pods wait. Applying such a Secret again replaces it. An update without values is refused, because
 // the old key may still be found.
+//
+// An agent gets only the Secrets of its own pods, and the pull secrets of the pods whose images it pulls in advance. It keeps them in
+// memory. Secret volumes are in memory too, unless the agent runs without root.
 package trust
 
 import (
