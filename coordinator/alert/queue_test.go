@@ -83,6 +83,9 @@ func TestRemindersShareOneMessageAndKeepTheirSchedule(t *testing.T) {
 }
 
 func TestChatCollectsChangesForALimitedTime(t *testing.T) {
+	if testing.Short() {
+		t.Skip("stores and sends 2,000 alerts")
+	}
 	run(t, func(f *fixture) {
 		for i := range 100 {
 			f.fireMany(fmt.Sprint(i, "-"), 20)
@@ -144,7 +147,11 @@ func TestOutageThatAlertmanagerHasMissedFiresThereBriefly(t *testing.T) {
 }
 
 func TestBatchThatIsTooLargeIsSplit(t *testing.T) {
-	for _, limit := range []int{2000, 50_000} {
+	limits := []int{50_000, 2000}
+	if testing.Short() {
+		limits = limits[:1] // the small limit needs hundreds of requests
+	}
+	for _, limit := range limits {
 		run(t, func(f *fixture) {
 			f.on("hook", refuseIf(413, func(body string) bool { return len(body) > limit }))
 			f.fireMany("a", 600)
@@ -180,6 +187,10 @@ func TestRefusedAlertsBlockNoOthersAndAreKept(t *testing.T) {
 }
 
 func TestBrokenReceiverGetsFewRequestsDelaysNoOtherAndThenGetsOneMessage(t *testing.T) {
+	pairs := map[string]string{"chat": "hook", "hook": "chat"}
+	if testing.Short() {
+		delete(pairs, "chat")
+	}
 	busy := func(request) (*http.Response, error) {
 		return &http.Response{StatusCode: http.StatusTooManyRequests, Header: http.Header{"Retry-After": {"600"}}, Body: http.NoBody}, nil
 	}
@@ -187,7 +198,7 @@ func TestBrokenReceiverGetsFewRequestsDelaysNoOtherAndThenGetsOneMessage(t *test
 		handle handler
 		limit  int
 	}{{status(400), 30}, {status(404), 30}, {status(503), 30}, {hang, 3}, {busy, 1}} {
-		for broken, other := range map[string]string{"chat": "hook", "hook": "chat"} {
+		for broken, other := range pairs {
 			run(t, func(f *fixture) {
 				f.on(broken, test.handle)
 				for j := range 20 {

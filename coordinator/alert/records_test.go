@@ -22,7 +22,11 @@ func slow(r request) (*http.Response, error) {
 }
 
 func TestReceiverEndsUpWithExactlyTheFiringAlerts(t *testing.T) {
-	for seed := range uint64(40) {
+	seeds := uint64(40)
+	if testing.Short() {
+		seeds = 8
+	}
+	for seed := range seeds {
 		run(t, func(f *fixture) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			for range 60 {

@@ -2,7 +2,10 @@
 // time, from the attempts to the requests at the receivers.
 //
 // world_test.go has the true state of the world, as a list of faults. cluster_test.go runs muster in that world. judge_test.go compares
-// the world with what the receivers got, and knows nothing else.
+// the world with the messages that the receivers got. It does not look at muster's internal state.
 //
-// A seed fixes the faults and the schedules of the nodes. Only the order of events at the same instant can vary.
+// A seed fixes the faults and the schedules of the nodes. Only the order of events at the same instant can vary. To run a single seed,
+// such as 788, set a higher number of histories and select its subtest:
+//
+//	MUSTER_ALERT_HISTORIES=789 go test ./test/promise -run 'RandomHistories/^788$'
 package promise

@@ -24,6 +24,9 @@ func TestMain(m *testing.M) {
 
 func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	histories, err := strconv.ParseUint(os.Getenv("MUSTER_ALERT_HISTORIES"), 10, 64)
+	if err != nil && testing.Short() {
+		t.Skip("simulates ten hours, unless MUSTER_ALERT_HISTORIES has another number")
+	}
 	if err != nil {
 		histories = 10
 	}
@@ -50,6 +53,9 @@ func TestPromiseHoldsInRandomHistories(t *testing.T) {
 
 // Only long runs draw these histories.
 func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates an hour for each history")
+	}
 	for name, seed := range map[string]uint64{
 		"a suspect outpost returns with the uplink":              788,
 		"a node often meets the end of a crash":                  973,

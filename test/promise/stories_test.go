@@ -25,6 +25,9 @@ func leaderChange(at time.Duration, kind faultKind, offset time.Duration) fault 
 	return fault{kind: kind, from: at * minute, to: at*minute + 3*second, offset: offset}
 }
 
+// shortStories has the stories that also run with -short.
+var shortStories = []string{"takeovers and an edit", "broken uplink", "restore after a recovery"}
+
 // The judge allows some messages in doubt. These stories have few faults, and state exactly what a person gets.
 func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 	quickly := func(w *world) { w.check("web").period = 5 * second }
@@ -102,6 +105,9 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		"no leader": {"aaa", nil, []fault{during(6, 9, "", takeover), during(6, 8, web2, refuses)}, "MonitoringGap MonitoringGap", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && !slices.Contains(shortStories, name) {
+				t.Skip("simulates half an hour")
+			}
 			t.Parallel()
 			w := newWorld(story.layout)
 			if story.change != nil {
@@ -132,6 +138,9 @@ func (j *judge) alerts() string {
 }
 
 func TestManyTargetsThatFailTogetherGiveAtMostFiveChatMessages(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates 2,000 targets")
+	}
 	for _, kind := range []faultKind{hangs, noSecret} {
 		w := newWorld("aaa")
 		w.addCheck(simulatedCheck{name: "east"}, 1000)
