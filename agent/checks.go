@@ -30,7 +30,7 @@ func (a *Agent) buildVoter(context.Context) error {
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
 		// An attempt usually has up to two sockets open, and the pods need the other half of the descriptors.
-		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), Trace: a.handlers.Trace, Log: a.log,
+		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), FindRoute: a.handlers.FindRoute, Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
 				return a.cfg.SimulateAttempt

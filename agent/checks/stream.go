@@ -284,7 +284,7 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 				ctx, cancel := context.WithCancel(ctx) // the next stream's traces must not wait for this one's
 				defer cancel()
 				defer context.AfterFunc(v.ctx, cancel)()
-				if path := v.cfg.Trace(ctx, &parsed, address); ctx.Err() == nil {
+				if path := v.cfg.FindRoute(ctx, &parsed, address); ctx.Err() == nil {
 					respond(nil, path)
 				}
 			}

@@ -35,8 +35,9 @@ type AttemptFunc func(ctx context.Context, target *check.Target) *check.Attempt
 type Config struct {
 	// Compile prepares the attempts of all checks with the same settings. secrets has the values of Secrets by "NAME/KEY".
 	Compile func(handler spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) AttemptFunc
-	// Trace finds the path to an address of a target, with its own limits. It may be nil if the node does not report CheckTrace.
-	Trace func(ctx context.Context, target *check.Target, address string) *check.Path
+	// FindRoute finds the routers on the way to an address of a target. It must limit its concurrent calls itself. It may be nil if
+	// the node does not report CheckTrace.
+	FindRoute func(ctx context.Context, target *check.Target, address string) *check.Path
 	// MaxInFlight limits the attempts at a time. Further attempts start late.
 	MaxInFlight int
 	// Seed fixes the schedule of each target, for simulations. With 0, it is random.

@@ -44,7 +44,7 @@ type fixture struct {
 
 func start(t *testing.T, maxInFlight int) *fixture {
 	f := &fixture{t: t, out: make(chan *agentv1.VoteResponse), outcome: spec.OutcomeSuccess, attempts: map[string][]time.Time{}}
-	f.voter = New(Config{MaxInFlight: maxInFlight, Trace: f.trace, Log: slog.New(slog.DiscardHandler),
+	f.voter = New(Config{MaxInFlight: maxInFlight, FindRoute: f.trace, Log: slog.New(slog.DiscardHandler),
 		Compile: func(spec.CheckHandler, *check.Probe, map[string][]byte) AttemptFunc { return f.attempt }})
 	server, l := grpc.NewServer(), bufconn.Listen(1<<20)
 	agentv1.RegisterVoterServiceServer(server, f)

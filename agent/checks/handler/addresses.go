@@ -13,6 +13,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/agent/checks/route"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -42,7 +43,7 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	}
 	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == check.IPv4) })
 	if a.spec.IPFamilyFallback { // many healthy nodes have no IPv6
-		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !sourceFor(ip).IsValid() })
+		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !route.Source(ip).IsValid() })
 	}
 	switch {
 	case len(preferred) > 0:
@@ -79,7 +80,7 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 // inDialOrder moves one IPv6 address to the front if the node has a matching source address, as browsers do (RFC 6724, RFC 8305).
 func inDialOrder(addresses []netip.Addr) []netip.Addr {
 	if i := slices.IndexFunc(addresses, netip.Addr.Is6); i > 0 {
-		if source := sourceFor(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
+		if source := route.Source(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
 			addresses = slices.Concat(addresses[i:i+1], addresses[:i], addresses[i+1:])
 		}
 	}

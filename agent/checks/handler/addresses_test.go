@@ -3,7 +3,6 @@ package handler
 import (
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -24,7 +24,7 @@ func atAll(target string) testCheck {
 // firewall replaces the rules of the test's own network namespace. hook is "input" or "output".
 func firewall(t *testing.T, hook, rules string) {
 	t.Helper()
-	if os.Getenv(childVariable) == "" {
+	if !netnstest.IsInside() {
 		t.Fatal("the test has no network namespace")
 	}
 	script := "flush ruleset; table inet test { chain test { type filter hook " + hook + " priority 0; " + rules + "; }; }"

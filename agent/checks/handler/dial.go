@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/musterhq/muster/agent/checks/route"
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -76,20 +77,10 @@ func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 	switch {
 	case ip.Is4() && errors.Is(err, syscall.EACCES): // with IPv6, the target's firewall can cause it too
 		return a.explain("connect", syscall.EPERM)
-	case ip.Is6() && p.reason == check.ReasonUnreachable && !sourceFor(ip).IsValid(): // many healthy nodes have no IPv6
+	case ip.Is6() && p.reason == check.ReasonUnreachable && !route.Source(ip).IsValid(): // many healthy nodes have no IPv6
 		return errored("connect: the node has no IPv6 route to %s", ip)
 	}
 	return p
-}
-
-// sourceFor returns the node's address for packets to ip, or the zero value without a route. Connecting a UDP socket sends nothing.
-func sourceFor(ip netip.Addr) netip.Addr {
-	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 9)))
-	if err != nil {
-		return netip.Addr{}
-	}
-	defer c.Close()
-	return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
 }
 
 // abort closes the connection at once.

@@ -27,8 +27,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-	"github.com/vishvananda/netlink"
 
+	"github.com/musterhq/muster/agent/checks/netnstest"
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -38,8 +38,6 @@ const (
 	// patience is the timeout of attempts and waits that must not time out, even on a busy machine.
 	patience = 30 * time.Second
 	day      = 24 * time.Hour
-	// childVariable is set in a test binary that inNamespace has started.
-	childVariable = "HANDLER_TEST_CHILD"
 )
 
 // names maps a name to its addresses, or to SERVFAIL, NXDOMAIN or "silent". Other names under .test have the address 127.0.0.1.
@@ -47,9 +45,7 @@ var names sync.Map
 
 // TestMain starts the name server of newNode, so that no query leaves the machine.
 func TestMain(m *testing.M) {
-	if os.Getenv(childVariable) != "" {
-		must(0, netlink.LinkSetUp(must(netlink.LinkByName("lo"))))
-	}
+	must(0, netnstest.SetUp())
 	for name, value := range map[string]string{
 		"both.test": "::1 127.0.0.1", "six.test": "::1", "second.test": "127.0.0.2",
 		"missing.test": "NXDOMAIN", "broken.test": "SERVFAIL", "silent.test": "silent",
@@ -97,53 +93,12 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// unavailable skips a test, or fails it in CI.
-func unavailable(t *testing.T, why any) {
-	t.Helper()
-	if os.Getenv("CI") == "true" {
-		t.Fatal(why)
-	}
-	t.Skip(why)
-}
-
-// program returns the path of an installed program.
-func program(t *testing.T, name string) string {
-	t.Helper()
-	for _, path := range []string{name, "/usr/sbin/" + name} {
-		if found, err := exec.LookPath(path); err == nil {
-			return found
-		}
-	}
-	unavailable(t, name+" is missing: run make ci STAGE=tools")
-	return ""
-}
-
-// inNamespace repeats a top-level test in a new process, which is root in a new network namespace. It reports whether this is that
-// process. The test may then change the network and the state of the process.
-func inNamespace(t *testing.T) bool {
-	t.Helper()
-	if os.Getenv(childVariable) != "" {
-		return true
-	}
-	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.run=^"+t.Name()+"$")
-	cmd.Env = append(os.Environ(), childVariable+"=1", "GORACE=atexit_sleep_ms=0")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
-	if os.Geteuid() != 0 {
-		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
-		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
-	}
-	switch out, err := cmd.CombinedOutput(); {
-	case cmd.Process == nil:
-		unavailable(t, fmt.Sprint("cannot create a network namespace: ", err))
-	case err == nil && strings.Contains(string(out), "--- SKIP: "+t.Name()+" "):
-		t.Skipf("%s", out)
-	case err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()+" "):
-		t.Errorf("%v\n%s", err, out)
-	}
-	return false
-}
+// Many tests use these helpers, so they have short names.
+var (
+	unavailable = netnstest.Unavailable
+	program     = netnstest.Program
+	inNamespace = netnstest.Enter
+)
 
 func waitFor(t *testing.T, what string, done func() bool) {
 	t.Helper()

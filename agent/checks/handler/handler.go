@@ -7,7 +7,7 @@
 //
 // resolve.go finds the addresses of a name, and addresses.go tries one or all of them.
 // dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach. match.go limits
-// the CPU time of patterns. trace.go finds the routers on the way to an address.
+// the CPU time of patterns. route.go decides whether package route may search for the routers on the way to an address.
 package handler
 
 import (
@@ -30,8 +30,8 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/sync/semaphore"
-	"golang.org/x/time/rate"
 
+	"github.com/musterhq/muster/agent/checks/route"
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
@@ -72,7 +72,7 @@ type Config struct {
 	NoProxy []string
 	// PluginDir has the programs that exec:// checks may run. If it is empty, the node does not have that handler.
 	PluginDir string
-	// Trace allows Handlers.Trace.
+	// Trace allows Handlers.FindRoute.
 	Trace bool
 }
 
@@ -89,8 +89,8 @@ type Handlers struct {
 	controls *lru.Cache[controlKey, *controlQuery]
 	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
 	plugins, largeBodies, documents, judges *semaphore.Weighted
-	// traces spaces the starts of traces, because routers limit their ICMP errors.
-	traces *rate.Limiter
+
+	routes *route.Finder
 }
 
 // New validates the configuration and reads its files.
@@ -103,7 +103,7 @@ func New(cfg Config) (h *Handlers, err error) {
 	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
 	h.controls, _ = lru.New[controlKey, *controlQuery](maxControls)
 	h.dialer = fast.NewDialer()
-	h.traces = rate.NewLimiter(1, 1)
+	h.routes = route.NewFinder()
 	h.resolver.etc = os.DirFS("/etc")
 	if h.access, err = newAccess(cfg); err != nil {
 		return nil, err

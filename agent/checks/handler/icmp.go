@@ -15,6 +15,7 @@ import (
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
 
+	"github.com/musterhq/muster/agent/checks/route"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -60,7 +61,7 @@ func ping(a *attempt) error {
 
 func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echoes, *problem) {
 	ip := address.Addr()
-	family, to := socketAddress(address)
+	family, to := route.SocketAddress(address)
 	request := icmp.Type(ipv6.ICMPTypeEchoRequest)
 	reply := byte(ipv6.ICMPTypeEchoReply)
 	if ip.Is4() {

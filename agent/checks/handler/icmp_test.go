@@ -11,13 +11,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
 // sysctl changes a setting of the test's own network namespace.
 func sysctl(t *testing.T, name, value string) {
 	t.Helper()
-	if os.Getenv(childVariable) == "" {
+	if !netnstest.IsInside() {
 		t.Fatal("the test has no network namespace")
 	}
 	if err := os.WriteFile("/proc/sys/net/"+name, []byte(value), 0); err != nil {

@@ -1,12 +1,14 @@
-package handler
+package route
 
 import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"os/exec"
 	"runtime"
 	"slices"
@@ -22,11 +24,47 @@ import (
 	"golang.org/x/net/ipv6"
 	"golang.org/x/sys/unix"
 
+	"github.com/musterhq/muster/agent/checks/netnstest"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-func traceFrom(ctx context.Context, node *Handlers, url, address string) *check.Path {
-	return node.Trace(ctx, new(must(check.ParseTarget(url))), address)
+func TestMain(m *testing.M) {
+	must(0, netnstest.SetUp())
+	os.Exit(m.Run())
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func find(ctx context.Context, finder *Finder, url, address string) *check.Path {
+	return finder.Find(ctx, new(must(check.ParseTarget(url))), netip.MustParseAddr(address))
+}
+
+// listen listens on a free port of an address. The machine may have no IPv6.
+func listen(t *testing.T, ip string) net.Listener {
+	l, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
+	if err != nil {
+		netnstest.Unavailable(t, err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+// echoOnce starts a UDP server that returns one packet, and returns its address.
+func echoOnce(t *testing.T) string {
+	server := must(net.ListenPacket("udp", "127.0.0.1:0"))
+	t.Cleanup(func() { server.Close() })
+	go func() {
+		packet := make([]byte, 512)
+		if length, from, err := server.ReadFrom(packet); err == nil {
+			server.WriteTo(packet[:length], from)
+		}
+	}()
+	return server.LocalAddr().String()
 }
 
 // pathText returns the message of a path, or else its hops. A silent hop is "*", and "reached" is the last word of a complete path.
@@ -61,12 +99,15 @@ type network struct {
 
 func startNetwork(t *testing.T) *network {
 	out, err := exec.Command("sh", "-ec", `"$0" link add out type veth peer name in; "$0" link set out arp off up; "$0" link set in up
-		"$0" address add 192.0.2.1/24 dev out; "$0" address add 2001:db8::1/64 dev out nodad`, program(t, "ip")).CombinedOutput()
+		"$0" address add 192.0.2.1/24 dev out; "$0" address add 2001:db8::1/64 dev out nodad`, netnstest.Program(t, "ip")).CombinedOutput()
 	if err != nil {
-		unavailable(t, string(out))
+		netnstest.Unavailable(t, string(out))
 	}
-	sysctl(t, "ipv4/ip_nonlocal_bind", "1")
-	sysctl(t, "ipv6/ip_nonlocal_bind", "1")
+	for _, family := range []string{"ipv4", "ipv6"} {
+		if err := os.WriteFile("/proc/sys/net/"+family+"/ip_nonlocal_bind", []byte("1"), 0); err != nil {
+			netnstest.Unavailable(t, err)
+		}
+	}
 	fd := must(unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM, 0))
 	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
 	must(0, unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: must(net.InterfaceByName("out")).Index}))
@@ -144,7 +185,7 @@ func sendError(packet []byte, from netip.Addr, rejects bool) {
 // Linux 7.3 gives each IPv6 socket its own flow label, and its routers choose among several paths by that label (ip-sysctl.rst:
 // auto_flowlabels, fib_multipath_hash_policy). So one source port does not keep a trace on one path.
 func TestTraceWithoutPrivilegesNamesEachRouterWithinItsBounds(t *testing.T) {
-	if !inNamespace(t) {
+	if !netnstest.Enter(t) {
 		return
 	}
 	n := startNetwork(t)
@@ -157,6 +198,9 @@ func TestTraceWithoutPrivilegesNamesEachRouterWithinItsBounds(t *testing.T) {
 				"rrT": "rrT", "r!r": "rr", "r2T": "rrT", "rl2T": "r*rT", "r**rT": "r**rT", "r***r": "r***", "": "***",
 				strings.Repeat("r", 31): strings.Repeat("r", 30),
 			} {
+				if testing.Short() && strings.Contains(shown, "**") { // Each silent hop takes 2 s.
+					continue
+				}
 				last = last.Next()
 				to := last
 				n.mu.Lock()
@@ -169,9 +213,9 @@ func TestTraceWithoutPrivilegesNamesEachRouterWithinItsBounds(t *testing.T) {
 				traces.Go(func() {
 					runtime.LockOSThread() // capabilities belong to the thread, which ends with the goroutine
 					must(0, unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &new([2]unix.CapUserData)[0]))
-					path := traceFrom(t.Context(), newNode(Config{Trace: true}), url, to.String())
-					if got := pathText(path); got != strings.Join(want, " ") || path.Address != to.String() {
-						t.Errorf("%s at %s behind %q: got %s, want %s", url, path.Address, script, got, want)
+					path := find(t.Context(), NewFinder(), url, to.String())
+					if got := pathText(path); got != strings.Join(want, " ") {
+						t.Errorf("%s at %s behind %q: got %s, want %s", url, to, script, got, want)
 					}
 					n.mu.Lock()
 					defer n.mu.Unlock()
@@ -195,13 +239,100 @@ func TestTraceWithoutPrivilegesNamesEachRouterWithinItsBounds(t *testing.T) {
 
 func TestTraceEndsAtATargetThatAnswersInAnyWay(t *testing.T) {
 	for _, url := range []string{
-		"tcp://" + listen(t, "127.0.0.1").Addr().String(), "tcp://" + listen(t, "::1").Addr().String(), "tcp://" + closedPort(t),
-		"icmp://127.0.0.1", "icmp://[::1]", "dns://" + nameServer,
+		"tcp://" + listen(t, "127.0.0.1").Addr().String(), "tcp://" + listen(t, "::1").Addr().String(), "tcp://127.0.0.1:1",
+		"icmp://127.0.0.1", "icmp://[::1]", "dns://" + echoOnce(t),
 	} {
 		host := must(check.ParseTarget(url)).Host
-		if got := pathText(traceFrom(t.Context(), newNode(Config{Trace: true}), url, host)); got != host+" reached" {
+		if got := pathText(find(t.Context(), NewFinder(), url, host)); got != host+" reached" {
 			t.Errorf("%s: got %s", url, got)
 		}
+	}
+}
+
+func TestWalkEndsAtAFinalReplyOrAtItsLimits(t *testing.T) {
+	target, router := netip.MustParseAddr("192.0.2.9"), netip.MustParseAddr("10.0.0.1")
+	replies := map[byte]reply{
+		'r': {from: router, roundTrip: 1}, '!': {from: router, roundTrip: 1, isFinal: true},
+		't': {from: target, roundTrip: 1}, 'T': {from: target, roundTrip: 1, isFinal: true},
+	}
+	// Each letter is the reply to one packet. With "*" there is none, and with "E" the socket fails.
+	for _, tc := range []struct{ packets, want string }{
+		{"rT", "r T reached"},
+		{"r!", "r r"},
+		{"tT", "T T reached"},
+		{"*rT", "r T reached"},
+		{"**T", "* T reached"},
+		{"****r****T", "* * r * * T reached"},
+		{"r******", "r * * *"},
+		{strings.Repeat("r", 29) + "T", strings.Repeat("r ", 29) + "T reached"},
+		{strings.Repeat("r", 30), strings.Repeat("r ", 29) + "r"},
+		{"rE", "broken"},
+	} {
+		sent := 0
+		hops, reached, err := walk(target, func(int) (reply, error) {
+			letter := (tc.packets + "E")[sent]
+			sent++
+			if letter == 'E' {
+				return reply{}, errors.New("broken")
+			}
+			return replies[letter], nil
+		})
+		path := &check.Path{Hops: hops, Reached: reached}
+		if err != nil {
+			path.Message = err.Error()
+		}
+		got := strings.NewReplacer(router.String(), "r", target.String(), "T").Replace(pathText(path))
+		if got != tc.want || sent != len(tc.packets) {
+			t.Errorf("%s: got %q after %d packets, want %q", tc.packets, got, sent, tc.want)
+		}
+	}
+}
+
+func TestPacketsGoToThePortOfTheTarget(t *testing.T) {
+	if !netnstest.Enter(t) {
+		return
+	}
+	n := startNetwork(t)
+	to := netip.MustParseAddr("192.0.2.2")
+	for url, want := range map[string]uint16{"https://site.test": 443, "https://site.test:8443": 8443, "icmp://site.test": 33434} {
+		n.mu.Lock()
+		n.scripts[to] = "T"
+		clear(n.packets)
+		n.mu.Unlock()
+		find(t.Context(), NewFinder(), url, to.String())
+		n.mu.Lock()
+		if got := binary.BigEndian.Uint16(n.packets[to][0][22:]); got != want {
+			t.Errorf("%s: got the port %d, want %d", url, got, want)
+		}
+		n.mu.Unlock()
+	}
+}
+
+func TestSearchWithoutARouteOrWithAnEndedContextHasNoHops(t *testing.T) {
+	if !netnstest.Enter(t) {
+		return
+	}
+	if got := pathText(find(t.Context(), NewFinder(), "icmp://site.test", "192.0.2.2")); got != "the node has no route to the address" {
+		t.Errorf("without a route: got %q", got)
+	}
+	startNetwork(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	time.AfterFunc(replyTimeout/2, cancel)
+	if got := pathText(find(ctx, NewFinder(), "icmp://site.test", "192.0.2.2")); got != context.Canceled.Error() {
+		t.Errorf("with an ended context: got %q", got)
+	}
+}
+
+func TestSearchLeavesNoSocketOpen(t *testing.T) {
+	if !netnstest.Enter(t) { // Other tests would open sockets at the same time.
+		return
+	}
+	openAfterSearch := func() int {
+		find(t.Context(), NewFinder(), "icmp://site.test", "127.0.0.1")
+		return len(must(os.ReadDir("/proc/self/fd")))
+	}
+	if first, second := openAfterSearch(), openAfterSearch(); second != first {
+		t.Errorf("got %d descriptors after one search, and %d after two", first, second)
 	}
 }
 
@@ -213,10 +344,10 @@ func TestTraceSendsANameServerAValidQuery(t *testing.T) {
 	defer tracing.Wait()
 	defer cancel()
 	tracing.Go(func() {
-		traceFrom(ctx, newNode(Config{Trace: true}), "dns://"+server.LocalAddr().String(), "127.0.0.1")
+		find(ctx, NewFinder(), "dns://"+server.LocalAddr().String(), "127.0.0.1")
 	})
 	packet, query := make([]byte, 512), new(dns.Msg)
-	must(0, server.SetDeadline(time.Now().Add(patience)))
+	must(0, server.SetDeadline(time.Now().Add(30*time.Second)))
 	length, _, _ := server.ReadFrom(packet)
 	if err := query.Unpack(packet[:length]); err != nil || len(query.Question) != 1 {
 		t.Errorf("got %v, %v", query, err)
@@ -227,7 +358,7 @@ func TestTraceSendsANameServerAValidQuery(t *testing.T) {
 func TestTraceOpensNoConnectionThatAServerSees(t *testing.T) {
 	for range 5 {
 		l := listen(t, "127.0.0.1").(*net.TCPListener)
-		path := traceFrom(t.Context(), newNode(Config{Trace: true}), "tcp://"+l.Addr().String(), "127.0.0.1")
+		path := find(t.Context(), NewFinder(), "tcp://"+l.Addr().String(), "127.0.0.1")
 		must(0, l.SetDeadline(time.Now().Add(300*time.Millisecond)))
 		if _, err := l.Accept(); err != nil && path.Reached {
 			return
@@ -236,39 +367,13 @@ func TestTraceOpensNoConnectionThatAServerSees(t *testing.T) {
 	t.Error("the server has accepted a connection of each trace")
 }
 
-func TestTraceThatCannotRunSaysWhy(t *testing.T) {
-	if !inNamespace(t) {
-		return
-	}
-	on, proxied := Config{Trace: true}, Config{Trace: true, Proxy: "http://proxy.test"}
-	for _, tc := range []struct {
-		cfg                Config
-		url, address, want string
-	}{
-		{Config{}, "http://site.test/", "127.0.0.1", check.NoTrace},
-		{on, "exec://check_load", "127.0.0.1", "a plugin opens its own connections"},
-		{proxied, "wss://site.test/", "127.0.0.1", "the node reaches the target through a proxy"},
-		{proxied, "tcp://site.test:1", "127.0.0.1", "127.0.0.1 reached"},
-		{on, "http://site.test/", "", "the attempt has no address"},
-		{on, "http://site.test/", "192.0.2.1", "the node has no route to the address"},
-		{on, "http://site.test/", "::ffff:169.254.0.1", "169.254.0.1 is denied, because it is a link-local address"},
-		{Config{Trace: true, DenyPrivate: true}, "icmp://site.test", "10.0.0.1", "10.0.0.1 is denied, because it is a private address"},
-		{Config{Trace: true, Deny: []string{"2001:db8::/32"}}, "dns://site.test", "2001:db8::1", "2001:db8::1 is denied: remove"},
-	} {
-		path := traceFrom(t.Context(), newNode(tc.cfg), tc.url, tc.address)
-		if !strings.HasPrefix(pathText(path), tc.want) || path.Time.IsZero() {
-			t.Errorf("%s at %q: got %+v, want %s", tc.url, tc.address, path, tc.want)
-		}
-	}
-}
-
 func TestNodeStartsOneTraceASecondAndRefusesALongQueue(t *testing.T) {
-	node := newNode(Config{Trace: true})
+	node := NewFinder()
 	synctest.Test(t, func(t *testing.T) {
 		start, paths := time.Now(), make([]*check.Path, 100)
 		var traces sync.WaitGroup
 		for i := range paths {
-			traces.Go(func() { paths[i] = traceFrom(t.Context(), node, "icmp://site.test", "127.0.0.1") })
+			traces.Go(func() { paths[i] = find(t.Context(), node, "icmp://site.test", "127.0.0.1") })
 		}
 		traces.Wait()
 		paths = slices.DeleteFunc(paths, func(p *check.Path) bool {

@@ -1,0 +1,80 @@
+// Package netnstest runs a test in its own network namespace, where it may change addresses, routes and firewall rules.
+package netnstest
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+)
+
+// childVariable is set in a test binary that Enter has started.
+const childVariable = "NETNSTEST_CHILD"
+
+// IsInside reports whether this process runs in a namespace that Enter has created.
+func IsInside() bool { return os.Getenv(childVariable) != "" }
+
+// SetUp turns on the loopback interface of a new namespace. TestMain must call it first. Outside of such a namespace, it does nothing.
+func SetUp() error {
+	if !IsInside() {
+		return nil
+	}
+	loopback, err := netlink.LinkByName("lo")
+	if err != nil {
+		return err
+	}
+	return netlink.LinkSetUp(loopback)
+}
+
+// Enter repeats a top-level test in a new process, which is root in a new network namespace. It reports whether this is that
+// process. If so, the test may change the network and the state of the process. If not, the test must return.
+func Enter(t *testing.T) bool {
+	t.Helper()
+	if IsInside() {
+		return true
+	}
+	t.Parallel()
+	short := fmt.Sprint("-test.short=", testing.Short())
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.run=^"+t.Name()+"$", short)
+	cmd.Env = append(os.Environ(), childVariable+"=1", "GORACE=atexit_sleep_ms=0")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	if os.Geteuid() != 0 {
+		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
+		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
+		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
+	}
+	switch out, err := cmd.CombinedOutput(); {
+	case cmd.Process == nil:
+		Unavailable(t, fmt.Sprint("cannot create a network namespace: ", err))
+	case err == nil && strings.Contains(string(out), "--- SKIP: "+t.Name()+" "):
+		t.Skipf("%s", out)
+	case err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()+" "):
+		t.Errorf("%v\n%s", err, out)
+	}
+	return false
+}
+
+// Unavailable skips a test that this machine can't run. In CI, it fails the test.
+func Unavailable(t *testing.T, why any) {
+	t.Helper()
+	if os.Getenv("CI") == "true" {
+		t.Fatal(why)
+	}
+	t.Skip(why)
+}
+
+// Program returns the path of an installed program. If the program is missing, it calls Unavailable.
+func Program(t *testing.T, name string) string {
+	t.Helper()
+	for _, path := range []string{name, "/usr/sbin/" + name} {
+		if found, err := exec.LookPath(path); err == nil {
+			return found
+		}
+	}
+	Unavailable(t, name+" is missing: run make ci STAGE=tools")
+	return ""
+}

@@ -1,0 +1,127 @@
+// Package route finds the routers on the way to an address, as traceroute does. It needs no privileges.
+//
+// A search sends packets with a rising time to live (TTL), which begins at 1. The router at which a packet's TTL runs out sends an ICMP
+// error back, and so reveals its address. Each TTL is one hop of the route. A search has three states:
+//
+//	waiting  The node starts one search per second. A search that would have to wait for more than 40 s fails at once.
+//	probing  The search probes one hop after the other. Only one packet is awaited at a time.
+//	ended    The target has replied, a router has rejected a packet, three hops in a row were silent, or the route has 30 hops.
+//
+// Flags, messages and the API call a search a trace, and its result a path. The caller decides which addresses may be searched.
+// route.go chooses the packets, and socket.go sends them.
+package route
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/netip"
+	"syscall"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/musterhq/muster/internal/model/check"
+)
+
+const (
+	// maxSilentHops is the number of silent hops in a row that ends a search.
+	maxSilentHops = 3
+	// packetsPerHop is the number of packets without a reply after which a hop counts as silent. One packet is not enough, because
+	// a healthy router may have reached its limit of ICMP errors.
+	packetsPerHop = 2
+	// maxStartDelay limits how long a search waits for its start, and so the length of the queue. It is enough for 16 failed targets
+	// and a trial with 20 targets.
+	maxStartDelay = 40 * time.Second
+	// traceroutePort is the UDP port for icmp:// targets. IANA reserves it for traceroute, so the target replies "port unreachable".
+	traceroutePort = 33434
+)
+
+// Finder runs the searches of one node. It is safe for concurrent use.
+type Finder struct {
+	// starts allows one search per second, because routers limit the rate of their ICMP errors.
+	starts *rate.Limiter
+}
+
+// NewFinder returns a Finder whose first search starts at once.
+func NewFinder() *Finder { return &Finder{starts: rate.NewLimiter(1, 1)} }
+
+// Find returns the route to one address of a target. It may wait for up to 40 s, and then takes up to 60 s. If the search fails,
+// the result has a message and no hops. Find leaves the result's Address empty.
+func (f *Finder) Find(ctx context.Context, target *check.Target, ip netip.Addr) *check.Path {
+	asked := time.Now()
+	queued, cancel := context.WithTimeout(ctx, maxStartDelay)
+	defer cancel()
+	// If the start would come after the deadline, Wait fails at once.
+	if f.starts.Wait(queued) != nil {
+		return &check.Path{Time: asked, Message: check.TooManyTraces}
+	}
+	path := &check.Path{Time: time.Now()}
+	var err error
+	path.Hops, path.Reached, err = search(ctx, target, ip)
+	if err != nil {
+		path.Message = err.Error()
+	}
+	return path
+}
+
+// search uses the target's own protocol and port where it can. icmp:// and dns:// targets get UDP, and all others get TCP.
+func search(ctx context.Context, target *check.Target, ip netip.Addr) (hops []check.PathHop, reached bool, err error) {
+	source := Source(ip)
+	if !source.IsValid() {
+		return nil, false, errors.New("the node has no route to the address")
+	}
+	socketType := syscall.SOCK_STREAM
+	if target.Handler == check.HandlerICMP || target.Handler == check.HandlerDNS {
+		socketType = syscall.SOCK_DGRAM
+	}
+	f, err := openFlow(socketType, source, netip.AddrPortFrom(ip, uint16(cmp.Or(target.Port, traceroutePort))))
+	if err != nil {
+		return nil, false, err
+	}
+	defer f.close()
+	return walk(ip, func(ttl int) (reply, error) { return f.probe(ctx, ttl) })
+}
+
+// reply is the response to one packet. The zero value means that none has arrived.
+type reply struct {
+	from      netip.Addr
+	roundTrip time.Duration
+	// isFinal means that a higher TTL would not get further: the target has replied, or a router has rejected the packet.
+	isFinal bool
+}
+
+// probeFunc sends one packet with the given TTL, and waits for its reply.
+type probeFunc func(ttl int) (reply, error)
+
+// walk probes one hop after the other until the search ends. reached reports whether the last hop is the target.
+func walk(target netip.Addr, probe probeFunc) (hops []check.PathHop, reached bool, _ error) {
+	silentHops := 0
+	for ttl := 1; ttl <= check.MaxPathHops && silentHops < maxSilentHops; ttl++ {
+		r, err := probeHop(ttl, probe)
+		if err != nil {
+			return nil, false, err
+		}
+		if !r.from.IsValid() {
+			hops = append(hops, check.PathHop{TTL: int32(ttl)})
+			silentHops++
+			continue
+		}
+		hops = append(hops, check.PathHop{TTL: int32(ttl), Address: r.from.String(), RTT: r.roundTrip})
+		silentHops = 0
+		if r.isFinal {
+			return hops, r.from == target, nil
+		}
+	}
+	return hops, false, nil
+}
+
+// probeHop returns the first reply to the packets for one hop.
+func probeHop(ttl int, probe probeFunc) (reply, error) {
+	for range packetsPerHop {
+		if r, err := probe(ttl); err != nil || r.from.IsValid() {
+			return r, err
+		}
+	}
+	return reply{}, nil
+}
