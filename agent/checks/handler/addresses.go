@@ -13,6 +13,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/agent/checks/race"
+	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/agent/checks/route"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -51,7 +53,7 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	case required == "":
 		return all, nil
 	}
-	return nil, noAddress(required)
+	return nil, problemOf(resolve.NoAddress(required))
 }
 
 // reach resolves a host, and returns the value of the first allowed address that responds. try may be called concurrently.
@@ -62,19 +64,20 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 		return none, fault
 	}
 	addresses = inDialOrder(addresses)
-	delay := min(headStart, timeLeft(a.ctx)/time.Duration(2*len(addresses))) // the last address still gets half of the time
-	best := race(a.ctx, addresses, delay, func(ctx context.Context, ip netip.Addr) (V, *problem) {
+	// All addresses start within the first half of the remaining time, so that the last one still has the other half.
+	delay := min(race.HeadStart, race.TimeLeft(a.ctx)/time.Duration(2*len(addresses)))
+	best := race.Run(a.ctx, addresses, delay, func(ctx context.Context, ip netip.Addr) (V, *problem) {
 		if err := a.access.check(ip); err != nil {
 			return none, err
 		}
 		return try(ctx, netip.AddrPortFrom(ip, uint16(port)))
 	})
-	a.result.Address = best.candidate.String()
-	if best.fault != nil {
-		return best.value, best.fault
+	a.result.Address = best.Candidate.String()
+	if best.Fault != nil {
+		return best.Value, best.Fault
 	}
 	a.reached = true
-	return best.value, nil
+	return best.Value, nil
 }
 
 // inDialOrder moves one IPv6 address to the front if the node has a matching source address, as browsers do (RFC 6724, RFC 8305).

@@ -13,6 +13,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/musterhq/muster/agent/checks/netnstest"
+	"github.com/musterhq/muster/agent/checks/race"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -173,6 +174,6 @@ func TestUnjudgedResponseOfOneAddressIsNoPass(t *testing.T) {
 
 func TestAllAddressesWaitForSlowIPv6Answer(t *testing.T) {
 	t.Parallel()
-	node := nodeAsking("", serveNames(t, ifQuestionHas(" AAAA", answersAfter(3*headStart), resolve)))
+	node := nodeAsking("", serveNames(t, ifQuestionHas(" AAAA", answersAfter(3*race.HeadStart), answerFromNames)))
 	atAll("tcp://"+named("both.test", serve(t, drain))).from(node).wantWithin(t, 10*time.Second, "…1 of 2 addresses…")
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -158,7 +159,7 @@ func TestStoppedNameServerOfNodeIsErrored(t *testing.T) {
 		return
 	}
 	node := newNode(Config{})
-	node.resolver.etc = os.DirFS(t.TempDir())
+	node.resolver = resolve.New(os.DirFS(t.TempDir()))
 	testCheck{target: "http://site.test"}.from(node).want(t, "errored: resolve: no name server works (127.0.0.1): response: connection refused")
 }
 

@@ -15,11 +15,9 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
 )
-
-// ednsSize is the largest UDP response that a query allows. It avoids fragmentation on almost every path (DNS Flag Day 2020).
-const ednsSize = 1232
 
 // zoneEscape matches an escaped byte in the zone file format, such as \" or \195.
 var zoneEscape = regexp.MustCompile(`\\(\d{3}|.)`)
@@ -41,7 +39,7 @@ func compileDNS(p *Probe) (runFunc, error) {
 }
 
 func (d *dnsProbe) run(a *attempt) error {
-	query := new(dns.Msg).SetQuestion(d.question.Name, d.question.Qtype).SetEdns0(ednsSize, false)
+	query := new(dns.Msg).SetQuestion(d.question.Name, d.question.Qtype).SetEdns0(resolve.EDNSSize, false)
 	response, err := a.query(query)
 	if err != nil {
 		return err
@@ -153,7 +151,8 @@ func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.
 		query.Extra = nil
 		return a.exchangeDNS(ctx, network, server, query)
 	}
-	isPartial := response != nil && (response.Truncated || err != nil) // some servers ignore ednsSize, and the read cuts their packet
+	// Some servers ignore the query's size limit. The read then cuts their packet, and the parser returns a part of it with an error.
+	isPartial := response != nil && (response.Truncated || err != nil)
 	if isPartial && network == "udp" {
 		return a.exchangeDNS(ctx, "tcp", server, query)
 	}

@@ -217,7 +217,7 @@ func TestDNSAsksOneServerAlthoughItsNameMoves(t *testing.T) {
 		r.Truncated = true
 		names.Store("moving.test", "127.0.0.2")
 	}))
-	go (&dns.Server{Listener: must(net.Listen("tcp", address)), Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
+	go (&dns.Server{Listener: must(net.Listen("tcp", address)), Handler: dns.HandlerFunc(answerFromNames)}).ActivateAndServe()
 	r := withQuery("dns://"+named("moving.test", address), check.DNS{}).want(t, "ok: NOERROR with 1 record")
 	if r.Address != "127.0.0.1" {
 		t.Errorf("got the address %s, want that of the first query", r.Address)

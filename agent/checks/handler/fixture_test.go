@@ -29,6 +29,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/agent/checks/netnstest"
+	"github.com/musterhq/muster/agent/checks/resolve"
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -53,7 +54,7 @@ func TestMain(m *testing.M) {
 		names.Store(name, value)
 	}
 	socket := must(net.ListenPacket("udp", "127.0.0.1:0"))
-	go (&dns.Server{PacketConn: socket, Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
+	go (&dns.Server{PacketConn: socket, Handler: dns.HandlerFunc(answerFromNames)}).ActivateAndServe()
 	nameServer = socket.LocalAddr().String()
 	os.Exit(m.Run())
 }
@@ -66,7 +67,7 @@ func etcWith(resolvConf, hosts string) fstest.MapFS {
 	return fstest.MapFS{"resolv.conf": {Data: []byte("search\n" + resolvConf)}, "hosts": {Data: []byte(hosts)}}
 }
 
-func resolve(w dns.ResponseWriter, query *dns.Msg) {
+func answerFromNames(w dns.ResponseWriter, query *dns.Msg) {
 	q := query.Question[0]
 	r := new(dns.Msg).SetReply(query)
 	value := "NXDOMAIN"
@@ -120,7 +121,7 @@ func newNode(cfg Config) *Handlers {
 	h := must(New(cfg))
 	h.dialer = sharedDialer
 	h.roots = testCA.pool
-	h.resolver.etc = etcWith("nameserver "+nameServer, "127.0.0.1 localhost")
+	h.resolver = resolve.New(etcWith("nameserver "+nameServer, "127.0.0.1 localhost"))
 	return h
 }
 

@@ -5,9 +5,9 @@
 // within the check's timeout plus judgeTime and closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome
 // errored, and never a failure.
 //
-// resolve.go finds the addresses of a name, and addresses.go tries one or all of them.
-// dial.go and tls.go open connections for all handlers, and access.go decides which addresses they may reach. match.go limits
-// the CPU time of patterns. route.go decides whether package route may search for the routers on the way to an address.
+// lookup.go gets the addresses of a name from package resolve, and addresses.go tries one or all of them. dial.go and tls.go open
+// connections for all handlers, and access.go decides which addresses they may reach. match.go limits the CPU time of patterns.
+// route.go decides whether package route may search for the routers on the way to an address.
 package handler
 
 import (
@@ -31,6 +31,7 @@ import (
 	"golang.org/x/net/http/httpproxy"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/agent/checks/route"
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/excerpt"
@@ -83,14 +84,12 @@ type Handlers struct {
 	roots    func() *x509.CertPool
 	chains   *lru.Cache[digest, verifiedChain]
 	proxy    func(*url.URL) (*url.URL, error)
-	resolver resolverFiles
+	resolver *resolve.Resolver
+	routes   *route.Finder
 	// dialer opens the connections of the fast path. Tests set it to nil to compare both paths.
-	dialer   *fast.Dialer
-	controls *lru.Cache[controlKey, *controlQuery]
+	dialer *fast.Dialer
 	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
 	plugins, largeBodies, documents, judges *semaphore.Weighted
-
-	routes *route.Finder
 }
 
 // New validates the configuration and reads its files.
@@ -101,10 +100,9 @@ func New(cfg Config) (h *Handlers, err error) {
 		documents: semaphore.NewWeighted(halfOfCores), judges: semaphore.NewWeighted(halfOfCores),
 	}
 	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
-	h.controls, _ = lru.New[controlKey, *controlQuery](maxControls)
 	h.dialer = fast.NewDialer()
 	h.routes = route.NewFinder()
-	h.resolver.etc = os.DirFS("/etc")
+	h.resolver = resolve.New(os.DirFS("/etc"))
 	if h.access, err = newAccess(cfg); err != nil {
 		return nil, err
 	}
@@ -315,6 +313,9 @@ type problem struct {
 }
 
 func (p *problem) Error() string { return p.message }
+
+// IsLocal implements race.Fault.
+func (p *problem) IsLocal() bool { return p.outcome == spec.OutcomeErrored }
 
 func failure(reason check.Reason, format string, args ...any) *problem {
 	return &problem{spec.OutcomeFailure, reason, fmt.Sprintf(format, args...)}

@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/musterhq/muster/agent/checks/race"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -62,14 +63,14 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	if fault != nil {
 		return nil, errored("the proxy of --check-proxy: %v", fault)
 	}
-	best := race(a.ctx, addresses, headStart, func(ctx context.Context, ip netip.Addr) (net.Conn, *problem) {
+	best := race.Run(a.ctx, addresses, race.HeadStart, func(ctx context.Context, ip netip.Addr) (net.Conn, *problem) {
 		return a.openSocket(ctx, netip.AddrPortFrom(ip, uint16(port)))
 	})
 	a.lap(&a.result.Phases.Connect)
-	if best.fault != nil {
-		return nil, errored("the proxy of --check-proxy: %v", best.fault)
+	if best.Fault != nil {
+		return nil, errored("the proxy of --check-proxy: %v", best.Fault)
 	}
-	return a.attach(best.value), nil
+	return a.attach(best.Value), nil
 }
 
 // usesProxy reports whether the first request to a target goes through the proxy.

@@ -30,7 +30,7 @@ func inLockoutNamespace(t *testing.T) (string, bool) {
 	}
 	// All addresses are local, so the reverse queries of the servers get a response.
 	must(0, exec.Command("ip", "route", "add", "local", "default", "dev", "lo").Run())
-	go (&dns.Server{PacketConn: must(net.ListenPacket("udp4", ":53")), Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
+	go (&dns.Server{PacketConn: must(net.ListenPacket("udp4", ":53")), Handler: dns.HandlerFunc(answerFromNames)}).ActivateAndServe()
 	return root, true
 }
 

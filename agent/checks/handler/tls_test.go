@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -203,7 +204,7 @@ func TestPrivateCAComesFromAgentOrSecret(t *testing.T) {
 	c := tlsTarget(t, cfg)
 	c.want(t, "Certificate: the issuer is unknown…")
 	node := must(New(Config{Allow: []string{"127.0.0.1"}, CAFile: writeFile(t.TempDir(), "ca", private.certPEM())}))
-	node.resolver.etc = etcWith("nameserver "+nameServer, "")
+	node.resolver = resolve.New(etcWith("nameserver "+nameServer, ""))
 	c.from(node).want(t, "ok: connected")
 	c.withTLS(check.TLS{}, "ca.crt", private.certPEM()).want(t, "ok: connected")
 

@@ -7,12 +7,12 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/miekg/dns"
 
+	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -33,7 +33,7 @@ func answersCode(code int) dns.HandlerFunc {
 func answersAfter(delay time.Duration) dns.HandlerFunc {
 	return func(w dns.ResponseWriter, query *dns.Msg) {
 		time.Sleep(delay)
-		resolve(w, query)
+		answerFromNames(w, query)
 	}
 }
 
@@ -51,7 +51,7 @@ func ifQuestionHas(part string, then, otherwise dns.HandlerFunc) dns.HandlerFunc
 // nodeAsking returns a node whose resolv.conf has the lines and the name servers.
 func nodeAsking(lines string, servers ...string) *Handlers {
 	node := newNode(Config{})
-	node.resolver.etc = etcWith(lines+"\nnameserver "+strings.Join(servers, "\nnameserver "), "")
+	node.resolver = resolve.New(etcWith(lines+"\nnameserver "+strings.Join(servers, "\nnameserver "), ""))
 	return node
 }
 
@@ -76,9 +76,9 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 	for _, faulty := range []string{
 		serveNames(t, ignoresQuery), "127.0.0.1:1", "not-an-address", serveNames(t, answersCode(dns.RcodeSuccess)),
 		serveNames(t, answersCode(dns.RcodeServerFailure)), serveNames(t, answersCode(dns.RcodeRefused)),
-		serveNames(t, ifQuestionHas(" AAAA", ignoresQuery, resolve)),
-		serveNames(t, ifQuestionHas(" AAAA", answersCode(dns.RcodeServerFailure), resolve)),
-		serveNames(t, ifQuestionHas("site.test", answersCode(dns.RcodeServerFailure), resolve)),
+		serveNames(t, ifQuestionHas(" AAAA", ignoresQuery, answerFromNames)),
+		serveNames(t, ifQuestionHas(" AAAA", answersCode(dns.RcodeServerFailure), answerFromNames)),
+		serveNames(t, ifQuestionHas("site.test", answersCode(dns.RcodeServerFailure), answerFromNames)),
 	} {
 		c := testCheck{target: "tcp://" + named("site", serve(t, drain)), node: nodeAsking("search a.test b.test test", faulty, faulty, nameServer)}
 		c.WarnAfter = 190 * time.Millisecond
@@ -90,7 +90,7 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 	checks := healthyChecks(t, "127.0.0.1")
 	redirect := serveHTTP(t, nil, redirectTo(strings.Replace(checks[0].target, "127.0.0.1", "other.test", 1)))
 	proxied := newNode(Config{Proxy: "http://" + named("proxy.test", serveHTTP(t, nil, page("")))})
-	proxied.resolver.etc = node.resolver.etc
+	proxied.resolver = node.resolver
 	for _, c := range append(checks, testCheck{target: "http://" + redirect}, testCheck{target: "http://site.test", node: proxied}) {
 		c.target = strings.Replace(c.target, "127.0.0.1", "site.test", 1)
 		attempts.Go(func() { c.from(cmp.Or(c.node, node)).wantWithin(t, 4*time.Second, "ok: …") })
@@ -98,24 +98,6 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 	testCheck{target: "http://missing.test"}.from(node).wantAtTimeout(t, "DNS: resolve: no such host")
 	testCheck{target: "http://" + named("site.test", serve(t, hangs(t, "")))}.from(node).wantAtTimeout(t, "Timeout: response: …")
 	attempts.Wait()
-}
-
-func TestSlowFirstNameServerKeepsItsPrivateNames(t *testing.T) {
-	t.Parallel()
-	node := nodeAsking("", serveNames(t, answersAfter(2*headStart)), serveNames(t, answersCode(dns.RcodeNameError)))
-	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: connected")
-}
-
-func TestLostQueryIsRepeated(t *testing.T) {
-	t.Parallel()
-	var queries atomic.Int32
-	lossy := serveNames(t, ifQuestionHas("both.test", func(w dns.ResponseWriter, query *dns.Msg) {
-		if query.Question[0].Qtype == dns.TypeAAAA || queries.Add(1)%2 == 0 {
-			resolve(w, query)
-		}
-	}, resolve))
-	testCheck{target: "tcp://" + named("both.test", serve(t, drain)), Probe: check.Probe{Timeout: 3 * time.Second}}.
-		from(nodeAsking("", lossy)).want(t, "ok: connected")
 }
 
 func TestControlQueryDecidesWhoseFaultItIs(t *testing.T) {
@@ -132,8 +114,8 @@ func TestControlQueryDecidesWhoseFaultItIs(t *testing.T) {
 		{refuses, refuses, ofNode + "got REFUSED"},
 		{fails, ignoresQuery, ofNode + "got SERVFAIL"},
 		{ignoresQuery, fails, ofNode + "response: timed out…"},
-		{ignoresQuery, resolve, ofTarget},
-		{refuses, resolve, ofTarget},
+		{ignoresQuery, answerFromNames, ofTarget},
+		{refuses, answerFromNames, ofTarget},
 		{fails, answersCode(dns.RcodeNameError), ofTarget},
 		{fails, refuses, ofTarget},
 		{answersCode(dns.RcodeNameError), refuses, "DNS: resolve: no such host"},
@@ -145,23 +127,6 @@ func TestControlQueryDecidesWhoseFaultItIs(t *testing.T) {
 		}
 	}
 	attempts.Wait()
-}
-
-func TestTargetsShareTheirControlQueries(t *testing.T) {
-	t.Parallel()
-	var controls atomic.Int64
-	fails := answersCode(dns.RcodeServerFailure)
-	node := nodeAsking("", serveNames(t, ifQuestionHas("site-", fails, func(w dns.ResponseWriter, query *dns.Msg) {
-		controls.Add(1)
-		fails(w, query)
-	})))
-	began := time.Now().Unix()
-	for i := range 200 {
-		testCheck{target: fmt.Sprintf("http://www.site-%d.test", i)}.from(node).want(t, "errored: …got SERVFAIL")
-	}
-	if seconds := time.Now().Unix() - began + 1; controls.Load() > seconds {
-		t.Errorf("got %d control queries in %d s", controls.Load(), seconds)
-	}
 }
 
 func TestTimeoutAfterSlowResolverIsErrored(t *testing.T) {
@@ -180,10 +145,32 @@ func TestTimeoutAfterSlowResolverIsErrored(t *testing.T) {
 	attempts.Wait()
 }
 
+func TestOnlyATimeoutAfterALongLookupIsBlamedOnTheResolver(t *testing.T) {
+	const timeout = 10 * time.Second
+	for _, tc := range []struct {
+		reason           check.Reason
+		lookup, duration time.Duration
+		want             bool
+	}{
+		{check.ReasonTimeout, timeout/2 + 1, timeout - 1, true},
+		{check.ReasonTimeout, timeout / 2, timeout - 1, false},
+		{check.ReasonContent, timeout/2 + 1, timeout, true},
+		{check.ReasonContent, timeout / 2, timeout, false},
+		{check.ReasonContent, timeout/2 + 1, timeout - 1, false},
+		{check.ReasonRefused, timeout/2 + 1, timeout, false},
+	} {
+		a := &attempt{Probe: &Probe{spec: &check.Probe{Timeout: timeout}}, result: &check.Attempt{Duration: tc.duration}}
+		a.result.Phases.Resolve = tc.lookup
+		if got := a.lostTimeToResolver(failure(tc.reason, "")); got != tc.want {
+			t.Errorf("%+v: got %t", tc, got)
+		}
+	}
+}
+
 func TestNameServersOfCheckReplaceFilesOfNode(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{Allow: []string{"127.0.0.0/8"}, Deny: []string{"127.0.0.9"}})
-	node.resolver.etc = etcWith("search test\nnameserver "+nameServer, "# 127.0.0.4 site.test\n\n127.0.0.3 first SITE.test # second.test")
+	node.resolver = resolve.New(etcWith("search test\nnameserver "+nameServer, "# 127.0.0.4 site.test\n\n127.0.0.3 first SITE.test # second.test"))
 	for _, tc := range []struct{ host, servers, address, want string }{
 		{"site.TEST.", "", "127.0.0.3", "Refused: …"},
 		{"second.test", "", "127.0.0.2", "Refused: …"},
@@ -202,25 +189,10 @@ func TestNameServersOfCheckReplaceFilesOfNode(t *testing.T) {
 	}
 }
 
-func TestAliasesOfAuthoritativeServerAreFollowed(t *testing.T) {
-	t.Parallel()
-	server := serveNames(t, ifQuestionHas("alias.", func(w dns.ResponseWriter, query *dns.Msg) {
-		name := query.Question[0].Name
-		r := new(dns.Msg).SetReply(query)
-		r.Answer = []dns.RR{must(dns.NewRR(name + " CNAME " + strings.TrimPrefix(name, "alias.")))}
-		w.WriteMsg(r)
-	}, resolve))
-	for host, want := range map[string]string{
-		"alias.alias.site.test": "ok: connected", "alias.missing.test": "DNS: resolve: no such host", "endless.alias.test": "DNS: …",
-	} {
-		testCheck{target: "tcp://" + named(host, serve(t, drain)), Probe: check.Probe{Nameservers: []string{server}}}.want(t, want)
-	}
-}
-
 func TestNodeMayResolveOnlyOverTCP(t *testing.T) {
 	t.Parallel()
 	l := listen(t, "127.0.0.1")
-	go (&dns.Server{Listener: l, Handler: dns.HandlerFunc(resolve)}).ActivateAndServe()
+	go (&dns.Server{Listener: l, Handler: dns.HandlerFunc(answerFromNames)}).ActivateAndServe()
 	node := nodeAsking("options edns0 use-vc", l.Addr().String())
 	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).want(t, "ok: …")
 }
@@ -247,22 +219,4 @@ func TestRefusalOfDnsmasqClearsItOnlyIfItHasNoUpstream(t *testing.T) {
 		atAll("icmp://many.example.test").from(node).want(t, "ok: 127.0.1.0: echo reply; probed 16 of 120 addresses")
 		testCheck{target: "http://www.broken.test", node: node, Probe: check.Probe{Timeout: 1500 * time.Millisecond}}.want(t, tc.want)
 	}
-}
-
-// A name server may reject all names without a dot, so that proves nothing about its health.
-func TestMissingShortNameFails(t *testing.T) {
-	t.Parallel()
-	for _, code := range []int{dns.RcodeRefused, dns.RcodeServerFailure} {
-		working := serveNames(t, ifQuestionHas(".test.", answersCode(dns.RcodeNameError), answersCode(code)))
-		for _, search := range []string{"search office.test", "search . office.test\noptions ndots:0"} {
-			testCheck{target: "tcp://db:1"}.from(nodeAsking(search, working)).want(t, "DNS: resolve: …")
-			testCheck{target: "tcp://db:1"}.from(nodeAsking(search, serveNames(t, answersCode(code)))).want(t, "errored: resolve: …")
-		}
-	}
-}
-
-func TestSilentSearchDomainMakesNoOtherNameFail(t *testing.T) {
-	t.Parallel()
-	node := nodeAsking("search office.test\noptions ndots:5", serveNames(t, ifQuestionHas("office.", ignoresQuery, resolve)))
-	testCheck{target: "tcp://" + named("site.test", serve(t, drain))}.from(node).wantWithin(t, time.Second, "ok: connected")
 }

@@ -1,0 +1,91 @@
+// Package race tries several addresses or name servers, so that a silent one causes only a short delay (RFC 8305, "Happy Eyeballs").
+package race
+
+import (
+	"context"
+	"io"
+	"sync"
+	"time"
+)
+
+// HeadStart is the longest time for which an address or a name server is tried alone (RFC 8305, 5).
+const HeadStart = 250 * time.Millisecond
+
+// Fault is the reason why a candidate has not succeeded. The zero value means success.
+type Fault interface {
+	comparable
+	// IsLocal reports whether the fault is the node's own. Such a fault proves nothing about the target.
+	IsLocal() bool
+}
+
+// Result is the result of one candidate.
+type Result[C, V any, F Fault] struct {
+	Candidate C
+	Value     V
+	Fault     F
+}
+
+// Run tries one or more candidates in order. The next candidate starts when the previous one has a fault, or when that one has run for
+// the given delay. A success cancels all others. Run returns when all calls of try have returned.
+//
+// The result is that of the first candidate with a success. Without a success, it is that of the first candidate whose fault is not
+// local. If all faults are local, it is that of the first candidate. If several candidates succeed with an io.Closer, Run closes the
+// unused ones.
+func Run[C, V any, F Fault](ctx context.Context, candidates []C, delay time.Duration, try func(context.Context, C) (V, F)) Result[C, V, F] {
+	first := Result[C, V, F]{Candidate: candidates[0]}
+	if len(candidates) == 1 {
+		first.Value, first.Fault = try(ctx, first.Candidate)
+		return first
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var other Result[C, V, F]
+	var othersDone sync.WaitGroup
+	othersDone.Add(1)
+	tryOthers := func() {
+		defer othersDone.Done()
+		other = Run(ctx, candidates[1:], delay, try)
+		if isSuccess(other.Fault) {
+			cancel()
+		}
+	}
+	timer := time.AfterFunc(delay, tryOthers)
+	first.Value, first.Fault = try(ctx, first.Candidate)
+	if isSuccess(first.Fault) {
+		cancel()
+	}
+	if othersStarted := !timer.Stop(); othersStarted {
+		othersDone.Wait()
+	} else if !isSuccess(first.Fault) {
+		tryOthers()
+	}
+	if ranksBefore(other.Fault, first.Fault) {
+		return other
+	}
+	if unused, ok := any(other.Value).(io.Closer); ok {
+		unused.Close()
+	}
+	return first
+}
+
+func isSuccess[F Fault](fault F) bool {
+	var none F
+	return fault == none
+}
+
+// ranksBefore reports whether a comes before b in this order: a success, a fault that is not local, a local fault.
+func ranksBefore[F Fault](a, b F) bool {
+	switch {
+	case isSuccess(b):
+		return false
+	case isSuccess(a):
+		return true
+	}
+	return !a.IsLocal() && b.IsLocal()
+}
+
+// TimeLeft returns the time until the deadline of a context, from which callers derive their delay. The context must have a deadline.
+func TimeLeft(ctx context.Context) time.Duration {
+	deadline, _ := ctx.Deadline()
+	return time.Until(deadline)
+}

@@ -1,0 +1,93 @@
+package resolve
+
+import (
+	"context"
+	"crypto/rand"
+	"net/netip"
+	"path"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"github.com/miekg/dns"
+
+	"github.com/musterhq/muster/internal/model/check"
+)
+
+// maxControls limits the cached control queries. It is more than the number of top-level domains among a node's targets.
+const maxControls = 1024
+
+// controlQuery tests whether a name server works. It asks for a random name in the host's top-level domain. No cache has that name,
+// so a recursive server needs its upstream servers to answer. A server that has only a private top-level domain can answer too.
+type controlQuery struct {
+	// done is closed when the query has ended.
+	done chan struct{}
+	// response stays nil if the server does not respond.
+	response atomic.Pointer[dns.Msg]
+}
+
+// controlKey identifies the lookups that share a control query. When a name server fails, all lookups of a node fail at once, and each
+// would otherwise send its own control query.
+type controlKey struct {
+	server netip.AddrPort
+	// domain is the top-level domain, with its leading dot.
+	domain string
+	// second is the Unix time at which the query has started.
+	second int64
+	// timeout is Request.Timeout, which decides how long the query waits.
+	timeout time.Duration
+}
+
+type controlCache = lru.Cache[controlKey, *controlQuery]
+
+// startControl starts a control query for a server, or returns the one that another lookup with the same key has started.
+func (l *lookup) startControl(server netip.AddrPort) *controlQuery {
+	domain := path.Ext(strings.TrimSuffix(l.likeliestFirst()[0], "."))
+	key := controlKey{server: server, domain: domain, second: time.Now().Unix(), timeout: l.Timeout}
+	c := &controlQuery{done: make(chan struct{})}
+	if shared, exists, _ := l.controls.PeekOrAdd(key, c); exists {
+		return shared
+	}
+	// The goroutine may outlive this lookup, because other lookups may wait for the response.
+	go func() {
+		defer close(c.done)
+		ctx, cancel := context.WithTimeout(l.Background, l.Timeout/2)
+		defer cancel()
+		if response, fault := l.exchange(ctx, server, "muster-"+rand.Text()+domain+".", dns.TypeA); fault == nil {
+			c.response.Store(response)
+		}
+	}()
+	return c
+}
+
+// wait returns the response. It returns nil if the server has not responded before the query or ctx has ended.
+func (c *controlQuery) wait(ctx context.Context) *dns.Msg {
+	select {
+	case <-c.done:
+	case <-ctx.Done():
+	}
+	return c.response.Load()
+}
+
+// serverIsHealthy reports whether a search has failed because of the name, and not because of the name server. control is the
+// server's response to the control query, or nil. fault is that of the search.
+func serverIsHealthy(control *dns.Msg, fault *Fault) bool {
+	// If the name's own zone is broken, a healthy server stays silent or responds with an error code. Other faults, such as a refused
+	// connection or invalid data, can't come from the name.
+	mayComeFromName := fault.Reason == check.ReasonTimeout || fault.Reason == check.ReasonStatus
+	if control == nil || !mayComeFromName {
+		return false
+	}
+	if control.Rcode != dns.RcodeRefused {
+		return faultOf(control) == nil
+	}
+	// A server that has only a few zones refuses all other names by policy, and so also the control query. Such a server offers no
+	// recursion, or gives its reason in an EDNS option. dnsmasq also refuses when too many queries wait for a silent upstream server.
+	// It then offers recursion and gives no reason.
+	edns := control.IsEdns0()
+	givesReason := edns != nil && len(edns.Option) > 0
+	refusesByPolicy := !control.RecursionAvailable || givesReason
+	// If the server refuses the host's name too, it may refuse all queries of this node.
+	return refusesByPolicy && fault != refused
+}

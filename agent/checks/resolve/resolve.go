@@ -1,0 +1,134 @@
+// Package resolve finds the addresses of a name. If it finds none, it decides whose fault that is: the name's, or that of the node and
+// its name servers. A check fails only in the first case. Go's resolver can't make that decision. It also waits 5 s for each name
+// server, which is a whole attempt, and it always reads the hosts file.
+//
+// A lookup has these levels, from the outside in:
+//
+//	Resolver.Lookup  returns an IP address or an entry of the hosts file at once. Otherwise it races the name servers.
+//	askServer        races two searches at one server. If both fail, a control query tests the server (control.go).
+//	search           tries the host's full names, which the search domains give, one after the other.
+//	askFamilies      sends the queries for A and AAAA at the same time.
+//	askType          follows aliases.
+//
+// files.go reads resolv.conf and the hosts file. The package opens no socket: the caller passes a [Network].
+package resolve
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"strings"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"github.com/miekg/dns"
+
+	"github.com/musterhq/muster/agent/checks/race"
+	"github.com/musterhq/muster/internal/model/check"
+)
+
+// Network connects a lookup with name servers. It must be safe for concurrent use, also after Lookup has returned.
+type Network interface {
+	// Exchange sends one query over "udp" or "tcp", and returns the response. It must return soon after ctx ends.
+	Exchange(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) (*dns.Msg, *Fault)
+	// CheckAccess returns a fault if the node must not reach an address. It is called for Request.Servers, but not for the node's own
+	// name servers.
+	CheckAccess(netip.Addr) *Fault
+}
+
+// Request describes one lookup.
+type Request struct {
+	// Host is a name or an IP address.
+	Host string
+	// Family limits the queries to one family, unless it is empty. It does not filter an IP address or an entry of the hosts file.
+	Family check.IPFamily
+	// Servers lists the name servers of a check. Unless it is empty, the lookup ignores the node's resolv.conf and hosts file.
+	Servers []string
+	// WantsAll means that the caller will probe every address. The lookup then waits longer for the AAAA records.
+	WantsAll bool
+	// Timeout is that of a whole attempt. A control query gets half of it.
+	Timeout time.Duration
+	// Background is the context for a control query. Other lookups may wait for that query, so it must outlive this lookup.
+	Background context.Context
+	Network    Network
+}
+
+// Answer is the result of a lookup.
+type Answer struct {
+	// Addresses is empty only if the lookup has a fault. The caller must not change it.
+	Addresses []netip.Addr
+	// Queried means that the lookup has used name servers.
+	Queried bool
+	// Took is the duration of the queries that gave the addresses. The rest of the lookup's time went to faulty name servers, to lost
+	// packets and to other search domains.
+	Took time.Duration
+}
+
+// Fault explains why a lookup or one of its queries has no result.
+type Fault struct {
+	// Local means that the node or its name servers are at fault, so nothing is known about the name.
+	Local bool
+	// Reason may be empty for a local fault.
+	Reason  check.Reason
+	Message string
+}
+
+// IsLocal implements race.Fault.
+func (f *Fault) IsLocal() bool { return f.Local }
+
+func failure(reason check.Reason, format string, args ...any) *Fault {
+	return &Fault{Reason: reason, Message: fmt.Sprintf(format, args...)}
+}
+
+// NoAddress returns the fault for a host that has no address of a family. If family is empty, the host has no address at all.
+func NoAddress(family check.IPFamily) *Fault {
+	if family != "" {
+		return failure(check.ReasonDNS, "resolve: the host has no %s address", family)
+	}
+	return failure(check.ReasonDNS, "resolve: no such host")
+}
+
+// Resolver is the state that the lookups of a node share. It caches no addresses from name servers. It is safe for concurrent use.
+type Resolver struct {
+	files    nodeFiles
+	controls *controlCache
+}
+
+// New returns a Resolver that reads the files resolv.conf and hosts from the directory etc.
+func New(etc fs.FS) *Resolver {
+	controls, _ := lru.New[controlKey, *controlQuery](maxControls) // New fails only for a size below 1.
+	return &Resolver{files: nodeFiles{etc: etc}, controls: controls}
+}
+
+// Lookup returns one or more addresses of a host, or a fault. ctx must have a deadline.
+func (r *Resolver) Lookup(ctx context.Context, request Request) (Answer, *Fault) {
+	if ip, err := netip.ParseAddr(request.Host); err == nil {
+		return Answer{Addresses: []netip.Addr{ip.Unmap()}}, nil
+	}
+	cfg := config{client: dns.ClientConfig{Servers: request.Servers}, protocol: "udp"}
+	if len(request.Servers) == 0 {
+		var err error
+		if cfg, err = r.files.config(); err != nil {
+			return Answer{}, &Fault{Local: true, Message: "resolve: " + err.Error()}
+		}
+	}
+	if listed := cfg.hosts[dns.CanonicalName(request.Host)]; listed != nil {
+		return Answer{Addresses: listed}, nil
+	}
+
+	l := &lookup{Request: request, config: cfg, controls: r.controls, headStart: min(race.HeadStart, race.TimeLeft(ctx)/10)}
+	best := race.Run(ctx, cfg.client.Servers, l.headStart, l.askServer)
+	answer, fault := best.Value, best.Fault
+	answer.Queried = true
+	switch {
+	case len(answer.Addresses) > 0:
+		return answer, nil
+	case fault == nil:
+		return answer, NoAddress(request.Family)
+	case fault.Local:
+		message := "resolve: no name server works (" + strings.Join(cfg.client.Servers, ", ") + "): " + fault.Message
+		return answer, &Fault{Local: true, Reason: fault.Reason, Message: message}
+	}
+	return answer, fault
+}
