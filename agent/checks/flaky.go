@@ -14,32 +14,41 @@ const (
 	defaultFailurePercent = 10
 	// usualWindow is the number of recent attempts that count. Attempts with several requests need fewer, down to minWindow.
 	usualWindow, minWindow = 64, 16
-	// baselineWindows is the time constant of flakiness.baseline.
+	// baselineWindows is the number of windows over which flakiness.baseline averages.
 	baselineWindows = 16
-	// baselineMargin keeps the chance variations of a known, lower share from reaching the threshold.
+	// baselineMargin protects a target whose usual share of failures is below the threshold. By chance, one window of such a target can
+	// exceed the threshold. So a window must exceed it by this multiple of the baseline.
 	baselineMargin = 3
-	// minShortSeries is the number of short series of failures that a flaky target has in its window.
+	// minShortSeries is the minimum number of short series of failures in the window of a flaky target.
 	minShortSeries = 3
 )
 
-// flakiness decides whether a target fails often, although it passes in between. The zero value is ready for use.
+// flakiness decides whether a target fails often, although it passes in between. It looks at a window of the latest attempts. The zero
+// value is ready for use. There are two states:
+//
+//	steady  The target becomes flaky when the share of failures in the window is high, and the failures are scattered.
+//	flaky   Each pass becomes a warning. The target becomes steady after a long series of passes, or when both the share of
+//	        failures and the baseline are below half of the threshold.
 type flakiness struct {
 	flaky bool
-	// attempts counts the judged attempts, without those in the rest of an outage.
+	// attempts counts the attempts. Once a series of failures has become an outage, its further attempts don't count.
 	attempts int
-	// began is the attempt at which the target became flaky.
+	// began is the value of attempts at which the target became flaky.
 	began int
 	// window has the recent attempts with a loss, oldest first.
 	window []loss
 	// baseline is a moving average of the share of failures before the window.
 	baseline float64
-	// failures and passes count the latest attempts in a row that have failed, or have passed without a loss.
+	// failures is the length of the current series of failed attempts. passes is the length of the current series of attempts that have
+	// passed without a lost request.
 	failures, passes int
 	// lastFailure is the message of the latest failure.
 	lastFailure string
 }
 
+// loss is an attempt that has failed, or that has lost some of its echo requests.
 type loss struct {
+	// attempt is the attempt's number. requests is the number of its lost requests.
 	attempt, requests int
 	// series is the number of attempts in a row that have failed up to this one, and at least 1.
 	series int
@@ -49,19 +58,25 @@ type loss struct {
 type flakyRule struct {
 	// threshold is a share of failures from 0 to 1. Zero turns the warning off.
 	threshold float64
-	// window counts attempts, and requests is the number in each of them.
+	// window is the number of attempts that count. requests is the number of requests in each attempt.
 	window, requests int
-	// outage is the length of a series of failures that is no longer short.
+	// outage is the length at which a series of failures counts as an outage. A shorter one is a short series.
 	outage int
 }
 
 func flakyRuleOf(probe *check.Probe, requests int) flakyRule {
 	percent := int(*cmp.Or(probe.WarnFailurePercent, new(int32(defaultFailurePercent))))
 	window := usualWindow
-	if percent > 0 { // a lower threshold needs as many failures, and so more attempts
+	// A lower threshold gets a longer window, so that it takes the same number of failures to reach it.
+	if percent > 0 {
 		window = max(window, usualWindow*defaultFailurePercent/percent)
 	}
-	return flakyRule{float64(percent) / 100, max(minWindow, window/requests), requests, max(3, int(probe.FailureThreshold))}
+	return flakyRule{
+		threshold: float64(percent) / 100,
+		window:    max(minWindow, window/requests),
+		requests:  requests,
+		outage:    max(3, int(probe.FailureThreshold)),
+	}
 }
 
 // judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning.
@@ -134,9 +149,11 @@ func (f *flakiness) decide(rule flakyRule) (lost int) {
 	share := float64(lost) / float64(rule.window*rule.requests)
 	hasRisen := share >= rule.threshold+baselineMargin*f.baseline
 	staysHigh := min(share, f.baseline) >= rule.threshold
-	isScattered := shortSeries >= max(minShortSeries, 2*outages) // a target with many outages flaps, which has its own alert
+	// A target with many outages is flapping, and there is a separate alert for that.
+	isScattered := shortSeries >= max(minShortSeries, 2*outages)
+	isHigh := hasRisen || staysHigh
 	switch {
-	case !f.flaky && rule.threshold > 0 && isScattered && (hasRisen || staysHigh):
+	case !f.flaky && rule.threshold > 0 && isScattered && isHigh:
 		f.flaky = true
 		f.began = f.attempts
 		f.baseline = share
@@ -149,8 +166,8 @@ func (f *flakiness) decide(rule flakyRule) (lost int) {
 	return lost
 }
 
-// recovery returns the number of passes in a row that end the warning. A long warning needs more, because it has more chances for a
-// lucky series.
+// recovery returns the number of passes in a row that end the warning. A target that has been flaky for a long time has had more chances
+// to pass many times in a row by luck, so it needs a longer series.
 func (f *flakiness) recovery(rule flakyRule) int {
 	if f.attempts-f.passes-f.began > baselineWindows*rule.window {
 		return 4 * rule.window

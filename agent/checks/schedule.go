@@ -10,14 +10,18 @@ import (
 )
 
 const (
-	// retryAfter is the time from the start of an attempt that differs from the vote to the next attempt.
+	// retryAfter applies when an attempt disagrees with the current vote. The next attempt then starts this long after the start of that
+	// one.
 	retryAfter = 2 * time.Second
-	// hurryGap is the time between two attempts outside their schedule. A burst of thousands would distort their durations.
+	// hurryGap is the minimum time between two attempts that start ahead of their schedule. If thousands started at once, they would slow
+	// each other down, and report wrong durations.
 	hurryGap = time.Millisecond
-	// maxTick is the longest time between two batches of scheduled attempts. A wake-up costs more CPU than an attempt, so a batch
-	// shares one. maxTick and its halves divide every period, so the attempts at a target stay one period apart.
+	// maxTick is the longest time between two batches of scheduled attempts. A wake-up costs more CPU time than an attempt, so the
+	// attempts of a batch share one wake-up. A busy node halves the tick. Every period is a multiple of every such tick, so the attempts
+	// at a target stay exactly one period apart.
 	maxTick = 250 * time.Millisecond
-	// batchCost limits the estimated CPU time of an average batch, because its attempts add to each other's durations.
+	// batchCost limits the estimated CPU time of an average batch. The attempts of a batch compete for the CPU, which increases their
+	// measured durations.
 	batchCost = 4 * time.Millisecond
 	// plainCost estimates the CPU time of an HTTP or TCP attempt without TLS, and otherCost that of any other.
 	plainCost, otherCost = 100 * time.Microsecond, time.Millisecond
@@ -28,13 +32,14 @@ const (
 // load estimates the share of a core that the target's attempts take.
 func (t *target) load() float64 {
 	cost := otherCost
-	if !t.parsed.TLS && (t.parsed.Handler == check.HandlerHTTP || t.parsed.Handler == check.HandlerTCP) {
+	isHTTPOrTCP := t.parsed.Handler == check.HandlerHTTP || t.parsed.Handler == check.HandlerTCP
+	if isHTTPOrTCP && !t.parsed.TLS {
 		cost = plainCost
 	}
 	return float64(cost) / float64(t.settings.probe.Period)
 }
 
-// scheduleLocked queues a target for the first time in its schedule after the given one.
+// scheduleLocked queues a target for its next regular attempt after the given time.
 func (v *Voter) scheduleLocked(target *target, after time.Duration) {
 	tick := maxTick
 	for tick > 2*hurryGap && time.Duration(v.load*float64(tick)) > batchCost {
@@ -53,7 +58,7 @@ func (v *Voter) queueLocked(target *target, at, tick time.Duration) {
 	}
 }
 
-// hurryLocked moves a target's next attempt forward, and has its result sent at once.
+// hurryLocked starts a target's next attempt as soon as possible. The result is then sent to the coordinator at once.
 func (v *Voter) hurryLocked(target *target) {
 	target.awaited = true
 	due := max(v.hurried+hurryGap, time.Since(v.start))
@@ -67,14 +72,19 @@ func (v *Voter) hurryLocked(target *target) {
 func (v *Voter) Run(ctx context.Context) error {
 	context.AfterFunc(ctx, v.cancel)
 	var due []*target
-	for pause := time.Duration(0); wake.WaitAtMost(v.ctx, v.wake, pause); {
+	var pause time.Duration
+	for {
+		if !wake.WaitAtMost(v.ctx, v.wake, pause) {
+			break
+		}
 		v.mu.Lock()
 		due = v.wheel.Take(time.Since(v.start), due[:0])
 		next, queued := v.wheel.Next()
 		v.mu.Unlock()
 		for i, target := range due {
 			v.begin(target)
-			if (i+1)%maxIdle == 0 { // after a stall, thousands are due, and would each get a new worker
+			// After a stall, thousands of targets are due. Let the workers run in between, or each target would get a new worker.
+			if (i+1)%maxIdle == 0 {
 				runtime.Gosched()
 			}
 		}
@@ -109,7 +119,8 @@ func (v *Voter) begin(target *target) {
 	}
 }
 
-// work runs a job, and then further ones unless enough workers are idle. A new goroutine would have to grow its stack again.
+// work runs a job, and then waits for further ones, unless maxIdle workers are waiting already. Reusing a worker is cheaper than starting
+// a goroutine, whose stack would have to grow again.
 func (v *Voter) work(job func()) {
 	for job != nil {
 		job()

@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -23,14 +22,15 @@ import (
 )
 
 const (
-	// Reports are collected for up to sendEvery. A new vote waits at most sendPause.
+	// Reports are collected for up to sendEvery, and are then sent together. An urgent report, such as a changed vote, waits only for
+	// sendPause, which is the pause after each send.
 	sendEvery, sendPause = 500 * time.Millisecond, 10 * time.Millisecond
 	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend all targets of a cluster. At the limit, the
 	// stream ends, and the next one sends only the current votes.
 	maxUnsent = 3 * check.MaxClusterTargets
 )
 
-// outbox is what the open stream has yet to send. Voter.mu guards it.
+// outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
 type outbox struct {
 	reports, trials []check.VoteReport
 	// pending is notified for every report, and urgent for those that must not wait.
@@ -63,7 +63,8 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 		return err
 	}
 	if outpost != nil {
-		_ = stream.Send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(outpost)}) // Recv returns the error
+		// If Send fails, Recv returns the error.
+		_ = stream.Send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(outpost)})
 	}
 	out := &outbox{pending: make(chan struct{}, 1), urgent: make(chan struct{}, 1), abort: abort}
 	v.setOutbox(out)
@@ -73,11 +74,13 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 		return nil
 	})
 	group.Go(func() error { return v.receive(stream, out, accepted) })
-	_ = group.Wait() // the context has the first error
+	// The first error is also the cause of the context.
+	_ = group.Wait()
 	return context.Cause(ctx)
 }
 
-// setOutbox starts or ends a stream. Handles are valid only in one stream.
+// setOutbox starts a stream, or ends it if out is nil. A handle is valid only in the stream that has assigned it, so all handles are
+// reset.
 func (v *Voter) setOutbox(out *outbox) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -108,14 +111,22 @@ func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent, urg
 
 // send sends the outbox until the stream ends.
 func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient, out *outbox) {
-	for wake.Wait(ctx, out.pending) && wake.WaitAtMost(ctx, out.urgent, sendEvery) {
+	for {
+		if !wake.Wait(ctx, out.pending) {
+			return
+		}
+		// Collect more reports, unless one is urgent.
+		if !wake.WaitAtMost(ctx, out.urgent, sendEvery) {
+			return
+		}
 		v.mu.Lock()
 		reports, trials := out.reports, out.trials
 		out.reports, out.trials = nil, nil
 		v.mu.Unlock()
 		for len(reports)+len(trials) > 0 {
 			trialCount := min(len(trials), wire.MaxVoteReports)
-			reportCount := min(len(reports), wire.MaxVoteReports-trialCount) // two full lists may exceed the limit of an outpost's message
+			// Both lists share one limit. Two full lists could exceed the size that the coordinator accepts from an outpost.
+			reportCount := min(len(reports), wire.MaxVoteReports-trialCount)
 			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], time.Now())
 			if err := stream.Send(request); err != nil {
 				return // Recv returns the cause
@@ -128,7 +139,8 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 }
 
 func (v *Voter) receive(stream agentv1.VoterService_VoteClient, out *outbox, accepted func()) error {
-	listed := map[string]bool{} // the checks of a full update so far
+	// A full update may come in several messages. listed collects the UIDs of its checks.
+	listed := map[string]bool{}
 	for first := true; ; first = false {
 		message, err := stream.Recv()
 		if err != nil {
@@ -169,7 +181,8 @@ func (v *Voter) assignLocked(update *agentv1.CheckAssignments, listed map[string
 	}
 }
 
-// setCheckLocked replaces the node's part of a check. A target keeps its vote and its schedule unless the settings have changed.
+// setCheckLocked adds or updates a check, with the targets that this node probes. A target keeps its vote and its schedule unless the
+// check's settings have changed.
 func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 	uid := assignment.GetUid()
 	check := v.checks[uid]
@@ -178,7 +191,8 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 		check = v.newCheckLocked(key, assignment)
 		v.checks[uid] = check
 	}
-	byURL := map[string]*target{} // a lasting map would be almost as large as a check's only target
+	// This map is built for each update and is not stored. Most checks have one target, and a map would almost double their memory.
+	byURL := map[string]*target{}
 	for _, target := range check.targets {
 		byURL[target.url] = target
 	}
@@ -200,7 +214,8 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 	check.targets = slices.DeleteFunc(check.targets, func(t *target) bool { return t.settings == nil })
 }
 
-// setHandleLocked resends a target's vote with its evidence if the handle is new.
+// setHandleLocked gives a target its handle. If the handle is new, the coordinator may not know the target's vote. So this sends the vote
+// again, with the attempt that supports it and with the latest attempt.
 func (v *Voter) setHandleLocked(target *target, handle uint64) {
 	if target.handle == handle {
 		return
@@ -227,10 +242,17 @@ func (v *Voter) newCheckLocked(key settingsKey, assignment *agentv1.CheckAssignm
 	return &assignedCheck{settings: shared}
 }
 
+// keyOf returns the key of a check's settings. Checks that differ only in their UIDs and their targets' addresses have the same key.
 func keyOf(assignment *agentv1.CheckAssignment) settingsKey {
 	relevant := &agentv1.CheckAssignment{Probe: assignment.GetProbe(), Secrets: assignment.GetSecrets()}
-	encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(relevant) // it has arrived in this encoding
-	return settingsKey{check.HandlerOf(cmp.Or(assignment.GetTargets()...).GetUrl()), sha256.Sum256(encoded)}
+	// Marshal can't fail, because the message has arrived as protobuf.
+	encoded, _ := proto.MarshalOptions{Deterministic: true}.Marshal(relevant)
+	// All targets of a check have the same handler.
+	firstURL := ""
+	if targets := assignment.GetTargets(); len(targets) > 0 {
+		firstURL = targets[0].GetUrl()
+	}
+	return settingsKey{handler: check.HandlerOf(firstURL), digest: sha256.Sum256(encoded)}
 }
 
 // compile prepares a check's settings. If the agent can't read them, all attempts are errored.
@@ -248,7 +270,8 @@ func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *s
 	return s
 }
 
-// tryLocked starts an attempt, a trace or both at each target of a trial. The coordinator limits their number. ctx is the stream's.
+// tryLocked runs a trial, which is a single request of the coordinator that changes no vote. For each target, it makes an attempt,
+// searches for the route, or does both. The coordinator limits the number of trials. ctx is the context of the stream.
 func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox) {
 	assignment := trial.GetCheck()
 	if assignment == nil || v.ctx.Err() != nil {
@@ -281,7 +304,9 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 				address = attempt.Address
 			}
 			if trial.GetTrace() {
-				ctx, cancel := context.WithCancel(ctx) // the next stream's traces must not wait for this one's
+				// A node starts only one search for a route per second. End this search with its stream, so that it does not delay the
+				// searches of the next stream.
+				ctx, cancel := context.WithCancel(ctx)
 				defer cancel()
 				defer context.AfterFunc(v.ctx, cancel)()
 				if path := v.cfg.FindRoute(ctx, &parsed, address); ctx.Err() == nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// extraRetries limits the retries at a flaky target after its vote has begun to fail.
+// extraRetries limits the additional quick retries that a flaky target gets after its vote has changed to Fail.
 const extraRetries = 5
 
 // tally turns a node's attempts at one target into its vote. The zero value is not valid: vote must begin as check.VoteMissing.
@@ -34,7 +34,8 @@ type run struct {
 // add counts an attempt, and reports whether the vote needs a quick retry. An errored attempt changes no vote.
 func (t *tally) add(attempt *check.Attempt, probe *check.Probe) (undecided bool) {
 	t.last = attempt
-	if !t.errored() || attempt.LostRequests > 0 { // an echo request that the node's own firewall drops is still a loss
+	// If the node's own firewall drops an echo request, the attempt is errored. The request still counts as lost.
+	if !t.errored() || attempt.LostRequests > 0 {
 		t.flakiness.judge(attempt, probe)
 	}
 	if t.errored() {
@@ -62,24 +63,27 @@ func (t *tally) add(attempt *check.Attempt, probe *check.Probe) (undecided bool)
 	return t.mayFailByChance(probe)
 }
 
-// mayFailByChance reports whether a failing vote is probably a series of the usual failures of a flaky target. Without a retry, such a
-// vote would count for a whole period.
+// mayFailByChance reports whether the vote Fail probably comes from a flaky target that has failed several times in a row by chance. Such
+// a target gets a quick retry. Without it, the vote would stay for a whole period.
 func (t *tally) mayFailByChance(probe *check.Probe) bool {
 	mostlyPasses := t.flakiness.flaky && t.last.FailureRatio < 0.4
 	return mostlyPasses && t.vote == check.VoteFail && t.run.length < probe.FailureThreshold+extraRetries
 }
 
-// thresholdReached reports whether a run that differs from the vote replaces it.
+// thresholdReached is called when the current run disagrees with the vote. It reports whether the run is long enough to replace the vote.
 func (t *tally) thresholdReached(probe *check.Probe) bool {
 	recovered := t.passed >= probe.SuccessThreshold
 	switch {
 	case t.vote == check.VoteFail && !recovered:
 		return false
-	case t.last.Reason == check.ReasonFlaky: // many attempts have confirmed it
+	case t.last.Reason == check.ReasonFlaky:
+		// This warning is already based on many attempts, so it needs no threshold.
 		return true
-	case t.run.vote != check.VotePass: // failures and warnings share a threshold
+	case t.run.vote != check.VotePass:
+		// Failures and warnings use the same threshold.
 		return t.run.length >= probe.FailureThreshold
-	case t.vote == check.VoteWarn: // only successes end a warning
+	case t.vote == check.VoteWarn:
+		// t.passed also counts warnings, but only successes end a warning.
 		return t.run.length >= probe.SuccessThreshold
 	}
 	return recovered

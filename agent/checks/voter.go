@@ -25,7 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxInFlight is the usual limit of attempts at a time. It is enough for 4,096 silent targets without a pause between their attempts.
+// MaxInFlight is the usual limit of concurrent attempts. It keeps 4,096 targets on schedule, even if each attempt lasts a whole period.
 const MaxInFlight = 4096
 
 // AttemptFunc makes one attempt at a target. It is called concurrently, and must return soon after ctx ends.
@@ -57,19 +57,19 @@ type Voter struct {
 	attempts sync.WaitGroup
 	// wake notifies Run of an earlier attempt.
 	wake chan struct{}
-	// jobs passes attempts to the workers that idle counts.
+	// jobs passes attempts to waiting workers. idle is the number of these workers.
 	jobs chan func()
 	idle atomic.Int32
 
 	mu      sync.Mutex
 	checks  map[string]*assignedCheck // by UID
 	handles map[uint64]*target
-	// out is the work for the open stream, or nil.
+	// out has the unsent reports of the open stream. It is nil if no stream is open.
 	out *outbox
-	// hurried is the start of the latest attempt outside its schedule.
+	// hurried is the start time of the latest attempt that hurryLocked has moved forward.
 	hurried time.Duration
 	wheel   wheel.Wheel[time.Duration, *target]
-	// load is the sum of target.load.
+	// load is the sum of target.load over all targets.
 	load     float64
 	compiled map[settingsKey]*settings
 }
@@ -79,12 +79,12 @@ type assignedCheck struct {
 	targets []*target
 }
 
-// settings is the compiled form of a probe and its Secrets. Checks with the same key share it, because it is larger than a target.
+// settings is the compiled form of a probe and its Secrets. It takes more memory than a target, so checks with the same key share it.
 type settings struct {
 	key     settingsKey
 	probe   check.Probe
 	attempt AttemptFunc
-	// users counts the checks. Voter.mu guards it.
+	// users counts the checks that share these settings. Voter.mu guards it.
 	users int
 }
 
@@ -93,14 +93,20 @@ type settingsKey struct {
 	digest  [sha256.Size]byte
 }
 
+// target is one URL of a check. Voter.mu guards it, except for url and parsed, which never change. It has three states:
+//
+//	queued   The wheel has the target, and its next attempt starts at the time due.
+//	running  An attempt runs or waits for its slots. No second attempt starts. Voter.record queues the target again.
+//	removed  settings is nil. No attempt starts, and the result of a running one is dropped.
 type target struct {
-	// settings is nil after the target's removal. The wheel keeps the target until it is due, and must not keep its Secrets.
+	// settings is nil after the target's removal. The wheel keeps a removed target until it is due, and the Secrets must not stay in
+	// memory that long.
 	settings *settings
 	url      string
 	parsed   check.Target
 	// handle is 0 until the open stream has assigned the target.
 	handle uint64
-	// phase spreads the targets over their period.
+	// phase is a random offset of the target's schedule. It spreads the attempts of all targets over their period.
 	phase   time.Duration
 	due     time.Duration
 	running bool
@@ -177,8 +183,9 @@ func (v *Voter) record(target *target, attempt *check.Attempt) {
 	target.awaited = false
 }
 
-// slotsOf returns the slots with which an attempt begins. Each address needs one. A wait for more during the attempt would use up its
-// timeout, so an attempt at all addresses begins with the maximum.
+// slotsOf returns the number of slots that an attempt needs before it starts. Each address needs one slot. An attempt at all addresses
+// learns their number only after its lookup, and a wait for more slots would then use up its timeout. So it begins with the maximum, and
+// releases the slots that it does not need.
 func (v *Voter) slotsOf(settings *settings) int {
 	if settings.probe.Addresses == check.AllAddresses {
 		return min(handler.MaxAddresses, v.cfg.MaxInFlight)

@@ -18,10 +18,10 @@ const ownAddressesFor = 5 * time.Second
 // nat64 is the prefix of IPv6 addresses that stand for IPv4 addresses (RFC 6052).
 var nat64 = netip.MustParsePrefix("64:ff9b::/96")
 
-// deniedByFlag is rule.why for Config.Deny.
+// deniedByFlag is the value of rule.why for the networks in Config.Deny.
 const deniedByFlag = "in --check-deny"
 
-// rule allows a network, or denies it if why is set.
+// rule allows or denies a network. why is empty if the network is allowed. Otherwise it gives the reason for the denial.
 type rule struct {
 	network netip.Prefix
 	why     string
@@ -30,7 +30,8 @@ type rule struct {
 // access decides which addresses checks may reach. The longest matching prefix wins. Among equal prefixes, Config.Deny beats
 // Config.Allow, which beats the defaults. An address that no rule matches is allowed.
 //
-// An outpost also denies the networks of its own interfaces. Their prefixes can change, so any matching rule but a /0 beats them.
+// An outpost also denies the networks of its own interfaces. Their prefix lengths can change at any time, so they are not compared with
+// those of the rules. Instead, every matching rule wins over them, except for a rule with the prefix /0.
 type access struct {
 	rules   []rule // in the order of precedence
 	outpost bool
@@ -112,7 +113,8 @@ func (a *access) check(ip netip.Addr) *problem {
 	return denial
 }
 
-// ownAddresses returns the node's addresses with their prefix lengths, except for loopback and link-local ones. Their networks have rules.
+// ownAddresses returns the node's addresses with their prefix lengths. It omits loopback and link-local addresses, because the default
+// rules already cover them.
 func (a *access) ownAddresses() ([]netip.Prefix, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

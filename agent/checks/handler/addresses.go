@@ -44,7 +44,8 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 		return all, fault
 	}
 	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == check.IPv4) })
-	if a.spec.IPFamilyFallback { // many healthy nodes have no IPv6
+	// Many healthy nodes have no IPv6. On such a node, a check that only prefers IPv6 falls back to IPv4.
+	if a.spec.IPFamilyFallback {
 		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !route.Source(ip).IsValid() })
 	}
 	switch {
@@ -56,7 +57,8 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	return nil, problemOf(resolve.NoAddress(required))
 }
 
-// reach resolves a host, and returns the value of the first allowed address that responds. try may be called concurrently.
+// reach resolves a host, and calls try for the addresses that the access rules allow. It returns the value of the first call that
+// succeeds. try may be called concurrently.
 func reach[V any](a *attempt, host string, port int, try func(context.Context, netip.AddrPort) (V, *problem)) (none V, _ error) {
 	a.result.Address = ""
 	addresses, fault := a.addressesOf(host)
@@ -80,7 +82,8 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 	return best.Value, nil
 }
 
-// inDialOrder moves one IPv6 address to the front if the node has a matching source address, as browsers do (RFC 6724, RFC 8305).
+// inDialOrder returns at most MaxAddresses addresses, in the order in which to try them. Like a browser, it prefers IPv6 if the node's own
+// IPv6 address has the same scope, private or public (RFC 6724, RFC 8305). It then moves one IPv6 address to the front.
 func inDialOrder(addresses []netip.Addr) []netip.Addr {
 	if i := slices.IndexFunc(addresses, netip.Addr.Is6); i > 0 {
 		if source := route.Source(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
@@ -90,7 +93,8 @@ func inDialOrder(addresses []netip.Addr) []netip.Addr {
 	return addresses[:min(len(addresses), MaxAddresses)]
 }
 
-// probeAll probes the lowest addresses of the target at the same time.
+// probeAll probes all addresses of the target at the same time, each with its own copy of the attempt. If there are more than
+// MaxAddresses, it takes the lowest ones.
 func (a *attempt) probeAll() {
 	addresses, fault := a.addressesOf(a.target.Host)
 	if fault != nil {
@@ -111,6 +115,7 @@ func (a *attempt) probeAll() {
 	}
 	running.Wait()
 	*a.result = *forks[0].result
+	// The node may be unable to try an address, for example because it has no IPv6. Such an address does not count.
 	forks = slices.DeleteFunc(forks, func(fork attempt) bool { return fork.result.Outcome == spec.OutcomeErrored && !fork.reached })
 	if len(forks) > 0 && len(addresses) > 1 {
 		a.merge(forks, len(addresses))
@@ -119,7 +124,8 @@ func (a *attempt) probeAll() {
 
 var worstFirst = []spec.Outcome{spec.OutcomeFailure, spec.OutcomeWarning, spec.OutcomeErrored, spec.OutcomeSuccess}
 
-// merge makes the worst result of the addresses that of the attempt. total also counts the addresses without a result.
+// merge combines the results of several addresses. The worst one becomes the attempt's result. If only some addresses fail, the outcome is
+// a warning. total is the number of all addresses, including those without a result.
 func (a *attempt) merge(forks []attempt, total int) {
 	worst := slices.MinFunc(forks, func(x, y attempt) int {
 		return cmp.Or(slices.Index(worstFirst, x.result.Outcome)-slices.Index(worstFirst, y.result.Outcome),
@@ -131,12 +137,14 @@ func (a *attempt) merge(forks []attempt, total int) {
 	mostLost := int32(-1)
 	for _, fork := range forks {
 		own := fork.result
-		if expiry := own.CertificateExpiry; r.CertificateExpiry.IsZero() || !expiry.IsZero() && expiry.Before(r.CertificateExpiry) {
-			r.CertificateExpiry = expiry
+		expiresEarlier := !own.CertificateExpiry.IsZero() && own.CertificateExpiry.Before(r.CertificateExpiry)
+		if r.CertificateExpiry.IsZero() || expiresEarlier {
+			r.CertificateExpiry = own.CertificateExpiry
 		}
 		if own.Outcome == spec.OutcomeFailure {
 			failing = append(failing, fork.pinned.String())
-		} else if own.LostRequests > mostLost { // a dead address is not packet loss
+		} else if own.LostRequests > mostLost {
+			// A dead address loses all its echo requests, but that is not packet loss. So only the other addresses count.
 			mostLost = own.LostRequests
 			r.Requests, r.LostRequests = own.Requests, own.LostRequests
 		}

@@ -18,9 +18,10 @@ import (
 )
 
 const (
-	// closeWait and closeBytes limit the wait for the target to close its side of a connection, and the bytes that are discarded
-	// during it.
-	closeWait, closeBytes = time.Second, 1 << 20
+	// closeWait limits the wait for the target to close its side of a connection.
+	closeWait = time.Second
+	// closeBytes limits the bytes that are read and discarded during that wait.
+	closeBytes = 1 << 20
 )
 
 // conn is a connection of an attempt. Its deadline is that of the attempt.
@@ -28,6 +29,7 @@ type conn struct {
 	// Conn is the socket, or the TLS connection on top of it.
 	net.Conn
 	socket net.Conn
+	// detach cancels the call that closes the socket when the attempt is no longer wanted.
 	detach func() bool
 }
 
@@ -42,7 +44,7 @@ func (a *attempt) dial(host string, port int) (*conn, error) {
 	return a.attach(socket), nil
 }
 
-// attach ends a socket's use together with the attempt.
+// attach gives a socket the attempt's deadline. It also ends the socket's reads and writes when the attempt is no longer wanted.
 func (a *attempt) attach(socket net.Conn) *conn {
 	deadline, _ := a.ctx.Deadline()
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
@@ -75,9 +77,11 @@ func (a *attempt) connect(ctx context.Context, to netip.AddrPort) (net.Conn, err
 func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 	p := a.explain("connect", err)
 	switch {
-	case ip.Is4() && errors.Is(err, syscall.EACCES): // with IPv6, the target's firewall can cause it too
+	case ip.Is4() && errors.Is(err, syscall.EACCES):
+		// With IPv4, only the node's own policy causes EACCES. With IPv6, the target's firewall can cause it too.
 		return a.explain("connect", syscall.EPERM)
-	case ip.Is6() && p.reason == check.ReasonUnreachable && !route.Source(ip).IsValid(): // many healthy nodes have no IPv6
+	case ip.Is6() && p.reason == check.ReasonUnreachable && !route.Source(ip).IsValid():
+		// Many healthy nodes have no IPv6, so a missing route is not the target's fault.
 		return errored("connect: the node has no IPv6 route to %s", ip)
 	}
 	return p
@@ -92,7 +96,9 @@ func (c *conn) abort() {
 // finish closes a TCP connection in order: it sends close_notify and FIN, and reads until the target closes too. Closing with unread
 // data would send a reset, which servers log, and which ends some of them. It returns the error of the last read, or nil.
 func (c *conn) finish() error {
-	if stream, ok := c.Conn.(*fast.Stream); ok { // without TLS, the last read has no alert to wait for
+	// Only with TLS can the last read return something useful, which is an alert. Without TLS, the dialer waits for the target's close in
+	// the background.
+	if stream, ok := c.Conn.(*fast.Stream); ok {
 		stream.Linger()
 		return nil
 	}
@@ -102,7 +108,7 @@ func (c *conn) finish() error {
 	return err
 }
 
-// closeWrite fails only if the target has closed the connection already.
+// closeWrite closes the sending side, and limits later reads to closeWait. It fails only if the target has already closed the connection.
 func (c *conn) closeWrite() error {
 	_ = c.socket.SetDeadline(time.Now().Add(closeWait))
 	if t, ok := c.Conn.(*tls.Conn); ok {
@@ -121,7 +127,8 @@ func (a *attempt) end(c *conn) error {
 	return c.finish()
 }
 
-// explain converts an error of the network in a phase, such as "connect". It returns a *problem unchanged.
+// explain turns a network error into a problem, and decides whether the target or the node is at fault. phase begins the message, and is a
+// word such as "connect". If err is already a *problem, explain returns it unchanged.
 func (a *attempt) explain(phase string, err error) *problem {
 	if p, ok := errors.AsType[*problem](err); ok {
 		return p
@@ -131,7 +138,11 @@ func (a *attempt) explain(phase string, err error) *problem {
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errno == syscall.ETIMEDOUT:
 		return failure(check.ReasonTimeout, "%s: timed out after %v", phase, a.spec.Timeout)
 	case isAlert(err):
-		return failure(check.ReasonTLS, "%s: the target sent the alert %q", phase, strings.TrimPrefix(err.Error(), "remote error: tls: "))
+		// crypto/tls does not export the type of a received alert, so the alert's name is only in the text.
+		alert := strings.TrimPrefix(err.Error(), "remote error: tls: ")
+		p := failure(check.ReasonTLS, "%s: the target sent the alert %q", phase, alert)
+		p.refusesProtocol = strings.HasSuffix(alert, "no application protocol")
+		return p
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return failure(check.ReasonRefused, "%s: the connection was closed too early", phase)
 	}

@@ -160,7 +160,8 @@ func TestStoppedNameServerOfNodeIsErrored(t *testing.T) {
 	}
 	node := newNode(Config{})
 	node.resolver = resolve.New(os.DirFS(t.TempDir()))
-	testCheck{target: "http://site.test"}.from(node).want(t, "errored: resolve: no name server works (127.0.0.1): response: connection refused")
+	testCheck{target: "http://site.test"}.from(node).
+		want(t, "errored: resolve: no name server works (127.0.0.1): response: connection refused")
 }
 
 // wantNoResets fails the test if a TCP reset was sent in its network namespace.

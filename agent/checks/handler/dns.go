@@ -25,17 +25,26 @@ var zoneEscape = regexp.MustCompile(`\\(\d{3}|.)`)
 type dnsProbe struct {
 	*check.DNS
 	question dns.Question
-	// A pattern must match some record of the answer, every record, or none.
+	// Each pattern in some must match at least one record of the answer. Each pattern in every must match all records, and each pattern in
+	// none must match no record.
 	some, every, none []*regexp.Regexp
 }
 
 func compileDNS(p *Probe) (runFunc, error) {
 	s := p.spec.DNS.WithDefaults()
 	question := dns.Question{Name: dns.Fqdn(s.QueryName), Qtype: dns.StringToType[s.QueryType], Qclass: dns.ClassINET}
-	some, someErr := compilePatterns(s.FailIfNoneMatchesRegexp)
-	every, everyErr := compilePatterns(s.FailIfNotMatchesRegexp)
-	none, noneErr := compilePatterns(s.FailIfMatchesRegexp)
-	return (&dnsProbe{s, question, some, every, none}).run, cmp.Or(someErr, everyErr, noneErr)
+	d := &dnsProbe{DNS: s, question: question}
+	var err error
+	if d.some, err = compilePatterns(s.FailIfNoneMatchesRegexp); err != nil {
+		return nil, err
+	}
+	if d.every, err = compilePatterns(s.FailIfNotMatchesRegexp); err != nil {
+		return nil, err
+	}
+	if d.none, err = compilePatterns(s.FailIfMatchesRegexp); err != nil {
+		return nil, err
+	}
+	return d.run, nil
 }
 
 func (d *dnsProbe) run(a *attempt) error {
@@ -65,8 +74,8 @@ func (d *dnsProbe) hasType(record dns.RR) bool {
 	return d.QueryType == "ANY" || record.Header().Rrtype == d.question.Qtype
 }
 
-// allowsEmpty reports whether the check needs no record of its type. That is so if it accepts a missing name, forbids such records
-// whatever their data is, or describes the records that it needs.
+// allowsEmpty reports whether an answer without a record of the queried type may pass. Apart from dns.allowEmpty, three settings imply
+// that: the check accepts NXDOMAIN, it forbids all records of that type, or its patterns describe the records that it needs.
 func (d *dnsProbe) allowsEmpty() bool {
 	forbidsAll := func(re *regexp.Regexp) bool { return re.MatchString(d.question.Name + "\t\tIN\t" + d.QueryType + "\t") }
 	return d.AllowEmpty || slices.Contains(d.ValidRcodes, "NXDOMAIN") || slices.ContainsFunc(d.none, forbidsAll) || len(d.some) > 0
@@ -93,8 +102,8 @@ func (d *dnsProbe) judgeRecords(a *attempt, records []dns.RR) error {
 	return nil
 }
 
-// matchRecord reports whether a pattern matches a record in zone file format, or the text of a TXT record. The strings of such a record
-// are one text (RFC 6376, 3.6.2.2).
+// matchRecord reports whether a pattern matches a record in zone file format. For a TXT record, the pattern may also match the text alone.
+// The record's strings are joined for that (RFC 6376, 3.6.2.2).
 func (a *attempt) matchRecord(pattern *regexp.Regexp, record dns.RR) bool {
 	if a.match(pattern, record.String()) {
 		return true
@@ -123,31 +132,38 @@ func (a *attempt) quoteRecords(records ...dns.RR) string {
 func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 	defer a.lap(&a.result.Phases.Processing)
 	return reach(a, a.target.Host, a.target.Port, func(ctx context.Context, server netip.AddrPort) (*dns.Msg, *problem) {
-		return a.exchangeDNS(ctx, "udp", server, query.Copy()) // sending changes a message
+		// Sending changes a message, so each address gets a copy.
+		return a.exchangeDNS(ctx, "udp", server, query.Copy())
 	})
 }
 
 // exchangeDNS sends a query to one server. It repeats the query over TCP after a truncated response, and without EDNS after FORMERR.
 func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) (_ *dns.Msg, fault *problem) {
-	// A socket of the fast path would not do, because other goroutines repeat the query and close the socket.
+	// This can't use the fast path, whose sockets allow only one goroutine. Here, other goroutines repeat the query and close the socket.
 	socket, dialErr := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, server.String())
 	if dialErr != nil {
 		return nil, a.explainConnect(server.Addr(), dialErr)
 	}
-	defer socket.Close() // the response has been read in full, so this sends no reset
+	// The response is read in full, so this close sends no reset.
+	defer socket.Close()
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
 	defer func() {
-		if recover() != nil { // as in attempt.probe, which may be on another goroutine
+		// A bug in the parser must not end the agent. attempt.probe recovers too, but it may run on another goroutine.
+		if recover() != nil {
 			fault = errored("the DNS parser has a bug")
 		}
 	}()
-	if network == "udp" && a.spec.DNS != nil { // a packet may be lost; a lookup repeats its queries itself
-		packet, _ := query.Pack() // the exchange reports the error
+	// A packet may be lost, so a dns:// check sends its query again after a third of the timeout. Other checks only need a lookup, and
+	// package resolve repeats its queries itself.
+	if network == "udp" && a.spec.DNS != nil {
+		// If Pack fails, the exchange below fails with the same error.
+		packet, _ := query.Pack()
 		defer time.AfterFunc(a.spec.Timeout/3, func() { _, _ = socket.Write(packet) }).Stop()
 	}
 	// Without Timeout, the client would shorten the context's deadline to 2 s.
 	response, _, err := (&dns.Client{Timeout: a.spec.Timeout}).ExchangeWithConnContext(ctx, query, &dns.Conn{Conn: socket})
-	if response != nil && response.Rcode == dns.RcodeFormatError && len(query.Extra) > 0 { // the server may lack EDNS (RFC 6891, 7)
+	// FORMERR may mean that the server does not support EDNS (RFC 6891, 7).
+	if response != nil && response.Rcode == dns.RcodeFormatError && len(query.Extra) > 0 {
 		query.Extra = nil
 		return a.exchangeDNS(ctx, network, server, query)
 	}
@@ -157,7 +173,11 @@ func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.
 		return a.exchangeDNS(ctx, "tcp", server, query)
 	}
 	if err != nil {
-		return nil, a.explain("response", cmp.Or(ctx.Err(), err))
+		// The end of the context closes the socket. The read's error is then only a consequence, so report the context's.
+		if ctx.Err() != nil {
+			err = ctx.Err()
+		}
+		return nil, a.explain("response", err)
 	}
 	return response, nil
 }

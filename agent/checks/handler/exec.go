@@ -49,14 +49,24 @@ func compileExec(p *Probe) (runFunc, error) {
 		cmd.Cancel = killGroup
 		cmd.WaitDelay = stallAfter / 2
 		if err := cmd.Start(); err != nil {
-			return errored("start the plugin %s of --check-plugins: %v", command[0], cmp.Or(errors.Unwrap(err), err))
+			return errored("start the plugin %s of --check-plugins: %v", command[0], causeOf(err))
 		}
 		// The plugin has inherited the agent's protection from the OOM killer. The write fails only if the plugin has exited.
 		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
-		_ = cmd.Wait()  // the exit code says more
-		_ = killGroup() // the plugin may have left processes behind
+		// judgeExit reads the exit status, so the error of Wait is not needed.
+		_ = cmd.Wait()
+		// The plugin may have left processes behind.
+		_ = killGroup()
 		return a.judgeExit(cmd.ProcessState, strings.TrimSpace(string(*stdout)), strings.TrimSpace(string(*stderr)))
 	}, err
+}
+
+// causeOf returns the error that err wraps, or err itself if it wraps none.
+func causeOf(err error) error {
+	if cause := errors.Unwrap(err); cause != nil {
+		return cause
+	}
+	return err
 }
 
 // judgeExit follows the Monitoring Plugins' guidelines: the first line of the output is the text, and performance data follows a "|".
@@ -67,8 +77,10 @@ func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error 
 	code := exit.ExitCode()
 	crashed := false
 	switch code {
-	case 1: // also the code of an uncaught exception in most languages
-		crashed = stdout == "" || crashReport.MatchString(stderr) && !strings.Contains(stdout, "WARN")
+	case 1:
+		// Code 1 means a warning, but most languages also exit with it after an uncaught exception.
+		reportsCrash := crashReport.MatchString(stderr) && !strings.Contains(stdout, "WARN")
+		crashed = stdout == "" || reportsCrash
 	case 2:
 		crashed = stdout == "" && crashReport.MatchString(stderr)
 	}

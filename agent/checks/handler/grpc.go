@@ -54,13 +54,16 @@ func compileGRPC(p *Probe) (runFunc, error) {
 			return errored("%v", err)
 		}
 		defer func() {
-			defer time.AfterFunc(closeWait, c.abort).Stop() // Close alone may take 10 s
+			// client.Close may block for 10 s, so abort the connection after closeWait.
+			defer time.AfterFunc(closeWait, c.abort).Stop()
 			client.Close()
 		}()
 		response, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
 		a.lap(&a.result.Phases.Processing)
 		a.stopClock()
-		if target.TLS && status.Code(err) == codes.Unavailable { // gRPC may have hidden an alert, which each later read returns again
+		// The cause may be a TLS alert, which grpc-go does not pass on. Each later read returns the alert again, so the read in a.end
+		// finds it.
+		if target.TLS && status.Code(err) == codes.Unavailable {
 			if last := a.end(c); isAlert(last) {
 				return a.explain("handshake", last)
 			}
@@ -76,9 +79,11 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 		return nil
 	case err == nil:
 		return failure(check.ReasonStatus, "got %s, want SERVING", response.GetStatus())
-	case a.result.Duration > a.spec.Timeout-10*time.Millisecond: // the server knows the deadline, and may report it first
+	case a.result.Duration > a.spec.Timeout-10*time.Millisecond:
+		// The server knows the deadline too, and may report its end slightly before the client notices it.
 		return a.explain("response", context.DeadlineExceeded)
-	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"): // gRPC has no types
+	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"):
+		// grpc-go has no error types for its size limits, and a server may send the same codes. Only the text shows the cause.
 		return errored("the response is too large for muster%s", a.evidence(s.Message()))
 	case s.Code() == codes.Unimplemented:
 		return failure(check.ReasonStatus, "the server does not have the service grpc.health.v1.Health")
@@ -87,14 +92,16 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	}
 }
 
-// alreadySecure makes gRPC send the scheme https on a connection whose handshake is done.
+// alreadySecure is for a connection on which muster has made the TLS handshake itself. gRPC makes no second handshake, but sends the
+// scheme https.
 type alreadySecure struct {
 	credentials.TransportCredentials
 }
 
 func (alreadySecure) Info() credentials.ProtocolInfo { return credentials.NewTLS(nil).Info() }
 
-// lentConn closes only its own side. gRPC then reads until the target closes too, or until closeWait has passed.
+// lentConn is a connection that a library uses. The library's call of Close closes only the sending side. The library then reads until the
+// target closes too, or until closeWait has passed. This avoids a reset.
 type lentConn struct{ *conn }
 
 func (c lentConn) Close() error { return c.closeWrite() }

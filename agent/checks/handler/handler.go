@@ -55,7 +55,8 @@ var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
 // runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.
 type runFunc func(*attempt) error
 
-// stallAfter is how long after its timeout an attempt may fail. A later failure means that the agent itself did not run.
+// stallAfter is how long after its timeout an attempt may still end with a failure. If it ends later, the agent itself was stalled, so the
+// attempt is errored.
 const stallAfter = time.Second
 
 var userAgent = "muster-check/" + version.Version
@@ -73,7 +74,7 @@ type Config struct {
 	NoProxy []string
 	// PluginDir has the programs that exec:// checks may run. If it is empty, the node does not have that handler.
 	PluginDir string
-	// Trace allows Handlers.FindRoute.
+	// Trace is the flag --check-trace. It allows Handlers.FindRoute.
 	Trace bool
 }
 
@@ -86,10 +87,17 @@ type Handlers struct {
 	proxy    func(*url.URL) (*url.URL, error)
 	resolver *resolve.Resolver
 	routes   *route.Finder
-	// dialer opens the connections of the fast path. Tests set it to nil to compare both paths.
+	// dialer opens the connections of the fast path. If it is nil, all connections come from package net. Tests use that to compare both
+	// paths.
 	dialer *fast.Dialer
-	// These semaphores limit the running plugins, the bodies above smallBody, their parsed JSON, and the expensive patterns at once.
-	plugins, largeBodies, documents, judges *semaphore.Weighted
+	// plugins limits the plugins that run at the same time.
+	plugins *semaphore.Weighted
+	// largeBodies limits the attempts that keep more than smallBody bytes of a body.
+	largeBodies *semaphore.Weighted
+	// documents limits the large bodies that are parsed as JSON at the same time.
+	documents *semaphore.Weighted
+	// judges limits the expensive patterns that run at the same time.
+	judges *semaphore.Weighted
 }
 
 // New validates the configuration and reads its files.
@@ -99,7 +107,8 @@ func New(cfg Config) (h *Handlers, err error) {
 		cfg: cfg, plugins: semaphore.NewWeighted(maxPlugins), largeBodies: semaphore.NewWeighted(maxLargeBodies),
 		documents: semaphore.NewWeighted(halfOfCores), judges: semaphore.NewWeighted(halfOfCores),
 	}
-	h.chains, _ = lru.New[digest, verifiedChain](maxChains) // fails only for a size below 1
+	// lru.New fails only for a size below 1.
+	h.chains, _ = lru.New[digest, verifiedChain](maxChains)
 	h.dialer = fast.NewDialer()
 	h.routes = route.NewFinder()
 	h.resolver = resolve.New(os.DirFS("/etc"))
@@ -115,7 +124,8 @@ func New(cfg Config) (h *Handlers, err error) {
 			return nil, fmt.Errorf("--check-ca %s: the file has no certificate in PEM format", cfg.CAFile)
 		}
 	}
-	h.roots = sync.OnceValue(func() *x509.CertPool { // only on demand, because the system's roots take several MiB
+	// The system's roots take several MiB, so they are loaded at their first use.
+	h.roots = sync.OnceValue(func() *x509.CertPool {
 		system, _ := x509.SystemCertPool()
 		pool := cmp.Or(system, x509.NewCertPool())
 		pool.AppendCertsFromPEM(private)
@@ -155,7 +165,8 @@ type Probe struct {
 	secrets map[string][]byte
 	tls     tlsSettings
 	run     runFunc
-	// fastPath means that the handler uses a connection from one goroutine, and begins with a write or with closing it.
+	// fastPath means that the handler can use the cheaper sockets of fast.Dialer. For that, it must use a connection from only one
+	// goroutine, and its first action must be to write or to close.
 	fastPath bool
 }
 
@@ -189,36 +200,41 @@ type attempt struct {
 	result *check.Attempt
 	// ctx ends at the deadline. parent ends only if the attempt is no longer wanted.
 	ctx, parent context.Context
-	// pinned replaces the addresses of the target's host if it is valid.
+	// pinned is set if the check probes all addresses of its target. It is the only address that this attempt uses for the target's host.
 	pinned netip.Addr
 	// reached means that an address has responded.
 	reached bool
-	// resolverWait is the time that faulty name servers have cost. It does not make the target slow.
+	// resolverWait is the time that was lost on faulty name servers. It does not count toward the warning for a slow target.
 	resolverWait time.Duration
 	// lapStart is when the current phase began.
 	lapStart time.Time
 	// passed describes a success, such as "status 200".
 	passed string
-	// cookies has the values that evidence must hide.
+	// cookies has the values of all cookies that were sent or received. The method evidence hides them in messages.
 	cookies []string
-	// redirectedTo is the origin of the last redirect. A message names it, which leaves less room for other evidence.
+	// redirectedTo is the scheme and host of the last redirect. A message names it, so the method evidence shortens its text by that
+	// length.
 	redirectedTo string
-	// overrun means that the assertions were stopped, so their result is meaningless.
+	// overrun means that the assertions ran out of time and were stopped. Their result is then meaningless.
 	overrun bool
 	handshakes
 }
 
 // Attempt probes a target once. The result is meaningless if ctx has ended.
 func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attempt {
-	if target.Handler == check.HandlerExec && p.plugins.Acquire(ctx, 1) == nil { // before the clock starts
-		defer p.plugins.Release(1)
+	// A plugin may have to wait for other plugins. It waits before the attempt's time starts, so that the wait causes no timeout.
+	if target.Handler == check.HandlerExec {
+		if err := p.plugins.Acquire(ctx, 1); err == nil {
+			defer p.plugins.Release(1)
+		}
 	}
 	r := &check.Attempt{Time: time.Now()}
 	a := &attempt{Probe: p, target: target, result: r, parent: ctx, lapStart: r.Time}
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	if p.spec.Addresses == check.AllAddresses && !p.usesProxy(target) { // dialProxy explains why that can't work
+	// A proxy chooses the address itself, so it can't probe all of them. In that case, dialProxy makes the attempt errored.
+	if p.spec.Addresses == check.AllAddresses && !p.usesProxy(target) {
 		a.probeAll()
 	} else {
 		a.probe()
@@ -230,8 +246,10 @@ func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attemp
 func (a *attempt) probe() {
 	r := a.result
 	defer func() {
-		if cause := recover(); cause != nil { // several parsers read what the target sends, and a bug in one must not end the agent
-			r.Outcome, r.Message = spec.OutcomeErrored, "the handler has a bug"+a.evidence(fmt.Sprint(cause))
+		// Several parsers read what the target sends. A bug in one of them must not end the agent.
+		if cause := recover(); cause != nil {
+			r.Outcome = spec.OutcomeErrored
+			r.Message = "the handler has a bug" + a.evidence(fmt.Sprint(cause))
 		}
 	}()
 	err := a.retryHandshake(a.run)
@@ -255,7 +273,10 @@ func (a *attempt) conclude(err error) *problem {
 		err = nil
 	}
 	certificate, expiry := a.firstExpiry()
-	warningDays := *cmp.Or(a.spec.CertificateWarningDays, new(int32))
+	var warningDays int32
+	if a.spec.CertificateWarningDays != nil {
+		warningDays = *a.spec.CertificateWarningDays
+	}
 	daysLeft := expiry.Sub(r.Time).Hours() / 24
 	expires := warningDays > 0 && !expiry.IsZero() && daysLeft < float64(warningDays)
 	switch {
@@ -267,7 +288,8 @@ func (a *attempt) conclude(err error) *problem {
 		return errored("resolve: the name servers took %v of the timeout of %v", r.Phases.Resolve.Round(time.Millisecond), a.spec.Timeout)
 	case err != nil:
 		return a.withClientHint(a.explain("response", err))
-	case expires && daysLeft < 0: // a certificate that was not verified
+	case expires && daysLeft < 0:
+		// An expired certificate gets this far only if it was not verified.
 		return warning(check.ReasonCertificateExpires, "%s expired on %s", certificate, date(expiry))
 	case expires:
 		return warning(check.ReasonCertificateExpires, "%s expires in %s, on %s",
@@ -296,8 +318,8 @@ func (a *attempt) stopClock() {
 	}
 }
 
-// evidence returns ": " and the beginning of a text that the target has sent. If the check uses a Secret, it returns "", because
-// a target may repeat what it has received.
+// evidence quotes a text that the target has sent, for the end of a message. It returns ": " and the beginning of the text. If the check
+// uses a Secret, it returns "", because the target may repeat the Secret in its response.
 func (a *attempt) evidence(text string) string {
 	if len(a.secrets) > 0 || text == "" {
 		return ""
@@ -310,6 +332,8 @@ type problem struct {
 	outcome spec.Outcome
 	reason  check.Reason
 	message string
+	// refusesProtocol means that the target has rejected a TLS handshake because it supports none of the offered protocols (ALPN).
+	refusesProtocol bool
 }
 
 func (p *problem) Error() string { return p.message }
@@ -318,11 +342,11 @@ func (p *problem) Error() string { return p.message }
 func (p *problem) IsLocal() bool { return p.outcome == spec.OutcomeErrored }
 
 func failure(reason check.Reason, format string, args ...any) *problem {
-	return &problem{spec.OutcomeFailure, reason, fmt.Sprintf(format, args...)}
+	return &problem{outcome: spec.OutcomeFailure, reason: reason, message: fmt.Sprintf(format, args...)}
 }
 
 func warning(reason check.Reason, format string, args ...any) *problem {
-	return &problem{spec.OutcomeWarning, reason, fmt.Sprintf(format, args...)}
+	return &problem{outcome: spec.OutcomeWarning, reason: reason, message: fmt.Sprintf(format, args...)}
 }
 
 // errored describes a fault of the node or of the check's settings. It proves nothing about the target.

@@ -34,17 +34,18 @@ var (
 // defaultHeader has the headers of every request, unless the check replaces them.
 var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
 
-// httpProbe uses http.Transport only for HTTP/2, because its pool and goroutines would double the cost of an attempt.
+// httpProbe is the compiled form of check.HTTP. It uses http.Transport only for HTTP/2, because the transport's pool and goroutines would
+// double the cost of an attempt.
 type httpProbe struct {
 	*check.HTTP
 	// header is for the target's own host. The other hosts of redirects get defaultHeader.
 	header http.Header
 	json   []*jsonassert.Assertion
-	// jsonText has all text of the JSON assertions.
+	// jsonText is the JSON assertions as one text. It shows whether they contain characters outside ASCII.
 	jsonText string
-	// protocol is the name of the version in a handshake.
+	// protocol is the name of the HTTP version in a TLS handshake (ALPN).
 	protocol string
-	// Each of these has the forbidden patterns, and then the required ones.
+	// In each of these lists, the forbidden patterns come first, and the required ones follow.
 	bodyPatterns, headerPatterns []*regexp.Regexp
 	headerMatches                []check.HeaderMatch
 }
@@ -53,7 +54,8 @@ type httpProbe struct {
 type hop struct {
 	check.Target
 	method, body string
-	// own is true for the target's host and port, and for its host after an upgrade to HTTPS.
+	// own means that the request goes to the target itself, so it gets the check's headers and client certificate. That is so for the
+	// target's host and port, and for the same host after a redirect from HTTP to HTTPS.
 	own bool
 	jar http.CookieJar // nil until a redirect sets a cookie
 }
@@ -73,7 +75,8 @@ func compileHTTP(p *Probe) (_ runFunc, err error) {
 	if h.json, err = compileJSON(h.JSON); err != nil {
 		return nil, err
 	}
-	assertions, _ := json.Marshal(h.JSON) // they have only strings and booleans
+	// Marshal can't fail, because the assertions have only strings and booleans.
+	assertions, _ := json.Marshal(h.JSON)
 	h.jsonText = string(assertions)
 	h.headerMatches = slices.Concat(h.FailIfHeaderMatches, h.FailIfHeaderNotMatches)
 	var patterns []string
@@ -116,7 +119,8 @@ func (h *httpProbe) run(a *attempt) error {
 	a.cookies = slices.Clone(h.header["Cookie"])
 	for redirects := range maxRedirects + 1 {
 		var next *hop
-		err := a.retryHandshake(func(a *attempt) (err error) { // for each hop, so that no request is sent twice
+		// Retry only the handshake of this hop. A retry of the whole attempt would send the earlier requests twice.
+		err := a.retryHandshake(func(a *attempt) (err error) {
 			next, err = h.exchange(a, at)
 			return err
 		})
@@ -145,7 +149,8 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	}
 	defer func() {
 		if next == nil {
-			_ = a.end(c) // the response is judged already
+			// The response is already judged, so an error of the close does not count.
+			_ = a.end(c)
 		} else {
 			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
 		}
@@ -162,7 +167,8 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	case at.TLS && h.protocol == "h2":
 		resp, err = a.roundTripHTTP2(c, req)
 	default:
-		_ = sendBuffered(c, send) // after a failed write, the read explains more: the target may have sent a TLS alert or an early response
+		// If the write fails, the read gives a better error: the target may have sent a TLS alert or an early response.
+		_ = sendBuffered(c, send)
 		wire := &meter{Reader: c}
 		reader.Reset(wire)
 		resp, err = a.readResponse(req, reader, wire)
@@ -180,20 +186,24 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	return nil, h.judge(a, c, resp)
 }
 
-// sendBuffered lends send a buffer. net/http would allocate one for each request.
+// sendBuffered calls send with a buffer from a pool. Without it, net/http would allocate a buffer for each request.
 func sendBuffered(c *conn, send func(io.Writer) error) error {
 	writer := writers.Get().(*bufio.Writer)
 	defer writers.Put(writer)
 	defer writer.Reset(nil)
 	writer.Reset(c)
-	return cmp.Or(send(writer), writer.Flush())
+	if err := send(writer); err != nil {
+		return err
+	}
+	return writer.Flush()
 }
 
-// suggestVersion adds a hint if the target refuses the protocol in the handshake, or ignores the offer and closes without a response.
+// suggestVersion adds a hint to an error if the target may need another HTTP version. Such a target either refuses the offered protocol in
+// the TLS handshake, or ignores the offer and then closes without a response.
 func (h *httpProbe) suggestVersion(a *attempt, c *conn, err error) error {
 	p := a.explain("response", err)
 	ignoresOffer := c.lacksProtocol() && p.reason == check.ReasonRefused && a.result.HTTPVersion == 0
-	if ignoresOffer || strings.Contains(p.message, "no application protocol") {
+	if ignoresOffer || p.refusesProtocol {
 		return failure(p.reason, "%s (muster offered only %s: see http.version)", p.message, h.protocol)
 	}
 	return err
@@ -213,11 +223,13 @@ func (a *attempt) handshakeHTTP(c *conn, req *http.Request, own bool, protocol s
 func (h *httpProbe) request(at *hop) *http.Request {
 	req := &http.Request{Method: at.method, URL: at.URL, Header: defaultHeader}
 	if at.own {
-		req.Header, req.Host = h.header, h.header.Get("Host")
+		req.Header = h.header
+		req.Host = h.header.Get("Host")
 	}
 	req.Close = req.Header["Connection"] == nil
 	if at.body != "" {
-		req.Body, req.ContentLength = io.NopCloser(strings.NewReader(at.body)), int64(len(at.body))
+		req.Body = io.NopCloser(strings.NewReader(at.body))
+		req.ContentLength = int64(len(at.body))
 	}
 	if at.jar != nil {
 		at.addCookies(req)
@@ -234,12 +246,13 @@ func (a *attempt) redirect(from *hop, resp *http.Response) (*hop, error) {
 		return nil, failure(check.ReasonContent, "the redirect has no valid URL%s", a.evidence(location))
 	}
 	u.User = nil
-	// The query of a redirect may be much longer than ParseTarget allows.
+	// Parse only the scheme and the host, because the query of a redirect may be much longer than ParseTarget allows.
 	to := *from
 	if to.Target, err = check.ParseTarget(u.Scheme + "://" + u.Host); err != nil {
 		return nil, failure(check.ReasonContent, "the redirect has no valid host%s", a.evidence(location))
 	}
-	u.Host = to.URL.Host // in Punycode
+	// ParseTarget has converted the host to Punycode.
+	u.Host = to.URL.Host
 	to.URL = u
 	sameService := to.Port == a.target.Port && to.TLS == a.target.TLS
 	isUpgrade := to.TLS && !a.target.TLS

@@ -2,7 +2,6 @@ package handler
 
 import (
 	"bufio"
-	"cmp"
 	"compress/flate"
 	"compress/gzip"
 	"compress/zlib"
@@ -18,18 +17,21 @@ import (
 )
 
 const (
-	// Assertions see the first maxBody bytes of a decoded body. Only maxLargeBodies attempts at a time may keep more than smallBody,
-	// which limits the memory that endless bodies can take.
-	maxBody, smallBody, maxLargeBodies = 1 << 20, 32 << 10, 64
+	// maxBody is the number of bytes at the start of a decoded body that assertions see.
+	maxBody = 1 << 20
+	// Every attempt may keep smallBody bytes of a body. Only maxLargeBodies attempts at a time may keep more, which limits the memory
+	// that endless bodies can take.
+	smallBody, maxLargeBodies = 32 << 10, 64
 	// maxDownload is the largest Content-Length whose end an attempt waits for. Other bodies are cut soon after maxBody.
 	maxDownload = 16 << 20
 	// maxCodings limits the decompressors of one body.
 	maxCodings = 5
 	// streamWait is how long an attempt without assertions listens to a stream.
 	streamWait = time.Second
-	// A body with a length has stalled if its last pause exceeds all earlier ones by pauseMargin.
+	// pauseMargin applies to a body with a Content-Length. Such a body has stalled if its last pause is longer than all earlier ones by
+	// this margin.
 	pauseMargin = time.Second
-	// evidenceWait limits the wait for the body of a wrong status.
+	// evidenceWait limits the wait for the body of a response with a wrong status. The body is only needed for the message.
 	evidenceWait = 200 * time.Millisecond
 )
 
@@ -42,7 +44,8 @@ type transfer struct {
 	// kept is the start of the decompressed body. cut means that there is more.
 	kept strings.Builder
 	cut  bool
-	// places is 1 while the body has a place in Handlers.largeBodies, and otherwise 0. waited is the time that it took to get one.
+	// places is 1 while the body has acquired the semaphore Handlers.largeBodies, and otherwise 0. waited is the time that it has waited
+	// for the semaphore.
 	places int64
 	waited time.Duration
 }
@@ -57,22 +60,32 @@ func (h *httpProbe) readBody(a *attempt, c *conn, resp *http.Response) error {
 	if isStream && !h.NeedsBody() {
 		deadline = a.shortenRead(c, streamWait)
 	}
-	raw := &meter{Reader: resp.Body, left: maxBody + smallBody} // compression can make a body slightly larger
+	// Compression can make a body slightly larger, so the limit has a margin.
+	raw := &meter{Reader: resp.Body, left: maxBody + smallBody}
 	if resp.ContentLength <= maxDownload {
 		raw.left += resp.ContentLength
 	}
 	err := t.read(raw, resp, h.NeedsBody())
 
-	timedOut := (err != nil || t.cut) && time.Now().After(deadline)
-	usualPause := raw.arrived.Sub(a.lapStart) // any steady pace has data in the second half of the wait
+	// The read may have ended at the deadline. That is a failure only if the body has stalled. If data was still arriving, or if the
+	// body is allowed to be idle, the body only counts as cut.
+	isIncomplete := err != nil || t.cut
+	timedOut := isIncomplete && time.Now().After(deadline)
+	// At any steady pace, some data arrives in the second half of the wait. So the last pause is normal if it is shorter than the time
+	// before it. A body with a length has a stricter limit: its longest earlier pause plus pauseMargin.
+	usualPause := raw.arrived.Sub(a.lapStart)
 	if !mayBeEndless {
 		usualPause = min(usualPause, raw.pause+pauseMargin)
 	}
 	keepsArriving := deadline.Sub(raw.arrived) < usualPause
-	mayBeIdle := isStream || resp.Close && !raw.arrived.IsZero() // a body that ends with the connection has no end to miss
-	isCut := errors.Is(err, errBound) || timedOut && (keepsArriving || mayBeIdle)
+	// A body without a length or chunks has no end marker. Once some of it has arrived, it may already be complete.
+	mayBeComplete := resp.Close && !raw.arrived.IsZero()
+	isHealthy := keepsArriving || isStream || mayBeComplete
+	isCutByDeadline := timedOut && isHealthy
+	isCut := errors.Is(err, errBound) || isCutByDeadline
 	a.result.Duration = a.lapStart.Sub(a.result.Time)
-	if !isCut || !mayBeEndless { // the time that muster listens to an endless body is not the target's
+	// muster decides how long it listens to an endless body, so that time does not count as the target's.
+	if !isCut || !mayBeEndless {
 		a.result.Phases.Transfer = time.Since(a.lapStart) - t.waited
 		a.result.Duration += a.result.Phases.Transfer
 	}
@@ -107,7 +120,7 @@ func (t *transfer) read(raw io.Reader, resp *http.Response, keep bool) error {
 	return err
 }
 
-// keep stores the start of a body. One byte more than maxBody shows that there is more.
+// keep stores the start of a body. It stores up to maxBody+1 bytes, and the last of them shows that the body is longer than maxBody.
 func (t *transfer) keep(body io.Reader) error {
 	n, err := io.CopyBuffer(&t.kept, io.LimitReader(body, smallBody), make([]byte, 512))
 	if err != nil || n < smallBody {
@@ -117,7 +130,8 @@ func (t *transfer) keep(body io.Reader) error {
 	err = t.largeBodies.Acquire(t.ctx, 1)
 	t.waited = time.Since(asked)
 	if err != nil {
-		return errBound // the time is over, and readBody decides by the wait whose fault that is
+		// The attempt's time is over. If the wait was long, readBody blames the node.
+		return errBound
 	}
 	t.places = 1
 	_, err = io.Copy(&t.kept, io.LimitReader(body, maxBody+1-smallBody))
@@ -137,35 +151,41 @@ func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
 	a.shortenRead(c, evidenceWait)
 	var start []byte
 	if body, err := a.decompress(resp.Body, resp); err == nil {
-		start, _ = io.ReadAll(io.LimitReader(body, 1<<10)) // a part is enough
+		// The message needs only a part of the body, so an error does not matter.
+		start, _ = io.ReadAll(io.LimitReader(body, 1<<10))
 	}
 	text := decodeText(string(start), resp.Header, true).text
 	return failure(check.ReasonStatus, "got %d, want %s%s", resp.StatusCode, want, a.textEvidence(text))
 }
 
-// decompress undoes the codings of a body. A target uses them if the check sends Accept-Encoding, and some use them unasked.
-// The error is a *problem if the limit is muster's.
+// decompress returns a reader for the decompressed body. A target compresses if the check sends Accept-Encoding, and some targets always
+// do. If muster does not support the coding, the error is a *problem.
 func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, error) {
 	codings := listItems(slices.Concat(resp.Header["Content-Encoding"], resp.Header["Transfer-Encoding"]))
 	for _, coding := range slices.Backward(codings) {
-		if slices.Contains([]string{"chunked", "aws-chunked", "identity", "none", "utf-8"}, coding) { // the last three are mistakes
+		// These codings need no decompression. The last three are not valid, but some servers send them.
+		if slices.Contains([]string{"chunked", "aws-chunked", "identity", "none", "utf-8"}, coding) {
 			continue
 		}
 		packed := bufio.NewReader(body)
 		magic, err := packed.Peek(1)
 		switch {
-		case errors.Is(err, io.EOF): // servers also label an empty body
+		case errors.Is(err, io.EOF):
+			// Servers also send Content-Encoding for an empty body.
 			return packed, nil
 		case err != nil:
 		case len(codings) > maxCodings || !slices.Contains([]string{"gzip", "x-gzip", "deflate"}, coding):
 			err = errored("muster can't decode the body, so set Accept-Encoding to gzip%s", a.evidence("it is "+strings.Join(codings, ", ")))
-		case magic[0]&0x0f == 8: // the method in a zlib header
+		case magic[0]&0x0f == 8:
+			// The low four bits of a zlib header are the method, which is 8.
 			body, err = zlib.NewReader(packed)
-		case coding == "deflate": // some servers omit that header
+		case coding == "deflate":
+			// Some servers send deflate data without the zlib header.
 			body = flate.NewReader(packed)
 		default:
 			members := &gzipMembers{packed: packed}
-			body, err = members, members.Reset(packed)
+			body = members
+			err = members.Reset(packed)
 		}
 		if err != nil {
 			return nil, err
@@ -189,7 +209,10 @@ func (g *gzipMembers) Read(p []byte) (int, error) {
 	}
 	magic, err := g.packed.Peek(2)
 	if string(magic) != "\x1f\x8b" {
-		return n, cmp.Or(err, io.EOF)
+		if err == nil {
+			err = io.EOF
+		}
+		return n, err
 	}
 	return n, g.Reset(g.packed)
 }

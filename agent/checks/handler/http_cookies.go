@@ -14,14 +14,16 @@ import (
 const (
 	// maxCookies limits the cookies that one redirect may set.
 	maxCookies = 50
-	// cookiePart is the number of characters that a long word must share with a cookie to be hidden.
+	// cookiePart is the number of bytes at the start or end of a word that are compared with the cookies. If they occur in a cookie, the
+	// whole word is hidden.
 	cookiePart = 6
 )
 
 var (
 	cookieValue = regexp.MustCompile(`=[^;]*`)
 	cookieLine  = regexp.MustCompile(`(?i)(cookies?"? ?: ?).+`)
-	// longWord omits short words, which would often occur in a cookie by chance, unless they follow "=".
+	// longWord matches the words that hideCookies examines. A word of up to three characters would often occur in a cookie by chance, so
+	// it matches only after "=".
 	longWord = regexp.MustCompile(`[\pL\d]{4,}|=\w{1,3}\b`)
 )
 
@@ -32,8 +34,8 @@ func cookieURL(req *http.Request) *url.URL {
 	return &u
 }
 
-// storeCookies keeps the cookies of a redirect. net/http parses only their attributes, because it drops or changes names and values
-// that browsers return unchanged, such as JSON.
+// storeCookies keeps the cookies of a redirect. net/http drops or changes some names and values, such as JSON, which browsers return
+// unchanged. So storeCookies takes the name and the value itself, and lets net/http parse only the attributes.
 func (at *hop) storeCookies(req *http.Request, lines []string) {
 	for _, line := range lines[:min(len(lines), maxCookies)] {
 		pair, attributes, _ := strings.Cut(line, ";")
@@ -69,7 +71,8 @@ func (a *attempt) hideCookies(text string) string {
 	return longWord.ReplaceAllStringFunc(cookieLine.ReplaceAllString(text, "$1*"), func(word string) string {
 		size := min(len(word), cookiePart)
 		inCookie := strings.Contains(values, word[:size]) || strings.Contains(values, word[len(word)-size:])
-		if inCookie && !strings.Contains("https "+a.target.Host, word) { // a cookie often has the URL, and messages must name hosts
+		// A cookie often contains the target's URL. The host stays visible, because messages must be able to name it.
+		if inCookie && !strings.Contains("https "+a.target.Host, word) {
 			return "*"
 		}
 		return word

@@ -28,7 +28,8 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 	case at.TLS:
 		c, err = a.tunnel(proxy, at.Host, at.Port)
 		return c, req.Write, err
-	case req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host): // the proxy would connect to that host, which is not checked
+	case req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host):
+		// The proxy would connect to the host in the header, to which the access rules have not been applied.
 		return nil, nil, errored("a Host header needs https:// with a proxy: add the target to the agent's --check-no-proxy")
 	}
 	req.Header = withProxyCredentials(req.Header.Clone(), proxy)
@@ -43,8 +44,8 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	if a.spec.Addresses == check.AllAddresses || len(a.spec.Nameservers) > 0 {
 		return nil, errored("a proxy ignores addresses and dnsConfig: add the target to the agent's --check-no-proxy")
 	}
-	// The proxy resolves the name again, and may know names that the node does not. So this check is only a best effort.
-	// A node behind a proxy may get no response to such queries at all.
+	// Apply the access rules to the host's addresses. This is only a best effort, because the proxy resolves the name again, and may know
+	// names that the node does not know. A node behind a proxy may get no response to the query at all, so the wait is short.
 	ctx, cancel := context.WithTimeout(a.ctx, a.spec.Timeout/4)
 	defer cancel()
 	addresses, _ := a.lookUp(ctx, host, "")
@@ -76,7 +77,8 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 // usesProxy reports whether the first request to a target goes through the proxy.
 func (h *Handlers) usesProxy(target *check.Target) bool {
 	u := target.URL
-	proxy, _ := h.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host}) // nil for other schemes
+	// The result is nil for all schemes but HTTP and WebSocket.
+	proxy, _ := h.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host})
 	return proxy != nil
 }
 
@@ -97,7 +99,8 @@ func (a *attempt) tunnel(proxy *url.URL, host string, port int) (*conn, error) {
 	address := net.JoinHostPort(host, strconv.Itoa(port))
 	header := withProxyCredentials(http.Header{"User-Agent": {userAgent}}, proxy)
 	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: header}
-	_ = req.Write(c) // the read fails too
+	// If the write fails, the read fails too.
+	_ = req.Write(c)
 	resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(c, maxHeader)), req)
 	a.lap(&a.result.Phases.Connect)
 	if err == nil && resp.StatusCode/100 == 2 {
@@ -105,7 +108,8 @@ func (a *attempt) tunnel(proxy *url.URL, host string, port int) (*conn, error) {
 	}
 	c.abort()
 	switch {
-	case errors.Is(err, os.ErrDeadlineExceeded): // a proxy is silent while the target is
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		// A proxy does not respond until it has connected to the target. So a timeout counts as the target's failure.
 		return nil, a.explain("connect through the proxy", err)
 	case err != nil:
 		return nil, errored("the proxy of --check-proxy: %v", a.explain("response", err))

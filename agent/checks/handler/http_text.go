@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	// mime.ParseMediaType would drop the charset if another parameter is malformed.
+	// headerCharset finds the charset in a Content-Type. mime.ParseMediaType would drop the charset if another parameter is malformed.
 	headerCharset = regexp.MustCompile(`charset\s*=\s*["']?([\w.:-]+)`)
 	xmlCharset    = regexp.MustCompile(`^\s*<\?xml[^>]+encoding\s*=\s*["']([\w.:-]+)`)
 	textType      = regexp.MustCompile(`^text/|json|xml|charset`)
@@ -30,7 +30,7 @@ type bodyText struct {
 	text string
 	// cut means that the body continues after text.
 	cut bool
-	// garbled means that the characters outside ASCII may be wrong. opaque means that all may be.
+	// garbled means that the characters outside ASCII may be decoded wrongly. opaque means that all characters may be decoded wrongly.
 	garbled, opaque bool
 }
 
@@ -38,7 +38,8 @@ type bodyText struct {
 func decodeText(raw string, header http.Header, cut bool) bodyText {
 	contentType := strings.ToLower(strings.Join(header["Content-Type"], ","))
 	encoding, name := charset.Lookup(declaredCharset(raw, contentType))
-	isUnknown := encoding == nil || name == "replacement" // the name of the charsets that browsers have dropped
+	// "replacement" stands for the charsets that browsers no longer support.
+	isUnknown := encoding == nil || name == "replacement"
 	if isUnknown {
 		encoding = unicode.UTF8
 	}
@@ -50,8 +51,10 @@ func decodeText(raw string, header http.Header, cut bool) bodyText {
 		text = strings.TrimSuffix(text, "\ufffd") // the cut may have split a character
 	}
 	hasInvalid := strings.ContainsRune(text, utf8.RuneError) && !utf8.ValidString(raw)
-	isWide := strings.Contains(excerpt.Head(text, 4), "\x00") && textType.MatchString(contentType) // UTF-32, or undeclared UTF-16
-	return bodyText{text, cut, isUnknown || hasInvalid, isUnknown && hasInvalid || isWide}
+	// A zero byte at the start of a text indicates UTF-32, or UTF-16 that is not declared.
+	isWide := strings.Contains(excerpt.Head(text, 4), "\x00") && textType.MatchString(contentType)
+	isUnreadable := isUnknown && hasInvalid
+	return bodyText{text: text, cut: cut, garbled: isUnknown || hasInvalid, opaque: isUnreadable || isWide}
 }
 
 // declaredCharset returns the label of a body's charset. The default is UTF-8.
@@ -64,10 +67,12 @@ func declaredCharset(raw, contentType string) string {
 		// Clients read JSON as UTF-8, and some servers add their default charset to every type.
 	case inHeader != nil:
 		return inHeader[1]
-	case inXML != nil && inXML[1] != "utf-16": // a declaration in UTF-16 would not have matched
+	case inXML != nil && inXML[1] != "utf-16":
+		// If the body were really in UTF-16, the pattern would not have matched. So such a declaration is wrong.
 		return inXML[1]
 	case strings.Contains(cmp.Or(contentType, http.DetectContentType([]byte(start))), "html"):
-		_, name, _ := charset.DetermineEncoding([]byte("é "+start), "") // without <meta>, it would guess windows-1252 for ASCII
+		// Without a <meta> tag, DetermineEncoding would guess windows-1252 for ASCII text. The added "é" makes it guess UTF-8.
+		_, name, _ := charset.DetermineEncoding([]byte("é "+start), "")
 		return name
 	}
 	return "utf-8"
@@ -75,10 +80,13 @@ func declaredCharset(raw, contentType string) string {
 
 // mayHide reports whether a fault in decoding may hide what an assertion looks for.
 func (b bodyText) mayHide(assertion string) bool {
-	return b.opaque || b.garbled && nonASCII.MatchString(assertion)
+	if b.opaque {
+		return true
+	}
+	return b.garbled && nonASCII.MatchString(assertion)
 }
 
-// undecided explains why an assertion is still open.
+// undecided returns the error for an assertion that can't be decided, because the body is cut or can't be decoded.
 func (b bodyText) undecided(assertion string) error {
 	if b.cut {
 		return errored("%s is undecided: muster reads a body only up to 1 MiB, and until the timeout", assertion)
@@ -86,7 +94,7 @@ func (b bodyText) undecided(assertion string) error {
 	return errored("%s is undecided: muster can't decode the body's charset", assertion)
 }
 
-// judgeBody applies the assertions. One that fails wins over one that is undecided.
+// judgeBody applies the assertions to a body. If one assertion fails and another is undecided, it returns the failure.
 func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	var open error
 	for i, pattern := range h.bodyPatterns {
@@ -110,13 +118,18 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	if body.cut || body.mayHide(h.jsonText) {
 		return body.undecided("the JSON")
 	}
-	return cmp.Or(h.judgeJSON(a, body.text), open)
+	if err := h.judgeJSON(a, body.text); err != nil {
+		return err
+	}
+	return open
 }
 
 // textEvidence is like evidence, but returns "" for binary data.
 func (a *attempt) textEvidence(text string) string {
 	text = strings.TrimSpace(text)
-	if !strings.HasPrefix(http.DetectContentType([]byte(" "+excerpt.Head(text, 256))), "text/") { // the space turns off file signatures
+	// DetectContentType recognizes file formats by their first bytes. The added space prevents that, so that it looks only for binary
+	// bytes.
+	if !strings.HasPrefix(http.DetectContentType([]byte(" "+excerpt.Head(text, 256))), "text/") {
 		return ""
 	}
 	return a.evidence(text)

@@ -17,8 +17,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file reads responses. http.ReadResponse refuses many that curl accepts, removes headers, and quotes cookies in its errors.
-// Its strictness protects proxies and reused connections, and an attempt has neither.
+// This file reads responses. It does not use http.ReadResponse, which refuses many responses that curl accepts, removes headers, and
+// quotes cookies in its errors. That parser is strict in order to protect proxies and reused connections. An attempt is no proxy, and
+// reuses no connection.
 
 const (
 	// maxHeader limits the headers of an HTTP/1 response, including informational responses before it, in bytes.
@@ -33,7 +34,8 @@ var (
 	errBound = errors.New("more data than muster reads")
 )
 
-// meter returns errBound after a number of bytes. Unlike with io.LimitedReader, a cut differs from the end of the data.
+// meter limits the bytes of a reader, and measures its pauses. At the limit, it returns errBound. io.LimitedReader would return io.EOF,
+// which looks like the end of the data.
 type meter struct {
 	io.Reader
 	left int64
@@ -75,7 +77,8 @@ func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *me
 	if req.Method != http.MethodHead && check.StatusHasBody(a.result.StatusCode) {
 		err = frameBody(resp, reader)
 	}
-	wire.left = max(resp.ContentLength, 2*maxBody) // leaves room for the sizes of chunks
+	// A chunked body also contains the sizes of its chunks, so the limit has a margin.
+	wire.left = max(resp.ContentLength, 2*maxBody)
 	return resp, err
 }
 
@@ -92,13 +95,15 @@ func (a *attempt) readHead(reader *bufio.Reader) (*http.Response, error) {
 	lines := textproto.NewReader(reader)
 	line, err := lines.ReadLine()
 	parts := []string{line, "1.1", "200"}
-	if !strings.HasPrefix(line, "HTTP/1.1 200 ") { // almost every response spares the pattern
+	// Fast path: skip the regexp for the most common status line.
+	if !strings.HasPrefix(line, "HTTP/1.1 200 ") {
 		parts = statusLine.FindStringSubmatch(line)
 	}
 	switch {
 	case err != nil:
 		return nil, err
-	case strings.HasPrefix(line, "\x00\x00"): // the length of a SETTINGS frame
+	case strings.HasPrefix(line, "\x00\x00"):
+		// An HTTP/2 server begins with a SETTINGS frame, whose length begins with two zero bytes.
 		return nil, failure(check.ReasonContent, `response: binary data (for HTTP/2, muster needs https:// and http.version "2")`)
 	case parts == nil:
 		return nil, failure(check.ReasonContent, "response: invalid status line%s", a.evidence(line))
@@ -135,7 +140,8 @@ func frameBody(resp *http.Response, reader *bufio.Reader) error {
 		resp.Body = io.NopCloser(reader)
 		resp.Close = true
 	default:
-		text := strings.Join(lengths, ", ") // lengths that differ are invalid, as in browsers
+		// If the header has different lengths, the joined text is no number. The response is then invalid, as in browsers.
+		text := strings.Join(lengths, ", ")
 		length, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || length < 0 {
 			return errors.New("the Content-Length is " + text)
@@ -202,8 +208,10 @@ func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, er
 		Protocols: new(http.Protocols), DisableCompression: true, MaxResponseHeaderBytes: http2Buffer,
 		HTTP2: &http.HTTP2Config{MaxReceiveBufferPerStream: http2Buffer},
 	}
-	transport.Protocols.SetUnencryptedHTTP2(true)                      // c has made the handshake already
-	client, err := transport.NewClientConn(a.ctx, "http", "target:80") // DialContext ignores the address
+	// The TLS handshake is already done, so the transport must not make another one.
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	// The address is a placeholder, because DialContext ignores it.
+	client, err := transport.NewClientConn(a.ctx, "http", "target:80")
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +227,7 @@ func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, er
 	return resp, nil
 }
 
-// meteredConn limits the bytes that the HTTP/2 client reads, also those of frames without data.
+// meteredConn limits all bytes that the HTTP/2 client reads. A limit on the body alone would miss frames that have no data.
 type meteredConn struct {
 	lentConn
 	io.Reader

@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// pingSocket opens a ping socket, or else a raw one. Root needs the second in a new network namespace, where ping_group_range is empty.
+// pingSocket opens an unprivileged ping socket. If that fails, it opens a raw socket. In a new network namespace, even root needs the raw
+// socket, because ping_group_range is empty there.
 func pingSocket(family, protocol int) (fd int, err error) {
 	const flags = syscall.SOCK_NONBLOCK | syscall.SOCK_CLOEXEC
 	if fd, err = syscall.Socket(family, syscall.SOCK_DGRAM|flags, protocol); err == nil {
@@ -51,7 +52,8 @@ func ping(a *attempt) error {
 		return err
 	}
 	r.Phases.Processing = e.total / time.Duration(e.replies)
-	r.Duration = r.Phases.Resolve + r.Phases.Processing // without the pauses, and without the wait for lost requests
+	// The duration has only the lookup and the average round trip. It omits the pauses between requests, and the wait for lost ones.
+	r.Duration = r.Phases.Resolve + r.Phases.Processing
 	a.passed = "echo reply"
 	if r.Requests > 1 {
 		a.passed = fmt.Sprintf("%d of %d echo replies", e.replies, r.Requests)
@@ -74,14 +76,18 @@ func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echo
 	}
 	socket := os.NewFile(uintptr(fd), "icmp")
 	defer socket.Close()
-	if err := syscall.Connect(fd, to); err != nil { // so that a raw socket gets no packets from other hosts
+	// A raw socket receives the packets of all hosts, unless it is connected.
+	if err := syscall.Connect(fd, to); err != nil {
 		return echoes{}, a.explainConnect(ip, err)
 	}
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
 	p := &pinger{socket: socket, request: request, reply: reply, unanswered: map[string]time.Time{}}
 	err = p.run(ctx, max(1, cmp.Or(a.spec.ICMP, &check.ICMP{}).Count))
 	if p.replies == 0 {
-		return p.echoes, a.explain("echo", cmp.Or(err, ctx.Err()))
+		if err == nil {
+			err = ctx.Err()
+		}
+		return p.echoes, a.explain("echo", err)
 	}
 	return p.echoes, nil
 }
@@ -95,14 +101,16 @@ type pinger struct {
 	socket  *os.File
 	request icmp.Type
 	reply   byte
-	// unanswered has the times of requests by their payload. The kernel replaces the ID of a ping socket's packets.
+	// unanswered has the send time of each request without a reply. The key is the random payload. The ID would not work as a key, because
+	// the kernel replaces it for a ping socket.
 	unanswered map[string]time.Time
 }
 
 // run returns when each request has a reply or an error, or when ctx ends. It returns the last of these errors.
 func (p *pinger) run(ctx context.Context, count int32) (last error) {
 	var sent, failed int32
-	for due := time.Now(); p.replies+failed < count && ctx.Err() == nil; {
+	due := time.Now()
+	for p.replies+failed < count && ctx.Err() == nil {
 		var err error
 		if sent < count && !time.Now().Before(due) {
 			sent++
@@ -119,7 +127,9 @@ func (p *pinger) run(ctx context.Context, count int32) (last error) {
 		}
 	}
 	for _, sendTime := range p.unanswered {
-		if time.Since(sendTime) > 2*p.slowest { // the reply to a later request may still be on its way
+		// The time may have ended just after a request was sent, so its reply may still be on its way. A request counts as lost only after
+		// twice the slowest round trip.
+		if time.Since(sendTime) > 2*p.slowest {
 			p.lost++
 		}
 	}
@@ -138,7 +148,8 @@ func (p *pinger) send(sequence int) error {
 
 // receive reads one packet. The zero deadline means none.
 func (p *pinger) receive(deadline time.Time) error {
-	_ = p.socket.SetReadDeadline(deadline) // the read fails too
+	// If this fails, the read fails too.
+	_ = p.socket.SetReadDeadline(deadline)
 	buffer := make([]byte, 256)
 	n, err := p.socket.Read(buffer)
 	// A reply is as long as the request, and begins with its type. A raw IPv4 socket puts the IP header before it.

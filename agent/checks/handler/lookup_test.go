@@ -80,7 +80,8 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 		serveNames(t, ifQuestionHas(" AAAA", answersCode(dns.RcodeServerFailure), answerFromNames)),
 		serveNames(t, ifQuestionHas("site.test", answersCode(dns.RcodeServerFailure), answerFromNames)),
 	} {
-		c := testCheck{target: "tcp://" + named("site", serve(t, drain)), node: nodeAsking("search a.test b.test test", faulty, faulty, nameServer)}
+		node := nodeAsking("search a.test b.test test", faulty, faulty, nameServer)
+		c := testCheck{target: "tcp://" + named("site", serve(t, drain)), node: node}
 		c.WarnAfter = 190 * time.Millisecond
 		attempts.Go(func() { c.wantWithin(t, time.Second, "ok: connected") })
 	}
@@ -170,7 +171,8 @@ func TestOnlyATimeoutAfterALongLookupIsBlamedOnTheResolver(t *testing.T) {
 func TestNameServersOfCheckReplaceFilesOfNode(t *testing.T) {
 	t.Parallel()
 	node := newNode(Config{Allow: []string{"127.0.0.0/8"}, Deny: []string{"127.0.0.9"}})
-	node.resolver = resolve.New(etcWith("search test\nnameserver "+nameServer, "# 127.0.0.4 site.test\n\n127.0.0.3 first SITE.test # second.test"))
+	const hosts = "# 127.0.0.4 site.test\n\n127.0.0.3 first SITE.test # second.test"
+	node.resolver = resolve.New(etcWith("search test\nnameserver "+nameServer, hosts))
 	for _, tc := range []struct{ host, servers, address, want string }{
 		{"site.TEST.", "", "127.0.0.3", "Refused: …"},
 		{"second.test", "", "127.0.0.2", "Refused: …"},

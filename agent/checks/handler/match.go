@@ -11,8 +11,8 @@ import (
 const (
 	// judgeTime is how long the assertions may run after the timeout, so that a response in the last moment is still judged.
 	judgeTime = 500 * time.Millisecond
-	// turn is how long a pattern runs before it lets others run. The first turn needs no place in Handlers.judges, so cheap patterns
-	// never wait for expensive ones.
+	// turn is how long a pattern runs before it lets other patterns run. The first turn does not need the semaphore Handlers.judges, so
+	// cheap patterns never wait for expensive ones.
 	turn = 2 * time.Millisecond
 )
 
@@ -38,11 +38,14 @@ func (a *attempt) match(re *regexp.Regexp, text string) bool {
 	return at != nil
 }
 
-// find returns the start and end of the first match, or nil. isFinal is true if the search has ended before the text did.
+// find returns the start and end of the first match, or nil. isFinal means that the search has stopped before the end of the text, so more
+// text would not change the result.
+//
 // One pattern can take seconds for a MiB, so find takes turns with other attempts. It gives up when the attempt's time is over.
 func (a *attempt) find(re *regexp.Regexp, text string) (at []int, isFinal bool) {
 	prefix, _ := re.LiteralPrefix()
-	first := strings.Index(text, prefix) // much faster than FindReaderIndex
+	// Fast path: look for the pattern's literal prefix first. strings.Index is much faster than FindReaderIndex.
+	first := strings.Index(text, prefix)
 	switch {
 	case isAnchored(re.String()):
 		first = 0
@@ -51,7 +54,8 @@ func (a *attempt) find(re *regexp.Regexp, text string) (at []int, isFinal bool) 
 	case prefix == re.String():
 		return []int{first, first + len(prefix)}, false
 	}
-	skipped := max(0, first-1) // no match begins earlier; the byte before the prefix stays, so that ^ does not match there
+	// No match can begin before the prefix, so skip that text. Keep one byte of it, because ^ would otherwise match at the prefix.
+	skipped := max(0, first-1)
 	r := &turnReader{Reader: strings.NewReader(text[skipped:]), attempt: a, turnEnd: time.Now().Add(turn)}
 	defer func() { a.judges.Release(r.places) }()
 	if a.mayJudge() {
@@ -74,14 +78,17 @@ type turnReader struct {
 	*strings.Reader
 	*attempt
 	turnEnd time.Time
-	// places is 1 while the reader has a place in Handlers.judges, and otherwise 0.
+	// places is 1 while the reader has acquired the semaphore Handlers.judges, and otherwise 0.
 	places int64
 }
 
 func (r *turnReader) ReadRune() (rune, int, error) {
-	if r.Len()%256 < 4 && time.Now().After(r.turnEnd) { // the clock costs more than a character, which has at most 4 bytes
+	// Reading the clock costs more than matching a character, so read it only about every 256 bytes. A character has up to 4 bytes, so the
+	// remainder may skip 0.
+	if r.Len()%256 < 4 && time.Now().After(r.turnEnd) {
 		r.judges.Release(r.places)
-		_ = r.judges.Acquire(context.Background(), 1) // it serves the callers in order, and their turns are short
+		// The wait needs no limit, because the semaphore serves its callers in order, and their turns are short.
+		_ = r.judges.Acquire(context.Background(), 1)
 		r.places = 1
 		r.turnEnd = time.Now().Add(turn)
 		if !r.mayJudge() {

@@ -27,7 +27,8 @@ type dialogue struct {
 
 func compileTCP(p *Probe) (runFunc, error) {
 	steps := cmp.Or(p.spec.TCP, &check.TCP{}).QueryResponse
-	p.fastPath = len(steps) == 0 || steps[0].Expect+steps[0].ExpectHex == ""
+	serverSpeaksFirst := len(steps) > 0 && steps[0].Expect+steps[0].ExpectHex != ""
+	p.fastPath = !serverSpeaksFirst
 	var patterns []string
 	for _, step := range steps {
 		patterns = append(patterns, step.Expect)
@@ -50,7 +51,8 @@ func compileTCP(p *Probe) (runFunc, error) {
 		inMailSession := strings.HasPrefix(d.greeting, "220") && !strings.EqualFold(strings.TrimSpace(d.sent), "QUIT")
 		passed := err == nil || errors.Is(err, errCertificateOnly)
 		if passed && inMailSession {
-			_, _ = io.WriteString(c, "QUIT\r\n") // otherwise a mail server logs a lost connection
+			// A mail server logs a lost connection if the client leaves without QUIT.
+			_, _ = io.WriteString(c, "QUIT\r\n")
 		}
 		// With TLS 1.3, a server refuses a missing client certificate only after the client's handshake has succeeded.
 		if last := a.end(c); isAlert(last) && !a.tls.CertificateOnly {
@@ -64,7 +66,8 @@ func (d *dialogue) step(index int, step check.QueryResponse, expected *regexp.Re
 	if d.lines == nil {
 		d.lines = bufio.NewReader(&d.limit)
 	}
-	send, _ := check.DecodeHex(step.SendHex) // validation has refused other values
+	// Validation has already refused invalid hex strings.
+	send, _ := check.DecodeHex(step.SendHex)
 	if step.Send != "" && !step.NoNewline {
 		step.Send += "\n"
 	}
@@ -87,11 +90,13 @@ func (d *dialogue) step(index int, step check.QueryResponse, expected *regexp.Re
 	if !step.StartTLS {
 		return nil
 	}
-	d.lines = nil // what the target has sent before the handshake must not count as part of the secured dialogue
+	// Drop the buffer. Bytes that arrived before the handshake must not count as part of the encrypted dialogue.
+	d.lines = nil
 	return d.handshake(d.conn, d.target.Host, true)
 }
 
-// explainStep adds a hint to the timeout of a first step that also sends. Users often mean {send: ping, expect: pong} in that order.
+// explainStep converts the error of a step's wait. Users often write {send: ping, expect: pong} as one step, and assume that it sends
+// first. The step then times out, so the message gets a hint.
 func (a *attempt) explainStep(err error, index int, send string) *problem {
 	p := a.explain("response", err)
 	if index == 0 && send != "" && p.reason == check.ReasonTimeout {
@@ -130,9 +135,12 @@ func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
 			last = strings.TrimSuffix(strings.TrimSuffix(line.String(), "\n"), "\r")
 		}
 		isClosed := errors.Is(err, io.EOF) && d.limit.N > 0
-		mayMatch := b == '\n' || isClosed || partial && d.lines.Buffered() == 0
+		isPartialLine := partial && d.lines.Buffered() == 0
+		mayMatch := b == '\n' || isClosed || isPartialLine
 		if mayMatch && line.Len() > 0 {
-			d.greeting = cmp.Or(d.greeting, last)
+			if d.greeting == "" {
+				d.greeting = last
+			}
 			if d.match(pattern, last) {
 				return nil
 			}
@@ -151,7 +159,7 @@ func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
 	}
 }
 
-// explainWait converts the error of a read that has ended the wait for something.
+// explainWait converts the error of a read. what names the pattern or byte that the read has waited for.
 func (d *dialogue) explainWait(what string, err error) error {
 	if d.limit.N == 0 {
 		return errored("wait for %s: muster reads only the first %d KiB", what, maxDialogue>>10)

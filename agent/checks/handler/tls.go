@@ -28,17 +28,19 @@ const (
 // classicCurves are Go's default key exchanges without the post-quantum ones, which add about a third to the cost of an attempt.
 var classicCurves = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 
-// mayBeOwnLimit matches the errors of a handshake with a server that needs something that crypto/tls lacks.
+// mayBeOwnLimit matches the errors of a handshake in which the server may need a feature that crypto/tls lacks. crypto/tls has no types
+// for these errors, so only their text is available.
 var mayBeOwnLimit = regexp.MustCompile(`handshake failure|security|support|parse`)
 
 // errCertificateOnly ends an attempt with tlsConfig.certificateOnly after a valid certificate. The attempt passes.
 var errCertificateOnly = errors.New("the certificate is accepted")
 
-// keepBallast makes garbage collections rarer from its first call on. Handshakes leave much garbage, and an agent's heap is small.
-// The ballast counts as live heap. Nothing writes to it, so it takes almost no memory itself.
+// keepBallast allocates 8 MiB at its first call, to make garbage collections rarer. Handshakes leave much garbage, and an agent's heap is
+// small, so the collector would run often. The ballast counts as live heap. Nothing writes to it, so it takes almost no real memory.
 var keepBallast = sync.OnceValue(func() []byte { return make([]byte, 8<<20) })
 
-// digest is a SHA-256 hash. The key of a cached chain is that of the roots, the name, the staple and the certificates.
+// digest is a SHA-256 hash. The key of a cached chain is the hash of the roots, the server's name, the stapled OCSP response and the
+// certificates.
 type digest = [sha256.Size]byte
 
 type verifiedChain struct{ expiry, cachedUntil time.Time }
@@ -59,13 +61,13 @@ type handshakes struct {
 	retryState
 	// legacy describes the old version or cipher that a server needs, or is empty.
 	legacy string
-	// expiring names the certificate that has the result's CertificateExpiry.
+	// expiring describes the certificate whose expiry is in the result's CertificateExpiry.
 	expiring string
 	// clientRequested means that the server of the latest handshake asked for a client certificate.
 	clientRequested bool
 }
 
-// retryState lasts for one call of retryHandshake.
+// retryState is what one try of a handshake tells the next one. retryHandshake resets it when it returns.
 type retryState struct {
 	// refusal is the error of a handshake that failed before the server's certificate, or nil.
 	refusal error
@@ -97,7 +99,8 @@ func (p *Probe) compileTLS() error {
 	}
 	if len(cert)+len(key) > 0 {
 		pair, err := tls.X509KeyPair(cert, key)
-		if err != nil { // its text may quote the Secret
+		// The error is not passed on, because its text may quote the Secret.
+		if err != nil {
 			return fmt.Errorf("tls.crt and tls.key of the Secret %s are not a certificate and its key in PEM format", t.SecretName)
 		}
 		t.client = pair
@@ -121,14 +124,15 @@ func parseCertificates(text []byte) (certs []*x509.Certificate) {
 func (a *attempt) retryHandshake(run runFunc) error {
 	err := run(a)
 	again := func() {
-		a.result.Duration = 0 // restarts the clock
+		// The first try has stopped the clock. Let it run again.
+		a.result.Duration = 0
 		err = run(a)
 	}
 	if a.refusal != nil {
 		again()
 	}
-	// Unlike OpenSSL, crypto/tls fails if data arrives during a renegotiation. Such a server does not wait for it, so another try
-	// declines it. Handshake only returns the stored result.
+	// Unlike OpenSSL, crypto/tls fails if application data arrives during a renegotiation. A server that sends such data does not wait for
+	// the renegotiation, so the next try declines it. The call of Handshake does no I/O: it returns the stored result.
 	if err != nil && a.session != nil && isLocalAlert(a.session.Handshake(), "unexpected message") {
 		a.noRenegotiation = true
 		again()
@@ -146,6 +150,8 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// isLocalAlert reports whether crypto/tls has sent the named alert to the peer. It does not export the type of such an error, so this
+// compares the text.
 func isLocalAlert(err error, name string) bool {
 	return err != nil && err.Error() == "local error: tls: "+name
 }
@@ -165,16 +171,24 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	sawCertificate := false
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		sawCertificate = true
-		return cmp.Or(a.verify(&s, cfg.ServerName, own), a.judgeSecondTry(&s))
+		// Both calls must run, because both record facts in the attempt. An invalid certificate is the more important error.
+		certificateErr := a.verify(&s, cfg.ServerName, own)
+		secondTryErr := a.judgeSecondTry(&s)
+		if certificateErr != nil {
+			return certificateErr
+		}
+		return secondTryErr
 	}
 	client := tls.Client(c.Conn, cfg)
 	err := client.Handshake()
 	a.lap(&a.result.Phases.TLS)
 	if err == nil {
-		c.Conn, a.session = client, client
+		c.Conn = client
+		a.session = client
 		a.result.TLS = true
 	}
-	isVerified := err == nil || a.clientRequested // crypto/tls handles that request after the server's certificate and signature
+	// crypto/tls handles a request for a client certificate only after it has verified the server's certificate and signature.
+	isVerified := err == nil || a.clientRequested
 	switch {
 	case isVerified && a.tls.CertificateOnly:
 		return errCertificateOnly
@@ -200,7 +214,8 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 func (a *attempt) offer(protocols []string) *tls.Config {
 	// VerifyConnection does the verification, so that the expiry is known even if it fails.
 	cfg := &tls.Config{NextProtos: protocols, InsecureSkipVerify: true}
-	if !a.noRenegotiation && !slices.Contains(protocols, "h2") { // RFC 9113, 9.2.1
+	// HTTP/2 forbids renegotiation (RFC 9113, 9.2.1).
+	if !a.noRenegotiation && !slices.Contains(protocols, "h2") {
 		cfg.Renegotiation = tls.RenegotiateOnceAsClient
 	}
 	if !isAlert(a.refusal) {
@@ -225,7 +240,9 @@ func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 		if s.Version == tls.VersionTLS13 && !slices.Contains(classicCurves, s.CurveID) {
 			return nil
 		}
-		return a.refusal // the first try offered all of this, so a pass would hide a server that drops some connections
+		// The first try has already offered what the server now chooses, so the offer was not the cause of the refusal. A pass would hide
+		// a server that drops some connections.
+		return a.refusal
 	}
 	a.legacy = fmt.Sprintf("the target needs %s with %s, which is outdated: set tlsConfig.allowLegacy to true to accept it",
 		tls.VersionName(s.Version), tls.CipherSuiteName(s.CipherSuite))
@@ -269,7 +286,8 @@ func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	leaf := s.PeerCertificates[0]
 	expiry, err := a.findChain(s, name, own)
 	name = strings.ToLower(name)
-	isCertified := !expiry.IsZero() && slices.Contains(leaf.DNSNames, name) // so the name is no echo of a Secret
+	// A redirect's host may repeat a Secret. A name from a verified certificate can't do that, so a message may show it.
+	isCertified := !expiry.IsZero() && slices.Contains(leaf.DNSNames, name)
 	expiry = cmp.Or(expiry, leaf.NotAfter)
 	if earliest := a.result.CertificateExpiry; !earliest.IsZero() && !expiry.Before(earliest) {
 		return err
@@ -297,7 +315,8 @@ func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expi
 	if a.tls.roots != nil {
 		expiry, err = a.verifyChain(s, name, a.tls.roots, a.tls.rootsHash)
 	}
-	mayBePublic := !own && errors.As(err, new(x509.UnknownAuthorityError)) // a private site may redirect to a public one
+	// A site with a private CA may redirect to a public site, which needs the node's roots.
+	mayBePublic := !own && errors.As(err, new(x509.UnknownAuthorityError))
 	if a.tls.roots == nil || mayBePublic {
 		if a.roots().Equal(x509.NewCertPool()) {
 			return expiry, errored("the node has no CA certificates: install ca-certificates, or start the agent with --check-ca")
@@ -310,12 +329,16 @@ func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expi
 	fault := failure(check.ReasonCertificate, "%s", a.certificateFault(s.PeerCertificates, err))
 	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
 	if invalid.Cert != s.PeerCertificates[0] && slices.ContainsFunc(a.tls.rootCerts, invalid.Cert.Equal) {
-		return expiry, cmp.Or[error](a.checkOwnDates(check.SecretKeyCA, invalid.Cert), fault)
+		// If a root from the check's own Secret is outside its validity period, the target is not at fault.
+		if err := a.checkOwnDates(check.SecretKeyCA, invalid.Cert); err != nil {
+			return expiry, err
+		}
 	}
 	return expiry, fault
 }
 
-// certificateFault explains why a chain is invalid. Names are evidence, because a redirect may have taken them from the request.
+// certificateFault explains why a chain is invalid. It passes names through the method evidence, because a redirect may have copied them
+// from the request, which may contain a Secret.
 func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string {
 	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
 	switch expired := isInvalid && time.Now().After(invalid.Cert.NotAfter); {
@@ -369,12 +392,15 @@ func (h *Handlers) verifyChain(s *tls.ConnectionState, name string, roots *x509.
 // checkStaple returns a failure if the issuer or its responder has signed that the certificate is revoked. It ignores all other
 // OCSP responses. Their age does not matter, because a revocation is final.
 func checkStaple(staple []byte, leaf, issuer *x509.Certificate) error {
-	// Given the issuer, the parser would refuse a response to which an intermediate CA has attached its own certificate.
+	// Don't pass the issuer to the parser. With it, the parser would refuse a response to which an intermediate CA has attached its own
+	// certificate. The signature is verified below.
 	r, err := ocsp.ParseResponseForCert(staple, leaf, nil)
 	if err != nil || r.Status != ocsp.Revoked {
 		return nil
 	}
-	isDelegated := r.Certificate != nil && r.Certificate.CheckSignatureFrom(issuer) == nil // the parser has verified its signature
+	// If the response includes a responder's certificate, the parser has verified the response with it. The issuer must have signed that
+	// certificate.
+	isDelegated := r.Certificate != nil && r.Certificate.CheckSignatureFrom(issuer) == nil
 	if isDelegated || r.CheckSignatureFrom(issuer) == nil {
 		return failure(check.ReasonCertificate, "the certificate was revoked on %s (stapled OCSP response)", date(r.RevokedAt))
 	}

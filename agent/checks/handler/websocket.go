@@ -46,7 +46,7 @@ func compileWebSocket(p *Probe) (runFunc, error) {
 	return w.run, err
 }
 
-// run passes no deadline to the library, because the connection has that of the attempt.
+// run makes one attempt. It passes no deadline to the library, because the connection already has the attempt's deadline.
 func (w *webSocketProbe) run(a *attempt) error {
 	session := &webSocketSession{attempt: a}
 	a.cookies = slices.Clone(w.options.HTTPHeader["Cookie"])
@@ -64,7 +64,10 @@ func (w *webSocketProbe) run(a *attempt) error {
 		}
 		if step.Send != "" {
 			err := session.messages.Write(context.Background(), websocket.MessageText, []byte(step.Send))
-			if err := cmp.Or(err, session.writeErr); err != nil {
+			if err == nil {
+				err = session.writeErr
+			}
+			if err != nil {
 				return a.explain("send", err)
 			}
 		}
@@ -87,7 +90,7 @@ func (s *webSocketSession) open(options websocket.DialOptions) error {
 	options.HTTPClient = &http.Client{Transport: s}
 	messages, resp, err := websocket.Dial(context.Background(), s.target.URL.String(), &options)
 	if err != nil && resp != nil {
-		return failure(check.ReasonContent, "the upgrade is invalid%s", s.evidence(cmp.Or(errors.Unwrap(err), err).Error()))
+		return failure(check.ReasonContent, "the upgrade is invalid%s", s.evidence(causeOf(err).Error()))
 	}
 	if err != nil {
 		return err
@@ -109,7 +112,8 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 	for name, values := range req.Header {
 		sent.Header[strings.Replace(name, "Sec-Websocket-", "Sec-WebSocket-", 1)] = values
 	}
-	_ = sent.Write(s.conn) // after a failed write, the read explains more
+	// If the write fails, the read gives a better error.
+	_ = sent.Write(s.conn)
 	s.limit.Reader = s.conn
 	s.reader = bufio.NewReader(&s.limit)
 	resp, err := s.readResponse(req, s.reader, &s.limit)
@@ -125,17 +129,20 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 
 // Read returns the bytes after the response's header.
 func (s *webSocketSession) Read(p []byte) (int, error) {
-	if s.messages == nil { // the library would wait for the body of an invalid upgrade
+	// The library reads the body of an invalid upgrade for its error message. End that body at once, so that it does not wait.
+	if s.messages == nil {
 		return 0, io.EOF
 	}
 	n, err := s.reader.Read(p)
-	if errors.Is(err, io.EOF) { // the library would take it for the end of the current message
+	// The library would treat io.EOF as the end of the current message.
+	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
 	return n, err
 }
 
-// Write keeps its error in writeErr. After a failed pong, the library would not read the messages that have arrived.
+// Write never fails, and stores its error in writeErr instead. Otherwise the library would stop after a failed pong, and would not read
+// the messages that have already arrived.
 func (s *webSocketSession) Write(p []byte) (int, error) {
 	if s.writeErr == nil {
 		_, s.writeErr = s.conn.Write(p)
@@ -167,7 +174,8 @@ func (s *webSocketSession) expect(pattern *regexp.Regexp) error {
 		if err != nil {
 			return s.explainWait(pattern, last, err)
 		}
-		if kind == websocket.MessageText && !utf8.Valid(message) { // RFC 6455, 8.1; the library does not check it
+		// RFC 6455, 8.1, requires valid UTF-8, but the library does not check that.
+		if kind == websocket.MessageText && !utf8.Valid(message) {
 			return failure(check.ReasonContent, "a text message is not valid UTF-8")
 		}
 		last = string(message)
@@ -198,7 +206,8 @@ func (s *webSocketSession) finish() {
 		return
 	}
 	s.stopClock()
-	defer time.AfterFunc(closeWait, s.conn.abort).Stop() // one limit for both steps
+	// The exchange of close frames and the close of the connection share one time limit.
+	defer time.AfterFunc(closeWait, s.conn.abort).Stop()
 	if s.messages != nil {
 		s.limit.left = closeBytes
 		_ = s.messages.Close(websocket.StatusNormalClosure, "")
