@@ -1,6 +1,20 @@
 // Package jsonassert validates and applies the assertions of checks on JSON bodies. docs/checks.md has the rules for users.
 //
 // path.go selects values, and value.go compares them. The package has no clock: its caller limits the time through a [Budget].
+//
+// # Why no library evaluates the paths
+//
+// Paths are spelled as in kubectl, so kubectl's parser reads them. A check must also notice an item that lacks a field, and must compare
+// integers exactly. We tried github.com/theory/jsonpath 0.13.1, which implements RFC 9535. A property compared it with this package
+// on 20,000 random pairs of a path and a document:
+//
+//   - Alone, the library refused 7,172 paths, such as .a-b and .1, and selected other values in 438 cases. For example, it skips an
+//     item without the field, so that .nodes[*].state passes although one node has no state.
+//   - With kubectl's parser in front, and with our code for missing values after each step, 30 cases still differed. All had a filter.
+//     The library's filters do not compare "1" with 1, and find that false > true (findings/jsonpath-filter-order.sh). They also
+//     compare integers as float64.
+//   - With our filters too, no case differed. But the library then only looked up keys and indexes, and the 48 lines that called it
+//     replaced only 52 of ours.
 package jsonassert
 
 import (
@@ -23,7 +37,7 @@ type Budget struct {
 	Match func(*regexp.Regexp, string) bool
 }
 
-// unlimited is for the values of the assertion itself, which are short.
+// unlimited is the Budget for validation, which compares only the short values in the assertion itself.
 var unlimited = Budget{func() bool { return true }, (*regexp.Regexp).MatchString}
 
 // Assertion is a compiled check.JSONAssertion. It is safe for concurrent use.
@@ -34,7 +48,7 @@ type Assertion struct {
 }
 
 type comparison struct {
-	// violation completes a sentence about a value for which the comparison does not hold.
+	// violation is the end of the message for a value that fails the comparison, such as `is not "UP"`.
 	violation string
 	holds     func(any, Budget) bool
 }
@@ -47,14 +61,16 @@ type compiler struct {
 	errs []validation.FieldError
 }
 
-// Compile also refuses an assertion that always fails or always passes. at is its path in a manifest. The Assertion is usable only
-// without errors. check.Validate must have limited the sizes.
+// Compile validates an assertion and prepares it for use. It also refuses an assertion that always fails or always passes. at is the
+// assertion's path in a manifest, for the errors. The Assertion is usable only if there is no error. The caller must first limit the sizes
+// with check.Validate.
 func Compile(at string, a check.JSONAssertion) (*Assertion, []validation.FieldError) {
 	c := &compiler{Assertion: Assertion{spec: a}, at: at}
 	var err error
 	c.path, err = parsePath(a.Path)
 	c.refuseIf(err != nil, ".path", fmt.Sprint(err))
-	c.refuseIf(a.Absent && (a.Compares() || a.AllowMissing), ".absent", "excludes the other conditions")
+	hasOtherCondition := a.Compares() || a.AllowMissing
+	c.refuseIf(a.Absent && hasOtherCondition, ".absent", "excludes the other conditions")
 	c.refuseIf(a.Absent && strings.Trim(a.Path, "$@.") == "", ".absent", "the whole body is never absent")
 	c.refuseIf(a.AllowMissing && !a.Compares(), ".allowMissing", "needs a comparison, or every body passes")
 	if a.OfLength {
@@ -98,7 +114,8 @@ func (c *compiler) refuseIf(invalid bool, field, message string) {
 	}
 }
 
-// refuseEmptyRange requires that a lower bound is below LessThan, and has the given relation to AtMost.
+// refuseEmptyRange refuses bounds that no number satisfies. The lower bound must be less than LessThan. toAtMost is the operator, "<" or
+// "<=", that must hold between the lower bound and AtMost.
 func (c *compiler) refuseEmptyRange(lower *string, toAtMost string) {
 	violates := func(operator string, upper *string) bool {
 		return lower != nil && upper != nil && !operators[operator](json.Number(*lower), *upper)
@@ -110,7 +127,8 @@ func (c *compiler) add(violation string, holds func(any, Budget) bool) {
 	c.comparisons = append(c.comparisons, comparison{violation, holds})
 }
 
-// addValues compares a string with the texts, and any other value with the JSON values of the texts.
+// addValues adds a comparison with a list of texts. If allowed is true, the value must equal one of them, and otherwise it must equal
+// none. A string is compared with the texts themselves. Any other value is compared with the texts parsed as JSON.
 func (c *compiler) addValues(texts []string, allowed bool, violation string) {
 	if len(texts) == 0 {
 		return
@@ -159,9 +177,11 @@ func (a *Assertion) violation(value any, budget Budget) string {
 // the part of the document that violates it, and may be long.
 func (a *Assertion) Judge(document any, budget Budget) (violation, seen string) {
 	values := a.path.selectFrom(document)
+	// If the path can select several values, the length is their number. So turn them into one list.
 	if a.spec.OfLength && a.path.endsInList {
 		present := slices.DeleteFunc(slices.Clone(values), isMissing)
-		if len(present) == len(values) || a.spec.AllowMissing && len(present) > 0 {
+		allowsPart := a.spec.AllowMissing && len(present) > 0
+		if len(present) == len(values) || allowsPart {
 			values = []any{present}
 		} else {
 			values = []any{missing{document}}
@@ -180,8 +200,9 @@ func (a *Assertion) Judge(document any, budget Budget) (violation, seen string) 
 
 func (a *Assertion) judgeValue(value any, budget Budget) (violation, seen string) {
 	subject := a.spec.Path
+	mayBeMissing := a.spec.Absent || a.spec.AllowMissing
 	switch {
-	case isMissing(value) && (a.spec.Absent || a.spec.AllowMissing):
+	case isMissing(value) && mayBeMissing:
 	case isMissing(value):
 		return "the JSON body has no " + subject, "found only " + Text(value.(missing).parent)
 	case a.spec.Absent:
@@ -191,7 +212,7 @@ func (a *Assertion) judgeValue(value any, budget Budget) (violation, seen string
 	case a.spec.OfLength:
 		subject = "the length of " + subject
 		value = json.Number(Text(lengthOf(value)))
-		fallthrough
+		violation = a.violation(value, budget)
 	default:
 		violation = a.violation(value, budget)
 	}

@@ -13,16 +13,19 @@ import (
 )
 
 var (
-	// quotedKey matches ['KEY'], and special the characters that kubectl's parser would take for the end of that key.
-	quotedKey, special = regexp.MustCompile(`\['[^']*'\]`), regexp.MustCompile(`\\?(\W)`)
-	// foreignSyntax matches what has a meaning in other dialects, and another in kubectl's: a function, jq's [], and the root in a filter.
+	// quotedKey matches ['KEY'].
+	quotedKey = regexp.MustCompile(`\['[^']*'\]`)
+	// special matches a character at which kubectl's parser could end a key, together with its backslash if it has one.
+	special = regexp.MustCompile(`\\?(\W)`)
+	// foreignSyntax matches syntax of other JSONPath dialects: a function call, jq's [], and $ in a filter. kubectl's parser accepts
+	// these, but gives them another meaning.
 	foreignSyntax = regexp.MustCompile(`\w\(\)|\[\]|[(=<> ]\$[.\[]`)
 	quotedText    = regexp.MustCompile(`"[^"]*"|'[^']*'`)
-	// condition matches what is meant as a comparison, but would be part of a key.
+	// condition matches a comparison outside of a filter, such as a==b. kubectl's parser would read it as part of a key.
 	condition = regexp.MustCompile(`[=!]=[^=]|\w[<>]=?\d|\|length`)
 )
 
-// missing stands for a value that a path requires in a parent, which lacks it.
+// missing stands for a value that the path names, but that the document lacks. parent is the value in which it was expected.
 type missing struct{ parent any }
 
 func isMissing(value any) bool {
@@ -39,7 +42,8 @@ type path struct {
 	endsInList bool
 }
 
-// parsePath uses only kubectl's parser. Its evaluator skips items without a field, and can't compare 21 with 21.5.
+// parsePath compiles a path. It uses kubectl's parser, but not kubectl's evaluator, which skips items without a field and can't compare 21
+// with 21.5.
 func parsePath(text string) (path, error) {
 	if foreign := foreignSyntax.FindString(quotedText.ReplaceAllString(text, "0")); foreign != "" {
 		return path{}, errors.New("kubectl's JSONPath has no functions, no [] and no $ in filters: use the field length, [*] or @")
@@ -118,7 +122,8 @@ func compileField(key string) (step, error) {
 	}
 	return func(parent any) []any {
 		object, _ := parent.(map[string]any)
-		if key == "" { // a lone dot
+		// A dot without a key selects the value itself.
+		if key == "" {
 			return []any{parent}
 		} else if value, exists := object[key]; exists {
 			return []any{value}
@@ -127,10 +132,14 @@ func compileField(key string) (step, error) {
 	}, nil
 }
 
-// compileSlice also handles [*], which has no known parameter, and an index, whose end is derived.
+// compileSlice compiles [start:end:stride]. kubectl's parser also represents [*] and an index as slices. For [*], no parameter is known.
+// For an index, the parser derives the end from the start.
 func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
-	isReversed := end.Known && end.Value <= start.Value && (end.Value >= 0 || start.Value < 0)
-	if isReversed || stride.Known && stride.Value < 1 {
+	// A negative bound counts from the end of the list. So in [1:-1], the order of the bounds depends on the list's length.
+	dependsOnLength := start.Value >= 0 && end.Value < 0
+	isReversed := end.Known && end.Value <= start.Value && !dependsOnLength
+	neverAdvances := stride.Known && stride.Value < 1
+	if isReversed || neverAdvances {
 		return nil, errors.New("has a slice that is always empty")
 	}
 	if !start.Known && !end.Known && !stride.Known {
@@ -155,7 +164,7 @@ func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
 	}, nil
 }
 
-// compileFilter follows kubectl: a filter skips the items that lack its field.
+// compileFilter compiles [?(…)]. As in kubectl, a filter skips the items that lack its field.
 func compileFilter(filter *jsonpath.FilterNode) (step, error) {
 	holds := operators[filter.Operator]
 	if holds == nil {

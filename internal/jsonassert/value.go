@@ -72,9 +72,13 @@ func compare(a, b any) int {
 // orderedText returns the text of a string or a number, and otherwise "". It copies nothing, because a filter may compare each of
 // many values with a large one.
 func orderedText(value any) string {
-	text, _ := value.(string)
-	digits, _ := value.(json.Number)
-	return cmp.Or(text, string(digits))
+	switch value := value.(type) {
+	case string:
+		return value
+	case json.Number:
+		return string(value)
+	}
+	return ""
 }
 
 // maxNumber limits the characters of a number, because the time to parse one grows with their square.
