@@ -26,7 +26,8 @@ const (
 	clientRate = 5000
 	// muteTime is how long the kernel drops all UDP queries of an address that has exceeded clientRate.
 	muteTime = 100 * time.Millisecond
-	// receiveBuffer is the size of the UDP socket's buffer in bytes. It has room for a flood until its address is muted.
+	// receiveBuffer is the size of the UDP socket's buffer in bytes. It is large enough to take a client's flood of queries until the
+	// server mutes that client.
 	receiveBuffer = 4 << 20
 	// clientForwards limits the queries that wait for an upstream resolver. Further ones get SERVFAIL. The value is dnsmasq's default
 	// for a whole machine.
@@ -62,7 +63,8 @@ func (s *Server) client(from net.Addr) *client {
 			addr: addr, queries: rate.NewLimiter(clientRate, clientRate), forwards: semaphore.NewWeighted(clientForwards),
 			conns: connlimit.Limit{Total: clientConns, PerConn: 1}, report: rate.Sometimes{Interval: reportInterval},
 		}
-		s.clients.Add(addr, c) // if two first queries race, one of them is not counted
+		// If a client's first two queries arrive at the same time, both create a state, and one of the queries is not counted.
+		s.clients.Add(addr, c)
 	}
 	return c
 }
@@ -76,8 +78,11 @@ func (s *Server) throttled(c *client, format string, limit int) {
 // admit counts a query and reports whether the server should answer it. udp is the socket, or nil for TCP.
 func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
 	c := s.client(from)
-	if c == nil || c.queries.Allow() {
-		return c != nil
+	if c == nil {
+		return false
+	}
+	if c.queries.Allow() {
+		return true
 	}
 	if udp != nil {
 		s.mute(udp, c.addr.As4(), true)
@@ -86,8 +91,8 @@ func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
 	return false
 }
 
-// mute makes the kernel drop the packets from an address for muteTime, or ends that. A pod can send faster than the server
-// reads, and would otherwise fill the socket's buffer, which all clients share.
+// mute makes the kernel drop the packets from an address for muteTime. If on is false, it lets them pass again. A pod can send faster than
+// the server reads. Without this filter, it would fill the socket's buffer, which all clients share.
 func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,10 +110,11 @@ func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 		program = append(program, bpf.JumpIf{Val: binary.BigEndian.Uint32(addr[:]), SkipFalse: 1}, bpf.RetConstant{Val: 0})
 	}
 	filter, _ := bpf.Assemble(append(program, bpf.RetConstant{Val: math.MaxUint32})) // these instructions are valid
-	_ = ipv4.NewPacketConn(conn).SetBPF(filter)                                      // without the filter, reader still drops the queries
+	// An error is not fatal. Without the filter, the type reader still drops the queries.
+	_ = ipv4.NewPacketConn(conn).SetBPF(filter)
 }
 
-// reader drops queries before the server parses them.
+// reader drops the queries that exceed a client's limit, before the server parses them.
 type reader struct {
 	dns.Reader
 	server *Server
@@ -161,7 +167,8 @@ func (l clientListener) Accept() (net.Conn, error) {
 		}
 		if c := l.server.client(conn.RemoteAddr()); c != nil {
 			limited := c.conns.Add(conn)
-			limited.Pause(nil) // it counts as idle until its first read returns
+			// The connection counts as idle until its first read returns.
+			limited.Pause(nil)
 			return limited, nil
 		}
 		conn.Close()

@@ -100,7 +100,8 @@ func (f *forwarder) resolvers() []string {
 	if err == nil && info.ModTime().Equal(f.modTime) {
 		return f.servers
 	}
-	f.modTime, f.servers = time.Time{}, nil // clear modTime, so that the next check reads the file again if this read fails
+	// Clear modTime, so that the next check reads the file again if this read fails.
+	f.modTime, f.servers = time.Time{}, nil
 	if err != nil {
 		return nil
 	}
@@ -173,7 +174,8 @@ func (f *forwarder) query(ctx context.Context, question *dns.Msg) (*dns.Msg, err
 
 // lifetime returns how long a response may be cached.
 func lifetime(m *dns.Msg) time.Duration {
-	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError || m.Truncated {
+	isConclusive := m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError
+	if !isConclusive || m.Truncated {
 		return 0
 	}
 	if len(m.Answer) > 0 && m.Rcode == dns.RcodeSuccess {

@@ -217,7 +217,9 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName}
 	f.virtual = n.virtual && route.ClusterIP.IsValid()
 	endpoints := route.Endpoints
-	if len(endpoints) == 0 { // where cluster IPs don't work, DNS replaces the proxy; a headless Service has no terminating endpoints
+	// If a Service has no ready pod, the proxy uses its terminating pods. Where cluster IPs don't work, DNS replaces the proxy, so it does
+	// the same. This does not affect a headless Service, which lists no terminating endpoints.
+	if len(endpoints) == 0 {
 		endpoints = route.Terminating
 	}
 	if f.virtual {
@@ -228,8 +230,10 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	}
 	switch host := labels[:len(labels)-2]; len(host) {
 	case 0:
-		f.addresses, f.ports = endpoints, portsOf(endpoints, func(spec.EndpointPort) bool { return true })
-		return f, len(endpoints) > 0 || route.ClusterIP.IsValid() || f.alias != "" // a headless Service needs a ready pod
+		f.addresses = endpoints
+		f.ports = portsOf(endpoints, func(spec.EndpointPort) bool { return true })
+		// The name of a headless Service exists only while it has a ready pod.
+		return f, len(endpoints) > 0 || route.ClusterIP.IsValid() || f.alias != ""
 	case 1:
 		// A name such as _tcp.SERVICE has no DNS records. It exists only if there is an SRV name below it, such as
 		// _http._tcp.SERVICE.
@@ -269,7 +273,8 @@ func lookupPod(labels []string) (lookupResult, bool) {
 			return lookupResult{addresses: []spec.Endpoint{{IP: ip.String()}}}, true
 		}
 	}
-	return lookupResult{}, len(labels) == 1 // a namespace
+	// A single label is a namespace. That name exists, but has no records.
+	return lookupResult{}, len(labels) == 1
 }
 
 func portsOf(endpoints []spec.Endpoint, which func(spec.EndpointPort) bool) (all []port) {
@@ -305,7 +310,11 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 	switch q.Qtype {
 	case dns.TypeA, dns.TypeAAAA, dns.TypeANY:
 		for _, e := range f.addresses {
-			if rr := address(q.Name, e); rr != nil && (q.Qtype == dns.TypeANY || rr.Header().Rrtype == q.Qtype) && !seen[e.IP] {
+			rr := address(q.Name, e)
+			if rr == nil || seen[e.IP] {
+				continue
+			}
+			if q.Qtype == dns.TypeANY || rr.Header().Rrtype == q.Qtype {
 				seen[e.IP] = true
 				answer = append(answer, rr)
 			}

@@ -2,8 +2,8 @@ package dns
 
 import "github.com/musterhq/muster/internal/model/spec"
 
-// Records carries the content of one Names to another. Processes of different versions exchange it as JSON, so a field of it or of
-// spec.ServiceRoute must keep its name and type.
+// Records transfers the content of one Names to another. Processes of different versions exchange it as JSON, so the fields of Records and
+// of spec.ServiceRoute must keep their names and types.
 type Records struct {
 	// Full means that Services lists every Service. Otherwise it lists the changes.
 	Full bool

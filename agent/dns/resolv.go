@@ -22,7 +22,8 @@ func parseResolv(text string) (r resolv) {
 		case len(words) > 0 && words[0] == "search":
 			r.searches = nil
 			for _, domain := range words[1:] {
-				if domain != "." { // systemd-resolved writes ".", with which musl 1.2.3 finds no outside name
+				// systemd-resolved writes the search domain ".". With that domain, musl 1.2.3 can't resolve names outside the cluster.
+				if domain != "." {
 					r.searches = append(r.searches, strings.TrimSuffix(domain, "."))
 				}
 			}
@@ -56,12 +57,14 @@ func ResolvConf(p *spec.Pod, server, node string) (text string, omitted []string
 		r = resolv{servers: []string{server}, searches: append(searches, r.searches...), options: []string{"ndots:5"}}
 	}
 	if d := p.Spec.DNS; d != nil {
-		r.servers, r.searches = append(r.servers, d.Nameservers...), append(r.searches, d.Searches...)
+		r.servers = append(r.servers, d.Nameservers...)
+		r.searches = append(r.searches, d.Searches...)
 		for _, o := range d.Options {
 			r.setOption(strings.TrimSuffix(o.Name+":"+o.Value, ":"))
 		}
 	}
-	servers, searches := firstUnique(r.servers, spec.MaxNameservers), firstUnique(r.searches, spec.MaxSearches)
+	servers := firstUnique(r.servers, spec.MaxNameservers)
+	searches := firstUnique(r.searches, spec.MaxSearches)
 	searches = slices.DeleteFunc(searches, func(domain string) bool { return len(domain) > maxDomain })
 	for len(strings.Join(searches, " ")) > spec.MaxSearchBytes {
 		searches = searches[:len(searches)-1]

@@ -74,7 +74,8 @@ func New(cfg Config, names *Names) *Server {
 func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.Listener) error {
 	s.forward.exclude(packets.LocalAddr().(*net.UDPAddr).AddrPort())
 	_ = packets.SetReadBuffer(receiveBuffer) // the kernel caps it at net.core.rmem_max
-	// An earlier server may have left addresses muted on this socket. It can do so until it has stopped.
+	// An earlier server may have left addresses muted on this socket, so reset the filter. That server may mute more addresses while it
+	// stops, so reset the filter again after drainTime.
 	resetFilter := func() { s.mute(packets, [4]byte{}, false) }
 	resetFilter()
 	defer time.AfterFunc(drainTime, resetFilter).Stop()
@@ -83,12 +84,14 @@ func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.List
 	defer abort()
 	g, ctx := errgroup.WithContext(ctx)
 	context.AfterFunc(ctx, func() {
-		conns.Close() // dns.Server.Shutdown would also drop the connections whose query has not arrived yet
+		// Close only the listener. dns.Server.Shutdown would also drop the connections whose query has not arrived yet.
+		conns.Close()
 		time.AfterFunc(s.drain, abort)
 	})
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, question *dns.Msg) { s.answer(serving, w, question) })
 	udp := &dns.Server{PacketConn: packets, Handler: handler, UDPSize: dns.DefaultMsgSize}
-	udp.NotifyStartedFunc = func() { context.AfterFunc(ctx, func() { _ = udp.Shutdown() }) } // Shutdown fails before the start
+	// Shutdown fails if the server has not started yet, so arrange the call only after the start.
+	udp.NotifyStartedFunc = func() { context.AfterFunc(ctx, func() { _ = udp.Shutdown() }) }
 	tcp := &dns.Server{
 		Listener: &listener{(&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(clientListener{conns, s}), serving}, Handler: handler,
 		IdleTimeout: func() time.Duration { return tcpIdle }, ReadTimeout: tcpIdle, MaxTCPQueries: maxQueries,

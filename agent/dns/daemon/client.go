@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -23,7 +22,8 @@ import (
 )
 
 const (
-	// pingInterval is the longest time between two requests. It also limits the delay of a call of Config.Throttled.
+	// pingInterval is the longest time between two requests to the server. The server reports throttled clients in its replies, so this
+	// also limits the delay of Config.Throttled.
 	pingInterval = 2 * time.Second
 	// replyTimeout is how long a server may take to reply. It is long, because a server that is wrongly killed loses queries.
 	replyTimeout = 5 * time.Second
@@ -94,17 +94,20 @@ func (c *Client) setSockets(s *sockets) {
 // running after ctx is done.
 func (c *Client) Run(ctx context.Context) error {
 	defer c.setSockets(nil)
-	for last := ""; ctx.Err() == nil; {
+	lastLogged := ""
+	for ctx.Err() == nil {
 		start := time.Now()
 		err := c.serve(ctx)
 		if err == nil || ctx.Err() != nil {
 			continue
 		}
-		if err.Error() != last || time.Since(start) > retryInterval {
-			last = err.Error()
+		// A server that can't start fails every second. Log the same line only once.
+		if err.Error() != lastLogged || time.Since(start) > retryInterval {
+			lastLogged = err.Error()
 			c.log.Warn("the DNS server has failed", "err", err)
 		}
-		wake.Sleep(ctx, max(retryInterval-time.Since(start), 50*time.Millisecond)) // a killed server needs a moment to free its port
+		// Always wait a little, because a killed server needs a moment to free its port.
+		wake.Sleep(ctx, max(retryInterval-time.Since(start), 50*time.Millisecond))
 	}
 	return nil
 }
@@ -122,10 +125,16 @@ func (c *Client) serve(ctx context.Context) error {
 	c.markTried()
 	if !c.Bound().IsValid() {
 		l.close()
-		if err = cmp.Or(err, Stop(c.cfg.DataDir)); err == nil {
-			wake.Wait(ctx, c.changed)
+		// There is no address to serve, so stop the old server, also if listen has failed.
+		stopErr := Stop(c.cfg.DataDir)
+		if err != nil {
+			return err
 		}
-		return err
+		if stopErr != nil {
+			return stopErr
+		}
+		wake.Wait(ctx, c.changed)
+		return nil
 	}
 	if usable := l != nil && c.Bound() == before; !usable || l.runsOtherThan(c.cfg.Program) {
 		switch next, err := c.launch(ctx); {
@@ -147,7 +156,8 @@ func (c *Client) serve(ctx context.Context) error {
 		case <-c.cfg.Names.Changed():
 		case <-c.changed:
 		case <-time.After(pingInterval):
-		case <-l.replies: // closed: the server has exited, or ctx is done
+		case <-l.replies:
+			// The server sends nothing without a request, so the channel was closed: the server has exited, or ctx is done.
 			return l.err
 		}
 	}
@@ -220,7 +230,9 @@ func (c *Client) adopt(ctx context.Context) (*link, error) {
 		l.close()
 		return nil, err
 	}
-	c.inherited = cmp.Or(first.Records, c.inherited)
+	if first.Records != nil {
+		c.inherited = first.Records
+	}
 	return l, nil
 }
 
@@ -231,9 +243,13 @@ func peer(conn *net.UnixConn) (*os.Process, error) {
 		return nil, err
 	}
 	cred := &unix.Ucred{}
-	_ = raw.Control(func(fd uintptr) { cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }) // else Pid stays 0
-	if err != nil || cred.Pid <= 0 {
-		return nil, cmp.Or(err, errors.New("the server runs in another PID namespace"))
+	// If Control fails, cred.Pid stays 0.
+	_ = raw.Control(func(fd uintptr) { cred, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
+	if err != nil {
+		return nil, err
+	}
+	if cred.Pid <= 0 {
+		return nil, errors.New("the server runs in another PID namespace")
 	}
 	return os.FindProcess(int(cred.Pid))
 }
@@ -305,10 +321,15 @@ func newLink(ctx context.Context, conn net.Conn, process *os.Process) *link {
 	go func() {
 		defer close(l.replies)
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		for replies := json.NewDecoder(conn); ; {
+		replies := json.NewDecoder(conn)
+		for {
 			var r reply
-			if err := replies.Decode(&r); err != nil || r.Err != "" {
-				l.err = fmt.Errorf("the connection to process %d has ended: %w", process.Pid, cmp.Or(err, errors.New(r.Err)))
+			err := replies.Decode(&r)
+			if err == nil && r.Err != "" {
+				err = errors.New(r.Err)
+			}
+			if err != nil {
+				l.err = fmt.Errorf("the connection to process %d has ended: %w", process.Pid, err)
 				return
 			}
 			l.replies <- r

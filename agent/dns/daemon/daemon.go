@@ -10,7 +10,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -92,16 +91,29 @@ func Main(args []string) int {
 
 func run(ctx context.Context, dataDir string) error {
 	udp, tcp, agentFile := os.NewFile(udpFD, "udp"), os.NewFile(tcpFD, "tcp"), os.NewFile(agentFD, "agent")
-	defer udp.Close() // until then, later agents receive these descriptors
+	// Keep both descriptors open while the server runs, because it passes them to later agents.
+	defer udp.Close()
 	defer tcp.Close()
-	packets, udpErr := net.FilePacketConn(udp)
-	conns, tcpErr := net.FileListener(tcp)
-	agent, agentErr := net.FileConn(agentFile)
-	if err := cmp.Or(udpErr, tcpErr, agentErr, agentFile.Close(), os.Chdir(dataDir)); err != nil {
+	packets, err := net.FilePacketConn(udp)
+	if err != nil {
+		return err
+	}
+	conns, err := net.FileListener(tcp)
+	if err != nil {
+		return err
+	}
+	agent, err := net.FileConn(agentFile)
+	if err != nil {
+		return err
+	}
+	if err := agentFile.Close(); err != nil {
+		return err
+	}
+	if err := os.Chdir(dataDir); err != nil {
 		return err
 	}
 	s := &server{names: dns.NewNames(), reports: make(chan report, maxReports)}
-	// Read no query before the records are here, and leave the old server in charge until then.
+	// Wait for the records before reading any query. Until then, the old server answers the queries and keeps dns.sock.
 	requests := json.NewDecoder(agent)
 	if err := s.receive(requests); err != nil {
 		return err
@@ -125,14 +137,18 @@ func run(ctx context.Context, dataDir string) error {
 // listen replaces socketFile with a new socket, and returns the identity of the new file.
 func listen() (*net.UnixListener, os.FileInfo, error) {
 	const next = socketFile + ".new"
-	_ = os.Remove(next) // left by a crash
+	// A crash may have left this file behind.
+	_ = os.Remove(next)
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: next})
 	if err != nil {
 		return nil, nil, err
 	}
 	l.SetUnlinkOnClose(false)
 	own, err := os.Stat(next)
-	return l, own, cmp.Or(err, os.Rename(next, socketFile))
+	if err != nil {
+		return nil, nil, err
+	}
+	return l, own, os.Rename(next, socketFile)
 }
 
 var errNotNeeded = errors.New("the server is no longer needed")
@@ -140,7 +156,9 @@ var errNotNeeded = errors.New("the server is no longer needed")
 // acceptAgents serves one agent after the other. It returns errNotNeeded when the server should exit.
 func (s *server) acceptAgents(ctx context.Context, agents *net.UnixListener, own os.FileInfo) error {
 	for {
-		if current, err := os.Stat(socketFile); ctx.Err() != nil || err != nil || !os.SameFile(current, own) || !guard.InUse(".") {
+		current, err := os.Stat(socketFile)
+		ownsSocket := err == nil && os.SameFile(current, own)
+		if ctx.Err() != nil || !ownsSocket || !guard.InUse(".") {
 			return errNotNeeded
 		}
 		_ = agents.SetDeadline(time.Now().Add(checkInterval))
@@ -157,7 +175,14 @@ func (s *server) acceptAgents(ctx context.Context, agents *net.UnixListener, own
 func (s *server) serveAgent(ctx context.Context, agent net.Conn, requests *json.Decoder, first *dns.Records) {
 	defer agent.Close()
 	defer context.AfterFunc(ctx, func() { agent.Close() })()
-	for r := (reply{Records: first}); json.NewEncoder(agent).Encode(r) == nil && s.receive(requests) == nil; {
+	r := reply{Records: first}
+	for {
+		if err := json.NewEncoder(agent).Encode(r); err != nil {
+			return
+		}
+		if err := s.receive(requests); err != nil {
+			return
+		}
 		r = reply{}
 		for range len(s.reports) {
 			r.Throttled = append(r.Throttled, <-s.reports)

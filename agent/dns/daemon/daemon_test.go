@@ -21,8 +21,8 @@ import (
 
 	"github.com/musterhq/muster/agent/dns"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 func TestMain(m *testing.M) {

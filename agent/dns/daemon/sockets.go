@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 
@@ -14,7 +13,8 @@ type sockets struct{ udp, tcp int }
 
 // bind listens on a port of ip. With port 0, it chooses a free one.
 func bind(ip netip.Addr, port uint16) (s *sockets, err error) {
-	for range 10 { // the kernel picks a free UDP port, but the same TCP port may be taken, so retry
+	// With port 0, the kernel picks a free UDP port. The same TCP port may be in use, so try several times.
+	for range 10 {
 		s = &sockets{-1, -1}
 		if s.udp, err = bindOne(unix.SOCK_DGRAM, netip.AddrPortFrom(ip, port)); err == nil {
 			s.tcp, err = bindOne(unix.SOCK_STREAM, s.address())
@@ -37,15 +37,23 @@ func bindOne(kind int, at netip.AddrPort) (int, error) {
 		return -1, err
 	}
 	// Use IP_FREEBIND, because the address may belong to a network interface that does not exist yet.
-	err = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1)
+	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
+		return fd, err
+	}
 	to := &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}
 	if kind == unix.SOCK_DGRAM {
-		return fd, cmp.Or(err, unix.Bind(fd, to))
+		return fd, unix.Bind(fd, to)
 	}
-	return fd, cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), unix.Bind(fd, to), unix.Listen(fd, unix.SOMAXCONN))
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+		return fd, err
+	}
+	if err := unix.Bind(fd, to); err != nil {
+		return fd, err
+	}
+	return fd, unix.Listen(fd, unix.SOMAXCONN)
 }
 
-// address returns the zero value if s is nil.
+// address returns the address of the sockets, or the zero value if s is nil.
 func (s *sockets) address() netip.AddrPort {
 	if s != nil {
 		name, _ := unix.Getsockname(s.udp) // nil after an error
