@@ -7,6 +7,15 @@
 // skipped. An attempt takes 34 to 75 bytes and 178 ns. Disk space is allocated in advance, because a write to a page without space
 // kills the process. A library such as bbolt would need system calls for each write. Outputs are not deduplicated across the whole
 // file, because the index would outlive the blocks that it points to.
+//
+// The coordinator keeps only eight attempts per probe, without their output. If agents always sent the output, their session traffic
+// would multiply, mostly without a reader. So "muster probe tail" opens a stream to the agent, as "muster logs" does. The stream follows
+// a pod across restarts of its containers. The coordinator closes it when the pod finishes, moves or is deleted, because the agent of a
+// lost node can't do that.
+//
+// Each reader has a queue of QueueSize attempts on the agent. If it is full, the oldest attempts are dropped and counted, so a slow
+// reader never delays a probe. There is no other queue on the way, because it would only drop the same attempts later, and count them
+// in a second place.
 package history
 
 import (
@@ -58,7 +67,8 @@ func (h *History) Add(id spec.ProbeID, a spec.Attempt) {
 	e.outcome = a.Outcome
 	e.result = a.Result
 	e.httpStatus = uint16(a.HTTPStatus)
-	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output { // the output usually repeats; skip the map lookup
+	// Fast path: the output is usually the same as that of the previous attempt, so skip the map lookup.
+	if last := r.newest(); last != nil && h.outputs.text(last.output) == a.Output {
 		e.output = last.output
 		h.outputs.retain(e.output)
 	} else {

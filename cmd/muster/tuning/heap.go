@@ -1,6 +1,11 @@
 // Package tuning adjusts a server's process for lower memory and CPU use: the garbage collector and huge pages (heap.go, pace.go),
 // and the kernel's timer slack (slack.go). These settings affect the whole process, so the agent and coordinator packages
 // must not change them. [RaiseTimerSlack] even re-executes the program.
+//
+// An agent runs with a timer slack of 1 ms. While a Go program is active, the runtime's monitor thread sleeps for only 20 µs at a time.
+// A node with probes is never fully idle, so with the kernel's default slack of 50 µs, that thread wakes 14,000 times a second. With
+// 1 ms, the runtime notices a blocked thread up to 1 ms later. No timer of the agent needs more precision. Containers get the original
+// slack back.
 package tuning
 
 import (
