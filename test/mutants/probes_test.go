@@ -56,7 +56,7 @@ var probeAndFenceMutants = []mutant{
 	{"5.2.8", healthGo, `now.Sub(t.container.StartedAt) >= t.delay`, `now.Sub(t.container.StartedAt) >= 0`},
 	{"5.2.9", healthGo, `return t.container.Started != (t.kind == spec.Startup)`, `return true`},
 	{"5.2.12", healthGo, `t.consecutive >= t.failureThreshold`, `t.consecutive+1 >= t.failureThreshold`},
-	{"5.2.13", healthGo, `t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred {`, `false {`},
+	{"5.2.13", healthGo, `t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred`, `false`},
 	{"5.3", healthGo, "case spec.Readiness:\n\t\treturn spec.ResultFailure", "case spec.Readiness:\n\t\treturn spec.ResultSuccess"},
 	{"5.3.4", machineGo, `c.waitsForHook(sc) || (w.stopping()`, `(w.stopping()`},
 	{"5.4.1", healthGo, `t.last, t.consecutive = r, 0`, `t.last = r`},

@@ -23,7 +23,8 @@ const (
 	lingerBytes = 1 << 20
 	// maxLingering limits the descriptors that servers can occupy by keeping their side open.
 	maxLingering = 1024
-	// lingerInterval is how often all lingering sockets are read. They need no epoll event, which would cost a wake-up per probe.
+	// lingerInterval is how often all lingering sockets are read. They are polled, because an epoll event would cost one wake-up per
+	// probe.
 	lingerInterval = 250 * time.Millisecond
 	// maxSpare limits the sockets that are kept for reuse.
 	maxSpare = 128
@@ -82,7 +83,8 @@ func (p *socketPool) put(s socket, reusable, peerClosed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if peerClosed && reusable {
-		p.releaseLocked(s, true) // unlike close, disconnect sends no reset for unread data
+		// Both sides have sent FIN. Unlike close, disconnect sends no reset for unread data, so the socket need not linger.
+		p.releaseLocked(s, true)
 		return
 	}
 	if len(p.lingering) == p.limit {
@@ -96,7 +98,8 @@ func (p *socketPool) put(s socket, reusable, peerClosed bool) {
 // putCopy is like put for a socket that belongs to package net or os. The caller must still close c.
 func (p *socketPool) putCopy(c syscall.Conn, reusable bool) {
 	if raw, err := c.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { // without a copy, the caller's close ends the connection
+		// If the descriptor can't be copied, the caller's close ends the connection at once.
+		_ = raw.Control(func(fd uintptr) {
 			if dup, err := unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0); err == nil {
 				p.put(socket{fd: dup}, reusable, false)
 			}
@@ -139,7 +142,8 @@ func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 		}
 		s.discarded += n
 		if n <= 0 || s.discarded > lingerBytes {
-			p.releaseLocked(s.socket, n == 0 && s.reusable && hasEnded(s.fd)) // a reused socket could not repeat a lost FIN
+			// Reuse the socket only if the peer has acknowledged our FIN. After a disconnect, the socket could not send a lost FIN again.
+			p.releaseLocked(s.socket, n == 0 && s.reusable && hasEnded(s.fd))
 			s.fd = -1
 			return true
 		}
@@ -185,9 +189,11 @@ func (c *lingeringConn) Close() error { return c.close() }
 // Wait blocks until the servers have closed the connections of all finished attempts, but for at most one second. Call it before the
 // process exits, because an exit can reset these connections.
 func (a *Attempter) Wait() {
-	for end := time.Now().Add(waitLimit); time.Now().Before(end); time.Sleep(waitInterval) {
+	end := time.Now().Add(waitLimit)
+	for time.Now().Before(end) {
 		if a.sockets.dialed.Load() == 0 && a.sockets.sweep(time.Now()) == 0 {
 			return
 		}
+		time.Sleep(waitInterval)
 	}
 }

@@ -63,7 +63,9 @@ const (
 
 // target returns the address to connect to. It returns false if the probe cannot run directly on a non-blocking socket.
 func (q *Request) target() (netip.AddrPort, bool) {
-	if p := q.Probe; q.path == standardPath || q.usesDial() || p.TCP == nil && (p.HTTP == nil || p.HTTP.Protocol != "") {
+	isHTTP1 := q.Probe.HTTP != nil && q.Probe.HTTP.Protocol == ""
+	isSupported := isHTTP1 || q.Probe.TCP != nil
+	if !isSupported || q.path == standardPath || q.usesDial() {
 		return netip.AddrPort{}, false
 	}
 	host, port, err := q.endpoint()
@@ -209,7 +211,8 @@ type conn struct {
 	// next is the attempt's next step. After poller.add, only the poller goroutine uses it.
 	next stage
 
-	// resume is nil unless the conn is part of a Stream. The poller then only waits for the epoll events in awaited, and notifies resume.
+	// resume is nil unless the conn is part of a Stream. For a Stream, the poller does not read or write. It only waits for the epoll
+	// events in awaited, and then notifies resume.
 	resume  chan struct{}
 	awaited uint32
 }
@@ -460,7 +463,8 @@ func (c *conn) handOver(client *httpClient) Result {
 	defer cancel()
 	file := os.NewFile(uintptr(c.fd), "tcp")
 	defer file.Close()
-	defer client.sockets.putCopy(file, false) // not for reuse, because net/http may read from it until the file is closed
+	// The socket must not be reused, because net/http may read from it until the file is closed.
+	defer client.sockets.putCopy(file, false)
 	req, err := request(ctx, c.q.Probe.HTTP, cmp.Or(c.q.Probe.HTTP.Host, c.q.Address), int(c.to.Port()))
 	if err != nil {
 		return errored(err)

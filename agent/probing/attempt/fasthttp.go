@@ -228,8 +228,12 @@ func (h *head) parse(b []byte) parseState {
 
 // statusLine parses a line such as "HTTP/1.1 200 OK" and reports whether the fast path supports it.
 func (h *head) statusLine(line []byte) bool {
-	if len(line) < 12 || string(line[:7]) != "HTTP/1." || line[7] != '0' && line[7] != '1' || line[8] != ' ' ||
-		len(line) > 12 && line[12] != ' ' || !printable(line) {
+	if len(line) < 12 || !printable(line) {
+		return false
+	}
+	hasVersion := string(line[:9]) == "HTTP/1.1 " || string(line[:9]) == "HTTP/1.0 "
+	codeEnds := len(line) == 12 || line[12] == ' '
+	if !hasVersion || !codeEnds {
 		return false
 	}
 	for _, c := range line[9:12] {
@@ -238,7 +242,8 @@ func (h *head) statusLine(line []byte) bool {
 		}
 		h.status = 10*h.status + int(c-'0')
 	}
-	return h.status >= 200 && h.status != 204 && (h.status < 300 || h.status >= 400)
+	isRedirect := h.status >= 300 && h.status < 400
+	return h.status >= 200 && h.status != 204 && !isRedirect
 }
 
 // field parses a header line. It returns false if this parser does not support the line, so that net/http must take over.

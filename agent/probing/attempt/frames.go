@@ -14,14 +14,14 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// This file has what gRPC and HTTPS probes share: a connection for one request, and that request as a fixed exchange of HTTP/2 frames.
-// They need none of the goroutines, pools and buffers of a general client.
+// This file has the code that gRPC and HTTPS probes share. It opens a connection for one request, and sends that request as a fixed series
+// of HTTP/2 frames. This avoids the goroutines, pools and buffers of a general client.
 
 const (
 	// maxFrame and hpackTable are HTTP/2's default sizes of a frame and of the table for header compression, in bytes.
 	maxFrame, hpackTable = 16 << 10, 4 << 10
-	// connWindow and streamWindow are the windows that net/http grants, in bytes. With smaller ones, a server can't finish a long
-	// response, and logs that.
+	// connWindow and streamWindow are the flow-control windows that net/http grants, in bytes. With smaller windows, a server can't finish
+	// writing a long response, and logs an error.
 	connWindow, streamWindow = 1 << 30, 4 << 20
 	// maxFrames limits the frames of one response. It allows a body that arrives byte by byte.
 	maxFrames = 2 * MaxOutput
@@ -71,7 +71,8 @@ func (c *batchConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// flush ignores errors. A server that has closed the connection may have said why, and the next read returns that.
+// flush sends the delayed writes, and ignores errors. A server that has closed the connection may have sent the reason, such as a TLS
+// alert. The next read returns that.
 func (c *batchConn) flush() {
 	if len(c.out) > 0 {
 		_, _ = c.Conn.Write(c.out)
@@ -95,12 +96,14 @@ func (c *batchConn) Close() error {
 	return c.Conn.Close()
 }
 
-// handshake makes a full TLS handshake, and closes c if that fails. It leaves out Go's hybrid post-quantum key exchange, which costs a
-// quarter of an attempt and protects nothing here. A server may need that exchange, so an alert or a hang-up in place of its
-// hello is errUnusual.
+// handshake makes a full TLS handshake, and closes c if that fails.
+//
+// It does not offer Go's hybrid post-quantum key exchange, which costs a quarter of an attempt and protects nothing here. A server may
+// require that exchange. So if the server sends an alert or closes the connection instead of sending its hello, the error is errUnusual.
 func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, error) {
 	cfg := tlsConfig()
-	cfg.ServerName, cfg.NextProtos = host, protocols
+	cfg.ServerName = host
+	cfg.NextProtos = protocols
 	cfg.CurvePreferences = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
 	conn := tls.Client(c, cfg)
 	limit := time.AfterFunc(handshakeTimeout, c.interrupt)
@@ -141,14 +144,15 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	encoder := hpack.NewEncoder(&block)
 	for _, field := range header {
 		x.requestSize += field.Size()
-		field.Sensitive = true // keeps it out of the tables, which no later request would use
+		// A sensitive field is not added to the compression table. There is no later request that could use the table.
+		field.Sensitive = true
 		_ = encoder.WriteField(field)
 	}
 	x.bodySize = uint32(len(body))
 	if max(block.Len(), len(body)) > maxFrame {
 		return errUnusual
 	}
-	// Frames are collected in out, because each write to a TLS connection is a record. No write to it can fail.
+	// Frames are collected in out, because each write to a TLS connection becomes a separate TLS record. Writes to out can't fail.
 	in := &errorReader{Conn: conn}
 	out := bytes.NewBufferString(http2.ClientPreface)
 	x.framer = http2.NewFramer(out, bufio.NewReaderSize(in, 1<<10))
@@ -171,8 +175,10 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	}()
 	for frames := 0; !x.ended && len(x.body) < bodyLimit; frames++ {
 		_, _ = out.WriteTo(conn)
-		switch frame, err := x.framer.ReadFrame(); {
-		case in.err != nil && (errors.Is(err, in.err) || errors.Is(err, io.ErrUnexpectedEOF)):
+		frame, err := x.framer.ReadFrame()
+		readHasFailed := errors.Is(err, in.err) || errors.Is(err, io.ErrUnexpectedEOF)
+		switch {
+		case in.err != nil && readHasFailed:
 			return in.err
 		case err != nil && !x.greeted:
 			return err
@@ -183,7 +189,7 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	return nil
 }
 
-// errorReader remembers the error of a connection, to tell it from an error in a frame.
+// errorReader remembers the last error of a connection, so that run can distinguish it from an invalid frame.
 type errorReader struct {
 	net.Conn
 	err error
@@ -208,16 +214,20 @@ func (x *exchange) accept(frame http2.Frame) bool {
 		return true
 	case *http2.SettingsFrame:
 		x.acknowledged = !x.acknowledged
-		return x.acknowledged // a second one is an error
+		// The client sends its settings once, so a second acknowledgement is an error.
+		return x.acknowledged
 	case *http2.PingFrame:
 		return f.IsAck() || x.framer.WritePing(true, f.Data) == nil
-	case *http2.GoAwayFrame: // a server that shuts down, or that allows one request, still answers that request
-		return f.ErrCode == http2.ErrCodeNo && (f.LastStreamID == 1 || f.LastStreamID == 1<<31-1)
+	case *http2.GoAwayFrame:
+		// A server sends GOAWAY when it shuts down, or if it allows only one request. It may still answer this request.
+		includesRequest := f.LastStreamID == 1 || f.LastStreamID == 1<<31-1
+		return f.ErrCode == http2.ErrCodeNo && includesRequest
 	case *http2.DataFrame:
 		if x.body == nil {
 			x.body = []byte{}
 		}
-		x.body, x.ended = append(x.body, f.Data()...), f.StreamEnded()
+		x.body = append(x.body, f.Data()...)
+		x.ended = f.StreamEnded()
 		return x.header != nil
 	case *http2.MetaHeadersFrame:
 		x.ended = f.StreamEnded()
@@ -227,7 +237,8 @@ func (x *exchange) accept(frame http2.Frame) bool {
 			x.trailer = f.Fields
 			return x.ended && len(f.PseudoFields()) == 0
 		case status == "100" || status == "102" || status == "103":
-			return !x.ended && x.bodySize == 0 // gRPC, whose request has a body, has no informational responses
+			// Only a gRPC request has a body, and gRPC does not allow informational responses.
+			return !x.ended && x.bodySize == 0
 		case len(status) == 3 && status >= "200":
 			x.header = f.Fields
 			return true
@@ -236,10 +247,13 @@ func (x *exchange) accept(frame http2.Frame) bool {
 	return false
 }
 
-// checkSetting returns an error if a client that knew the setting would not have sent the request.
+// checkSetting returns an error if the request violates a setting of the server. That can happen because run sends the request before the
+// settings arrive.
 func (x *exchange) checkSetting(s http2.Setting) error {
-	if s.ID == http2.SettingMaxConcurrentStreams && s.Val == 0 || s.ID == http2.SettingMaxHeaderListSize && s.Val < x.requestSize ||
-		s.ID == http2.SettingInitialWindowSize && s.Val < x.bodySize {
+	allowsNoStream := s.ID == http2.SettingMaxConcurrentStreams && s.Val == 0
+	headerTooLarge := s.ID == http2.SettingMaxHeaderListSize && s.Val < x.requestSize
+	bodyTooLarge := s.ID == http2.SettingInitialWindowSize && s.Val < x.bodySize
+	if allowsNoStream || headerTooLarge || bodyTooLarge {
 		return errUnusual
 	}
 	return s.Valid()

@@ -157,7 +157,9 @@ func do(client *http.Client, req *http.Request) Result {
 		return failedWithStatus(resp.StatusCode)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
-	if err == nil { // the timeout sends FIN, and the server's reply to that looks like the end of a body without a length
+	// At the timeout, the client sends FIN, and the server may then close too. For a body without a length, that looks like a normal end.
+	// So check the context as well.
+	if err == nil {
 		err = req.Context().Err()
 	}
 	switch {

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// directHTTPS is an http.RoundTripper that sends the first request of an HTTPS attempt without http.Transport, for speed. It leaves
-// redirects and all that is unusual to that transport.
+// directHTTPS is an http.RoundTripper that sends the first request of an HTTPS attempt without http.Transport, for speed. It uses
+// http.Transport for redirects, and after errUnusual.
 type directHTTPS struct {
 	client *httpClient
 	q      *Request
@@ -79,7 +79,9 @@ func requestFields(req *http.Request) ([]hpack.HeaderField, bool) {
 			if slices.Contains(specialHeaders, name) || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
 				return nil, false
 			}
-			if name != "User-Agent" || i == 0 && value != "" {
+			// net/http sends only the first User-Agent, and none if that one is empty.
+			isUsableAgent := i == 0 && value != ""
+			if name != "User-Agent" || isUsableAgent {
 				list = append(list, hpack.HeaderField{Name: strings.ToLower(name), Value: value})
 			}
 		}
@@ -87,7 +89,7 @@ func requestFields(req *http.Request) ([]hpack.HeaderField, bool) {
 	return list, httpguts.ValidHostHeader(host)
 }
 
-// exchangeHTTP1 reads the response with net/http's parser, and has the errors of http.Transport.
+// exchangeHTTP1 sends a request, and reads the response with net/http's parser. Its errors have the same text as those of http.Transport.
 func exchangeHTTP1(conn net.Conn, req *http.Request) (*http.Response, error) {
 	text, ok := serialize(req)
 	if !ok {
@@ -112,7 +114,8 @@ func exchangeHTTP1(conn net.Conn, req *http.Request) (*http.Response, error) {
 	}
 }
 
-// exchangeHTTP2 returns a response whose body has been read up to MaxOutput. The body then repeats the error that has ended it.
+// exchangeHTTP2 sends a request, and reads up to MaxOutput bytes of the body at once. If an error has interrupted the body, the response's
+// Body returns that error after the data.
 func exchangeHTTP2(conn net.Conn, header []hpack.HeaderField) (*http.Response, error) {
 	var x exchange
 	err := x.run(conn, header, nil, maxHeader, MaxOutput)
@@ -127,7 +130,9 @@ func exchangeHTTP2(conn net.Conn, header []hpack.HeaderField) (*http.Response, e
 		resp.Header.Add(field.Name, field.Value)
 	}
 	if text := resp.Header.Get("Content-Length"); text != "" {
-		if length, _ := strconv.Atoi(text); length < len(x.body) || x.ended && length > len(x.body) {
+		length, _ := strconv.Atoi(text)
+		endedEarly := x.ended && len(x.body) < length
+		if endedEarly || len(x.body) > length {
 			return nil, errUnusual
 		}
 	}

@@ -49,7 +49,7 @@ type Request struct {
 	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
 	raw  string
 	path codePath
-	// unusual is true once an attempt has met errUnusual.
+	// unusual is set once an attempt has failed with errUnusual. All later attempts then use grpc-go or http.Transport.
 	unusual bool
 }
 
@@ -62,7 +62,10 @@ type dialKey struct{}
 // usesDial reports whether q.Dial must open the connections.
 func (q *Request) usesDial() bool {
 	p := q.Probe
-	return q.Dial != nil && (p.HTTP != nil && p.HTTP.Host != "" || p.TCP != nil && p.TCP.Host != "")
+	hasHTTPHost := p.HTTP != nil && p.HTTP.Host != ""
+	hasTCPHost := p.TCP != nil && p.TCP.Host != ""
+	namesHost := hasHTTPHost || hasTCPHost
+	return q.Dial != nil && namesHost
 }
 
 // withDial returns the context for the connections of an attempt.

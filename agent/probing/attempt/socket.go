@@ -24,9 +24,11 @@ func connect(fd int, to netip.AddrPort) error {
 	return errnoErr(unix.RawSyscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&at)), unsafe.Sizeof(at)))
 }
 
-// deferACK saves a packet: the last ACK of the handshake travels with the request or the FIN. If neither follows, Linux sends it after
-// 200 ms. The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. It still applies after disconnect. An error only
-// costs that packet.
+// deferACK saves one packet per connection. With it, the last ACK of the handshake is sent together with the request or the FIN. If
+// neither follows, Linux sends the ACK after 200 ms.
+//
+// The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. It stays set after disconnect. Errors are ignored, because
+// the only cost is that packet.
 func deferACK(fd int) { enable(fd, unix.TCP_DEFER_ACCEPT) }
 
 // enable turns a TCP option on.

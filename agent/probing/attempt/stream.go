@@ -27,7 +27,8 @@ func NewDialer() *Dialer {
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
 	return &Dialer{
 		sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))},
-		poller:  poller{interval: time.Hour}, // a Stream reports the end of its context itself
+		// A Stream calls sweepNow when its context ends, so the poller need not look for canceled ones.
+		poller: poller{interval: time.Hour},
 	}
 }
 
@@ -55,14 +56,15 @@ func (d *Dialer) Dial(ctx context.Context, to netip.AddrPort) (*Stream, error) {
 	return s, nil
 }
 
-// connect always opens a new socket. A reused one would continue the sequence numbers of its last connection. One target could
-// then predict those for the next, and a server without TCP timestamps would reject some SYNs as old.
+// connect always opens a new socket, because a reused socket would continue the sequence numbers of its last connection. One target could
+// then predict the sequence numbers for the next target. Also, a server without TCP timestamps would reject some SYNs as old.
 func (s *Stream) connect() error {
 	next := s.dial()
-	for ; next == wait; next = s.finishConnect() {
+	for next == wait {
 		if err := s.await(unix.EPOLLOUT); err != nil {
 			return err
 		}
+		next = s.finishConnect()
 	}
 	if next == fallBack {
 		return errors.ErrUnsupported
@@ -72,7 +74,8 @@ func (s *Stream) connect() error {
 
 // await blocks until the socket has one of the epoll events, or until the Stream's time is over.
 func (s *Stream) await(events uint32) error {
-	s.awaited, s.next = events, wait
+	s.awaited = events
+	s.next = wait
 	if err := s.dialer.poller.add(&s.conn); err != nil {
 		return err
 	}
@@ -96,10 +99,11 @@ func (s *Stream) expired() error {
 // transfer reads or writes once, as soon as the socket is ready for it.
 func (s *Stream) transfer(call func(int, []byte) (int, error), p []byte, events uint32) (int, error) {
 	err := s.expired()
-	for ; err == nil; err = s.await(events) {
+	for err == nil {
 		if n, err := call(s.fd, p); !errors.Is(err, unix.EAGAIN) {
 			return max(0, n), err
 		}
+		err = s.await(events)
 	}
 	return 0, err
 }
@@ -113,11 +117,14 @@ func (s *Stream) Read(p []byte) (int, error) {
 }
 
 func (s *Stream) Write(p []byte) (sent int, err error) {
-	if s.sent > 0 { // Nagle's algorithm would delay this write until the earlier one is acknowledged
+	// This is not the first write. Nagle's algorithm would delay it until the earlier one is acknowledged, so turn that off.
+	if s.sent > 0 {
 		enable(s.fd, unix.TCP_NODELAY)
 	}
-	for n := 0; sent < len(p) && err == nil; sent += n {
+	for sent < len(p) && err == nil {
+		var n int
 		n, err = s.transfer(write, p[sent:], unix.EPOLLOUT)
+		sent += n
 	}
 	s.sent += sent
 	return sent, err
@@ -153,7 +160,8 @@ func (s *Stream) SetDeadline(t time.Time) error {
 // SetReadDeadline is the same as SetDeadline.
 func (s *Stream) SetReadDeadline(t time.Time) error { return s.SetDeadline(t) }
 
-// SetWriteDeadline does nothing. crypto/tls uses it to forbid writes after close_notify, which must not end the reads.
+// SetWriteDeadline does nothing. After it has sent close_notify, crypto/tls sets a write deadline in the past. A Stream has only one
+// deadline, so that would also end the reads.
 func (s *Stream) SetWriteDeadline(time.Time) error { return nil }
 
 // LocalAddr implements net.Conn.

@@ -27,18 +27,25 @@ type Container struct {
 	Deferred bool
 }
 
-// Tracker tracks the verdict of one probe. Create it with New.
+// Tracker tracks the verdict of one probe. Create it with New. The probe is in one of four states:
+//
+//	disabled  The container is not running, or it is not the turn of this kind of probe; see Enabled.
+//	delayed   The probe is enabled, but its initial delay has not passed.
+//	active    Attempts run. A run of equal results sets the verdict when it reaches its threshold.
+//	paused    The verdict is final for this container instance, and results are ignored; see Observe.
 type Tracker struct {
-	container        Container
+	container Container
+	// since is the time at which verdict got its value.
 	since            time.Time
 	delay            time.Duration
 	successThreshold int32
 	failureThreshold int32
-	consecutive      int32
-	kind             spec.ProbeKind
-	last             spec.Result
-	verdict          spec.Result
-	paused           bool
+	// consecutive is the length of the current run of equal results, and last is their value.
+	consecutive int32
+	kind        spec.ProbeKind
+	last        spec.Result
+	verdict     spec.Result
+	paused      bool
 }
 
 // New returns a Tracker whose verdict is unknown.
@@ -63,7 +70,8 @@ func (t *Tracker) SetContainer(c Container, now time.Time) (changed bool) {
 		if c.Instance != "" && !c.Adopted {
 			t.verdict = initial(t.kind)
 		} else if c.Started && t.kind == spec.Startup {
-			t.verdict = spec.ResultSuccess // it passed before the agent restarted, and does not run again
+			// The startup probe has passed before the agent restarted, and does not run again.
+			t.verdict = spec.ResultSuccess
 		}
 		t.since = now
 	}
@@ -129,8 +137,10 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	}
 	changed = t.verdict != r
 	t.set(r, now)
-	if t.kind == spec.Startup || t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred {
-		t.paused, t.consecutive = true, 0
+	causesRestart := t.kind == spec.Liveness && r == spec.ResultFailure && !t.container.Deferred
+	if t.kind == spec.Startup || causesRestart {
+		t.paused = true
+		t.consecutive = 0
 	}
 	return changed
 }

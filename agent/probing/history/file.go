@@ -426,8 +426,8 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older returns a probe's attempts from one block of the file, and that block's sequence number. It reads the newest block whose
-// number is less than the first argument. An argument of 0 means no limit. If there is no such block, the returned number is 0.
+// older returns a probe's attempts from one block of the file, and that block's sequence number. It reads the newest block whose number is
+// less than below, or the newest of all if below is 0. If there is no such block, the returned number is 0.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -80,8 +80,8 @@ type Target struct {
 	Deferred bool
 }
 
-// verdictReason returns the event that explains a verdict that is set by the container's state instead of an attempt. fresh
-// means that the prober sees the instance for the first time.
+// verdictReason explains a verdict that comes from the container's state, and not from an attempt. fresh means that the prober sees the
+// instance for the first time.
 func (r *Target) verdictReason(fresh bool) spec.VerdictReason {
 	switch {
 	case fresh && r.Adopted:
@@ -141,6 +141,13 @@ type Metrics interface {
 }
 
 // entry is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may have thousands.
+//
+// The flags queued and running are never both set. With removed, they give four states:
+//
+//	idle     The probe is not enabled. Prober.Set queues it when that changes.
+//	queued   The next attempt starts at the time due, or later if MaxInFlight attempts are running.
+//	running  An attempt is in progress. When it ends, Prober.scheduleNext makes the probe queued or idle.
+//	removed  No attempt starts, and the result of a running one is dropped. The wheel may still refer to the entry.
 type entry struct {
 	id  spec.ProbeID
 	pod spec.ObjectName
@@ -157,7 +164,8 @@ type entry struct {
 	due moment
 	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
 	inconclusiveSince moment
-	errored           string
+	// errored is the output of the first attempt in the current series of errored attempts, or "".
+	errored string
 	// reason and cause explain the verdict; see spec.VerdictChange.
 	reason spec.VerdictReason
 	cause  *spec.Attempt
@@ -242,7 +250,8 @@ func (p *Prober) Set(r Target) {
 		w.started = at.Add(-max(0, at.Sub(r.StartedAt)))
 		w.queued = false
 	}
-	w.pod, w.reportFirst = r.Pod, r.ReportFirst
+	w.pod = r.Pod
+	w.reportFirst = r.ReportFirst
 	changed := w.tracker.SetContainer(health.Container{
 		Instance: string(r.Instance), StartedAt: w.started, Running: r.Running, Started: r.Started, Adopted: r.Adopted, Deferred: r.Deferred,
 	}, at)
@@ -274,7 +283,8 @@ func (p *Prober) Set(r Target) {
 	}
 }
 
-// Remove removes a probe. It ignores unknown IDs. A readiness probe is removed only with its container, so its last verdict is failure.
+// Remove removes a probe. It ignores unknown IDs. A readiness probe is removed only together with its container, so Remove first sets its
+// verdict to failure.
 func (p *Prober) Remove(id spec.ProbeID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -342,7 +352,8 @@ func (w *entry) state(last *spec.Attempt) spec.ProbeState {
 
 // queue schedules the probe to run at runAt, replacing any earlier schedule. Its next period is counted from periodStart.
 func (p *Prober) queue(w *entry, periodStart, runAt moment) {
-	w.periodStart, w.queued = periodStart, true
+	w.periodStart = periodStart
+	w.queued = true
 	var soonest bool
 	w.due, soonest = p.wheel.Add(w, runAt, SlotWidth(w.request.Probe.Period))
 	if soonest {
@@ -362,7 +373,10 @@ func (p *Prober) Run(ctx context.Context) error {
 		next, queued := p.wheel.Next()
 		p.mu.Unlock()
 		begun := 0
-		for begun < len(waiting) && p.begin(ctx, waiting[begun]) {
+		for _, w := range waiting {
+			if !p.begin(ctx, w) {
+				break
+			}
 			begun++
 		}
 		waiting = slices.Delete(waiting, 0, begun)
@@ -503,7 +517,8 @@ func (p *Prober) dispatch(r *run) {
 // work is a worker goroutine. It runs the given probe, and then the probes from p.runs until the context ends. MaxInFlight limits
 // the number of workers.
 func (p *Prober) work(r *run) {
-	for ctx := r.ctx; ; {
+	ctx := r.ctx
+	for {
 		r.runAttempts()
 		select {
 		case r = <-p.runs:
@@ -584,8 +599,12 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	p.cfg.Metrics.Lag(lag)
 	changed := w.tracker.Observe(result, now)
 	newCause := w.updateCause(&a, changed)
-	met := w.thresholdMet
-	w.thresholdMet = w.thresholdMet || changed || result != spec.ResultUnknown && w.tracker.Verdict() == result
+	confirmsVerdict := result != spec.ResultUnknown && w.tracker.Verdict() == result
+	hasVerdict := changed || confirmsVerdict
+	isFirstVerdict := hasVerdict && !w.thresholdMet
+	if isFirstVerdict {
+		w.thresholdMet = true
+	}
 	switch {
 	case res.Outcome == spec.OutcomeErrored && w.errored == "":
 		w.errored = a.Output
@@ -601,7 +620,8 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	if result != spec.ResultUnknown {
 		p.cfg.Metrics.Run(w.pod, w.id, result, took)
 	}
-	if changed || res.Outcome != spec.OutcomeSuccess || w.reportFirst && !met && w.thresholdMet {
+	reportsFirstVerdict := w.reportFirst && isFirstVerdict
+	if changed || res.Outcome != spec.OutcomeSuccess || reportsFirstVerdict {
 		verdict := spec.ResultUnknown
 		if w.thresholdMet {
 			verdict = w.tracker.Verdict()
@@ -613,17 +633,20 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 // updateCause makes the attempt the cause of the verdict if it qualifies, and reports whether it does. The tracker must have
 // observed the attempt.
 //
-// Some verdicts need no attempt: a readiness probe begins as failing, and may never change. Such a verdict gets the first attempt
-// that confirms it or is errored. That attempt often only shows a server that is still starting, so the attempt that reaches the
-// threshold replaces it. The coordinator stores each cause, so no other attempt qualifies.
+// Some verdicts don't come from an attempt. For example, a readiness probe begins with the verdict failure, and may keep it forever. The
+// first attempt that confirms such a verdict, or that is errored, becomes its cause. That attempt often only shows that the server is
+// still starting, so the attempt that reaches the threshold replaces it. No later attempt does, because the coordinator stores each new
+// cause.
 func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
 	confirms := a.Result != spec.ResultUnknown && a.Result == w.tracker.Verdict()
+	mayBeFirstCause := confirms || a.Outcome == spec.OutcomeErrored
 	switch {
 	case verdictChanged:
-		w.reason, w.causeFinal = spec.ReasonThreshold, true
+		w.reason = spec.ReasonThreshold
+		w.causeFinal = true
 	case confirms && !w.causeFinal && w.tracker.AtThreshold():
 		w.causeFinal = true
-	case w.cause == nil && (confirms || a.Outcome == spec.OutcomeErrored):
+	case w.cause == nil && mayBeFirstCause:
 	default:
 		return false
 	}
