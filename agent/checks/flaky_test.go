@@ -120,6 +120,9 @@ func TestSteadyShareOfFailuresRaisesAtMostThreeAlerts(t *testing.T) {
 	days, _ := strconv.Atoi(os.Getenv("MUSTER_LOSSY_DAYS"))
 	for _, period := range []time.Duration{2 * time.Second, 30 * time.Second} {
 		for percent := 1; percent <= 20; percent++ {
+			if testing.Short() && percent != 1 && percent != 10 {
+				continue
+			}
 			t.Run(fmt.Sprintf("%v/%d%%", period, percent), func(t *testing.T) {
 				t.Parallel()
 				w := newLossyWorld(uint64(percent), check.Probe{Period: period})
@@ -135,6 +138,9 @@ func TestSteadyShareOfFailuresRaisesAtMostThreeAlerts(t *testing.T) {
 
 // This is cheap enough for a month at a period of 2 s, because it leaves out the coordinator.
 func TestMajorityOfNodesRarelyBecomesFlakyAgainNearAnyThreshold(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates a month of attempts")
+	}
 	for _, threshold := range []int32{2, 10, 30} {
 		for _, part := range []float64{0.3, 0.45, 0.6, 0.75} {
 			if begins := majorityBegins(0, threshold, part*float64(threshold)/100); begins > 3 {
@@ -168,6 +174,9 @@ func majorityBegins(seed uint64, threshold int32, share float64) (begins int) {
 }
 
 func TestSharesOfFailuresShowAsSoonAsTheDocsSay(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates hundreds of histories")
+	}
 	docs, err := os.ReadFile("../../docs/alerts.md")
 	if err != nil {
 		t.Fatal(err)
@@ -224,7 +233,11 @@ func TestWarningFollowsTheSettingAndTheMajority(t *testing.T) {
 		{1, []float64{0.02}, check.Warning},
 	} {
 		w := newLossyWorld(1, check.Probe{WarnFailurePercent: &tc.percent})
-		w.run(48*time.Hour, tc.shares...)
+		duration := 48 * time.Hour
+		if testing.Short() && tc.percent != 1 { // Only the threshold of 1% has a window of several hours.
+			duration = 2 * time.Hour
+		}
+		w.run(duration, tc.shares...)
 		if got := w.target(); got.Verdict != tc.want || (len(w.alerts) == 0) != (tc.want == check.Up) {
 			t.Errorf("%+v: %s, and the alerts %v", tc, got.Verdict, w.alerts)
 		}
@@ -260,6 +273,9 @@ func TestOutageOfAFlakyTargetAlertsWithItsUsualWait(t *testing.T) {
 }
 
 func TestHighShareOfFailuresDoesNotAlternateBetweenAlerts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates many hours of attempts")
+	}
 	for _, period := range []time.Duration{2 * time.Second, 30 * time.Second} {
 		for _, share := range []float64{0.4, 0.5, 0.6, 0.8} {
 			w := newLossyWorld(1, check.Probe{Period: period})

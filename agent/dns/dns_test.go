@@ -334,10 +334,14 @@ func size(m *dns.Msg) int {
 }
 
 func TestServeStopsIfCancelledDuringStartup(t *testing.T) {
+	rounds := 500
+	if testing.Short() {
+		rounds = 25
+	}
 	var starts errgroup.Group
 	for range 8 { // run concurrently, so that startups are preempted at different points
 		starts.Go(func() error {
-			for range 500 {
+			for range rounds {
 				r, err := start(New(Config{Resolv: "/none"}, NewNames()))
 				if err != nil {
 					return err

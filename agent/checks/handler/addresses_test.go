@@ -45,6 +45,9 @@ func everyHandler(t *testing.T) []testCheck {
 
 // The dialer of Go 1.26 gives each address at least 2 s (partialDeadline in net/dial.go), and a UDP socket connects to any address.
 func TestOneLiveAddressPassesAnyAndWarnsAll(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the timeouts of every handler")
+	}
 	if !inNamespace(t) {
 		return
 	}

@@ -182,6 +182,9 @@ func wantNoResets(t *testing.T, after string) {
 // server on Node 20 without an error handler, and HAProxy 2.6 logged an error each time. grpc-js 1.14 got a reset in
 // 50 of 50 attempts if the client closed right after its GOAWAY.
 func TestAttemptsEndWithoutReset(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes many TLS handshakes")
+	}
 	if !inNamespace(t) {
 		return
 	}
@@ -225,6 +228,9 @@ func serveNginx(t *testing.T, options, directives string) string {
 // nginx 1.22 compresses a body if the check sends Accept-Encoding. In our trial, blackbox_exporter 0.23 applied its patterns to the
 // compressed bytes, so a forbidden text was not found.
 func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}
@@ -237,6 +243,9 @@ func TestPatternsSeeDecodedBodyOfNginx(t *testing.T) {
 
 // nginx 1.22 sends no alert for a missing client certificate. In our trial it completed the handshake and responded with status 400.
 func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}
@@ -247,6 +256,9 @@ func TestNginxRefusesMissingClientCertificateWithStatus(t *testing.T) {
 
 // nginx 1.22 sends tickets after a TLS 1.3 handshake. In our trial, a client that closed at once caused a reset in 10 of 10 attempts.
 func TestNginxGetsNoResetAfterItsTickets(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}

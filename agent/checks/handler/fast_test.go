@@ -150,6 +150,9 @@ func TestFastPathServesHTTP1AndTCPUnlessTheServerSpeaksFirst(t *testing.T) {
 }
 
 func TestRequestLargerThanTheSocketsBufferArrivesOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves many megabytes")
+	}
 	t.Parallel()
 	const size = 8 << 20
 	target := "http://" + serveHTTP(t, nil, func(w http.ResponseWriter, r *http.Request) {

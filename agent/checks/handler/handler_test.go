@@ -124,6 +124,9 @@ func TestMessageIsOneShortLine(t *testing.T) {
 }
 
 func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves many megabytes")
+	}
 	if !inNamespace(t) {
 		return
 	}

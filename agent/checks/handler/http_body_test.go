@@ -80,6 +80,9 @@ func TestBodyThatStallsFails(t *testing.T) {
 }
 
 func TestDownloadThatStallsLateFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for several seconds")
+	}
 	t.Parallel()
 	c := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		c.SetWriteDeadline(time.Now().Add(2200 * time.Millisecond))
@@ -91,6 +94,9 @@ func TestDownloadThatStallsLateFails(t *testing.T) {
 }
 
 func TestDownloadWithLongSteadyPausesPasses(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for several seconds")
+	}
 	t.Parallel()
 	c := testCheck{target: "http://" + serve(t, func(c net.Conn) {
 		for _, err := io.WriteString(c, withLength(maxBody)); err == nil; time.Sleep(2200 * time.Millisecond) {
@@ -113,6 +119,9 @@ func TestAttemptAtStreamEndsAtTimeout(t *testing.T) {
 }
 
 func TestBodyThatKeepsArrivingPassesUnlessAssertionIsOpen(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves many megabytes")
+	}
 	t.Parallel()
 	for name, server := range map[string]func(net.Conn){
 		"fast":          repeats(chunkedHeader+"\r\n", chunk("tick and more")),
@@ -165,6 +174,9 @@ func TestResponseWithoutBodyIsComplete(t *testing.T) {
 }
 
 func TestOnlyOpenAssertionsAreErroredAtSizeLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves many megabytes")
+	}
 	t.Parallel()
 	whole := okHeader + "\r\nstart" + strings.Repeat(" ", maxBody-len("startend")) + "end"
 	for _, tc := range []struct {

@@ -190,6 +190,9 @@ func TestFailIfNotSSLJudgesLastResponse(t *testing.T) {
 }
 
 func TestHTTP2WorksWithNginx(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}

@@ -86,6 +86,9 @@ func TestPingWithoutPermissionIsErrored(t *testing.T) {
 }
 
 func TestPingCountsLostRequestsAndFailsOnlyWithoutReply(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for several seconds")
+	}
 	if !inNamespace(t) {
 		return
 	}

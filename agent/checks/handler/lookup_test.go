@@ -102,6 +102,9 @@ func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
 }
 
 func TestControlQueryDecidesWhoseFaultItIs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats package resolve with real sockets, for every handler")
+	}
 	t.Parallel()
 	fails, refuses := answersCode(dns.RcodeServerFailure), answersCode(dns.RcodeRefused)
 	const ofNode, ofTarget = "errored: resolve: no name server works (SERVER, 127.0.0.1:1): ", "DNS: resolve: the name server SERVER works…"
@@ -202,6 +205,9 @@ func TestNodeMayResolveOnlyOverTCP(t *testing.T) {
 // In our trial, dnsmasq 2.90 refused a name without an upstream server, and gave an extended error. It also refused queries above
 // --dns-forward-max while its upstream server was silent, without that error.
 func TestRefusalOfDnsmasqClearsItOnlyIfItHasNoUpstream(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}

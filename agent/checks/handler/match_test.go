@@ -56,6 +56,9 @@ func TestExpensivePatternsEndSoonAfterTimeout(t *testing.T) {
 }
 
 func TestPatternsTakeTurns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("keeps all cores busy")
+	}
 	t.Parallel()
 	node, re := newNode(Config{}), regexp.MustCompile(slowPattern)
 	node.judges = semaphore.NewWeighted(1)

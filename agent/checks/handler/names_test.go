@@ -11,6 +11,9 @@ import (
 )
 
 func TestInternationalNamesAreSentInPunycode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes many TLS handshakes")
+	}
 	t.Parallel()
 	for name, ascii := range map[string]string{
 		"müller.test": "xn--mller-kva.test", "MÜLLER.test": "xn--mller-kva.test", "mu\u0308ller。test": "xn--mller-kva.test",

@@ -133,6 +133,9 @@ func TestCertificateOnlyJudgesServerThatRefusesTheClient(t *testing.T) {
 }
 
 func TestOutdatedTLSFollowsAllowLegacy(t *testing.T) {
+	if testing.Short() {
+		t.Skip("generates an RSA key")
+	}
 	t.Parallel()
 	key := must(rsa.GenerateKey(rand.Reader, 2048))
 	der := must(x509.CreateCertificate(rand.Reader, siteCert.Certificate, testCA.Certificate, key.Public(), testCA.key))
@@ -215,6 +218,9 @@ func TestSecondHandshakeRepeatsNoRequest(t *testing.T) {
 // Go's servers can't renegotiate. OpenSSL 3.0 does it for the path /reneg, and asks for a client certificate with /renegcert.
 // It sends its response during the renegotiation, which Go 1.26.8 refuses as an unexpected message.
 func TestServerMayRenegotiate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}

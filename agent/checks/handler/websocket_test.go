@@ -200,6 +200,9 @@ func TestWebSocketGetsTunnelFromProxy(t *testing.T) {
 // The server is Node's library ws, which shares no code with the client. nginx 1.22 drops the headers Upgrade and Connection unless its
 // configuration passes them on (nginx.org/en/docs/http/websocket.html), so the second location is a common fault.
 func TestWebSocketWorksWithRealServerBehindNginx(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts real servers")
+	}
 	if !inNamespace(t) {
 		return
 	}

@@ -240,6 +240,9 @@ func TestAgentWithoutRecordsRestoresThoseOfADeadServer(t *testing.T) {
 }
 
 func TestStuckServerIsReplaced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits 5 s for a reply")
+	}
 	n := newNode(t)
 	a, _ := n.startServing()
 	old := n.servers()

@@ -263,6 +263,9 @@ func TestWaitReturnsAfterServerClosesOrAtItsLimit(t *testing.T) {
 
 // Node 20 ends the process if a socket without an error handler is reset (https://nodejs.org/api/events.html#error-events).
 func TestNodeServerThatGreetsFirstSurvivesTCPProbes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a real Node.js server")
+	}
 	if _, err := exec.LookPath("node"); err != nil && os.Getenv("CI") != "true" {
 		t.Skip("node is not installed")
 	}

@@ -119,7 +119,11 @@ func TestConcurrentAttemptsEachGetOneResult(t *testing.T) {
 		rawServer(t, responses[5], nil, closes), 1, rawServer(t, "", nil, hangs),
 	}
 	want := []string{"ok", "HTTP probe failed with statuscode: 503", "ok", "connection refused", "context deadline exceeded"}
-	for range 3 {
+	rounds := 3
+	if testing.Short() {
+		rounds = 1
+	}
+	for range rounds {
 		var dones []*resultRecorder
 		var began []time.Time
 		for i := range 300 {

@@ -158,6 +158,9 @@ var responses = []string{
 }
 
 func TestFastAndStandardHTTPPathsAgree(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes hundreds of attempts; the seeds of the fuzz tests compare the paths too")
+	}
 	for i, result := range responses {
 		for ending := range endings {
 			for _, splits := range [][]byte{nil, {1, 7, 5, 1}, {16, 1, 1, 1}} {
