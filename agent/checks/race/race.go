@@ -54,7 +54,8 @@ func Run[C, V any, F Fault](ctx context.Context, candidates []C, delay time.Dura
 	if isSuccess(first.Fault) {
 		cancel()
 	}
-	if othersStarted := !timer.Stop(); othersStarted {
+	ranTogether := !timer.Stop()
+	if ranTogether {
 		othersDone.Wait()
 	} else if !isSuccess(first.Fault) {
 		tryOthers()
@@ -62,8 +63,11 @@ func Run[C, V any, F Fault](ctx context.Context, candidates []C, delay time.Dura
 	if ranksBefore(other.Fault, first.Fault) {
 		return other
 	}
-	if unused, ok := any(other.Value).(io.Closer); ok {
-		unused.Close()
+	// Two candidates can both succeed only if they have run at the same time.
+	if ranTogether {
+		if unused, ok := any(other.Value).(io.Closer); ok {
+			unused.Close()
+		}
 	}
 	return first
 }

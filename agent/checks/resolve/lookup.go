@@ -22,6 +22,9 @@ const (
 // refused is the fault for a response with the code REFUSED. Other code recognizes it by this pointer.
 var refused = failure(check.ReasonStatus, "got REFUSED")
 
+// bothSearches lists the candidates of the race in askServer. The value reports whether it is the second search.
+var bothSearches = []bool{false, true}
+
 // lookup is a request that needs name servers. Its fields never change, so its queries can run concurrently.
 //
 // If its methods return neither addresses nor a fault, the name has no address.
@@ -48,7 +51,7 @@ func (l *lookup) askServer(ctx context.Context, address string) (Answer, *Fault)
 		}
 	}
 	var control *controlQuery
-	best := race.Run(ctx, []bool{false, true}, race.TimeLeft(ctx)/3, func(ctx context.Context, isSecond bool) (Answer, *Fault) {
+	best := race.Run(ctx, bothSearches, race.TimeLeft(ctx)/3, func(ctx context.Context, isSecond bool) (Answer, *Fault) {
 		if !isSecond {
 			return l.search(ctx, server, l.client.NameList(l.Host))
 		}
