@@ -118,6 +118,9 @@ func TestProxyMakesChoiceOfAddressesErrored(t *testing.T) {
 }
 
 func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process in a network namespace")
+	}
 	if !inNamespace(t) {
 		return
 	}
@@ -142,6 +145,9 @@ func TestFamilyFallsBackOnlyForNameWithoutSuchAddress(t *testing.T) {
 
 // Linux also reports EACCES for the ICMPv6 error "administratively prohibited" of another machine (icmpv6_err_convert).
 func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process in a network namespace")
+	}
 	if !inNamespace(t) {
 		return
 	}
@@ -158,6 +164,9 @@ func TestOnlyPolicyOfNodeIsErrored(t *testing.T) {
 }
 
 func TestUnjudgedResponseOfOneAddressIsNoPass(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process in a network namespace")
+	}
 	if !inNamespace(t) { // the servers need the same port
 		return
 	}

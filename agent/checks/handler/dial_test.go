@@ -73,6 +73,9 @@ func TestIPv6TargetsWork(t *testing.T) {
 
 // blackbox_exporter 0.23 tries one address of a name. In our trial it failed for localhost, where curl succeeded with the other family.
 func TestBothFamiliesAreTriedUnlessOneIsForced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process in a network namespace")
+	}
 	if !inNamespace(t) { // on the machine's loopback, another process may have the port in the other family
 		return
 	}
@@ -141,6 +144,9 @@ func TestMissingRouteIsErroredOnlyForIPv6(t *testing.T) {
 }
 
 func TestLackOfDescriptorsIsErrored(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a process in a network namespace")
+	}
 	if !inNamespace(t) {
 		return
 	}

@@ -69,6 +69,9 @@ func (c testCheck) wantWithin(t *testing.T, timeout time.Duration, want string) 
 
 // Go 1.26 and glibc wait 5 s for each name server, which is a whole attempt; see "timeout" in resolv.conf(5).
 func TestFaultyFirstNameServersMakeNoTargetFailOrSlow(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats package resolve with real sockets, for every handler")
+	}
 	t.Parallel()
 	names.Store("site.a.test", "NXDOMAIN")
 	names.Store("site.b.test", "NXDOMAIN")

@@ -43,6 +43,9 @@ func TestMatchAgreesWithPackageRegexp(t *testing.T) {
 }
 
 func TestExpensivePatternsEndSoonAfterTimeout(t *testing.T) {
+	if testing.Short() {
+		t.Skip("keeps all cores busy")
+	}
 	t.Parallel()
 	// Without a limit, they would take several seconds. Being forbidden, they would also pass if they were only cut short.
 	patterns := slices.Repeat([]string{slowPattern}, 320)
