@@ -197,7 +197,8 @@ func (f *fixture) reports(targets []*agentv1.AssignedTarget) (all []check.VoteRe
 			a.Message = strings.Repeat("x", check.MaxMessage)
 		}
 		if f.failing && f.silent {
-			a.Reason, a.Message, a.Address = check.ReasonTimeout, "connect: timed out after 5s", "10.0.0.1"
+			a.Reason, a.FailedPhase, a.Address = check.ReasonTimeout, check.PhaseConnect, "10.0.0.1"
+			a.Message = "connect: timed out after 5s"
 		}
 		all = append(all, check.VoteReport{Handle: g.GetHandle(), Vote: check.VoteOf(a.Outcome), Since: a.Time, Attempt: a})
 	}

@@ -39,8 +39,10 @@ func (a *attempt) dial(host string, port int) (*conn, error) {
 	socket, err := reach(a, host, port, a.openSocket)
 	a.lap(&a.result.Phases.Connect)
 	if err != nil {
+		a.result.FailedPhase = check.PhaseConnect
 		return nil, err
 	}
+	a.result.FailedPhase = check.PhaseExchange // record clears it if the attempt does not fail
 	return a.attach(socket), nil
 }
 

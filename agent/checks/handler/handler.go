@@ -261,6 +261,9 @@ func (a *attempt) record(verdict *problem) {
 	r := a.result
 	r.Outcome = verdict.outcome
 	r.Reason = verdict.reason
+	if r.Outcome != spec.OutcomeFailure || r.Address == "" {
+		r.FailedPhase = ""
+	}
 	r.Message = excerpt.OneLine(excerpt.Head(verdict.message, check.MaxMessage))
 }
 

@@ -133,6 +133,7 @@ func (h *httpProbe) run(a *attempt) error {
 			return err
 		}
 		at = next
+		a.result.Redirected = true
 		a.redirectedTo = excerpt.Head(at.URL.Scheme+"://"+at.URL.Host, 128)
 	}
 	return failure(check.ReasonStatus, "more than %d redirects", maxRedirects)

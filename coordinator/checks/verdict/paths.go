@@ -3,7 +3,6 @@ package verdict
 import (
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
@@ -107,14 +106,22 @@ func (p *Paths) update(target *targetState, now time.Time) {
 	}
 }
 
-// unconnected reports whether an attempt at a URL has failed on the way to its address. After a redirect, the port is unknown.
+// unconnected reports whether an attempt at a URL has failed on the way to its address. Only such a failure is worth a trace.
 func unconnected(url string, attempt *check.Attempt) bool {
-	if attempt.Address == "" || attempt.Reason != check.ReasonTimeout && attempt.Reason != check.ReasonUnreachable {
+	noAnswer := attempt.Reason == check.ReasonTimeout || attempt.Reason == check.ReasonUnreachable
+	if !noAnswer || attempt.Address == "" {
 		return false
 	}
-	handler := check.HandlerOf(url)
-	return handler == check.HandlerICMP || handler == check.HandlerDNS ||
-		strings.Contains(attempt.Message, "connect: ") && !strings.Contains(attempt.Message, "after a redirect")
+	if handler := check.HandlerOf(url); handler == check.HandlerICMP || handler == check.HandlerDNS {
+		return true
+	}
+	if attempt.FailedPhase == "" {
+		// An agent of an older build sends neither the failed phase nor the redirect, but it sends the duration of each phase.
+		// Time in a phase after the TCP handshake shows that a connection existed. That includes the connection of a redirect.
+		return attempt.Phases.TLS == 0 && attempt.Phases.Processing == 0 && attempt.Phases.Transfer == 0
+	}
+	// A trace goes to the port in the target's URL. After a redirect, the attempt may have failed at another port.
+	return attempt.FailedPhase == check.PhaseConnect && !attempt.Redirected
 }
 
 // predates reports whether a failure needs a newer trace.

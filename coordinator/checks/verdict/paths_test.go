@@ -31,7 +31,7 @@ func newPathFixture(t *testing.T, addresses ...string) *pathFixture {
 	f := &pathFixture{
 		t: t, now: time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC), reports: map[string]check.VoteReport{},
 		check:   &check.Check{Meta: spec.Meta{Name: "shop", UID: "uid"}},
-		failure: check.Attempt{Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout, Message: "connect: timed out after 5s"},
+		failure: check.Attempt{Outcome: spec.OutcomeFailure, Reason: check.ReasonTimeout, FailedPhase: check.PhaseConnect},
 	}
 	for _, address := range addresses {
 		f.check.Spec.Targets = append(f.check.Spec.Targets, "http://"+netip.AddrPortFrom(netip.MustParseAddr(address), 81).String()+"/")
@@ -380,31 +380,6 @@ func TestPathGoesWhenTheTargetResponds(t *testing.T) {
 	f.want(f.storedVotes(), "ends", "ends", "ends")
 }
 
-func TestOnlyFailuresBeforeAConnectionAreTraced(t *testing.T) {
-	for _, test := range []struct {
-		scheme  string
-		reason  check.Reason
-		message string
-		want    bool
-	}{
-		{"http", check.ReasonTimeout, "connect: timed out after 5s", true},
-		{"tcp", check.ReasonUnreachable, "2 of 2 addresses fail: 10.0.0.1: connect: no route to host", true},
-		{"icmp", check.ReasonTimeout, "echo: timed out after 5s", true},
-		{"dns", check.ReasonTimeout, "response: timed out after 5s", true},
-		{"http", check.ReasonTimeout, "response: timed out after 5s", false},
-		{"https", check.ReasonTimeout, "handshake: timed out after 5s", false},
-		{"http", check.ReasonRefused, "connect: connection refused", false},
-		{"http", check.ReasonTimeout, "connect: timed out after 5s (after a redirect to https://a.test)", false},
-	} {
-		attempt := &check.Attempt{Reason: test.reason, Message: test.message}
-		withoutAddress := unconnected(test.scheme+"://a.test", attempt)
-		attempt.Address = "10.0.0.1"
-		if withoutAddress || unconnected(test.scheme+"://a.test", attempt) != test.want {
-			t.Errorf("wrong result for %+v", test)
-		}
-	}
-}
-
 func TestLastHopIsTheCommonestEndOfAtLeastTwoPaths(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "", "a,b,,": "", "a,b,, c,b,,": "b", "a,,b, c,b": "b", "a,b, a,c,": "", ",, ,, ,,": "", "a,T a,T": "", "a,T a,": "",
@@ -416,6 +391,38 @@ func TestLastHopIsTheCommonestEndOfAtLeastTwoPaths(t *testing.T) {
 		}
 		if got, _ := check.LastHop(paths); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestOnlyFailuresBeforeAConnectionAreTraced(t *testing.T) {
+	type attempt = check.Attempt
+	for name, test := range map[string]struct {
+		scheme string
+		change func(*attempt)
+		want   bool
+	}{
+		"timeout":                   {"http", func(*attempt) {}, true},
+		"unreachable":               {"tcp", func(a *attempt) { a.Reason = check.ReasonUnreachable }, true},
+		"misleading message":        {"http", func(a *attempt) { a.Message = "response: timed out (after a redirect)" }, true},
+		"refused":                   {"http", func(a *attempt) { a.Reason = check.ReasonRefused }, false},
+		"no address":                {"http", func(a *attempt) { a.Address = "" }, false},
+		"connected":                 {"http", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, false},
+		"redirected":                {"http", func(a *attempt) { a.Redirected = true }, false},
+		"echo":                      {"icmp", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, true},
+		"echo without an address":   {"icmp", func(a *attempt) { a.Address = "" }, false},
+		"query":                     {"dns", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, true},
+		"older agent":               {"http", func(a *attempt) { a.FailedPhase = "" }, true},
+		"older agent, in TLS":       {"https", func(a *attempt) { a.FailedPhase, a.Phases.TLS = "", 1 }, false},
+		"older agent, in a request": {"http", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, false},
+		"older agent, in a body":    {"ws", func(a *attempt) { a.FailedPhase, a.Phases.Transfer = "", 1 }, false},
+	} {
+		failure := &attempt{
+			Reason: check.ReasonTimeout, Address: "10.0.0.1", FailedPhase: check.PhaseConnect, Phases: check.Phases{Resolve: 1, Connect: 1},
+		}
+		test.change(failure)
+		if got := unconnected(test.scheme+"://a.test", failure); got != test.want {
+			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}
 }

@@ -398,6 +398,59 @@ func (CheckReason) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_check_proto_rawDescGZIP(), []int{4}
 }
 
+// CheckFailedPhase is the part of an attempt in which it failed.
+type CheckFailedPhase int32
+
+const (
+	// Not set.
+	CheckFailedPhase_CHECK_FAILED_PHASE_UNSPECIFIED CheckFailedPhase = 0
+	// The TCP handshake failed, so there was no connection.
+	CheckFailedPhase_CHECK_FAILED_PHASE_CONNECT CheckFailedPhase = 1
+	// The connection was open. The TLS handshake, the request or the response failed.
+	CheckFailedPhase_CHECK_FAILED_PHASE_EXCHANGE CheckFailedPhase = 2
+)
+
+// Enum value maps for CheckFailedPhase.
+var (
+	CheckFailedPhase_name = map[int32]string{
+		0: "CHECK_FAILED_PHASE_UNSPECIFIED",
+		1: "CHECK_FAILED_PHASE_CONNECT",
+		2: "CHECK_FAILED_PHASE_EXCHANGE",
+	}
+	CheckFailedPhase_value = map[string]int32{
+		"CHECK_FAILED_PHASE_UNSPECIFIED": 0,
+		"CHECK_FAILED_PHASE_CONNECT":     1,
+		"CHECK_FAILED_PHASE_EXCHANGE":    2,
+	}
+)
+
+func (x CheckFailedPhase) Enum() *CheckFailedPhase {
+	p := new(CheckFailedPhase)
+	*p = x
+	return p
+}
+
+func (x CheckFailedPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CheckFailedPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_check_proto_enumTypes[5].Descriptor()
+}
+
+func (CheckFailedPhase) Type() protoreflect.EnumType {
+	return &file_muster_v1_check_proto_enumTypes[5]
+}
+
+func (x CheckFailedPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CheckFailedPhase.Descriptor instead.
+func (CheckFailedPhase) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{5}
+}
+
 // Vote is the result of one node for one target, after the thresholds.
 type Vote int32
 
@@ -443,11 +496,11 @@ func (x Vote) String() string {
 }
 
 func (Vote) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[5].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[6].Descriptor()
 }
 
 func (Vote) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[5]
+	return &file_muster_v1_check_proto_enumTypes[6]
 }
 
 func (x Vote) Number() protoreflect.EnumNumber {
@@ -456,7 +509,7 @@ func (x Vote) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Vote.Descriptor instead.
 func (Vote) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
 }
 
 // PingSignal is what a ping reports.
@@ -508,11 +561,11 @@ func (x PingSignal) String() string {
 }
 
 func (PingSignal) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_check_proto_enumTypes[6].Descriptor()
+	return file_muster_v1_check_proto_enumTypes[7].Descriptor()
 }
 
 func (PingSignal) Type() protoreflect.EnumType {
-	return &file_muster_v1_check_proto_enumTypes[6]
+	return &file_muster_v1_check_proto_enumTypes[7]
 }
 
 func (x PingSignal) Number() protoreflect.EnumNumber {
@@ -521,7 +574,7 @@ func (x PingSignal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use PingSignal.Descriptor instead.
 func (PingSignal) EnumDescriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{7}
 }
 
 // Check probes services that muster does not run. Several nodes probe each target, and a quorum of them decides.
@@ -2299,7 +2352,11 @@ type CheckAttempt struct {
 	// The number of ICMP echo requests of this attempt, or 0.
 	Requests int32 `protobuf:"varint,13,opt,name=requests,proto3" json:"requests,omitempty"`
 	// The number of those that got no reply.
-	LostRequests  int32 `protobuf:"varint,14,opt,name=lost_requests,json=lostRequests,proto3" json:"lost_requests,omitempty"`
+	LostRequests int32 `protobuf:"varint,14,opt,name=lost_requests,json=lostRequests,proto3" json:"lost_requests,omitempty"`
+	// How far a FAILURE at a TCP address got. It is unset for other attempts, and if the agent is of an older build.
+	FailedPhase CheckFailedPhase `protobuf:"varint,15,opt,name=failed_phase,json=failedPhase,proto3,enum=muster.v1.CheckFailedPhase" json:"failed_phase,omitempty"`
+	// Whether the attempt has followed an HTTP redirect. The address and the failed phase are then those of the last request.
+	Redirected    bool `protobuf:"varint,16,opt,name=redirected,proto3" json:"redirected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2430,6 +2487,20 @@ func (x *CheckAttempt) GetLostRequests() int32 {
 		return x.LostRequests
 	}
 	return 0
+}
+
+func (x *CheckAttempt) GetFailedPhase() CheckFailedPhase {
+	if x != nil {
+		return x.FailedPhase
+	}
+	return CheckFailedPhase_CHECK_FAILED_PHASE_UNSPECIFIED
+}
+
+func (x *CheckAttempt) GetRedirected() bool {
+	if x != nil {
+		return x.Redirected
+	}
+	return false
 }
 
 // CheckPhases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's.
@@ -5852,7 +5923,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\tpaused_by\x18\x10 \x01(\tR\bpausedBy\x12=\n" +
 	"\fpaused_until\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\vpausedUntil\x125\n" +
 	"\bdowntime\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\bdowntimeB\t\n" +
-	"\a_uptime\"\xc3\x04\n" +
+	"\a_uptime\"\xa3\x05\n" +
 	"\fCheckAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x125\n" +
 	"\bduration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bduration\x121\n" +
@@ -5869,7 +5940,11 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x06phases\x18\v \x01(\v2\x16.muster.v1.CheckPhasesR\x06phases\x12#\n" +
 	"\rfailure_ratio\x18\f \x01(\x01R\ffailureRatio\x12\x1a\n" +
 	"\brequests\x18\r \x01(\x05R\brequests\x12#\n" +
-	"\rlost_requests\x18\x0e \x01(\x05R\flostRequests\"\x96\x02\n" +
+	"\rlost_requests\x18\x0e \x01(\x05R\flostRequests\x12>\n" +
+	"\ffailed_phase\x18\x0f \x01(\x0e2\x1b.muster.v1.CheckFailedPhaseR\vfailedPhase\x12\x1e\n" +
+	"\n" +
+	"redirected\x18\x10 \x01(\bR\n" +
+	"redirected\"\x96\x02\n" +
 	"\vCheckPhases\x123\n" +
 	"\aresolve\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\aresolve\x123\n" +
 	"\aconnect\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\aconnect\x12+\n" +
@@ -6160,7 +6235,11 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x11CHECK_REASON_LATE\x10\x14\x1a\b\x82\xb5\x18\x04Late\x12$\n" +
 	"\x14CHECK_REASON_NO_PING\x10\x15\x1a\n" +
 	"\x82\xb5\x18\x06NoPing\x12\x1d\n" +
-	"\x10CHECK_REASON_GAP\x10\x16\x1a\a\x82\xb5\x18\x03Gap*\x86\x01\n" +
+	"\x10CHECK_REASON_GAP\x10\x16\x1a\a\x82\xb5\x18\x03Gap*\x92\x01\n" +
+	"\x10CheckFailedPhase\x12\"\n" +
+	"\x1eCHECK_FAILED_PHASE_UNSPECIFIED\x10\x00\x12+\n" +
+	"\x1aCHECK_FAILED_PHASE_CONNECT\x10\x01\x1a\v\x82\xb5\x18\aConnect\x12-\n" +
+	"\x1bCHECK_FAILED_PHASE_EXCHANGE\x10\x02\x1a\f\x82\xb5\x18\bExchange*\x86\x01\n" +
 	"\x04Vote\x12\x14\n" +
 	"\x10VOTE_UNSPECIFIED\x10\x00\x12\x1d\n" +
 	"\fVOTE_MISSING\x10\x01\x1a\v\x82\xb5\x18\aMissing\x12\x17\n" +
@@ -6205,7 +6284,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 	return file_muster_v1_check_proto_rawDescData
 }
 
-var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
 var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
@@ -6213,246 +6292,248 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(IpFamily)(0),                     // 2: muster.v1.IpFamily
 	(CheckVerdict)(0),                 // 3: muster.v1.CheckVerdict
 	(CheckReason)(0),                  // 4: muster.v1.CheckReason
-	(Vote)(0),                         // 5: muster.v1.Vote
-	(PingSignal)(0),                   // 6: muster.v1.PingSignal
-	(*Check)(nil),                     // 7: muster.v1.Check
-	(*CheckSpec)(nil),                 // 8: muster.v1.CheckSpec
-	(*CheckProbe)(nil),                // 9: muster.v1.CheckProbe
-	(*PushCheck)(nil),                 // 10: muster.v1.PushCheck
-	(*CheckFrom)(nil),                 // 11: muster.v1.CheckFrom
-	(*CheckTls)(nil),                  // 12: muster.v1.CheckTls
-	(*HttpCheck)(nil),                 // 13: muster.v1.HttpCheck
-	(*HeaderMatch)(nil),               // 14: muster.v1.HeaderMatch
-	(*CheckHeader)(nil),               // 15: muster.v1.CheckHeader
-	(*SecretKeyRef)(nil),              // 16: muster.v1.SecretKeyRef
-	(*JsonAssertion)(nil),             // 17: muster.v1.JsonAssertion
-	(*TcpCheck)(nil),                  // 18: muster.v1.TcpCheck
-	(*QueryResponse)(nil),             // 19: muster.v1.QueryResponse
-	(*DnsCheck)(nil),                  // 20: muster.v1.DnsCheck
-	(*IcmpCheck)(nil),                 // 21: muster.v1.IcmpCheck
-	(*GrpcCheck)(nil),                 // 22: muster.v1.GrpcCheck
-	(*WebSocketCheck)(nil),            // 23: muster.v1.WebSocketCheck
-	(*WebSocketStep)(nil),             // 24: muster.v1.WebSocketStep
-	(*CheckStatus)(nil),               // 25: muster.v1.CheckStatus
-	(*CheckAttempt)(nil),              // 26: muster.v1.CheckAttempt
-	(*CheckPhases)(nil),               // 27: muster.v1.CheckPhases
-	(*NodeVote)(nil),                  // 28: muster.v1.NodeVote
-	(*Path)(nil),                      // 29: muster.v1.Path
-	(*PathHop)(nil),                   // 30: muster.v1.PathHop
-	(*CheckTarget)(nil),               // 31: muster.v1.CheckTarget
-	(*CheckTransition)(nil),           // 32: muster.v1.CheckTransition
-	(*CheckDay)(nil),                  // 33: muster.v1.CheckDay
-	(*TargetRecord)(nil),              // 34: muster.v1.TargetRecord
-	(*PingRecord)(nil),                // 35: muster.v1.PingRecord
-	(*Outage)(nil),                    // 36: muster.v1.Outage
-	(*CheckPoint)(nil),                // 37: muster.v1.CheckPoint
-	(*CheckResult)(nil),               // 38: muster.v1.CheckResult
-	(*CheckFilter)(nil),               // 39: muster.v1.CheckFilter
-	(*CheckTargetFilter)(nil),         // 40: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 41: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 42: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 43: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 44: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 45: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 46: muster.v1.GetCheckHistoryResponse
-	(*GetCheckSeriesRequest)(nil),     // 47: muster.v1.GetCheckSeriesRequest
-	(*GetCheckSeriesResponse)(nil),    // 48: muster.v1.GetCheckSeriesResponse
-	(*ListOutagesRequest)(nil),        // 49: muster.v1.ListOutagesRequest
-	(*ListOutagesResponse)(nil),       // 50: muster.v1.ListOutagesResponse
-	(*ListCheckResultsRequest)(nil),   // 51: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 52: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 53: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 54: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 55: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 56: muster.v1.RunCheckResponse
-	(*PingCheckRequest)(nil),          // 57: muster.v1.PingCheckRequest
-	(*PingCheckResponse)(nil),         // 58: muster.v1.PingCheckResponse
-	(*GetCheckRequest)(nil),           // 59: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 60: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 61: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 62: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 63: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 64: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 65: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 66: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 67: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 68: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 69: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 70: muster.v1.DeleteCheckResponse
-	nil,                               // 71: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 72: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 73: google.protobuf.Duration
-	(*ExecAction)(nil),                // 74: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 75: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 76: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 77: muster.v1.ChangeType
-	(WriteResult)(0),                  // 78: muster.v1.WriteResult
+	(CheckFailedPhase)(0),             // 5: muster.v1.CheckFailedPhase
+	(Vote)(0),                         // 6: muster.v1.Vote
+	(PingSignal)(0),                   // 7: muster.v1.PingSignal
+	(*Check)(nil),                     // 8: muster.v1.Check
+	(*CheckSpec)(nil),                 // 9: muster.v1.CheckSpec
+	(*CheckProbe)(nil),                // 10: muster.v1.CheckProbe
+	(*PushCheck)(nil),                 // 11: muster.v1.PushCheck
+	(*CheckFrom)(nil),                 // 12: muster.v1.CheckFrom
+	(*CheckTls)(nil),                  // 13: muster.v1.CheckTls
+	(*HttpCheck)(nil),                 // 14: muster.v1.HttpCheck
+	(*HeaderMatch)(nil),               // 15: muster.v1.HeaderMatch
+	(*CheckHeader)(nil),               // 16: muster.v1.CheckHeader
+	(*SecretKeyRef)(nil),              // 17: muster.v1.SecretKeyRef
+	(*JsonAssertion)(nil),             // 18: muster.v1.JsonAssertion
+	(*TcpCheck)(nil),                  // 19: muster.v1.TcpCheck
+	(*QueryResponse)(nil),             // 20: muster.v1.QueryResponse
+	(*DnsCheck)(nil),                  // 21: muster.v1.DnsCheck
+	(*IcmpCheck)(nil),                 // 22: muster.v1.IcmpCheck
+	(*GrpcCheck)(nil),                 // 23: muster.v1.GrpcCheck
+	(*WebSocketCheck)(nil),            // 24: muster.v1.WebSocketCheck
+	(*WebSocketStep)(nil),             // 25: muster.v1.WebSocketStep
+	(*CheckStatus)(nil),               // 26: muster.v1.CheckStatus
+	(*CheckAttempt)(nil),              // 27: muster.v1.CheckAttempt
+	(*CheckPhases)(nil),               // 28: muster.v1.CheckPhases
+	(*NodeVote)(nil),                  // 29: muster.v1.NodeVote
+	(*Path)(nil),                      // 30: muster.v1.Path
+	(*PathHop)(nil),                   // 31: muster.v1.PathHop
+	(*CheckTarget)(nil),               // 32: muster.v1.CheckTarget
+	(*CheckTransition)(nil),           // 33: muster.v1.CheckTransition
+	(*CheckDay)(nil),                  // 34: muster.v1.CheckDay
+	(*TargetRecord)(nil),              // 35: muster.v1.TargetRecord
+	(*PingRecord)(nil),                // 36: muster.v1.PingRecord
+	(*Outage)(nil),                    // 37: muster.v1.Outage
+	(*CheckPoint)(nil),                // 38: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 39: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 40: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 41: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 42: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 43: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 44: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 45: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 46: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 47: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 48: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 49: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 50: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 51: muster.v1.ListOutagesResponse
+	(*ListCheckResultsRequest)(nil),   // 52: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 53: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 54: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 55: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 56: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 57: muster.v1.RunCheckResponse
+	(*PingCheckRequest)(nil),          // 58: muster.v1.PingCheckRequest
+	(*PingCheckResponse)(nil),         // 59: muster.v1.PingCheckResponse
+	(*GetCheckRequest)(nil),           // 60: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 61: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 62: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 63: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 64: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 65: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 66: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 67: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 68: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 69: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 70: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 71: muster.v1.DeleteCheckResponse
+	nil,                               // 72: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 73: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 74: google.protobuf.Duration
+	(*ExecAction)(nil),                // 75: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 76: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 77: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 78: muster.v1.ChangeType
+	(WriteResult)(0),                  // 79: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	72,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
-	8,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
-	25,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
-	9,   // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
-	11,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	73,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	73,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	73,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	73,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	73,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	9,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
+	26,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
+	10,  // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
+	12,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
+	74,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	74,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	74,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	74,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
-	12,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
-	13,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
-	18,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
-	20,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
-	22,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	74,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
-	23,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
-	21,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
+	13,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
+	14,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
+	19,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
+	21,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
+	23,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
+	75,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	24,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
+	22,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
-	10,  // 19: muster.v1.CheckProbe.push:type_name -> muster.v1.PushCheck
-	73,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
-	71,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
-	15,  // 22: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
-	17,  // 23: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
-	14,  // 24: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
-	14,  // 25: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
-	16,  // 26: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
-	19,  // 27: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
-	15,  // 28: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
-	24,  // 29: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
+	11,  // 19: muster.v1.CheckProbe.push:type_name -> muster.v1.PushCheck
+	74,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	72,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	16,  // 22: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
+	18,  // 23: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
+	15,  // 24: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
+	15,  // 25: muster.v1.HttpCheck.fail_if_header_not_matches:type_name -> muster.v1.HeaderMatch
+	17,  // 26: muster.v1.CheckHeader.secret:type_name -> muster.v1.SecretKeyRef
+	20,  // 27: muster.v1.TcpCheck.query_response:type_name -> muster.v1.QueryResponse
+	16,  // 28: muster.v1.WebSocketCheck.headers:type_name -> muster.v1.CheckHeader
+	25,  // 29: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
 	3,   // 30: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 31: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	75,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	73,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	75,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	75,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	73,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	75,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	73,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	76,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	76,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	74,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	76,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	76,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	74,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	76,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	74,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	77,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
 	4,   // 40: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	75,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	27,  // 42: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	73,  // 43: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	73,  // 44: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	73,  // 45: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	73,  // 46: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	73,  // 47: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	5,   // 48: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	75,  // 49: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	26,  // 50: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	29,  // 51: muster.v1.NodeVote.path:type_name -> muster.v1.Path
-	75,  // 52: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
-	30,  // 53: muster.v1.Path.hops:type_name -> muster.v1.PathHop
-	73,  // 54: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
-	3,   // 55: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 56: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	75,  // 57: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	28,  // 58: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	26,  // 59: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	34,  // 60: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	75,  // 61: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	75,  // 62: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	73,  // 63: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	76,  // 64: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	75,  // 65: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	75,  // 66: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	75,  // 67: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	3,   // 68: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	4,   // 69: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	28,  // 70: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	75,  // 71: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	73,  // 72: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	73,  // 73: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	75,  // 74: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	32,  // 75: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	33,  // 76: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	75,  // 77: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	36,  // 78: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	75,  // 79: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	75,  // 80: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	75,  // 81: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	35,  // 82: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	75,  // 83: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	26,  // 84: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	75,  // 85: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	75,  // 86: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	75,  // 87: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	75,  // 88: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	73,  // 89: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	4,   // 90: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	75,  // 91: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	73,  // 92: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	73,  // 93: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	73,  // 94: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	26,  // 95: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	29,  // 96: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	73,  // 97: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	3,   // 98: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	73,  // 99: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	40,  // 100: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	31,  // 101: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	40,  // 102: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	77,  // 103: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	31,  // 104: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	34,  // 105: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	73,  // 106: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	73,  // 107: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	37,  // 108: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	40,  // 109: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	36,  // 110: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	38,  // 111: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	38,  // 112: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	7,   // 113: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	38,  // 114: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	6,   // 115: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	73,  // 116: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	7,   // 117: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	39,  // 118: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	7,   // 119: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	39,  // 120: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	77,  // 121: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	7,   // 122: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	7,   // 123: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	7,   // 124: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	7,   // 125: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	7,   // 126: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	78,  // 127: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	7,   // 128: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	59,  // 129: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	61,  // 130: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	63,  // 131: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	65,  // 132: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	67,  // 133: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	69,  // 134: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	41,  // 135: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	43,  // 136: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	45,  // 137: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	47,  // 138: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	49,  // 139: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	51,  // 140: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	53,  // 141: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	55,  // 142: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	57,  // 143: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	60,  // 144: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	62,  // 145: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	64,  // 146: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	66,  // 147: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	68,  // 148: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	70,  // 149: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	42,  // 150: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	44,  // 151: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	46,  // 152: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	48,  // 153: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	50,  // 154: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	52,  // 155: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	54,  // 156: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	56,  // 157: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	58,  // 158: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	144, // [144:159] is the sub-list for method output_type
-	129, // [129:144] is the sub-list for method input_type
-	129, // [129:129] is the sub-list for extension type_name
-	129, // [129:129] is the sub-list for extension extendee
-	0,   // [0:129] is the sub-list for field type_name
+	76,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	28,  // 42: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	5,   // 43: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
+	74,  // 44: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	74,  // 45: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	74,  // 46: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	74,  // 47: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	74,  // 48: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	6,   // 49: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	76,  // 50: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	27,  // 51: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	30,  // 52: muster.v1.NodeVote.path:type_name -> muster.v1.Path
+	76,  // 53: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	31,  // 54: muster.v1.Path.hops:type_name -> muster.v1.PathHop
+	74,  // 55: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	3,   // 56: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 57: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	76,  // 58: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	29,  // 59: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	27,  // 60: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	35,  // 61: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	76,  // 62: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	76,  // 63: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	74,  // 64: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	77,  // 65: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	76,  // 66: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	76,  // 67: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	76,  // 68: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	3,   // 69: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	4,   // 70: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	29,  // 71: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	76,  // 72: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	74,  // 73: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	74,  // 74: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	76,  // 75: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	33,  // 76: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	34,  // 77: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	76,  // 78: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	37,  // 79: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	76,  // 80: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	76,  // 81: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	76,  // 82: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	36,  // 83: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	76,  // 84: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	27,  // 85: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	76,  // 86: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	76,  // 87: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	76,  // 88: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	76,  // 89: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	74,  // 90: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 91: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	76,  // 92: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	74,  // 93: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	74,  // 94: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	74,  // 95: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	27,  // 96: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	30,  // 97: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	74,  // 98: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 99: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	74,  // 100: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	41,  // 101: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	32,  // 102: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	41,  // 103: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	78,  // 104: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	32,  // 105: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	35,  // 106: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	74,  // 107: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	74,  // 108: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	38,  // 109: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	41,  // 110: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	37,  // 111: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	39,  // 112: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	39,  // 113: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 114: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	39,  // 115: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	7,   // 116: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	74,  // 117: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	8,   // 118: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	40,  // 119: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	8,   // 120: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	40,  // 121: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	78,  // 122: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	8,   // 123: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	8,   // 124: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 125: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	8,   // 126: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 127: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	79,  // 128: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	8,   // 129: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	60,  // 130: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	62,  // 131: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	64,  // 132: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	66,  // 133: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	68,  // 134: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	70,  // 135: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	42,  // 136: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	44,  // 137: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	46,  // 138: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	48,  // 139: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	50,  // 140: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	52,  // 141: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	54,  // 142: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	56,  // 143: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	58,  // 144: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	61,  // 145: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	63,  // 146: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	65,  // 147: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	67,  // 148: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	69,  // 149: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	71,  // 150: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	43,  // 151: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	45,  // 152: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	47,  // 153: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	49,  // 154: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	51,  // 155: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	53,  // 156: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	55,  // 157: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	57,  // 158: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	59,  // 159: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	145, // [145:160] is the sub-list for method output_type
+	130, // [130:145] is the sub-list for method input_type
+	130, // [130:130] is the sub-list for extension type_name
+	130, // [130:130] is the sub-list for extension extendee
+	0,   // [0:130] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -6472,7 +6553,7 @@ func file_muster_v1_check_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
-			NumEnums:      7,
+			NumEnums:      8,
 			NumMessages:   65,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -74,7 +74,22 @@ type Attempt struct {
 	FailureRatio float64
 	// Requests and LostRequests count the ICMP echo requests of this attempt.
 	Requests, LostRequests int32
+	// FailedPhase says how far an OutcomeFailure at a TCP address got. It is empty for other attempts, and if the agent is of an older build.
+	FailedPhase FailedPhase
+	// Redirected means that the attempt has followed an HTTP redirect. Address and FailedPhase are then those of the last request.
+	Redirected bool
 }
+
+// FailedPhase is the part of an attempt in which it failed.
+type FailedPhase string
+
+// The phases in which an attempt can fail.
+const (
+	// PhaseConnect means that the TCP handshake failed, so there was no connection.
+	PhaseConnect FailedPhase = "Connect"
+	// PhaseExchange means that the connection was open. The TLS handshake, the request or the response failed.
+	PhaseExchange FailedPhase = "Exchange"
+)
 
 // MaxMessage limits Attempt.Message, in bytes.
 const MaxMessage = 512

@@ -742,6 +742,8 @@ func (c *decoding) pMusterv1CheckAttemptToPCheckAttempt(source *v11.CheckAttempt
 		checkAttempt.FailureRatio = (*source).FailureRatio
 		checkAttempt.Requests = (*source).Requests
 		checkAttempt.LostRequests = (*source).LostRequests
+		checkAttempt.FailedPhase = decodeFailedPhase(context, (*source).FailedPhase)
+		checkAttempt.Redirected = (*source).Redirected
 		pCheckAttempt = &checkAttempt
 	}
 	return pCheckAttempt
@@ -2433,6 +2435,8 @@ func (c *encoding) checkAttempt(source *check.Attempt) *v11.CheckAttempt {
 		musterv1CheckAttempt.FailureRatio = (*source).FailureRatio
 		musterv1CheckAttempt.Requests = (*source).Requests
 		musterv1CheckAttempt.LostRequests = (*source).LostRequests
+		musterv1CheckAttempt.FailedPhase = encodeFailedPhase((*source).FailedPhase)
+		musterv1CheckAttempt.Redirected = (*source).Redirected
 		pMusterv1CheckAttempt = &musterv1CheckAttempt
 	}
 	return pMusterv1CheckAttempt

@@ -75,6 +75,7 @@ var (
 
 	encodeCheckVerdict, decodeCheckVerdict = byText[musterv1.CheckVerdict, check.Verdict](optional)
 	encodeCheckReason, decodeCheckReason   = byText[musterv1.CheckReason, check.Reason](optional)
+	encodeFailedPhase, decodeFailedPhase   = byText[musterv1.CheckFailedPhase, check.FailedPhase](optional)
 	encodeVote, decodeVote                 = byText[musterv1.Vote, check.Vote](required)
 	encodeAddresses, decodeAddresses       = byText[musterv1.CheckAddresses, check.Addresses](optional)
 	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, check.IPFamily](optional)
