@@ -18,15 +18,18 @@ type TargetRecord struct {
 	CreateTime time.Time
 	// Transitions has at most 50, oldest first. The last one is the current state.
 	Transitions []Transition
-	// Days counts the time before the last transition, for at most KeptDays. Days with two zeros are omitted.
+	// Days has the daily counters for the time before the last transition, for at most KeptDays. A day is left out if both counters are
+	// zero.
 	Days []DaySummary
-	// UnsteadySince is when the series of quick transitions began that leads up to the oldest kept one, or zero.
+	// UnsteadySince matters for a flapping target, whose oldest transitions are dropped. If the oldest kept transition continues a series
+	// of quick transitions, it is the start of that series. Otherwise it is zero.
 	UnsteadySince time.Time
-	// Outages has the last 50 before the last transition, oldest first.
+	// Outages has the last 50 outages that ended by the last transition, oldest first.
 	Outages []Outage
 	// Outages and Transitions are complete from these times on. Zero means that none was dropped.
 	OutagesSince, TransitionsSince time.Time
-	// Slot is the target's place in the frames of latencies, counted from 1, or 0. It was another target's before SlotTime.
+	// Slot is the target's position in the stored frames of latencies, counted from 1. It is 0 if the target has none. SlotTime is when the
+	// target got the slot. Older data in that slot belongs to another target.
 	Slot     int32
 	SlotTime time.Time
 	// LastPing is nil unless the target is that of a push check.
@@ -60,19 +63,21 @@ type Point struct {
 	Mean, Max   time.Duration
 }
 
-// Uptime returns the share of the measured time since from that was not Down, and the time that was Down. The share is nil if nothing
-// was measured. The record must include the time up to now, like that of GetCheckHistory. Time before its KeptDays is left out.
+// Uptime looks at the time between from and now, but at most at the last KeptDays. It returns the share of the measured time in which the
+// target was not Down, and how long it was Down. The share is nil if nothing was measured. The record must include the time up to now, as a
+// record from GetCheckHistory does.
 //
-// The daily counters are exact, but from can be inside a day. That part comes from the transitions. If those are incomplete, the time
-// Down comes from the outages, and the rest counts as evenly spread over the day.
+// The daily counters are exact, but from can be in the middle of a day. The rest of that day is computed from the transitions. If some of
+// those were dropped, the downtime comes from the outages. What is still unknown counts as evenly spread over the day.
 func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
 	from = spec.Later(from, r.CreateTime, now.Truncate(spec.Day).Add(-(KeptDays-1)*spec.Day))
-	// prorate returns the part of a total from start to end that falls into the range, if it is evenly spread.
+	// prorate spreads a total evenly over the time from start to end, and returns the part that lies between from and now.
 	prorate := func(total time.Duration, start, end time.Time) time.Duration {
 		return time.Duration(float64(total) * (float64(spec.Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
 	}
 	measured := now.Sub(from)
-	var estimate, most time.Duration // of the first day
+	// If the transitions of the first day are incomplete, its downtime is an estimate. That estimate can't be above most.
+	var estimate, most time.Duration
 	for _, day := range r.Days {
 		start := time.Unix(int64(day.Day)*int64(spec.Day/time.Second), 0)
 		end := spec.Earlier(start.Add(spec.Day), now)
@@ -81,7 +86,8 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 		case !end.After(from):
 			continue
 		case start.Before(from) && from.Before(r.TransitionsSince):
-			estimate, most = prorate(day.Down, start, end), min(day.Down, end.Sub(from))
+			estimate = prorate(day.Down, start, end)
+			most = min(day.Down, end.Sub(from))
 			day = DaySummary{NotMeasured: prorate(day.NotMeasured, start, end)}
 		case start.Before(from):
 			day = r.Count(from, end)
@@ -90,6 +96,7 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 		down += day.Down
 	}
 	if most > 0 && !from.Before(r.OutagesSince) {
+		// The outages are complete, so they give a better estimate. Their sum includes the later days, which down has counted already.
 		estimate = -down
 		for _, outage := range r.Outages {
 			estimate += prorate(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))
@@ -102,7 +109,8 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 	return new(max(0, 1-down.Seconds()/measured.Seconds())), down
 }
 
-// Count returns the time Down and the time not measured in an interval that begins at TransitionsSince or later.
+// Count returns how long the target was Down in an interval, and how long it was not measured. It reads the transitions, so the interval
+// must not begin before TransitionsSince.
 func (r *TargetRecord) Count(from, end time.Time) (part DaySummary) {
 	state := Transition{Verdict: Unknown}
 	for _, next := range append(slices.Clip(r.Transitions), Transition{Time: end}) {

@@ -31,10 +31,11 @@ type NoticeSpec struct {
 	Selector spec.Selector
 	Message  string
 	Public   bool
-	// Schedule and TimeZone are like those of a CronJob. Each of their times opens a window for Duration.
+	// Schedule and TimeZone are like those of a CronJob. At each scheduled time, a window opens and lasts for Duration.
 	Schedule, TimeZone string
 	Duration           time.Duration
-	// StartTime and EndTime are the only window of a notice without a schedule. Zero means the creation, and no end.
+	// A notice without a schedule has one window, from StartTime to EndTime. A zero StartTime means the notice's creation. A zero EndTime
+	// means that the window stays open.
 	StartTime, EndTime time.Time
 }
 
@@ -48,7 +49,7 @@ type NoticeStatus struct {
 // MaxNotices limits the notices of a namespace.
 const MaxNotices = 200
 
-// maxJoinedWindows limits the work of Notice.Window for a schedule without gaps.
+// maxJoinedWindows limits how many windows Notice.Window joins. If the windows of a schedule always overlap, it would never finish.
 const maxJoinedWindows = 1000
 
 // Selects reports whether the notice applies to a check.
@@ -68,17 +69,26 @@ func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 		}
 		return cmp.Or(s.StartTime, n.CreateTime), s.EndTime, true
 	}
+	// A window is still open if it began less than one Duration ago. But if the user has resumed the checks, the windows that began
+	// before that are over.
 	after := at.Add(-s.Duration)
 	if resumed := n.AnnotatedTime(spec.AnnotationResumed); resumed.After(after) {
 		after = resumed
 	}
 	next := schedule.Timetable(s.Schedule, s.TimeZone)
 	start = next(after)
-	for i, opens := 0, start; i < maxJoinedWindows && !opens.IsZero() && (i == 0 || !opens.After(end)); i++ {
+	if start.IsZero() {
+		return start, end, false
+	}
+	opens := start
+	for range maxJoinedWindows {
 		end = opens.Add(s.Duration)
 		opens = next(opens)
+		if opens.IsZero() || opens.After(end) {
+			break
+		}
 	}
-	return start, end, !start.IsZero()
+	return start, end, true
 }
 
 // Status returns the status at a time, without the number of checks.

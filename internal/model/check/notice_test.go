@@ -116,6 +116,8 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "nightly" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "@every 6h" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.EndTime = at }},
+		{"spec.schedule", func(n *Notice) { n.Spec.StartTime = at }},
+		{"spec.schedule", func(n *Notice) { n.Spec = NoticeSpec{Selector: n.Spec.Selector, EndTime: at, TimeZone: "UTC"} }},
 		{"spec.timeZone", func(n *Notice) { n.Spec.TimeZone = "Local" }},
 		{"spec.duration", func(n *Notice) { n.Spec.Duration = 59 * time.Second }},
 		{"spec.duration", func(n *Notice) { n.Spec.Duration = 169 * time.Hour }},
@@ -137,6 +139,41 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("case %d: got %q, want %q", i, got, c.want)
+		}
+	}
+}
+
+func TestNoticeSelectsChecksByNamespaceAndLabels(t *testing.T) {
+	notice := &Notice{Meta: spec.Meta{Namespace: "shop"}}
+	notice.Spec.Selector.Labels = map[string]string{"team": "web"}
+	for name, c := range map[string]struct {
+		change func(*Check)
+		want   bool
+	}{
+		"the same":          {func(*Check) {}, true},
+		"another namespace": {func(c *Check) { c.Namespace = "other" }, false},
+		"another label":     {func(c *Check) { c.Labels["team"] = "db" }, false},
+	} {
+		check := &Check{Meta: spec.Meta{Namespace: "shop", Labels: map[string]string{"team": "web"}}}
+		c.change(check)
+		if got := notice.Selects(check); got != c.want {
+			t.Errorf("%s: got %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+func TestNoticeIsActiveFromItsStartUntilBeforeItsEnd(t *testing.T) {
+	start := utc("2027-05-01 10:00:00")
+	once := Notice{Spec: NoticeSpec{StartTime: start, EndTime: start.Add(time.Hour)}}
+	daily := Notice{Spec: NoticeSpec{Schedule: "0 10 * * *", Duration: time.Hour}}
+	resumedBefore := daily
+	resumedBefore.Annotations = map[string]string{spec.AnnotationResumed: "2027-04-20T10:30:00Z"}
+	inBerlin := Notice{Spec: NoticeSpec{Schedule: "0 12 * * *", TimeZone: "Europe/Berlin", Duration: time.Hour}}
+	for _, notice := range []Notice{once, daily, resumedBefore, inBerlin} {
+		for offset, want := range map[time.Duration]bool{-time.Second: false, 0: true, time.Hour - time.Second: true, time.Hour: false} {
+			if got := notice.Status(start.Add(offset)); got.Active != want {
+				t.Errorf("%+v, %v after the start: got %+v", notice.Spec, offset, got)
+			}
 		}
 	}
 }

@@ -1,18 +1,15 @@
 package check
 
-import (
-	"cmp"
-	"time"
-)
+import "time"
 
 // MaxPathHops limits Path.Hops, and the TTL of a hop.
 const MaxPathHops = 30
 
 // Values of Path.Message.
 const (
-	// NoTrace is for a node without NodeInfo.CheckTrace.
+	// NoTrace is the message for a node that does not trace, according to NodeInfo.CheckTrace.
 	NoTrace = "the node's agent has --check-trace=false, or is of an older build"
-	// TooManyTraces is for a request that the coordinator or the agent has dropped.
+	// TooManyTraces is the message for a request that the coordinator or the agent has dropped, because its queue was full.
 	TooManyTraces = "too many traces are waiting on the node"
 )
 
@@ -38,24 +35,31 @@ type PathHop struct {
 	RTT     time.Duration
 }
 
-// End returns the last router that has answered. It is "" without one, for a complete path, and for nil.
+// End returns the last router that has answered on a broken path. It returns "" if no router has answered, if the path is complete, or if p
+// is nil.
 func (p *Path) End() (router string) {
 	if p == nil || p.Reached {
 		return ""
 	}
 	for _, hop := range p.Hops {
-		router = cmp.Or(hop.Address, router)
+		if hop.Address != "" {
+			router = hop.Address
+		}
 	}
 	return router
 }
 
-// LastHop returns the most common End of some paths, and how many have it. It is "" if no two have the same. The lowest text wins a tie.
+// LastHop returns the router at which most of the paths end (see Path.End), and the number of those paths. It returns "" unless at least
+// two paths end at the same router. In a tie, the address that sorts first wins.
 func LastHop(paths []*Path) (router string, count int) {
 	counts := map[string]int{}
 	for _, path := range paths {
 		end := path.End()
 		counts[end]++
-		if n := counts[end]; end != "" && n > 1 && (n > count || n == count && end < router) {
+		n := counts[end]
+		shared := end != "" && n > 1
+		winsTie := n == count && end < router
+		if shared && (n > count || winsTie) {
 			router = end
 			count = n
 		}

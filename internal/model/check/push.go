@@ -18,15 +18,17 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// HandlerPush is for jobs that report to a coordinator. No node has it. docs/push.md has the rules for users.
+// HandlerPush is the handler of checks whose job reports to a coordinator. No node probes such a check. docs/push.md has the rules for
+// users.
 const HandlerPush spec.CheckHandler = "push"
 
 const (
-	// MaxPushChecks limits the push checks of a cluster, because each may write once a minute.
+	// MaxPushChecks limits the push checks of a cluster, because each of them may write to the store once a minute.
 	MaxPushChecks = 5000
 	// MaxPushPeriod limits the period of a push check.
 	MaxPushPeriod = 366 * spec.Day
-	// EarlyPing is how long before a time of the schedule a ping counts for it, because the job's clock may be ahead.
+	// EarlyPing allows for a job whose clock is a little ahead. A ping that arrives this long before a scheduled time still counts for that
+	// time.
 	EarlyPing = 2 * time.Second
 	// SecretKeyToken is the key of the Secret in Push.SecretName.
 	SecretKeyToken = "token"
@@ -50,14 +52,21 @@ type Push struct {
 	SecretName string
 }
 
-// PingRecord is what a push check knows about its job. The API's message of the same name explains the fields.
+// PingRecord is the stored state of a push check's job. Package coordinator/checks/push explains how the fields relate.
 type PingRecord struct {
-	Since     time.Time
-	Attempt   *Attempt
+	// Since is the time from which the next due time is computed. It is usually the end of the last run.
+	Since time.Time
+	// Attempt is the last ping that ended a run. It is nil before the first one.
+	Attempt *Attempt
+	// StartTime is when the unfinished run began, or zero.
 	StartTime time.Time
-	Missed    bool
-	GapTime   time.Time
-	Gaps      int32
+	// Missed means that a deadline has passed since the end of the last run.
+	Missed bool
+	// GapTime is the original deadline of a ping that may have been lost in a gap, or zero. A gap is a time in which a coordinator
+	// could not receive pings.
+	GapTime time.Time
+	// Gaps counts the gaps that have extended the deadline since the end of the last run.
+	Gaps int32
 }
 
 var pushToken = regexp.MustCompile(`^[\w-]{22,64}$`)
@@ -77,7 +86,8 @@ func (p *Push) WhyNoToken() string {
 }
 
 func defaultPush(p *Probe) {
-	push := *p.Push // a copy of the check may share it
+	// Change a copy, because another copy of the check may point to the same settings.
+	push := *p.Push
 	push.TimeZone = cmp.Or(push.TimeZone, "UTC")
 	push.Grace = cmp.Or(push.Grace, new(time.Hour))
 	p.Push = &push
@@ -123,16 +133,21 @@ func (c *checker) push(at string, p *Probe) {
 	}
 }
 
-// parse reads the schedule as Debian's cron does. There a day must match both day fields if one of them begins with a star, and
-// otherwise either. The library looks for a star in the whole field, and does not count "*/2".
+// parse reads the schedule as Debian's cron does. A schedule has two day fields: the day of the month and the weekday. If one of them
+// begins with a star, Debian's cron requires that a day matches both. Otherwise one match is enough. The library uses a different test: it
+// accepts a star anywhere in a list, and does not count "*/2". So parse sets the library's flag itself.
 func (p *Push) parse() (cron.Schedule, error) {
 	parsed, err := schedule.Parse(p.Schedule)
+	if err != nil {
+		return nil, err
+	}
 	fixed, isCron := parsed.(*cron.SpecSchedule)
-	if err != nil || !isCron || strings.Contains(p.Schedule, "?") {
-		return nil, cmp.Or(err, errors.New("cron knows neither @every nor ?: use a period, or *"))
+	if !isCron || strings.Contains(p.Schedule, "?") {
+		return nil, errors.New("cron knows neither @every nor ?: use a period, or *")
 	}
 	if fields := strings.Fields(p.Schedule); len(fields) == 5 {
-		const star = 1 << 63 // the library's mark
+		// The library sets this bit in a field that has a star.
+		const star = 1 << 63
 		fixed.Dom &^= star
 		fixed.Dow &^= star
 		if fields[2][0] == '*' || fields[4][0] == '*' {
@@ -145,19 +160,23 @@ func (p *Push) parse() (cron.Schedule, error) {
 // searchLimit is how far the library looks for the next time of a schedule.
 const searchLimit = 5 * 366 * spec.Day
 
-// Timetable returns a function that finds when the next ping of a valid push check is due, after a ping at t. That is at most five
-// years later. A local time that occurs twice is due the first time, and one that the clocks skip is not due.
+// Timetable returns a function for a valid push check. Given a ping at time t, the function returns when the next ping is due, which is at
+// most five years later. Daylight saving time can repeat or skip a local time. A repeated time is due only the first time, and a skipped
+// time is not due.
 func (p *Probe) Timetable() func(t time.Time) time.Time {
 	parsed, err := p.Push.parse()
 	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)
-	if err != nil || zoneErr != nil { // the schedule is empty, or this machine lacks the zone
+	// The check has a period instead of a schedule, or this machine does not know the time zone.
+	if err != nil || zoneErr != nil {
 		return func(t time.Time) time.Time { return t.Add(cmp.Or(p.Period, searchLimit)) }
 	}
 	return func(t time.Time) time.Time {
 		t = t.Add(EarlyPing)
 		limit := t.Add(searchLimit)
 		for clock := parsed.Next(schedule.ReadClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = parsed.Next(clock) {
-			if at := schedule.FirstReach(clock, zone); at.After(t) && schedule.ReadClock(at, zone).Equal(clock) {
+			at := schedule.FirstReach(clock, zone)
+			skipped := !schedule.ReadClock(at, zone).Equal(clock)
+			if at.After(t) && !skipped {
 				return at
 			}
 		}

@@ -6,7 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Reason says why an attempt, a vote or a target is not plainly good. The API's enum of the same name explains the values.
+// Reason says why an attempt, a vote or a target has a failure, a warning or no result. The API's enum of the same name explains the
+// values.
 type Reason string
 
 // The reasons of a failed attempt.
@@ -42,7 +43,7 @@ const (
 	ReasonUnconfirmed Reason = "Unconfirmed"
 )
 
-// The reasons of push checks, besides ReasonExit. ReasonLate is Down, and the others are Unknown.
+// These reasons are only for push checks, which also use ReasonExit. ReasonLate goes with the verdict Down, and the others with Unknown.
 const (
 	ReasonLate   Reason = "Late"
 	ReasonNoPing Reason = "NoPing"
@@ -140,7 +141,7 @@ type VoteReport struct {
 	// Since is the time of the first attempt in the series that led to the vote.
 	Since   time.Time
 	Attempt *Attempt
-	// Resent means that the attempt ended before the node got this handle.
+	// Resent means that the attempt is not new. It ended before the node got this handle, for example before a reconnect.
 	Resent bool
 	// Path is the response to a trial's request for a trace. Such a report has no Attempt.
 	Path *Path
@@ -179,11 +180,12 @@ type Transition struct {
 	Reason  Reason
 	Message string
 	Paused  bool
-	// Votes are kept for the last five transitions, and the last five that a pause has not caused or covered.
+	// Votes is the evidence for the verdict. To save space, only the last five transitions keep it, and the last five that have nothing to
+	// do with a pause.
 	Votes []NodeVote
 	// NotifyTime is when the alert about the transition was first delivered, or zero.
 	NotifyTime time.Time
-	// URLChanged means that an edit has replaced the URL. Earlier transitions are those of the previous one.
+	// URLChanged means that an edit has replaced the target's URL. Earlier transitions belong to the previous URL.
 	URLChanged bool
 }
 
@@ -208,15 +210,17 @@ type TargetStatus struct {
 	Votes    []NodeVote
 	// Last is the newest attempt that agrees with the verdict, or nil. For a push check it is the last ping that ended a run.
 	Last *Attempt
-	// PingDeadline is when a push check becomes Down without another ping. It is zero for other checks, and without a deadline.
+	// PingDeadline is when a push check becomes Down unless a ping arrives. It is zero for other checks, and for a push check that is
+	// already Down or has no valid token.
 	PingDeadline time.Time
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
-	// Downtime is the time that was Down. It is nil unless Uptime was computed for a requested time.
+	// Downtime is how long the target was Down. It is set only if the caller has asked for the uptime since a certain time.
 	Downtime *time.Duration
-	// FailureRatio is the mean of the nodes that find the target flaky. It is 0 without such nodes, and while the target is Up.
+	// FailureRatio is the mean Attempt.FailureRatio of the nodes that find the target flaky. It is 0 without such nodes, and while the
+	// target is Up.
 	FailureRatio float64
-	// LastHop is the last router that answered, if it is the same for at least two failing nodes. Otherwise it is empty.
+	// LastHop is the router at which the paths of at least two failing nodes end. It is empty if there is no such router.
 	LastHop string
 }
 
@@ -234,14 +238,14 @@ type Status struct {
 	PassingVotes, Votes int32
 	// Duration is the mean over the latest passing attempts, or 0.
 	Duration time.Duration
-	// Uptime is the mean over the targets, and Downtime the longest of theirs. Both may be nil.
+	// Uptime is the mean uptime of the targets, and Downtime is the longest downtime of any target. Both may be nil.
 	Uptime   *float64
 	Downtime *time.Duration
-	// FailureRatio is the highest of the targets.
+	// FailureRatio is the highest TargetStatus.FailureRatio of the targets.
 	FailureRatio float64
-	// CertificateExpiry is the earliest of the targets, or zero.
+	// CertificateExpiry is the earliest expiry of any target's certificate, or zero.
 	CertificateExpiry time.Time
-	// PausedUntil and PausedBy are those of the targets.
+	// PausedUntil and PausedBy are copied from the targets, which all have the same pause.
 	PausedUntil time.Time
 	PausedBy    string
 }

@@ -8,10 +8,11 @@ import (
 	"unicode"
 )
 
-// Version is the version of the settings that this build's handlers know. Raise it with a setting that an older agent would ignore.
+// Version numbers the set of check settings that this build's agent understands. Raise it when you add a setting that an older agent would
+// ignore.
 const Version = 1
 
-// NeededVersion returns the lowest Version of an agent that probes the check as written.
+// NeededVersion returns the lowest Version that an agent needs to understand all settings of the check.
 func (c *Check) NeededVersion() int32 {
 	p := &c.Spec.Probe
 	tls, http, dns := cmp.Or(p.TLS, &TLS{}), p.HTTP.WithDefaults(), cmp.Or(p.DNS, &DNS{})
