@@ -118,7 +118,7 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 			problems = append(problems, validation.FieldError{Path: "spec.targets", Kind: validation.Forbidden, Message: message})
 		}
 		becomesPush := push != nil && (old == nil || old.Spec.Probe.Push == nil)
-		if becomesPush && t.Pushes.Len() >= check.MaxPushChecks {
+		if becomesPush && t.PushChecks() >= check.MaxPushChecks {
 			message := fmt.Sprintf("a cluster has at most %d push checks", check.MaxPushChecks)
 			problems = append(problems, validation.FieldError{Path: "spec.push", Kind: validation.Forbidden, Message: message})
 		}

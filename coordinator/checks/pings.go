@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -29,8 +30,8 @@ func Evidence(body []byte, token string) string {
 
 // TokenOf returns check.HashToken of a check's token. It is empty if the check has no valid one.
 func TokenOf(view *store.View, c *check.Check) string {
-	if push := c.Spec.Probe.Push; push != nil {
-		key := store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: push.SecretName}
+	if settings := c.Spec.Probe.Push; settings != nil {
+		key := store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: settings.SecretName}
 		if secret, _, ok := store.Get[*spec.Secret](view, key); ok {
 			return check.HashToken(string(secret.Data[check.SecretKeyToken]))
 		}
@@ -40,7 +41,7 @@ func TokenOf(view *store.View, c *check.Check) string {
 
 // Ping applies a valid request, and waits until its effect is stored. It fails with store.ErrNotFound for an unknown token.
 func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
-	ping := verdict.Ping{Start: req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_START, Message: Evidence(req.GetBody(), req.GetToken())}
+	ping := push.Ping{Start: req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_START, Message: Evidence(req.GetBody(), req.GetToken())}
 	failure := "the job reported a failure"
 	if req.GetExitCode() != 0 {
 		failure = fmt.Sprint("exit status ", req.GetExitCode())
@@ -51,13 +52,13 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	}
 	ping.Time = time.Now().Add(-req.GetAge().AsDuration())
 	c.Do(func(table *verdict.Table, now time.Time) {
-		switch id, found := table.Pushes.Target(check.HashToken(req.GetToken())); {
+		switch id, found := table.PushTarget(check.HashToken(req.GetToken())); {
 		case req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_GAP:
-			table.Pushes.NoteGap(verdict.Gap{From: ping.Time, To: now.Round(0)})
+			table.NotePingGap(push.Gap{From: ping.Time, To: now.Round(0)})
 		case !found:
 			err = fmt.Errorf("the token of a push check: %w", store.ErrNotFound)
 		case req.GetSignal() != musterv1.PingSignal_PING_SIGNAL_LOG:
-			if attempt := table.Pushes.Observe(id, ping, now); attempt != nil {
+			if attempt := table.ObservePing(id, ping, now); attempt != nil {
 				c.live.Publish(id, check.Result{Target: id.URL, Attempt: attempt})
 			}
 		}

@@ -388,7 +388,7 @@ func TestEditKeepsThePingsAndANewScheduleAppliesOnlyToLaterTimes(t *testing.T) {
 		f.expect("Down Late", "CheckDown")
 		f.apply()
 		f.Do(func(table *verdict.Table, _ time.Time) {
-			if record := table.Record(verdict.TargetID{Check: shop, URL: shopURL}); table.Pushes.Len() != 0 || record.LastPing != nil {
+			if record := table.Record(verdict.TargetID{Check: shop, URL: shopURL}); table.PushChecks() != 0 || record.LastPing != nil {
 				t.Errorf("an HTTP check keeps %+v", record.LastPing)
 			}
 		})

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
@@ -141,7 +142,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true} // the monotonic clock stands still during a suspend
 	c.lastRun = gap.To
 	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 { // the time before a term counts, however short
-		c.table.Pushes.NoteGap(gap)
+		c.table.NotePingGap(push.Gap{From: gap.From, To: gap.To})
 	}
 	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
 		return

@@ -5,15 +5,15 @@ var checkMutants = []mutant{
 	{"verdicts", "coordinator/checks/verdict/assign.go", `check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)`,
 		`check.NeededVersion(), true, check.Spec.From.NodeSelector)`},
 	// A new leader blames a job for the pings that only the previous one knew.
-	{"verdicts", "coordinator/checks/verdict/push.go", `push.slack = *stored, writePause`, `push.slack = *stored, 0`},
-	// A short restart excuses no ping.
+	{"push", "coordinator/checks/push/job.go", `takeoverGrace: writePause`, `takeoverGrace: 0`},
+	// A short restart extends no deadline.
 	{"verdicts", "coordinator/checks/records.go", ` || len(c.synced) == 0`, ``},
 	// Restarts hide a dead job for ever.
-	{"verdicts", "coordinator/checks/verdict/push.go", ` || s.Gaps >= maxExcuses`, ``},
+	{"push", "coordinator/checks/push/job.go", ` || j.record.Gaps >= maxGaps`, ``},
 	// The end of a stored start stays in memory.
-	{"verdicts", "coordinator/checks/verdict/push.go", `if changed || !push`, `if changed || false && !push`},
+	{"push", "coordinator/checks/push/job.go", `runChanged := `, `runChanged := false && `},
 	// The ping that meets the schedule stays in memory.
-	{"verdicts", "coordinator/checks/verdict/push.go", `if metSchedule || `, `if metSchedule && false || `},
+	{"push", "coordinator/checks/push/job.go", `j.meetsSchedule(stored) || `, ``},
 	// A record is forgotten if its write fails.
 	{"verdicts", "coordinator/store/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
 	// An outpost that was just deleted gets a status.

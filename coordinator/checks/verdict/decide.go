@@ -196,7 +196,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 // decide applies the table in docs/checks.md. The first row that matches gives the verdict.
 func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	if target.push != nil {
-		return t.Pushes.decide(target, now)
+		return t.decidePush(target, now)
 	}
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
 	failuresSuffice := target.suffices((*voteState).fails)

@@ -76,7 +76,7 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		Errored: target.has((*voteState).errored), LastHop: target.lastHop(),
 	}
 	facts.State.Reason, facts.State.Message = target.reason, target.message
-	if target.push != nil && target.push.down() {
+	if target.push != nil && target.push.job.Down() {
 		facts.Failing = 1
 	} else if target.push != nil {
 		facts.Passing = 1

@@ -279,16 +279,33 @@ type recentAttempt struct {
 	rest *check.Attempt
 }
 
-// remember adds an attempt to the recent ones. nodes is the number of the target's nodes.
-func (v *voteState) remember(attempt *check.Attempt, nodes int) {
+// recentAttempts has the last attempts of one node at one target, or the last runs of a job. The oldest comes first.
+type recentAttempts []recentAttempt
+
+// add appends an attempt, and drops the oldest one if there are too many. nodes is the number of the target's nodes.
+func (r *recentAttempts) add(attempt *check.Attempt, nodes int) {
 	limit := max(maxRecent, RecentAttempts/nodes)
-	if count := len(v.recent); count == 0 {
-		v.recent = make([]recentAttempt, 0, limit)
-	} else if previous := &v.recent[count-1]; withoutTimes(*previous.rest) == withoutTimes(*attempt) {
+	recent := *r
+	if count := len(recent); count == 0 {
+		recent = make(recentAttempts, 0, limit)
+	} else if previous := &recent[count-1]; withoutTimes(*previous.rest) == withoutTimes(*attempt) {
 		previous.rest = nil
 	}
-	v.recent = slices.Delete(v.recent, 0, max(0, len(v.recent)+1-limit))
-	v.recent = append(v.recent, recentAttempt{attempt.Time.UnixNano(), attempt.Duration, attempt})
+	recent = slices.Delete(recent, 0, max(0, len(recent)+1-limit))
+	*r = append(recent, recentAttempt{attempt.Time.UnixNano(), attempt.Duration, attempt})
+}
+
+// at returns the attempt with an index. It lacks the durations of the phases.
+func (r *recentAttempts) at(i int) *check.Attempt {
+	recent := *r
+	next := i
+	for recent[next].rest == nil {
+		next++
+	}
+	attempt := withoutTimes(*recent[next].rest)
+	attempt.Time = time.Unix(0, recent[i].unixNano)
+	attempt.Duration = recent[i].duration
+	return &attempt
 }
 
 func withoutTimes(attempt check.Attempt) check.Attempt {

@@ -21,7 +21,7 @@ func (t *Table) updateActive(target *targetState) {
 	idle := passing > 0 && passing == len(target.votes) && state.Verdict == check.Up && !state.Time.After(t.ticked)
 	if target.push != nil && state.Verdict == check.Up && !state.Time.After(t.ticked) {
 		idle = true
-		target.check.idleUntil = target.push.idleUntil(target.record.LastPing)
+		target.check.idleUntil = target.push.job.IdleUntil(*target.record.LastPing)
 	}
 	t.setActive(target, !idle)
 	if idle {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -14,7 +15,7 @@ func addPushCheck(table *Table, name, dependsOn string, now time.Time) TargetID 
 	check.Default(c)
 	table.SetCheck(c, name, func(string) *check.TargetRecord { return nil }, now)
 	table.Reassign(now)
-	id, _ := table.Pushes.Target(name)
+	id, _ := table.PushTarget(name)
 	return id
 }
 
@@ -22,7 +23,7 @@ func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
 	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	wrong := now.AddDate(1, 0, 0)
 	id := addPushCheck(table, "job", "", wrong)
-	table.Pushes.Observe(id, Ping{Time: wrong}, wrong)
+	table.ObservePing(id, push.Ping{Time: wrong}, wrong)
 	table.Tick(wrong)
 	table.Tick(now)
 	now = now.Add(2*time.Hour + time.Second)
@@ -30,7 +31,7 @@ func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
 	if table.Target(id, now).Reason != check.ReasonLate {
 		t.Errorf("after the deadline: %+v", table.Target(id, now))
 	}
-	table.Pushes.Observe(id, Ping{Time: now}, now)
+	table.ObservePing(id, push.Ping{Time: now}, now)
 	if table.Target(id, now).Verdict != check.Up {
 		t.Errorf("after a ping: %+v", table.Target(id, now))
 	}
@@ -39,13 +40,13 @@ func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
 func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
 	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	uplink, job := addPushCheck(table, "uplink", "", now), addPushCheck(table, "job", "uplink", now)
-	table.Pushes.Observe(uplink, Ping{Time: now, Failed: true}, now)
+	table.ObservePing(uplink, push.Ping{Time: now, Failed: true}, now)
 	now = now.Add(3 * time.Hour)
 	table.Tick(now)
 	if table.Target(job, now).Reason != check.ReasonDependency {
 		t.Errorf("got %+v", table.Target(job, now))
 	}
-	table.Pushes.Observe(uplink, Ping{Time: now}, now)
+	table.ObservePing(uplink, push.Ping{Time: now}, now)
 	table.Tick(now)
 	if table.Target(job, now).Reason != check.ReasonLate {
 		t.Errorf("got %+v", table.Target(job, now))
@@ -59,8 +60,8 @@ func TestSmallStepBackOfTheClockAsksForNoSecondPing(t *testing.T) {
 	check.Default(c)
 	table.SetCheck(c, "job", func(string) *check.TargetRecord { return nil }, due.Add(-time.Hour))
 	table.Tick(due)
-	id, _ := table.Pushes.Target("job")
-	table.Pushes.Observe(id, Ping{Time: due}, due)
+	id, _ := table.PushTarget("job")
+	table.ObservePing(id, push.Ping{Time: due}, due)
 	table.Tick(due.Add(-30 * time.Second))
 	now := due.Add(2 * time.Hour)
 	table.Tick(now)

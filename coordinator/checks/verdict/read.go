@@ -63,10 +63,11 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
 		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
 	}
-	if push := target.push; push != nil {
-		result.Last = push.Attempt
-		if !push.down() && target.reason != check.ReasonErrored {
-			_, result.PingDeadline = push.window()
+	if target.push != nil {
+		job := target.push.job
+		result.Last = job.Record().Attempt
+		if !job.Down() && target.reason != check.ReasonErrored {
+			result.PingDeadline = job.Deadline()
 		}
 	}
 	if state.Paused {
@@ -203,6 +204,13 @@ func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
 			oldest = results[0].Attempt.Time.UnixNano()
 		}
 	}
+	collect := func(url, node string, attempts recentAttempts) {
+		for i, recent := range attempts {
+			if recent.unixNano >= oldest {
+				results = append(results, check.Result{Target: url, Node: node, Attempt: attempts.at(i)})
+			}
+		}
+	}
 	for _, target := range t.targetsOf(id.Check) {
 		if len(results) > 2*limit {
 			trim()
@@ -210,23 +218,11 @@ func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
 		if id.URL != "" && id.URL != target.url {
 			continue
 		}
-		votes := target.votes
 		if target.push != nil {
-			votes = []*voteState{&target.push.history}
+			collect(target.url, "", target.push.recent)
 		}
-		for _, vote := range votes {
-			for i, recent := range vote.recent {
-				if recent.unixNano < oldest {
-					continue
-				}
-				for vote.recent[i].rest == nil {
-					i++
-				}
-				attempt := withoutTimes(*vote.recent[i].rest)
-				attempt.Time = time.Unix(0, recent.unixNano)
-				attempt.Duration = recent.duration
-				results = append(results, check.Result{Target: target.url, Node: vote.node.Name, Attempt: &attempt})
-			}
+		for _, vote := range target.votes {
+			collect(target.url, vote.node.Name, vote.recent)
 		}
 	}
 	trim()

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -60,7 +61,6 @@ type Changes struct {
 type Table struct {
 	// Series gets the attempts. At first it keeps nothing. Replace it before the first SetCheck.
 	Series *series.Recorder
-	Pushes Pushes
 	Paths  Paths
 
 	nodes   map[string]*nodeState
@@ -69,6 +69,12 @@ type Table struct {
 	pools   map[string]*pool
 	gaps    []Gap
 	changes Changes
+
+	// tokenUsers has the targets of push checks by the hash of their token, oldest first. Only the oldest gets the pings.
+	tokenUsers map[string][]*targetState
+	pushChecks int
+	// lastPingGap is the latest argument of NotePingGap. It also applies to the checks and the queued pings that arrive after that call.
+	lastPingGap push.Gap
 
 	// active has the targets that are not idle; see updateActive.
 	active map[*targetState]bool
@@ -118,7 +124,7 @@ type targetState struct {
 	handle    uint64
 	votes     []*voteState
 	// push is nil unless the check is a push check.
-	push *pushState
+	push *pushTarget
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
@@ -149,7 +155,7 @@ type voteState struct {
 	triggersPaid time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *check.Attempt
-	recent               []recentAttempt
+	recent               recentAttempts
 	// path is the result of trace at the last evaluation. Both may be nil.
 	trace *trace
 	path  *check.Path
@@ -160,9 +166,9 @@ func New(gaps []Gap) *Table {
 	t := &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
-		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
+		tokenUsers: map[string][]*targetState{},
+		Series:     series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
-	t.Pushes = Pushes{table: t, byToken: map[string][]*targetState{}}
 	t.Paths.table = t
 	return t
 }
@@ -231,11 +237,11 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url st
 	t.unsettled[check.Key()] = check
 
 	removed := map[string]*targetState{}
-	var push *pushState
+	var previousPush *pushTarget
 	for _, target := range check.targets {
 		removed[target.url] = target
-		push = target.push
-		t.Pushes.remove(target)
+		previousPush = target.push
+		t.removePush(target)
 	}
 	check.targets = nil
 	var added []*targetState
@@ -267,7 +273,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url st
 	}
 	for _, target := range check.targets {
 		t.Series.Claim(&target.record)
-		t.Pushes.add(target, push, now)
+		t.addPush(target, previousPush, now)
 	}
 }
 
@@ -286,7 +292,7 @@ func newTarget(c *checkState, url string, stored *check.TargetRecord, now time.T
 func (t *Table) RemoveCheck(name spec.ObjectName) {
 	if check := t.checks[name]; check != nil {
 		for _, target := range check.targets {
-			t.Pushes.remove(target)
+			t.removePush(target)
 			t.drop(target)
 			t.Series.Release(&target.record)
 			t.publishRecord(target)
@@ -377,7 +383,7 @@ func (v *voteState) apply(report check.VoteReport, nodes int) {
 	v.reported, v.since = report.Vote, report.Since
 	v.last = report.Attempt
 	if !report.Resent || len(v.recent) == 0 {
-		v.remember(report.Attempt, nodes)
+		v.recent.add(report.Attempt, nodes)
 	}
 	implied := check.VoteOf(report.Attempt.Outcome)
 	if implied == check.VoteMissing {
