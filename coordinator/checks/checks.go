@@ -345,7 +345,7 @@ func (c *Checks) publishLocked() {
 			wake.Notify(stream.woken)
 		}
 	}
-	for _, request := range c.table.Paths.Take() {
+	for _, request := range c.table.TakeTraceRequests() {
 		if stream := c.streams[request.Node]; stream != nil && len(stream.trials) < maxTrialAttempts { // the agent may have stopped reading
 			check := c.assignment(request.Check, []verdict.AssignedTarget{request.Target})
 			check.Secrets = nil

@@ -206,7 +206,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 			}
 			for _, report := range trials {
 				if report.Path != nil {
-					table.Paths.Observe(stream.node, report.Handle, *report.Path)
+					table.ObservePath(stream.node, report.Handle, *report.Path)
 				}
 			}
 			for _, report := range reports {

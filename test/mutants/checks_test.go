@@ -14,6 +14,10 @@ var checkMutants = []mutant{
 	{"push", "coordinator/checks/push/job.go", `runChanged := `, `runChanged := false && `},
 	// The ping that meets the schedule stays in memory.
 	{"push", "coordinator/checks/push/job.go", `j.meetsSchedule(stored) || `, ``},
+	// A failure after a redirect is traced, although its port is unknown.
+	{"paths", "coordinator/checks/paths/vote.go", ` && !attempt.Redirected`, ``},
+	// A node's trace is shared by the targets of all networks.
+	{"paths", "coordinator/checks/paths/tracker.go", `other.network == network && `, ``},
 	// A record is forgotten if its write fails.
 	{"verdicts", "coordinator/store/backlog/backlog.go", `w.MarkLocked(key)`, `_ = key`},
 	// An outpost that was just deleted gets a status.

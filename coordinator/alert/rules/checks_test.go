@@ -212,8 +212,8 @@ func TestAlertGetsTheLastHopBeforeOrAfterItBegins(t *testing.T) {
 				f.table.Observe(node, check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteFail, Since: since, Attempt: attempt}, f.Now)
 			}
 			if second == 5 {
-				for _, r := range f.table.Paths.Take() {
-					f.table.Paths.Observe(r.Node, r.Target.Handle, check.Path{Address: r.Address, Hops: []check.PathHop{{Address: "10.80.5.1"}}})
+				for _, r := range f.table.TakeTraceRequests() {
+					f.table.ObservePath(r.Node, r.Target.Handle, check.Path{Address: r.Address, Hops: []check.PathHop{{Address: "10.80.5.1"}}})
 				}
 			}
 			f.Changed = map[Key]*Alert{}

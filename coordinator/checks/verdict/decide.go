@@ -177,7 +177,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 		}
 	}
 	t.trigger(target, (*voteState).needsRetry)
-	t.Paths.update(target, now)
+	t.updatePaths(target, now)
 
 	next := t.decide(target, now)
 	if next.reason != target.reason {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/paths"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -79,7 +80,7 @@ func (f *pathFixture) run(duration time.Duration, failing string) {
 			}
 		}
 		f.Tick(f.now)
-		f.asked = append(f.asked, f.Paths.Take()...)
+		f.asked = append(f.asked, f.TakeTraceRequests()...)
 		for _, record := range f.Take().Targets {
 			if record {
 				f.writes++
@@ -107,7 +108,7 @@ func (f *pathFixture) respond() {
 		if f.fails(request.Node, request.Address) {
 			last = ""
 		}
-		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", last))
+		f.ObservePath(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", last))
 	}
 	f.asked = nil
 	f.run(time.Second, f.failing)
@@ -223,7 +224,7 @@ func TestSecondOutageWithinAMinuteGetsItsOwnPathsAfterThatMinute(t *testing.T) {
 	f.want(f.first().Votes, "ends", "ends", "ends")
 	f.run(10*time.Second, f.failing)
 	for _, request := range f.asked {
-		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.4.1", ""))
+		f.ObservePath(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.4.1", ""))
 	}
 	f.run(5*time.Minute, f.failing)
 	if got := f.first().LastHop; got != "10.80.4.1" || len(f.asked) != 3 {
@@ -241,7 +242,7 @@ func TestPathFromBeforeAFailureStaysUntilANewTraceReplacesIt(t *testing.T) {
 		f.want(f.first().Votes, "ends", "ends", "ends")
 	}
 	for _, request := range f.asked {
-		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.4.1", ""))
+		f.ObservePath(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.4.1", ""))
 	}
 	f.run(5*time.Minute, f.failing)
 	targets := f.Targets(f.check.Key(), f.now)
@@ -256,7 +257,7 @@ func TestATraceAfterTheFaultKeepsThePathsOfItsOutage(t *testing.T) {
 	f.respond()
 	f.run(time.Minute, "n1 n2 n3")
 	for _, request := range f.asked {
-		f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, request.Address))
+		f.ObservePath(request.Node, request.Target.Handle, pathOver(request.Address, request.Address))
 	}
 	f.run(time.Second, f.failing)
 	f.want(f.first().Votes, "ends", "ends", "ends")
@@ -272,8 +273,8 @@ func TestANodeThatAlternatesBetweenTwoPathsCausesNoWrites(t *testing.T) {
 		attempt := f.failure
 		attempt.Time, attempt.Address = f.now, fmt.Sprintf("10.80.%d.2", 6+i%2)
 		f.Observe("n1", check.VoteReport{Handle: targets[0].Handle, Vote: check.VoteFail, Since: f.now, Attempt: &attempt}, f.now)
-		for _, request := range append(f.asked, f.Paths.Take()...) {
-			f.Paths.Observe(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", ""))
+		for _, request := range append(f.asked, f.TakeTraceRequests()...) {
+			f.ObservePath(request.Node, request.Target.Handle, pathOver(request.Address, "10.80.5.1", ""))
 		}
 		if f.Take().Targets[f.targetsOf(f.check.Key())[0].id()] && i > 5 {
 			t.Fatal("a write after the report", i)
@@ -330,7 +331,7 @@ func TestRequestsBeyondTheQueueAreDroppedAndSayWhy(t *testing.T) {
 	}
 	f := newPathFixture(t, addresses...)
 	f.run(3*time.Minute, "n1 n2 n3")
-	if len(f.asked) != 3*maxQueuedTraces {
+	if len(f.asked) != 3*paths.MaxRunning {
 		t.Errorf("got %d requests", len(f.asked))
 	}
 	targets := f.Targets(f.check.Key(), f.now)
@@ -355,14 +356,14 @@ func TestOnlyTheFirstResponseToARequestCounts(t *testing.T) {
 	f.run(time.Second, "n1")
 	handle := f.asked[0].Target.Handle
 	path := pathOver("10.80.6.2", "10.80.5.1")
-	f.Paths.Observe("n2", handle, path)
-	f.Paths.Observe("unknown", handle, path)
-	f.Paths.Observe("n1", handle+100, path)
-	f.Paths.Observe("n1", handle, pathOver("10.80.6.3", "10.80.5.1"))
+	f.ObservePath("n2", handle, path)
+	f.ObservePath("unknown", handle, path)
+	f.ObservePath("n1", handle+100, path)
+	f.ObservePath("n1", handle, pathOver("10.80.6.3", "10.80.5.1"))
 	f.run(time.Second, "n1")
 	f.want(f.first().Votes)
-	f.Paths.Observe("n1", handle, path)
-	f.Paths.Observe("n1", handle, pathOver("10.80.6.2", "10.80.6.2"))
+	f.ObservePath("n1", handle, path)
+	f.ObservePath("n1", handle, pathOver("10.80.6.2", "10.80.6.2"))
 	f.run(time.Second, "n1")
 	f.want(f.first().Votes, "ends")
 	if vote := f.first().Votes[0]; vote.Path.Time.Before(vote.Since) {
@@ -385,44 +386,12 @@ func TestLastHopIsTheCommonestEndOfAtLeastTwoPaths(t *testing.T) {
 		"": "", "a,b,,": "", "a,b,, c,b,,": "b", "a,,b, c,b": "b", "a,b, a,c,": "", ",, ,, ,,": "", "a,T a,T": "", "a,T a,": "",
 		"b b a a": "a", "a a b b b": "b",
 	} {
-		var paths []*check.Path
+		var all []*check.Path
 		for hops := range strings.FieldsSeq(text) {
-			paths = append(paths, new(pathOver("T", strings.Split(hops, ",")...)))
+			all = append(all, new(pathOver("T", strings.Split(hops, ",")...)))
 		}
-		if got, _ := check.LastHop(paths); got != want {
+		if got, _ := check.LastHop(all); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)
-		}
-	}
-}
-
-func TestOnlyFailuresBeforeAConnectionAreTraced(t *testing.T) {
-	type attempt = check.Attempt
-	for name, test := range map[string]struct {
-		scheme string
-		change func(*attempt)
-		want   bool
-	}{
-		"timeout":                   {"http", func(*attempt) {}, true},
-		"unreachable":               {"tcp", func(a *attempt) { a.Reason = check.ReasonUnreachable }, true},
-		"misleading message":        {"http", func(a *attempt) { a.Message = "response: timed out (after a redirect)" }, true},
-		"refused":                   {"http", func(a *attempt) { a.Reason = check.ReasonRefused }, false},
-		"no address":                {"http", func(a *attempt) { a.Address = "" }, false},
-		"connected":                 {"http", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, false},
-		"redirected":                {"http", func(a *attempt) { a.Redirected = true }, false},
-		"echo":                      {"icmp", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, true},
-		"echo without an address":   {"icmp", func(a *attempt) { a.Address = "" }, false},
-		"query":                     {"dns", func(a *attempt) { a.FailedPhase = check.PhaseExchange }, true},
-		"older agent":               {"http", func(a *attempt) { a.FailedPhase = "" }, true},
-		"older agent, in TLS":       {"https", func(a *attempt) { a.FailedPhase, a.Phases.TLS = "", 1 }, false},
-		"older agent, in a request": {"http", func(a *attempt) { a.FailedPhase, a.Phases.Processing = "", 1 }, false},
-		"older agent, in a body":    {"ws", func(a *attempt) { a.FailedPhase, a.Phases.Transfer = "", 1 }, false},
-	} {
-		failure := &attempt{
-			Reason: check.ReasonTimeout, Address: "10.0.0.1", FailedPhase: check.PhaseConnect, Phases: check.Phases{Resolve: 1, Connect: 1},
-		}
-		test.change(failure)
-		if got := unconnected(test.scheme+"://a.test", failure); got != test.want {
-			t.Errorf("%s: got %t, want %t", name, got, test.want)
 		}
 	}
 }

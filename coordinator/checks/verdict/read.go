@@ -123,7 +123,7 @@ func (t *targetState) nodeVotes(now time.Time) []check.NodeVote {
 }
 
 func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
-	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.path}
+	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.evidence.Path()}
 	if why := v.missing(t.check, now); why != "" {
 		vote.Vote, vote.Missing = check.VoteMissing, why
 		vote.Cause = v.last

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/checks/paths"
 	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/internal/model/check"
@@ -61,7 +62,6 @@ type Changes struct {
 type Table struct {
 	// Series gets the attempts. At first it keeps nothing. Replace it before the first SetCheck.
 	Series *series.Recorder
-	Paths  Paths
 
 	nodes   map[string]*nodeState
 	checks  map[spec.ObjectName]*checkState
@@ -75,6 +75,11 @@ type Table struct {
 	pushChecks int
 	// lastPingGap is the latest argument of NotePingGap. It also applies to the checks and the queued pings that arrive after that call.
 	lastPingGap push.Gap
+
+	traces        paths.Tracker
+	traceRequests []TraceRequest
+	// pathVotes is a buffer for updatePaths, so that an evaluation allocates nothing.
+	pathVotes []paths.Vote
 
 	// active has the targets that are not idle; see updateActive.
 	active map[*targetState]bool
@@ -99,8 +104,6 @@ type nodeState struct {
 	moved bool
 	// checks counts the node's targets per check.
 	checks map[*checkState]int
-	// traces has the requests of about the last traceTimeout.
-	traces []*trace
 	suspicion
 }
 
@@ -156,21 +159,18 @@ type voteState struct {
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *check.Attempt
 	recent               recentAttempts
-	// path is the result of trace at the last evaluation. Both may be nil.
-	trace *trace
-	path  *check.Path
+	// evidence has the path that the vote shows.
+	evidence paths.Evidence
 }
 
 // New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
 func New(gaps []Gap) *Table {
-	t := &Table{
+	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{},
 		Series:     series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
-	t.Paths.table = t
-	return t
 }
 
 func newChanges() Changes {
@@ -216,6 +216,7 @@ func (t *Table) RemoveNode(name string) {
 		node.Ready = false
 		t.move(node)
 		delete(t.nodes, name)
+		t.traces.RemoveNode(name)
 	}
 }
 

@@ -1,0 +1,93 @@
+package paths
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/internal/model/check"
+)
+
+// Vote is one node's vote for a target.
+type Vote struct {
+	Node string
+	// CanTrace means that the node traces on request.
+	CanTrace bool
+	// Vote is VoteMissing if the node's vote does not count. Since is when the node's reported vote began.
+	Vote  check.Vote
+	Since time.Time
+	// Cause is the latest attempt that agrees with the vote. It may be nil only for VoteMissing.
+	Cause *check.Attempt
+	// Evidence is the only field that Tracker.Update changes. The caller keeps it for the next call.
+	Evidence Evidence
+}
+
+// Evidence is a vote's trace, and the path that the vote shows. The zero value has neither.
+type Evidence struct {
+	trace *trace
+	// path may come from an earlier trace; see Vote.pathToShow. It is nil if trace is nil.
+	path *check.Path
+}
+
+// Restore returns the evidence for a path from the store.
+func Restore(path *check.Path) Evidence {
+	return Evidence{trace: &trace{state: restored, started: path.Time, path: path}, path: path}
+}
+
+// Path returns the path that the vote shows, or nil. The result must not be modified.
+func (e Evidence) Path() *check.Path { return e.path }
+
+func (v *Vote) passes() bool { return v.Vote == check.VotePass || v.Vote == check.VoteWarn }
+func (v *Vote) fails() bool  { return v.Vote == check.VoteFail }
+
+// pathToShow returns the path of the vote's trace, with two exceptions for a vote that does not pass.
+func (v *Vote) pathToShow() *check.Path {
+	if v.Evidence.trace == nil {
+		return nil
+	}
+	path := v.Evidence.trace.path
+	if v.passes() {
+		return path
+	}
+	// The vote keeps a broken path until another broken one arrives. A later trace may be complete only because the fault has ended.
+	showsBroken := v.Evidence.path.End() != ""
+	newIsBroken := path != nil && path.Hops != nil && !path.Reached
+	if showsBroken && !newIsBroken {
+		return v.Evidence.path
+	}
+	// A complete path from before the failure says nothing about that failure.
+	if path != nil && path.Reached && path.Time.Before(v.Since) {
+		return nil
+	}
+	return path
+}
+
+// Replaces reports whether the vote, with its path, should replace the node's vote in the target's stored transition.
+func (v *Vote) Replaces(stored check.NodeVote) bool {
+	path := v.Evidence.path
+	if path == nil || !v.Evidence.trace.requested() {
+		return false
+	}
+	// A stored failing vote is the evidence for the transition, so it stays when the node recovers.
+	if stored.Vote == check.VoteFail && !v.fails() {
+		return false
+	}
+	// Only a newer path is stored. Otherwise an outpost could cause endless writes by alternating between two paths.
+	return stored.Path == nil || path.Time.After(stored.Path.Time)
+}
+
+// unconnected reports whether an attempt at a URL has failed on the way to its address. Only such a failure is worth a trace.
+func unconnected(url string, attempt *check.Attempt) bool {
+	noAnswer := attempt.Reason == check.ReasonTimeout || attempt.Reason == check.ReasonUnreachable
+	if !noAnswer || attempt.Address == "" {
+		return false
+	}
+	if handler := check.HandlerOf(url); handler == check.HandlerICMP || handler == check.HandlerDNS {
+		return true
+	}
+	if attempt.FailedPhase == "" {
+		// An agent of an older build sends neither the failed phase nor the redirect, but it sends the duration of each phase.
+		// Time in a phase after the TCP handshake shows that a connection existed. That includes the connection of a redirect.
+		return attempt.Phases.TLS == 0 && attempt.Phases.Processing == 0 && attempt.Phases.Transfer == 0
+	}
+	// A trace goes to the port in the target's URL. After a redirect, the attempt may have failed at another port.
+	return attempt.FailedPhase == check.PhaseConnect && !attempt.Redirected
+}
