@@ -61,9 +61,9 @@ var checkMutants = []mutant{
 	// Each stream of an outpost has a rate of its own.
 	{"outposts", "coordinator/checks/outposts.go", `c.streamRates[node] == nil`, `true`},
 	// An outpost backdates its vote with a second report.
-	{"outposts", "coordinator/checks/verdict/table.go", `return v.since`, `return time.Time{}`},
+	{"outposts", "coordinator/checks/verdict/vote.go", `return v.since`, `return time.Time{}`},
 	// Each flip of an outpost's vote triggers the other nodes.
-	{"outposts", "coordinator/checks/verdict/table.go", `spec.Later(v.triggersPaid, now).Add(period / 2)`, `now.Add(period)`},
+	{"outposts", "coordinator/checks/verdict/vote.go", `spec.Later(v.triggersPaid, now).Add(period / 2)`, `now.Add(period)`},
 	// The neighbors of an address from DHCPv6 are open.
 	{"outposts", "agent/checks/handler/access.go", `min(p.Bits(), 64)`, `p.Bits()`},
 

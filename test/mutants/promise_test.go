@@ -22,5 +22,5 @@ var promiseMutants = []mutant{
 	{"promise", "coordinator/alert/rules/target.go", `len(target.Dependencies) > 0 &&`,
 		`false &&`},
 	// The times of a clock that was ahead stay in the record.
-	{"promise", "coordinator/checks/verdict/decide.go", `t.rewind(target, now)`, ``},
+	{"promise", "coordinator/checks/verdict/evaluate.go", `t.rewind(target, now)`, ``},
 }

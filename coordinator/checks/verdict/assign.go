@@ -152,13 +152,6 @@ func (t *Table) reassign(target *targetState, now time.Time) {
 	t.setNodes(target, chosen, now)
 }
 
-// unsound reports whether a node's attempts at the target prove nothing.
-func (t *targetState) unsound(node *nodeState) bool {
-	vote := t.voteOf(node.Name)
-	errored := vote != nil && vote.errored()
-	return errored || node.suspect()
-}
-
 // choose returns the nodes of a target by rendezvous hashing: first the best node of each zone, then the best of the rest. Each
 // unsound node is kept, so that its recovery is seen, and another node is added for it, up to twice the size. Unavailable nodes only
 // fill places that would stay empty.

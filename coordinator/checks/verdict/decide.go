@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -19,178 +18,11 @@ const (
 	SteadyAfter = 3 * time.Minute
 )
 
-// size returns the number of nodes whose votes the target needs. A node that must not reach the target is not one of them.
-func (t *targetState) size() int {
-	if denied := t.count((*voteState).denied); denied > 0 {
-		return min(t.check.size(), len(t.votes)-denied)
-	}
-	return t.check.size()
-}
-
-// quorum returns the number of failing votes that make a target Down.
-func (t *targetState) quorum() int {
-	size := t.size()
-	wanted := cmp.Or(int(t.check.Spec.From.Quorum), size/2+1)
-	return max(1, min(wanted, size))
-}
-
-// suffices reports whether the selected votes are a quorum. The default quorum must span two zones if another zone could disagree.
-func (t *targetState) suffices(selected func(*voteState) bool) bool {
-	if t.count(selected) < t.quorum() {
-		return false
-	}
-	if t.check.Spec.From.Quorum != 0 || t.size() < 2 {
-		return true
-	}
-	first := t.find(selected)
-	since := first.since
-	for _, vote := range t.votes {
-		if !selected(vote) {
-			continue
-		}
-		if vote.node.zone != first.node.zone {
-			return true
-		}
-		since = spec.Earlier(since, vote.since)
-	}
-	return !t.otherZoneCounts(first.node.zone, since)
-}
-
-// otherZoneCounts reports whether a failure that one zone has seen since a time needs the vote of another zone. A node that can't probe
-// the target does not count, or it would hide every outage. A lost node counts only if it was lost together with the target, because
-// that is what a broken uplink of the one zone looks like.
-func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
-	// An edit or a restart may have replaced the votes that failed first.
-	if t.current().Verdict == check.Unknown && t.lastKnown() != check.Unknown {
-		since = spec.Earlier(since, t.verdictSince().Add(-2*Grace))
-	}
-	if t.undecided.running {
-		since = spec.Earlier(since, t.undecided.lastRun.Add(-t.undecided.total))
-	}
-	for other, lost := range t.check.pool.lost {
-		lostTogether := since.Sub(lost) < t.check.voteLifetime()
-		if other != zone && lostTogether && t.current().Verdict != check.Down {
-			return true
-		}
-	}
-	return t.has(func(vote *voteState) bool {
-		if vote.node.zone == zone || !vote.node.available {
-			return false
-		}
-		return !t.unsound(vote.node) || t.failedBeforeSuspectReturned(vote.node)
-	})
-}
-
-// failedBeforeSuspectReturned reports whether a node is suspect, and a vote fails by an attempt from before that node connected.
-//
-// When a broken uplink works again, the nodes of the other zones reconnect before the failing nodes make their next attempts. A sound
-// node then still has to vote, and that holds the verdict. A suspect has no vote that counts. So its zone must count until the failing
-// nodes have tried again, or the old failures would make a healthy target Down.
-func (t *targetState) failedBeforeSuspectReturned(node *nodeState) bool {
-	if !node.suspect() || t.current().Verdict == check.Down {
-		return false
-	}
-	return t.has(func(vote *voteState) bool { return vote.fails() && vote.cause.Time.Before(node.Connected) })
-}
-
-func (t *targetState) count(selected func(*voteState) bool) (total int) {
-	for _, vote := range t.votes {
-		if selected(vote) {
-			total++
-		}
-	}
-	return total
-}
-
-// find returns the first selected vote, or nil.
-func (t *targetState) find(selected func(*voteState) bool) *voteState {
-	if i := slices.IndexFunc(t.votes, selected); i >= 0 {
-		return t.votes[i]
-	}
-	return nil
-}
-
-func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(selected) != nil }
-
-func (v *voteState) passes() bool { return v.effective == check.VotePass || v.warns() }
-func (v *voteState) warns() bool  { return v.effective == check.VoteWarn }
-func (v *voteState) fails() bool  { return v.effective == check.VoteFail }
-func (v *voteState) flaky() bool  { return v.warns() && v.cause.Reason == check.ReasonFlaky }
-
-func (v *voteState) errored() bool { return v.last != nil && v.last.Outcome == spec.OutcomeErrored }
-func (v *voteState) denied() bool  { return v.errored() && v.last.Reason == check.ReasonDenied }
-
-// failedOffline reports whether the vote fails, but only by attempts that began before the node connected.
-func (v *voteState) failedOffline() bool {
-	return v.reported == check.VoteFail && v.cause != nil && v.cause.Time.Before(v.node.Connected)
-}
-
-// needsRetry reports whether the node has failed offline, and has made no attempt since.
-func (v *voteState) needsRetry() bool {
-	return v.failedOffline() && v.last.Time.Before(v.node.Connected)
-}
-
-// voteLifetime returns how long a vote counts after the node's latest result.
-func (c *checkState) voteLifetime() time.Duration {
-	return 2*c.Spec.Probe.Period + c.Spec.Probe.Timeout
-}
-
-// missing returns why a vote does not count, or "" if it does. A vote that counts always has a cause.
-func (v *voteState) missing(check *checkState, now time.Time) string {
-	switch {
-	case !v.node.Ready:
-		return "the node is not Ready"
-	case v.node.suspect():
-		return "the node is suspect: it fails many targets that other nodes reach"
-	case v.failedOffline():
-		return "the node has failed only while it was disconnected"
-	case v.cause != nil && now.Sub(v.counted.Time) <= check.voteLifetime():
-		return ""
-	case v.last != v.counted:
-		return cmp.Or(v.last.Message, "the attempt is errored")
-	case v.cause == nil:
-		return "no result yet"
-	}
-	return "no recent attempt"
-}
-
 // conclusion is a verdict with its explanation.
 type conclusion struct {
 	verdict check.Verdict
 	reason  check.Reason
 	message string
-}
-
-// evaluate updates the votes that count and the verdict of a target.
-func (t *Table) evaluate(target *targetState, now time.Time) {
-	if target.current().Time.After(now) {
-		t.rewind(target, now)
-	}
-	for _, vote := range target.votes {
-		effective := vote.reported
-		if vote.missing(target.check, now) != "" {
-			effective = check.VoteMissing
-		}
-		if effective != vote.effective {
-			vote.effective, vote.changed = effective, now
-			t.publish(target)
-		}
-	}
-	t.trigger(target, (*voteState).needsRetry)
-	t.updatePaths(target, now)
-
-	next := t.decide(target, now)
-	if next.reason != target.reason {
-		t.publish(target)
-	}
-	target.reason, target.message = next.reason, next.message
-	paused := now.Before(target.check.pausedUntil)
-	was := target.current()
-	otherDoubt := next.reason != was.Reason && (MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil)
-	if next.verdict != was.Verdict || paused != was.Paused || otherDoubt {
-		t.transition(target, next.verdict, paused, now)
-	}
-	t.updateActive(target)
 }
 
 // decide applies the table in docs/checks.md. The first row that matches gives the verdict.
@@ -435,8 +267,4 @@ func (s *stopwatch) update(holds bool, now time.Time) {
 	}
 	s.running = holds
 	s.lastRun = now
-}
-
-func up(verdict check.Verdict) bool {
-	return verdict == check.Up || verdict == check.Warning
 }

@@ -9,16 +9,6 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MayBeDown reports whether an Unknown target with this reason has failing votes or a failing dependency.
-func MayBeDown(reason check.Reason) bool {
-	return reason == check.ReasonUnconfirmed || reason == check.ReasonDependency
-}
-
-// Unjudged reports whether a target is Unknown without any evidence. A job that is not due yet lacks none.
-func Unjudged(state check.Transition) bool {
-	return state.Verdict == check.Unknown && !MayBeDown(state.Reason) && state.Reason != check.ReasonNoPing
-}
-
 // Facts is what the alert rules know about a target. Its slices must not be modified.
 type Facts struct {
 	ID    TargetID

@@ -67,16 +67,6 @@ func changesOnlyPause(transitions []check.Transition, i int) bool {
 	return i > 0 && transitions[i].Paused != transitions[i-1].Paused && transitions[i].Verdict == transitions[i-1].Verdict
 }
 
-// current returns the last transition. Before the first one, a target is Unknown.
-func (t *targetState) current() check.Transition {
-	if count := len(t.record.Transitions); count > 0 {
-		last := t.record.Transitions[count-1]
-		last.Verdict = cmp.Or(last.Verdict, check.Unknown) // the field is optional in the store
-		return last
-	}
-	return check.Transition{Time: t.record.CreateTime, Verdict: check.Unknown, Reason: check.ReasonNoNodes, Message: "no result yet"}
-}
-
 // transition records a new verdict, or a change of the pause. It replaces the record's slices, because readers share them.
 func (t *Table) transition(target *targetState, verdict check.Verdict, paused bool, now time.Time) {
 	was := target.current()
@@ -158,16 +148,6 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	for i, outage := range target.record.Outages {
 		target.record.Outages[i].PreviousTarget = cmp.Or(outage.PreviousTarget, excerpt.Truncate(previous.url, maxOutageText))
 	}
-}
-
-// sinceURLChange returns the transitions of a record's current URL. Only these may influence its verdict and its alerts.
-func sinceURLChange(record *check.TargetRecord) []check.Transition {
-	for i, transition := range slices.Backward(record.Transitions) {
-		if transition.URLChanged {
-			return record.Transitions[i:]
-		}
-	}
-	return record.Transitions
 }
 
 // rewind moves those times of a record back that are in the future, so that the last one is now. They come from a clock that was ahead,
@@ -270,47 +250,3 @@ func measure(gaps []Gap, state check.Transition, from, to time.Time) (down, notM
 
 func dayOf(t time.Time) int32      { return int32(t.Unix() / int64(spec.Day/time.Second)) }
 func startOf(date int32) time.Time { return time.Unix(int64(date)*int64(spec.Day/time.Second), 0) }
-
-// recentAttempt is a past attempt in 24 bytes.
-type recentAttempt struct {
-	unixNano int64
-	duration time.Duration
-	// rest is nil if the next attempt differs only in its times. The garbage collector then has fewer pointers to follow.
-	rest *check.Attempt
-}
-
-// recentAttempts has the last attempts of one node at one target, or the last runs of a job. The oldest comes first.
-type recentAttempts []recentAttempt
-
-// add appends an attempt, and drops the oldest one if there are too many. nodes is the number of the target's nodes.
-func (r *recentAttempts) add(attempt *check.Attempt, nodes int) {
-	limit := max(maxRecent, RecentAttempts/nodes)
-	recent := *r
-	if count := len(recent); count == 0 {
-		recent = make(recentAttempts, 0, limit)
-	} else if previous := &recent[count-1]; withoutTimes(*previous.rest) == withoutTimes(*attempt) {
-		previous.rest = nil
-	}
-	recent = slices.Delete(recent, 0, max(0, len(recent)+1-limit))
-	*r = append(recent, recentAttempt{attempt.Time.UnixNano(), attempt.Duration, attempt})
-}
-
-// at returns the attempt with an index. It lacks the durations of the phases.
-func (r *recentAttempts) at(i int) *check.Attempt {
-	recent := *r
-	next := i
-	for recent[next].rest == nil {
-		next++
-	}
-	attempt := withoutTimes(*recent[next].rest)
-	attempt.Time = time.Unix(0, recent[i].unixNano)
-	attempt.Duration = recent[i].duration
-	return &attempt
-}
-
-func withoutTimes(attempt check.Attempt) check.Attempt {
-	attempt.Time = time.Time{}
-	attempt.Duration = 0
-	attempt.Phases = check.Phases{}
-	return attempt
-}

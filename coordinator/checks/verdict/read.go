@@ -3,8 +3,8 @@ package verdict
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
@@ -86,18 +86,6 @@ func (t *targetState) failureRatio() (mean float64) {
 	return mean
 }
 
-// verdictSince returns when the current verdict began. A pause does not change it.
-func (t *targetState) verdictSince() time.Time {
-	first := t.current()
-	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
-		if transition.Verdict != first.Verdict {
-			break
-		}
-		first = transition
-	}
-	return first.Time
-}
-
 // latestEvidence returns the newest attempt that agrees with a verdict, or nil.
 func (t *targetState) latestEvidence(verdict check.Verdict) (latest *check.Attempt) {
 	for _, vote := range t.votes {
@@ -111,24 +99,6 @@ func (t *targetState) latestEvidence(verdict check.Verdict) (latest *check.Attem
 		}
 	}
 	return latest
-}
-
-func (t *targetState) nodeVotes(now time.Time) []check.NodeVote {
-	votes := make([]check.NodeVote, len(t.votes))
-	for i, vote := range t.votes {
-		votes[i] = t.nodeVote(vote, now)
-	}
-	slices.SortFunc(votes, func(a, b check.NodeVote) int { return strings.Compare(a.Node, b.Node) })
-	return votes
-}
-
-func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
-	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.evidence.Path()}
-	if why := v.missing(t.check, now); why != "" {
-		vote.Vote, vote.Missing = check.VoteMissing, why
-		vote.Cause = v.last
-	}
-	return vote
 }
 
 // Targets returns the current state of a check's targets, sorted by URL.
@@ -298,3 +268,17 @@ func (t *Table) Verdicts() map[string]int32 {
 
 // Len returns the number of targets.
 func (t *Table) Len() int { return len(t.handles) }
+
+// Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic: all its targets are Up or Warning, or
+// were so before they became Unknown.
+func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
+	serving := map[netip.Addr]bool{}
+	for _, target := range t.targetsOf(name) {
+		if ip, _ := netip.ParseAddr(target.host); ip.Is4() {
+			if othersServe, seen := serving[ip]; othersServe || !seen {
+				serving[ip] = up(target.lastKnown())
+			}
+		}
+	}
+	return serving
+}

@@ -1,0 +1,49 @@
+package verdict
+
+import (
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// Changes is the work that a Table has for its caller.
+type Changes struct {
+	// Assignments has, for each node, the checks whose Table.Assignment has changed. The inner map goes from the UID to the name.
+	Assignments map[string]map[string]spec.ObjectName
+	// Triggers has, for each node, the handles of the targets that it should probe now.
+	Triggers map[string][]uint64
+	// Targets has the targets that were added or removed, or whose verdict, reason or votes changed. The value is true if the
+	// result of Table.Record has changed too.
+	Targets map[TargetID]bool
+}
+
+func newChanges() Changes {
+	return Changes{map[string]map[string]spec.ObjectName{}, map[string][]uint64{}, map[TargetID]bool{}}
+}
+
+// Take returns the changes since its last call.
+func (t *Table) Take() Changes {
+	taken := t.changes
+	if len(taken.Assignments)+len(taken.Triggers)+len(taken.Targets) == 0 {
+		return Changes{}
+	}
+	t.changes = newChanges()
+	return taken
+}
+
+// publish adds a target to the Changes.
+func (t *Table) publish(target *targetState) {
+	if !t.changes.Targets[target.id()] {
+		t.changes.Targets[target.id()] = false
+	}
+}
+
+// publishRecord is like publish, for a target whose record has changed too.
+func (t *Table) publishRecord(target *targetState) { t.changes.Targets[target.id()] = true }
+
+// trigger asks the selected nodes of a target to probe it now.
+func (t *Table) trigger(target *targetState, selected func(*voteState) bool) {
+	for _, vote := range target.votes {
+		if vote.node.Ready && selected(vote) {
+			t.changes.Triggers[vote.node.Name] = append(t.changes.Triggers[vote.node.Name], target.handle)
+		}
+	}
+}

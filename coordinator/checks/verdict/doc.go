@@ -1,0 +1,22 @@
+// Package verdict decides which nodes probe the targets of checks, and turns their votes into verdicts. It follows two principles: do
+// not blame a target for a fault of the prober, and name the evidence for every verdict. docs/checks.md has the rules for users.
+//
+// The package has no clock, I/O or goroutines. Its caller feeds a [Table] with nodes, checks and reports, and acts on [Changes].
+//
+// # The way of a target
+//
+//  1. table.go adds the target with its check.
+//  2. assign.go chooses its nodes.
+//  3. evaluate.go gets each report of a node, and each tick of the clock. Start to read there. Its method evaluate runs the next
+//     four steps in order.
+//  4. paths.go requests traces for failing votes, with the rules of package paths.
+//  5. decide.go concludes the verdict from the votes. For a push check, push.go does that with the rules of package push.
+//  6. history.go records a new verdict and counts the uptime. outages.go keeps the list of outages.
+//  7. idle.go decides whether the next ticks may skip the target.
+//
+// After each tick, suspect.go looks for nodes whose own network is broken. read.go describes targets for the API, and facts.go
+// describes them for the alert rules.
+//
+// The steps share four files, which start no step themselves. target.go and vote.go have the state of a target and of its votes.
+// quorum.go says which votes make a target Down. changes.go collects the work for the caller.
+package verdict

@@ -1,0 +1,160 @@
+package verdict
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// TargetID identifies a target.
+type TargetID struct {
+	Check spec.ObjectName
+	URL   string
+}
+
+type targetState struct {
+	check     *checkState
+	url, host string
+	hash      uint64
+	handle    uint64
+	votes     []*voteState
+	// push is nil unless the check is a push check.
+	push *pushTarget
+	// unsettled means that the target's nodes must be chosen again.
+	unsettled bool
+
+	record  check.TargetRecord
+	reason  check.Reason
+	message string
+	// decided is when the last transition was made. The transition's own time may be earlier.
+	decided time.Time
+	// rewound is when times in the future were last removed from the record, or zero.
+	rewound time.Time
+	// waiting is when the verdict began to be held for lack of evidence, or zero.
+	waiting time.Time
+	// dependencyPassed is when the dependency was seen to work during this wait, or zero.
+	dependencyPassed time.Time
+	// undecided runs while a vote fails, until the votes give a verdict. outvoted runs while a vote fails and another passes.
+	undecided, outvoted stopwatch
+}
+
+func newTarget(c *checkState, url string, stored *check.TargetRecord, now time.Time) *targetState {
+	parsed, _ := check.ParseTarget(url) // the check is valid
+	target := &targetState{check: c, url: url, host: parsed.Host, hash: hash(c.Key().String() + " " + url)}
+	target.record = check.TargetRecord{CheckUID: c.UID, Target: url, CreateTime: now}
+	if stored != nil && stored.CheckUID == c.UID {
+		target.record = *stored
+	}
+	target.reason, target.message = target.current().Reason, target.current().Message
+	return target
+}
+
+func (t *targetState) id() TargetID { return TargetID{t.check.Key(), t.url} }
+
+func (t *targetState) voteOf(node string) *voteState {
+	return t.find(func(vote *voteState) bool { return vote.node.Name == node })
+}
+
+func (t *targetState) count(selected func(*voteState) bool) (total int) {
+	for _, vote := range t.votes {
+		if selected(vote) {
+			total++
+		}
+	}
+	return total
+}
+
+// find returns the first selected vote, or nil.
+func (t *targetState) find(selected func(*voteState) bool) *voteState {
+	if i := slices.IndexFunc(t.votes, selected); i >= 0 {
+		return t.votes[i]
+	}
+	return nil
+}
+
+func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(selected) != nil }
+
+// unsound reports whether a node's attempts at the target prove nothing.
+func (t *targetState) unsound(node *nodeState) bool {
+	vote := t.voteOf(node.Name)
+	errored := vote != nil && vote.errored()
+	return errored || node.suspect()
+}
+
+func (t *targetState) nodeVotes(now time.Time) []check.NodeVote {
+	votes := make([]check.NodeVote, len(t.votes))
+	for i, vote := range t.votes {
+		votes[i] = t.nodeVote(vote, now)
+	}
+	slices.SortFunc(votes, func(a, b check.NodeVote) int { return strings.Compare(a.Node, b.Node) })
+	return votes
+}
+
+func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
+	vote := check.NodeVote{Node: v.node.Name, Zone: v.node.zone, Vote: v.reported, Since: v.since, Cause: v.cause, Path: v.evidence.Path()}
+	if why := v.missing(t.check, now); why != "" {
+		vote.Vote, vote.Missing = check.VoteMissing, why
+		vote.Cause = v.last
+	}
+	return vote
+}
+
+// current returns the last transition. Before the first one, a target is Unknown.
+func (t *targetState) current() check.Transition {
+	if count := len(t.record.Transitions); count > 0 {
+		last := t.record.Transitions[count-1]
+		last.Verdict = cmp.Or(last.Verdict, check.Unknown) // the field is optional in the store
+		return last
+	}
+	return check.Transition{Time: t.record.CreateTime, Verdict: check.Unknown, Reason: check.ReasonNoNodes, Message: "no result yet"}
+}
+
+// sinceURLChange returns the transitions of a record's current URL. Only these may influence its verdict and its alerts.
+func sinceURLChange(record *check.TargetRecord) []check.Transition {
+	for i, transition := range slices.Backward(record.Transitions) {
+		if transition.URLChanged {
+			return record.Transitions[i:]
+		}
+	}
+	return record.Transitions
+}
+
+// lastKnown returns the target's latest verdict other than Unknown, or Unknown.
+func (t *targetState) lastKnown() check.Verdict {
+	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
+		if transition.Verdict != check.Unknown {
+			return transition.Verdict
+		}
+	}
+	return check.Unknown
+}
+
+// verdictSince returns when the current verdict began. A pause does not change it.
+func (t *targetState) verdictSince() time.Time {
+	first := t.current()
+	for _, transition := range slices.Backward(sinceURLChange(&t.record)) {
+		if transition.Verdict != first.Verdict {
+			break
+		}
+		first = transition
+	}
+	return first.Time
+}
+
+func up(verdict check.Verdict) bool {
+	return verdict == check.Up || verdict == check.Warning
+}
+
+// MayBeDown reports whether an Unknown target with this reason has failing votes or a failing dependency.
+func MayBeDown(reason check.Reason) bool {
+	return reason == check.ReasonUnconfirmed || reason == check.ReasonDependency
+}
+
+// Unjudged reports whether a target is Unknown without any evidence. A job that is not due yet lacks none.
+func Unjudged(state check.Transition) bool {
+	return state.Verdict == check.Unknown && !MayBeDown(state.Reason) && state.Reason != check.ReasonNoPing
+}
