@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"cmp"
 	"fmt"
 	"hash/fnv"
 	"slices"
@@ -20,9 +19,9 @@ const (
 // pool is the set of nodes that may probe a check, including lost nodes. Checks with the same requirements share a pool.
 type pool struct {
 	nodes []*nodeState
-	// moved has those of the nodes that have moved since the last Reassign.
+	// moved has the nodes of the pool whose nodeState.moved is true.
 	moved []*nodeState
-	// lost has, for each zone with an unavailable node, when the last of them stopped being Ready.
+	// lost has an entry for each zone with an unavailable node. The value is the latest time at which such a node stopped being Ready.
 	lost map[string]time.Time
 	// lacksUpgrade means that the cluster has an agent that is too old for the check.
 	lacksUpgrade bool
@@ -34,7 +33,7 @@ func allowsOutposts(check *check.Check) bool {
 	return check.Spec.From.SecretsOnOutposts || len(check.Spec.Probe.Secrets()) == 0
 }
 
-// poolKey has everything that newPool reads from a check.
+// poolKey returns a key that contains everything that newPool reads from a check. Checks with the same key share a pool.
 func poolKey(check *check.Check) string {
 	return fmt.Sprintf("%s %d %t %q", check.Handler(), check.NeededVersion(), allowsOutposts(check), check.Spec.From.NodeSelector)
 }
@@ -56,7 +55,10 @@ func (t *Table) newPool(check *check.Check) *pool {
 		}
 		eligible.nodes = append(eligible.nodes, node)
 		if !node.available {
-			since := spec.Earlier(node.unready, cmp.Or(node.UnreadySince, node.unready))
+			since := node.unready
+			if !node.UnreadySince.IsZero() {
+				since = spec.Earlier(since, node.UnreadySince)
+			}
 			eligible.lost[node.zone] = spec.Later(eligible.lost[node.zone], since)
 		}
 		if node.moved {
@@ -71,14 +73,15 @@ func (c *checkState) size() int { return min(int(c.Spec.From.Nodes), len(c.pool.
 
 // move makes the next Reassign rank a node again for all targets.
 func (t *Table) move(node *nodeState) {
-	node.moved, t.moved = true, true
+	node.moved = true
+	t.moved = true
 	node.expireChecks()
 }
 
 // Reassign gives each target its nodes. Call it after a series of changes to nodes and checks, and before any other method.
 //
-// The result depends only on the current nodes and checks, so it is not stored. Only the targets of a node that leaves are computed
-// from all nodes. For other targets it is enough to compare the current nodes with those that have joined.
+// The result depends only on the current nodes and checks, so it is not stored. If a target has lost a node, Reassign ranks all nodes for
+// it. For other targets it only compares the current nodes with those that have joined, which is much faster.
 func (t *Table) Reassign(now time.Time) {
 	for _, node := range t.nodes {
 		mayReturn := !node.Lost && now.Sub(node.unready) < replaceAfter
@@ -111,7 +114,8 @@ func (t *Table) Reassign(now time.Time) {
 			pool.moved = nil
 		}
 	}
-	for _, check := range t.unsettled { // a pause, or a lack of nodes, must show in the response to a write
+	// Evaluate new and edited checks now. The API's response to the write must already show a pause, or a lack of nodes.
+	for _, check := range t.unsettled {
 		for _, target := range check.targets {
 			t.evaluate(target, now)
 		}
@@ -120,8 +124,8 @@ func (t *Table) Reassign(now time.Time) {
 	clear(t.unsettled)
 }
 
-// Await restarts the time until their replacement for the selected nodes. Call it before each Tick. After a takeover, the first nodes
-// that return would otherwise get the targets of the whole fleet.
+// Await delays the replacement of the nodes that are about to reconnect. Call it before each Tick. After a takeover, nodes reconnect in
+// batches. Without this delay, the first batch would get the targets of the whole fleet.
 func (t *Table) Await(returning func(node string) bool, now time.Time) {
 	for name, node := range t.nodes {
 		if !node.Ready && !node.Outpost && node.available && returning(name) {
@@ -145,16 +149,17 @@ func (t *Table) reassign(target *targetState, now time.Time) {
 		}
 	}
 	chosen := choose(target.hash, candidates, size, target.unsound)
-	if len(candidates) < len(pool.nodes) && slices.ContainsFunc(chosen, target.unsound) { // the additional node may be any node
+	// An unsound node needs a substitute. The best one may be outside of the candidates, so rank all nodes.
+	if len(candidates) < len(pool.nodes) && slices.ContainsFunc(chosen, target.unsound) {
 		chosen = choose(target.hash, pool.nodes, size, target.unsound)
 	}
 	target.unsettled = false
 	t.setNodes(target, chosen, now)
 }
 
-// choose returns the nodes of a target by rendezvous hashing: first the best node of each zone, then the best of the rest. Each
-// unsound node is kept, so that its recovery is seen, and another node is added for it, up to twice the size. Unavailable nodes only
-// fill places that would stay empty.
+// choose returns the nodes of a target by rendezvous hashing. It takes the best node of each zone first, and then the best of the rest. An
+// unsound node stays, so that its recovery is noticed, but it gets a substitute. The result has at most twice the size. Unavailable nodes
+// only fill places that would otherwise stay empty.
 func choose(targetHash uint64, candidates []*nodeState, size int, unsound func(*nodeState) bool) (chosen []*nodeState) {
 	sound := 0
 	avoidOutposts := false
@@ -170,14 +175,16 @@ func choose(targetHash uint64, candidates []*nodeState, size int, unsound func(*
 		switch {
 		case !unsound(best):
 			sound++
-		case best.Outpost: // the target may be private, and then the other outposts fail in the same way
+		case best.Outpost:
+			// The target may be in a private network. Other outposts would then fail in the same way, so prefer a node of the cluster.
 			avoidOutposts = true
 		}
 	}
 	return chosen
 }
 
-// A node's rank for a target has these preferences in its highest bits, the most important one first. The other bits are a hash of both.
+// A node's rank for a target is a number of 64 bits. Its highest bits are these preferences, with the most important one first. The other
+// bits are a hash of the node and the target.
 const (
 	rankAvailable = 1 << (63 - iota)
 	rankNoOutpost
@@ -196,7 +203,8 @@ func nextBest(targetHash uint64, candidates, chosen []*nodeState, avoidOutposts 
 		if avoidOutposts && !node.Outpost {
 			rank |= rankNoOutpost
 		}
-		canWin := rank|rankNewZone >= bestRank // this saves the two searches below
+		// Fast path: skip the two searches below for a node that can't win even with a new zone.
+		canWin := rank|rankNewZone >= bestRank
 		if !canWin || slices.Contains(chosen, node) {
 			continue
 		}
@@ -261,7 +269,7 @@ func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time)
 type AssignedTarget struct {
 	Handle uint64
 	URL    string
-	// Urgent means that the other votes don't suffice for a verdict, or that they disagree.
+	// Urgent means that the target needs this node's vote soon, because the passing votes of the other nodes don't rule out Down.
 	Urgent bool
 }
 
@@ -300,7 +308,10 @@ func (t *Table) TrialNodes(check *check.Check, all bool) (nodes map[string][]str
 	for _, url := range check.Spec.Targets {
 		chosen := trial.pool.nodes
 		if !all {
-			target := cmp.Or(t.target(TargetID{Check: check.Key(), URL: url}), newTarget(trial, url, nil, time.Time{}))
+			target := t.target(TargetID{Check: check.Key(), URL: url})
+			if target == nil {
+				target = newTarget(trial, url, nil, time.Time{})
+			}
 			chosen = choose(target.hash, chosen, trial.size(), target.unsound)
 		}
 		for _, node := range chosen {

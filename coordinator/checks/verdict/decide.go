@@ -12,9 +12,9 @@ import (
 const (
 	// Grace is how long a verdict stays unchanged while the evidence for another one is incomplete.
 	Grace = time.Minute
-	// partialAfter is how long a failing vote must be outvoted before the target is Warning.
+	// partialAfter is how long a vote must fail while others pass before the target is Warning.
 	partialAfter = time.Minute
-	// SteadyAfter is how long a target must be well before its next failure is unrelated to the last one.
+	// SteadyAfter is how long a target must be healthy before its next failure counts as a new problem, and not as flapping.
 	SteadyAfter = 3 * time.Minute
 )
 
@@ -27,9 +27,6 @@ type conclusion struct {
 
 // decide applies the table in docs/checks.md. The first row that matches gives the verdict.
 func (t *Table) decide(target *targetState, now time.Time) conclusion {
-	if target.push != nil {
-		return t.decidePush(target, now)
-	}
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
 	failuresSuffice := target.suffices((*voteState).fails)
 	passing := target.count((*voteState).passes)
@@ -41,10 +38,11 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		target.outvoted.total = 0
 	}
 
-	// Row 1: the failing votes suffice or the attempts have become errored, but all targets of the dependency are Down.
-	// A broken uplink often cuts off the name servers too.
+	// Row 1: the failing votes suffice or the attempts have become errored, but all targets of the dependency are Down. Errored attempts
+	// count here, because a broken uplink often cuts off the name servers too.
 	becameErrored := passing == 0 && target.has((*voteState).errored) && !Unjudged(target.current())
-	if (failuresSuffice || becameErrored) && dependency != nil && dependency.down() {
+	hasProblem := failuresSuffice || becameErrored
+	if hasProblem && dependency != nil && dependency.down() {
 		target.endWait()
 		target.undecided.total = 0
 		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
@@ -60,7 +58,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.commonest(check.Down, (*voteState).fails)
 	}
 
-	// Row 3: the failing and the missing votes together are a quorum, for less than Grace.
+	// Row 3: the missing votes could complete a quorum of failing votes. Wait for them, but for at most Grace.
 	if t.awaitMissingVotes(target, now) {
 		return unchanged
 	}
@@ -88,7 +86,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.commonest(check.Warning, (*voteState).warns)
 	}
 
-	// Row 7: the target is Warning or Unconfirmed, and the vote that caused this may still arrive, for example after a takeover.
+	// Row 7: the target is Warning or Unconfirmed, but the vote that caused this is missing, for example after a takeover. Keep the verdict
+	// while that vote may still arrive.
 	doubted := unchanged.verdict == check.Warning || unchanged.reason == check.ReasonUnconfirmed
 	if doubted && target.expectsVote(now) {
 		return unchanged
@@ -100,14 +99,16 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 
 // awaitMissingVotes starts, continues or ends the wait for votes that could complete a quorum. It reports whether the verdict is held.
 func (t *Table) awaitMissingVotes(target *targetState, now time.Time) bool {
-	target.dependencyPassed = time.Time{} // the next quorum needs new evidence
+	// The failing votes are no quorum now. If they become one again, the dependency must pass again.
+	target.dependencyPassed = time.Time{}
 	passing, failing := target.count((*voteState).passes), target.count((*voteState).fails)
 	missing := target.size() - passing - failing
 	if missing <= 0 || failing+missing < target.quorum() {
 		target.endWait()
 		return false
 	}
-	staysUnjudged := passing == 0 && Unjudged(target.current()) // its explanation must not wait
+	// A target that is already Unknown gains nothing from a wait, and its message should be current.
+	staysUnjudged := passing == 0 && Unjudged(target.current())
 	return t.wait(target, now) && !staysUnjudged
 }
 
@@ -125,11 +126,12 @@ func (t *Table) wait(target *targetState, now time.Time) bool {
 		target.waiting = now
 		t.trigger(target, func(vote *voteState) bool { return vote.effective == check.VoteMissing })
 	}
+	// The votes of a flapping target could start one wait after another. So all waits together also end after Grace.
 	waitedOften := target.undecided.running && target.undecided.total >= Grace && up(target.current().Verdict)
 	return now.Sub(target.waiting) < Grace && !waitedOften
 }
 
-// endWait gives the next wait its full time.
+// endWait ends the wait for evidence, so that the next wait gets the full Grace.
 func (t *targetState) endWait() { t.waiting, t.dependencyPassed = time.Time{}, time.Time{} }
 
 // dependencyOf returns the check that dependsOn names, or nil.
@@ -158,11 +160,11 @@ func (t *Table) awaitDependency(target *targetState, dependency *checkState, now
 // probeDependency triggers the dependency until one of its targets has passed after this target failed. Then it triggers this target.
 func (t *Table) probeDependency(target *targetState, dependency *checkState, now time.Time) {
 	failed := target.lastFailure()
-	unproven := func(vote *voteState) bool {
+	lacksPass := func(vote *voteState) bool {
 		return !vote.passes() || vote.counted.Outcome == spec.OutcomeFailure || vote.counted.Time.Before(failed)
 	}
 	works := func(other *targetState) bool {
-		return other.count(unproven) < len(other.votes) && !other.suffices(unproven)
+		return other.count(lacksPass) < len(other.votes) && !other.suffices(lacksPass)
 	}
 	switch {
 	case slices.ContainsFunc(dependency.targets, works):
@@ -171,7 +173,7 @@ func (t *Table) probeDependency(target *targetState, dependency *checkState, now
 	case now.Sub(dependency.triggered) >= time.Second:
 		dependency.triggered = now
 		for _, other := range dependency.targets {
-			t.trigger(other, unproven)
+			t.trigger(other, lacksPass)
 		}
 	}
 }
@@ -186,7 +188,7 @@ func (t *targetState) lastFailure() (last time.Time) {
 	return last
 }
 
-// down reports whether all targets are Down, or fail together with their own dependency.
+// down reports whether each target of the check is Down, or is Unknown because the check's own dependency is down.
 func (c *checkState) down() bool {
 	return !slices.ContainsFunc(c.targets, func(target *targetState) bool {
 		return target.current().Verdict != check.Down && target.reason != check.ReasonDependency
@@ -247,8 +249,8 @@ func (c *checkState) whyNoNodes() string {
 	return message
 }
 
-// stopwatch adds up the time in which a condition holds, so that a flapping target can't restart a wait. It begins again at zero
-// after a break of SteadyAfter.
+// stopwatch adds up the time in which a condition is true. A short break does not reset it, so a flapping target can't restart a wait. It
+// is reset after a break of SteadyAfter.
 type stopwatch struct {
 	total   time.Duration
 	running bool

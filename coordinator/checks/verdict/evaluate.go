@@ -20,16 +20,20 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 		report.Since = spec.Later(report.Since, vote.earliestSince(report.Vote, probe, now))
 	}
 	vote.apply(report, len(target.votes))
+	// A target gets its slot in the series with its first attempt. If it has no transition yet, the first one will store the slot.
 	if vote.measures(report) && t.Series.Add(&target.record, report.Attempt, now) && len(target.record.Transitions) > 0 {
-		t.publishRecord(target) // otherwise the first transition stores the slot
+		t.publishRecord(target)
 	}
+	// A node with errored attempts gets another node as a substitute, so the nodes must be chosen again.
 	if vote.errored() != wasErrored {
 		target.unsettled = true
 		t.unsettled[target.check.Key()] = target.check
 	}
+	// The vote has begun or ceased to fail. Ask the nodes that disagree to probe now, so that the verdict follows quickly.
 	if vote.reportsFailure() != wasFailing && vote.spendTrigger(probe.Period, now) {
 		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
+	// Fast path: most reports only repeat the vote for an idle target, and need no evaluation.
 	onlyRenewed := vote.reported == vote.effective && vote.missing(target.check, target.check.idleUntil) == ""
 	if !onlyRenewed || t.active[target] || target.check.due(t.ticked, now) {
 		t.evaluate(target, now)
@@ -52,11 +56,23 @@ func (t *Table) Tick(now time.Time) {
 	t.Reassign(now)
 }
 
-// evaluate updates the votes that count and the verdict of a target.
+// evaluate brings the verdict of a target up to date. The package comment lists its steps.
 func (t *Table) evaluate(target *targetState, now time.Time) {
 	if target.current().Time.After(now) {
 		t.rewind(target, now)
 	}
+	t.updateVotes(target, now)
+	t.updatePaths(target, now)
+	if target.push != nil {
+		t.applyConclusion(target, t.decidePush(target, now), now)
+	} else {
+		t.applyConclusion(target, t.decide(target, now), now)
+	}
+	t.updateActive(target)
+}
+
+// updateVotes decides which of the reported votes count. It triggers the nodes that have failed only while they were disconnected.
+func (t *Table) updateVotes(target *targetState, now time.Time) {
 	for _, vote := range target.votes {
 		effective := vote.reported
 		if vote.missing(target.check, now) != "" {
@@ -68,18 +84,4 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 		}
 	}
 	t.trigger(target, (*voteState).needsRetry)
-	t.updatePaths(target, now)
-
-	next := t.decide(target, now)
-	if next.reason != target.reason {
-		t.publish(target)
-	}
-	target.reason, target.message = next.reason, next.message
-	paused := now.Before(target.check.pausedUntil)
-	was := target.current()
-	otherDoubt := next.reason != was.Reason && (MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil)
-	if next.verdict != was.Verdict || paused != was.Paused || otherDoubt {
-		t.transition(target, next.verdict, paused, now)
-	}
-	t.updateActive(target)
 }

@@ -15,17 +15,19 @@ type Facts struct {
 	Check *check.Check
 	// State is the last transition, with the current reason and message.
 	State check.Transition
-	// Transitions is never empty. It and UnsteadySince are from the target's record, without those of a previous URL.
+	// Transitions and UnsteadySince come from the target's record, but leave out the time of a previous URL. Transitions is never empty.
 	Transitions   []check.Transition
 	UnsteadySince time.Time
-	// Rewound is when the times of a wrong clock were replaced, or zero. The true age of that state is unknown.
+	// Rewound is when the record's times were corrected because a clock had been ahead, or zero. The true age of the state at that moment
+	// is unknown.
 	Rewound time.Time
 	// Undecided is how long votes have failed without giving a verdict, in this term.
 	Undecided time.Duration
-	// Nodes counts the target's nodes, and the other fields their valid votes. Passing includes Warning. The pings of a push check
-	// count as one vote without a node.
+	// Nodes is the number of the target's nodes. Passing, Warning and Failing count their valid votes, and Passing includes Warning. A push
+	// check has no nodes, and its job counts as one vote.
 	Nodes, Passing, Warning, Failing int
-	// AttemptFailed means that the latest attempt of a sound node has failed. Its vote may follow.
+	// AttemptFailed means that the latest attempt of a node has failed, and that this node is Ready and not suspect. Its vote may still
+	// pass, because the failure threshold is not reached yet.
 	AttemptFailed bool
 	// Errored means that the latest attempt of a node is errored.
 	Errored bool
@@ -33,7 +35,8 @@ type Facts struct {
 	LastHop string
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
-	// Dependencies has the chain of failing checks behind the reason Dependency. It is empty while their recovery is being confirmed.
+	// Dependencies is set for the reason Dependency. It has the failing check that this one depends on, then the one that that check
+	// depends on, and so on. It is empty if the dependency has recovered and this target waits for new evidence.
 	Dependencies []*check.Check
 }
 
@@ -41,8 +44,9 @@ type Facts struct {
 func (t *Table) Unwell() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
 		for target := range t.active {
-			well := target.current().Verdict == check.Up && (target.has((*voteState).passes) || target.push != nil) ||
-				target.reason == check.ReasonNoPing
+			hasEvidence := target.has((*voteState).passes) || target.push != nil
+			provenUp := target.current().Verdict == check.Up && hasEvidence
+			well := provenUp || target.reason == check.ReasonNoPing
 			if !well && !yield(t.factsOf(target)) {
 				return
 			}
@@ -98,7 +102,8 @@ func (t *Table) failingDependencies(check *checkState) (chain []*check.Check) {
 		if check == nil || !check.down() {
 			return nil
 		}
-		cycle := slices.Contains(chain, check.Check) // two edits at the same time can make one
+		// The API refuses a cycle of dependencies, but two concurrent edits can still create one.
+		cycle := slices.Contains(chain, check.Check)
 		chain = append(chain, check.Check)
 		if cycle || !slices.ContainsFunc(check.targets, (*targetState).blamesDependency) {
 			return chain

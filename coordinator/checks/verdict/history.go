@@ -1,7 +1,6 @@
 package verdict
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -11,16 +10,15 @@ import (
 )
 
 const (
-	// maxTransitions limits the transitions of a record, and explainedTransitions those with votes and a message; see dropExplanations.
+	// maxTransitions limits the transitions of a record. explainedTransitions limits those that keep their votes and their message; see
+	// dropExplanations.
 	maxTransitions, explainedTransitions = 50, 5
-	// recentTransitions is the number of transitions from which no pause is dropped, because the rules for alerts read them.
+	// recentTransitions is the number of latest transitions that dropTransitions never touches, because the alert rules read them.
 	recentTransitions = 10
 	// uptimeDays is the number of UTC days, including today, over which CheckTarget.Uptime is computed.
 	uptimeDays = 30
 	// A target is flapping after flapTransitions within flapWindow.
 	flapTransitions, flapWindow = 6, 10 * time.Minute
-	// maxRecent limits the attempts that are kept for each vote. The votes of a target together keep at least RecentAttempts.
-	maxRecent, RecentAttempts = 20, 50
 )
 
 // Gap is an interval in which no coordinator ran. It is not measured for any target.
@@ -30,12 +28,16 @@ type Gap struct {
 	Unreported bool `json:",omitempty"`
 }
 
-// withGaps returns a target's transitions for people: it was Unknown during each of the latest gaps.
+// withGaps returns a target's transitions as users see them. It inserts the verdict Unknown for each of the latest gaps.
 func withGaps(transitions []check.Transition, gaps []Gap) []check.Transition {
-	transitions = slices.Clip(transitions) // so that Insert copies it
+	// Remove the spare capacity, so that Insert copies the slice and leaves the record unchanged.
+	transitions = slices.Clip(transitions)
 	for _, gap := range gaps[max(0, len(gaps)-maxTransitions):] {
 		next, _ := slices.BinarySearchFunc(transitions, gap.From, func(state check.Transition, from time.Time) int {
-			return cmp.Or(state.Time.Compare(from), -1)
+			if state.Time.After(from) {
+				return 1
+			}
+			return -1
 		})
 		if next == 0 {
 			continue
@@ -67,6 +69,23 @@ func changesOnlyPause(transitions []check.Transition, i int) bool {
 	return i > 0 && transitions[i].Paused != transitions[i-1].Paused && transitions[i].Verdict == transitions[i-1].Verdict
 }
 
+// applyConclusion gives a target its new reason and message. It records a transition if the verdict or the pause has changed.
+func (t *Table) applyConclusion(target *targetState, next conclusion, now time.Time) {
+	if next.reason != target.reason {
+		t.publish(target)
+	}
+	target.reason, target.message = next.reason, next.message
+	paused := now.Before(target.check.pausedUntil)
+	was := target.current()
+	// Usually a new reason alone is no transition. But alerts depend on the reasons of push checks, and on those that mean that the
+	// target may be Down. So these must be stored.
+	reasonMatters := MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil
+	newReason := next.reason != was.Reason && reasonMatters
+	if next.verdict != was.Verdict || paused != was.Paused || newReason {
+		t.transition(target, next.verdict, paused, now)
+	}
+}
+
 // transition records a new verdict, or a change of the pause. It replaces the record's slices, because readers share them.
 func (t *Table) transition(target *targetState, verdict check.Verdict, paused bool, now time.Time) {
 	was := target.current()
@@ -76,7 +95,9 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 		next.Time = target.outageStart(now)
 	}
 	next.Time = spec.Later(next.Time, was.Time)
-	if verdict != check.Up || len(record.Transitions) > 0 && was.Verdict != verdict { // most targets stay Up, so this saves much memory
+	// A transition to Up keeps its votes only if it is a recovery. Most targets are Up from the start, so this saves much memory.
+	changesVerdict := len(record.Transitions) > 0 && was.Verdict != verdict
+	if verdict != check.Up || changesVerdict {
 		next.Votes = target.nodeVotes(now)
 	}
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
@@ -89,7 +110,8 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 	if verdict != was.Verdict {
 		target.decided = now
 	} else {
-		target.decided = time.Time{} // a change of the pause must not be undone
+		// The verdict is unchanged, so cancelOutages must not undo this transition.
+		target.decided = time.Time{}
 	}
 	t.publishRecord(target)
 }
@@ -105,22 +127,28 @@ func dropTransitions(record *check.TargetRecord) {
 		switch before, after := all[i-1], all[i+1]; {
 		case !all[i].Paused || all[i].URLChanged:
 		case before.Paused:
+			// The verdict has changed during a pause.
 			drop(i, 1)
 			return
 		case !after.Paused && !after.URLChanged && after.Verdict == before.Verdict:
+			// The verdict is the same before and after the pause, so its start and its end can both go.
 			drop(i, 2)
 			return
 		}
 	}
-	record.UnsteadySince = cmp.Or(record.UnsteadySince, all[0].Time)
+	// No pause can go, so the oldest transition does. If it begins a series of quick transitions, remember when that series began.
+	if record.UnsteadySince.IsZero() {
+		record.UnsteadySince = all[0].Time
+	}
 	if all[0].Paused || all[1].URLChanged || all[1].Time.Sub(all[0].Time) >= SteadyAfter {
 		record.UnsteadySince = time.Time{}
 	}
 	drop(0, 1)
 }
 
-// dropExplanations leaves votes and a message to the last explainedTransitions, and to as many that a pause has not caused or covered.
-// A change of the URL keeps its message, which names the previous one.
+// dropExplanations removes the votes and the message from old transitions, to save space. The last explainedTransitions keep them. So do
+// the last explainedTransitions that have nothing to do with a pause. A change of the URL also keeps its message, which names the previous
+// URL.
 func dropExplanations(transitions []check.Transition) {
 	unrelated := 0
 	for i, transition := range slices.Backward(transitions) {
@@ -146,12 +174,14 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.record.Transitions[len(target.record.Transitions)-1].URLChanged = true
 	target.record.Outages = slices.Clone(target.record.Outages)
 	for i, outage := range target.record.Outages {
-		target.record.Outages[i].PreviousTarget = cmp.Or(outage.PreviousTarget, excerpt.Truncate(previous.url, maxOutageText))
+		if outage.PreviousTarget == "" {
+			target.record.Outages[i].PreviousTarget = excerpt.Truncate(previous.url, maxOutageText)
+		}
 	}
 }
 
-// rewind moves those times of a record back that are in the future, so that the last one is now. They come from a clock that was ahead,
-// and would delay alerts.
+// rewind corrects a record whose last transition is in the future. Such times come from a clock that was ahead, and would delay alerts. It
+// moves all future times back by the same amount, so that the last transition is now.
 func (t *Table) rewind(target *targetState, now time.Time) {
 	record := &target.record
 	offset := now.Sub(target.current().Time)
@@ -192,8 +222,8 @@ func (t *Table) undoTransition(target *targetState) {
 	t.publishRecord(target)
 }
 
-// outageStart returns the time of the first failed attempt of the vote that completed the quorum. If the rules or the nodes have changed
-// instead of a vote, the outage begins now.
+// outageStart returns when a new outage began. Usually a vote has just completed the quorum, and the outage began with that vote's first
+// failed attempt. If no vote has changed, the cause is a change of the rules or of the nodes. The outage then begins now.
 func (t *targetState) outageStart(now time.Time) time.Time {
 	recent := now
 	if t.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency
@@ -234,7 +264,7 @@ func (t *Table) countDays(days []check.DaySummary, state check.Transition, end t
 	})
 }
 
-// measure returns the counters for an interval that a target has spent in one state.
+// measure returns the downtime and the unmeasured time of an interval that a target has spent in one state. Gaps are not measured.
 func measure(gaps []Gap, state check.Transition, from, to time.Time) (down, notMeasured time.Duration) {
 	if !state.Measured() {
 		return 0, to.Sub(from)

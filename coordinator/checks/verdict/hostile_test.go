@@ -32,7 +32,9 @@ func anyReport(t *rapid.T, now time.Time) check.VoteReport {
 		Reason:   anyReason.Draw(t, "reason"),
 		Message:  rapid.SampledFrom([]string{"", "text"}).Draw(t, "message"),
 	}
-	report := check.VoteReport{Vote: check.VoteOf(attempt.Outcome), Since: anyTime(t, now), Attempt: attempt, Resent: rapid.Bool().Draw(t, "resent")}
+	report := check.VoteReport{
+		Vote: check.VoteOf(attempt.Outcome), Since: anyTime(t, now), Attempt: attempt, Resent: rapid.Bool().Draw(t, "resent"),
+	}
 	if rapid.Bool().Draw(t, "disagrees") {
 		report.Vote = anyVote.Draw(t, "vote")
 	}

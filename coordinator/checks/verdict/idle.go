@@ -7,8 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// updateActive follows each evaluation. A target is idle if it has been Up since a Tick and all its votes pass, and active otherwise.
-// Tick skips idle targets, because another evaluation would change nothing until one of these events:
+// updateActive is the last step of an evaluation. A target is idle if all its votes pass, and it was already Up at the last Tick. All other
+// targets are active. Tick skips idle targets, because another evaluation would change nothing until one of these events:
 //
 //   - A report changes a vote, or the check is edited. Both evaluate the target at once.
 //   - The target gets other nodes (setNodes).
@@ -32,7 +32,8 @@ func (t *Table) updateActive(target *targetState) {
 	}
 }
 
-// setActive updates Table.active and the idleVotes of the target's nodes. A target must be active while its nodes change.
+// setActive updates Table.active, and the count of idle votes of the target's nodes. Make a target active before you change its nodes, or
+// those counts become wrong.
 func (t *Table) setActive(target *targetState, active bool) {
 	if t.active[target] == active {
 		return
@@ -56,7 +57,8 @@ func (n *nodeState) expireChecks() {
 	}
 }
 
-// due reports whether time may have changed the idle targets of a check. While all votes arrive, that is about once per period.
+// due reports whether the idle targets of a check need an evaluation because time has passed. For a healthy check, that happens about once
+// per period.
 func (c *checkState) due(ticked, now time.Time) bool {
 	clockSetBack := now.Before(ticked)
 	pauseEnded := ticked.Before(c.pausedUntil) && !now.Before(c.pausedUntil)

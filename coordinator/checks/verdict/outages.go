@@ -16,8 +16,8 @@ func isOutage(state check.Transition) bool {
 	return state.Verdict == check.Down && !state.Paused
 }
 
-// addOutage adds an outage that lasts from the last transition until end. It does nothing if that transition is no outage. It merges
-// the outages of a flapping target. It replaces the record's slice, because readers share it.
+// addOutage adds the time from the last transition until end to the record's outages. It does nothing unless the target was Down in that
+// time. The short outages of a flapping target are merged into one row. addOutage copies the record's slice, because readers share it.
 func addOutage(record *check.TargetRecord, transitions []check.Transition, end time.Time, gaps []Gap) {
 	if len(transitions) == 0 || !isOutage(transitions[len(transitions)-1]) {
 		return
@@ -30,15 +30,20 @@ func addOutage(record *check.TargetRecord, transitions []check.Transition, end t
 	})
 	last := len(outages) - 1
 	first := last
+	firstOfNewURL := last > 0 && outages[last-1].PreviousTarget != ""
+	// The rows from first to last are merged into one.
 	switch {
 	case last > 0 && continuesOutage(transitions):
+		// A pause or the verdict Unknown has only interrupted the previous outage.
 		outages[last].Count = 0
 		first--
-	case down >= flapWindow || last > 0 && outages[last-1].PreviousTarget != "":
+	case down >= flapWindow || firstOfNewURL:
 		// A long outage gets its own row, and so does the first one of a new URL.
 	case last > 0 && outages[last-1].Count > 1 && state.Time.Sub(outages[last-1].EndTime) < flapWindow:
+		// The previous row is a series of short outages, and this one continues it.
 		first--
 	case last >= 2 && outages[last-2].PreviousTarget == "" && state.Time.Sub(outages[last-2].StartTime) < flapWindow:
+		// This is the third outage within flapWindow, so the three begin a series.
 		first -= 2
 	}
 	for _, part := range outages[first+1:] {
@@ -64,18 +69,4 @@ func continuesOutage(transitions []check.Transition) bool {
 		}
 	}
 	return false
-}
-
-// upgrade completes a record of a build that kept no outages.
-func upgrade(record *check.TargetRecord, gaps []Gap) {
-	if len(record.Outages) > 0 || !record.TransitionsSince.IsZero() {
-		return
-	}
-	if len(record.Transitions) == maxTransitions && record.Slot == 0 { // that build may have dropped transitions
-		record.TransitionsSince = record.Transitions[0].Time
-		record.OutagesSince = record.TransitionsSince
-	}
-	for i, next := range record.Transitions {
-		addOutage(record, record.Transitions[:i], next.Time, gaps)
-	}
 }

@@ -122,22 +122,6 @@ func TestOnlyARecoveryOrANewURLEndsAnOutage(t *testing.T) {
 	}
 }
 
-func TestARecordOfAnEarlierBuildHasTheOutagesOfItsTransitions(t *testing.T) {
-	w := healthyWeb(t)
-	for range 30 {
-		w.outage(time.Minute, flapWindow/2)
-	}
-	want := w.history().Outages
-	old := w.stored[idOf("web", 0)]
-	old.Outages, old.TransitionsSince = nil, time.Time{}
-	w.restart(time.Second)
-	got := w.history()
-	sameTimes := func(a, b check.Outage) bool { return a.StartTime.Equal(b.StartTime) && a.Duration == b.Duration }
-	if !slices.EqualFunc(got.Outages, want[5:], sameTimes) || got.OutagesSince.IsZero() {
-		t.Errorf("got %d outages, complete since %v", len(got.Outages), got.OutagesSince)
-	}
-}
-
 func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
 	for _, stopsAtNight := range []bool{false, true} {
 		w := healthyWeb(t)

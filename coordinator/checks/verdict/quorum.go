@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// size returns the number of nodes whose votes the target needs. A node that must not reach the target is not one of them.
+// size returns the number of nodes whose votes the target needs. A node whose access rules deny the target's address does not count.
 func (t *targetState) size() int {
 	if denied := t.count((*voteState).denied); denied > 0 {
 		return min(t.check.size(), len(t.votes)-denied)
@@ -23,7 +23,8 @@ func (t *targetState) quorum() int {
 	return max(1, min(wanted, size))
 }
 
-// suffices reports whether the selected votes are a quorum. The default quorum must span two zones if another zone could disagree.
+// suffices reports whether the selected votes are a quorum. If the check sets no quorum of its own, votes from a single zone are enough
+// only if no other zone could disagree.
 func (t *targetState) suffices(selected func(*voteState) bool) bool {
 	if t.count(selected) < t.quorum() {
 		return false
@@ -45,11 +46,13 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 	return !t.otherZoneCounts(first.node.zone, since)
 }
 
-// otherZoneCounts reports whether a failure that one zone has seen since a time needs the vote of another zone. A node that can't probe
-// the target does not count, or it would hide every outage. A lost node counts only if it was lost together with the target, because
-// that is what a broken uplink of the one zone looks like.
+// otherZoneCounts is for a failure that only one zone has seen, since the given time. It reports whether another zone must confirm it.
+//
+// That is the case if another zone has a node that can probe the target. A node that can't probe it does not count, or it would hide every
+// outage. It is also the case if a node of another zone was lost at about the time of the failure. The one zone may then have a broken
+// uplink, which cuts it off from both the node and the target.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
-	// An edit or a restart may have replaced the votes that failed first.
+	// The failure may be older than its votes, because an edit or a restart replaces the votes.
 	if t.current().Verdict == check.Unknown && t.lastKnown() != check.Unknown {
 		since = spec.Earlier(since, t.verdictSince().Add(-2*Grace))
 	}

@@ -117,7 +117,8 @@ func (t *Table) Record(id TargetID) *check.TargetRecord {
 	return nil
 }
 
-// History is like Record, but includes the time since the last transition, and has the gaps as transitions.
+// History is like Record, but for users. Its counters and outages include the time since the last transition, and each gap appears as a
+// transition to Unknown.
 func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	record := t.Record(id)
 	if record != nil {
@@ -166,7 +167,8 @@ func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 
 // Results returns the last attempts of a check's current nodes, oldest first. An empty URL selects all targets.
 func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
-	var oldest int64 // of the newest limit attempts so far
+	// oldest is the time of the oldest result that trim has kept. Earlier attempts can't be among the newest.
+	var oldest int64
 	trim := func() {
 		slices.SortStableFunc(results, func(a, b check.Result) int { return a.Attempt.Time.Compare(b.Attempt.Time) })
 		if len(results) > limit {
@@ -224,7 +226,8 @@ func Summarize(targets []*check.TargetStatus) (status check.Status) {
 			measured++
 			status.Uptime = new(uptimeSum / measured)
 		}
-		if status.Downtime == nil || target.Downtime != nil && *target.Downtime > *status.Downtime {
+		longerDown := status.Downtime != nil && target.Downtime != nil && *target.Downtime > *status.Downtime
+		if status.Downtime == nil || longerDown {
 			status.Downtime = target.Downtime
 		}
 		status.FailureRatio = max(status.FailureRatio, target.FailureRatio)
@@ -248,8 +251,10 @@ func addVotes(status *check.Status, votes []check.NodeVote) {
 			status.PassingVotes++
 			status.Duration += vote.Cause.Duration
 		}
-		if expiry := vote.Cause.CertificateExpiry; !expiry.IsZero() {
-			status.CertificateExpiry = spec.Earlier(cmp.Or(status.CertificateExpiry, expiry), expiry)
+		expiry := vote.Cause.CertificateExpiry
+		isEarliest := status.CertificateExpiry.IsZero() || expiry.Before(status.CertificateExpiry)
+		if !expiry.IsZero() && isEarliest {
+			status.CertificateExpiry = expiry
 		}
 	}
 }
@@ -269,8 +274,8 @@ func (t *Table) Verdicts() map[string]int32 {
 // Len returns the number of targets.
 func (t *Table) Len() int { return len(t.handles) }
 
-// Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic: all its targets are Up or Warning, or
-// were so before they became Unknown.
+// Serving returns the IPv4 addresses among a check's targets. The value is true if the address may get traffic. For that, each target at
+// the address must be Up or Warning. An Unknown target counts with its previous verdict.
 func (t *Table) Serving(name spec.ObjectName) map[netip.Addr]bool {
 	serving := map[netip.Addr]bool{}
 	for _, target := range t.targetsOf(name) {

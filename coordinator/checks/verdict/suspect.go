@@ -9,24 +9,26 @@ import (
 )
 
 const (
-	// suspectHosts is the number of hosts on which a node must be outvoted before it is suspect. Fewer may be a single bad route.
+	// A node is outvoted if it fails at a target that most other nodes reach. suspectHosts is the number of hosts at which that must happen
+	// before the node is suspect. With fewer hosts, the cause may be a single bad route.
 	suspectHosts = 5
 	// clearAfter is how long a suspect must agree with the other nodes before its votes count again.
 	clearAfter = time.Minute
-	// cancelWithin is the age up to which an outage is canceled if it needed the vote of a new suspect.
+	// cancelWithin limits cancelOutages. Only an outage that is younger than this is taken back.
 	cancelWithin = time.Minute
 )
 
 // suspicion is the evidence that a node's own network is broken.
 type suspicion struct {
-	// suspectSince is zero unless the node is suspect. lastDoubt is the last time at which a quarter of its votes were outvoted.
+	// suspectSince is zero unless the node is suspect. lastDoubt is the last time at which at least a quarter of its votes were outvoted.
 	suspectSince, lastDoubt time.Time
 	// cleared means that an earlier suspicion has ended.
 	cleared bool
 	// These fields count the node's votes for targets that a majority reaches. Other targets prove nothing about the node.
 	agreed, outvoted int
 	outvotedHosts    []string // at most suspectHosts
-	// idleVotes counts the node's votes for idle targets. They all agree, and tally does not see them.
+	// idleVotes counts the node's votes for idle targets. They all agree with the other nodes. They need their own counter, because Tick
+	// calls tally only for active targets.
 	idleVotes int
 }
 
@@ -52,8 +54,8 @@ func (t *targetState) tally() {
 	}
 }
 
-// contradictedBy reports whether another node has passed during the series of failures behind this vote. Votes from different times
-// also differ while an outage begins or ends, or when the link between the two nodes has just returned.
+// contradictedBy reports whether another node has passed at the same time as this vote's node has failed. The times must overlap. Two
+// healthy nodes also disagree for a moment when an outage begins or ends, or when one of them has just reconnected.
 func (v *voteState) contradictedBy(other *voteState) bool {
 	if !other.passes() || v.cause == nil {
 		return false
@@ -117,8 +119,9 @@ func (t *Table) Suspects() map[string]time.Time {
 	return suspects
 }
 
-// InheritSuspect makes a node suspect because an earlier coordinator found it so. New evidence could not replace that, because staying
-// suspect takes less of it. It does nothing for an unknown node, and for one that this Table has cleared.
+// InheritSuspect makes a node suspect because an earlier leader found it so. This leader might never reach that result itself, because a
+// node needs more evidence to become suspect than to stay suspect. InheritSuspect ignores an unknown node, and a node that this Table has
+// already cleared.
 func (t *Table) InheritSuspect(name string, now time.Time) {
 	if node := t.nodes[name]; node != nil && !node.suspect() && !node.cleared {
 		node.suspectSince, node.lastDoubt = now, now

@@ -27,9 +27,11 @@ type Node struct {
 	Ready bool
 	// Lost means that the node is known to be dead, so it is replaced without a wait.
 	Lost bool
-	// Connected is when the node's stream opened. An earlier failure proves nothing, because the node's own link may have been down.
+	// Connected is when the node's stream opened. A failed attempt from before that time does not count, because the node's own link may
+	// have been down.
 	Connected time.Time
-	// UnreadySince is when the node stopped being Ready, if an earlier coordinator may have seen that. It may be zero.
+	// UnreadySince is when the node stopped being Ready according to its stored status, which may be from an earlier leader. It may be
+	// zero.
 	UnreadySince time.Time
 }
 
@@ -58,11 +60,12 @@ type Table struct {
 
 	// active has the targets that are not idle; see updateActive.
 	active map[*targetState]bool
-	// ticked is the time of the last Tick on the wall clock, which pauses and stored records use.
+	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with pauses and stored times.
 	ticked time.Time
 
 	lastHandle uint64
-	// moved and unsettled are the work for Reassign: whether a node has moved, and the checks with an unsettled target.
+	// moved and unsettled are the work for the next Reassign. moved is true if any nodeState.moved is. unsettled has the checks with a
+	// target whose nodes must be chosen again.
 	moved     bool
 	unsettled map[spec.ObjectName]*checkState
 }
@@ -91,7 +94,7 @@ type checkState struct {
 	pool        *pool
 	// triggered is when all targets were last triggered for a check that depends on this one.
 	triggered time.Time
-	// idleUntil is a time up to which the votes of all idle targets count.
+	// idleUntil is when the check's idle targets need their next evaluation. None of their votes expires before it.
 	idleUntil time.Time
 }
 
@@ -138,9 +141,11 @@ func (t *Table) RemoveNode(name string) {
 	}
 }
 
-// SetCheck adds or updates a valid check. secrets must change whenever a Secret of the check does. For a push check, it is
-// check.HashToken of the token. stored returns the stored record of a target that is new to the Table, or nil. New targets get their nodes
-// from Reassign. If the update replaces exactly one URL by another, the new target keeps the history of the old one.
+// SetCheck adds or updates a valid check. New targets get their nodes from the next Reassign. If the update replaces exactly one URL by
+// another, the new target keeps the history of the old one.
+//
+// secrets is a text that changes whenever a Secret of the check changes. For a push check, it is check.HashToken of the token. The function
+// stored returns the stored record of a target that is new to the Table, or nil.
 func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url string) *check.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
@@ -168,11 +173,11 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url st
 		target := removed[url]
 		if target == nil {
 			target = newTarget(check, url, stored(url), now)
-			upgrade(&target.record, t.gaps)
 			added = append(added, target)
 		}
 		delete(removed, url)
-		if outdated || target.handle == 0 { // reports with the old handle are for the old spec
+		// Give the target a new handle, so that late reports for the old settings are ignored.
+		if outdated || target.handle == 0 {
 			t.drop(target)
 			t.lastHandle++
 			target.handle = t.lastHandle
@@ -216,7 +221,8 @@ func (t *Table) drop(target *targetState) {
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
 	delete(t.active, target)
-	if hadResult { // otherwise a series of edits would hold the verdict without end
+	// Restart the wait only if the old nodes have voted. Otherwise a series of quick edits would keep the old verdict forever.
+	if hadResult {
 		target.endWait()
 	}
 }

@@ -16,6 +16,7 @@ type TargetID struct {
 	URL   string
 }
 
+// targetState is one target with its votes and its history.
 type targetState struct {
 	check     *checkState
 	url, host string
@@ -27,18 +28,21 @@ type targetState struct {
 	// unsettled means that the target's nodes must be chosen again.
 	unsettled bool
 
-	record  check.TargetRecord
+	record check.TargetRecord
+	// reason and message explain the current verdict. They may be newer than those of the last transition.
 	reason  check.Reason
 	message string
-	// decided is when the last transition was made. The transition's own time may be earlier.
+	// decided is when the coordinator made the last change of the verdict. The transition's own time may be earlier, because an outage is
+	// dated back to its first failed attempt. It is zero if the last transition must not be undone.
 	decided time.Time
-	// rewound is when times in the future were last removed from the record, or zero.
+	// rewound is when Table.rewind last corrected the record, or zero.
 	rewound time.Time
-	// waiting is when the verdict began to be held for lack of evidence, or zero.
+	// waiting is when the target began to keep its old verdict while it waits for more evidence. It is zero outside of such a wait.
 	waiting time.Time
 	// dependencyPassed is when the dependency was seen to work during this wait, or zero.
 	dependencyPassed time.Time
-	// undecided runs while a vote fails, until the votes give a verdict. outvoted runs while a vote fails and another passes.
+	// undecided measures how long votes have failed without leading to a verdict. outvoted measures how long one vote has failed while
+	// another has passed.
 	undecided, outvoted stopwatch
 }
 
@@ -78,7 +82,7 @@ func (t *targetState) find(selected func(*voteState) bool) *voteState {
 
 func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(selected) != nil }
 
-// unsound reports whether a node's attempts at the target prove nothing.
+// unsound reports whether a node's attempts say nothing about the target, because they are errored or the node is suspect.
 func (t *targetState) unsound(node *nodeState) bool {
 	vote := t.voteOf(node.Name)
 	errored := vote != nil && vote.errored()
@@ -107,7 +111,8 @@ func (t *targetState) nodeVote(v *voteState, now time.Time) check.NodeVote {
 func (t *targetState) current() check.Transition {
 	if count := len(t.record.Transitions); count > 0 {
 		last := t.record.Transitions[count-1]
-		last.Verdict = cmp.Or(last.Verdict, check.Unknown) // the field is optional in the store
+		// A stored transition may lack the verdict.
+		last.Verdict = cmp.Or(last.Verdict, check.Unknown)
 		return last
 	}
 	return check.Transition{Time: t.record.CreateTime, Verdict: check.Unknown, Reason: check.ReasonNoNodes, Message: "no result yet"}
@@ -154,7 +159,8 @@ func MayBeDown(reason check.Reason) bool {
 	return reason == check.ReasonUnconfirmed || reason == check.ReasonDependency
 }
 
-// Unjudged reports whether a target is Unknown without any evidence. A job that is not due yet lacks none.
+// Unjudged reports whether a target is Unknown because muster can't observe it. That excludes a target that may be Down, and a push check
+// that still waits for its first ping.
 func Unjudged(state check.Transition) bool {
 	return state.Verdict == check.Unknown && !MayBeDown(state.Reason) && state.Reason != check.ReasonNoPing
 }

@@ -10,15 +10,18 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
+// voteState is one node's vote for one target.
 type voteState struct {
-	node     *nodeState
+	node *nodeState
+	// assigned is when the node got the target.
 	assigned time.Time
-	// reported and since are from the node. effective is what the last evaluation used: VoteMissing if the reported vote does not count.
+	// reported is the vote that the node has sent, and since is when that vote began. effective is the vote that the last evaluation used.
+	// It equals reported, or is VoteMissing if the reported vote does not count.
 	reported, effective check.Vote
 	since               time.Time
 	// changed is when effective last changed.
 	changed time.Time
-	// triggersPaid is when an outpost has all its triggers again; see spendTrigger.
+	// triggersPaid is the state of the rate limit in spendTrigger. It is the time at which the node has its full allowance again.
 	triggersPaid time.Time
 	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
 	last, counted, cause *check.Attempt
@@ -27,9 +30,10 @@ type voteState struct {
 	evidence paths.Evidence
 }
 
-// apply takes over the reported vote, and keeps the attempt as evidence.
+// apply stores the reported vote, and keeps the attempt as evidence. nodes is the number of the target's nodes.
 func (v *voteState) apply(report check.VoteReport, nodes int) {
-	expired := v.errored() && v.effective == check.VoteMissing // only an attempt that agrees may revive the vote
+	// Errored attempts have let the vote expire. It must not count again until a new attempt agrees with it.
+	expired := v.errored() && v.effective == check.VoteMissing
 	if v.reported != report.Vote || expired {
 		v.cause = nil
 	}
@@ -49,8 +53,9 @@ func (v *voteState) apply(report check.VoteReport, nodes int) {
 	}
 }
 
-// earliestSince returns the earliest start that an outpost may claim for a vote, so that it can't backdate an outage. A new vote
-// is at most as old as the attempts for the threshold, which follow each other within a timeout or two seconds, plus Grace.
+// earliestSince returns the earliest start that an outpost may claim for its vote. Without this limit, it could backdate an outage. An
+// unchanged vote keeps its start. A new vote can't be older than the attempts that it needs to reach the failure threshold, plus Grace.
+// Each of those attempts takes at most the timeout or two seconds, whichever is longer.
 func (v *voteState) earliestSince(vote check.Vote, probe *check.Probe, now time.Time) time.Time {
 	if vote == v.effective {
 		return v.since
@@ -68,7 +73,8 @@ func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 	return true
 }
 
-// measures reports whether a report has a new attempt that says something about the target, and not about the node.
+// measures reports whether a report's attempt belongs in the target's series of latencies. It must be new, and it must say something about
+// the target rather than about a fault of the node.
 func (v *voteState) measures(report check.VoteReport) bool {
 	attempt := report.Attempt
 	offline := attempt.Outcome == spec.OutcomeFailure && attempt.Time.Before(v.node.Connected)
@@ -124,11 +130,15 @@ func (v *voteState) missing(check *checkState, now time.Time) string {
 	return "no recent attempt"
 }
 
+// Each vote keeps its last maxRecent attempts. If a target has few nodes, each keeps more, so that together they have RecentAttempts.
+const maxRecent, RecentAttempts = 20, 50
+
 // recentAttempt is a past attempt in 24 bytes.
 type recentAttempt struct {
 	unixNano int64
 	duration time.Duration
-	// rest is nil if the next attempt differs only in its times. The garbage collector then has fewer pointers to follow.
+	// rest has the other fields of the attempt. It is nil if they equal those of the next attempt. That is the usual case, and it leaves
+	// the garbage collector fewer pointers to follow.
 	rest *check.Attempt
 }
 

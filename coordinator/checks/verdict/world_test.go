@@ -60,7 +60,8 @@ func newWorld(t testing.TB, zones ...string) *world {
 }
 
 func (w *world) addNode(name, zone string) {
-	w.agents[name] = &agent{Node{Name: name, Labels: map[string]string{zoneLabel: zone}, Handlers: []spec.CheckHandler{check.HandlerHTTP}}, nil}
+	labels := map[string]string{zoneLabel: zone}
+	w.agents[name] = &agent{Node{Name: name, Labels: labels, Handlers: []spec.CheckHandler{check.HandlerHTTP}}, nil}
 	w.setReady(name, true)
 }
 
