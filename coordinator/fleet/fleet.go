@@ -5,6 +5,9 @@
 // The package never writes to the store. fleet.go joins single objects, index.go keeps all of them up to date incrementally, and
 // status.go computes the status that users see. oldbinding.go and orphan.go find the pod instances that may still run under an
 // earlier binding or an earlier agent.
+//
+// The index exists because joining all records for each request took 0.5 s for 150,000 pods. Updating it takes 5 µs for each change of a
+// status. The leader has one index, and all other readers share a second one.
 package fleet
 
 import (

@@ -32,6 +32,12 @@
 // An eviction is one transaction. It includes a rewrite of the state of each affected disruption budget (see [Leader.Evict]). Two
 // concurrent evictions therefore conflict, and the loser counts the healthy pods again. The coordinator does not run a whole drain,
 // because that would need state that survives a restart. The client cordons the node and evicts its pods, as kubectl does.
+//
+// # Reading the leader's own writes
+//
+// The loop reads from a cache that lags behind the store. So it remembers the revision of its last write, and makes no decisions about pods
+// until the cache has reached it. Conditional writes alone would not prevent creating a pod twice under different names: with a lag of 300
+// ms, 24 replicas became 28.
 package leader
 
 import (

@@ -24,6 +24,14 @@
 //
 // An agent gets only the Secrets of its own pods, and the pull secrets of the pods whose images it pulls in advance. It keeps them in
 // memory. Secret volumes are in memory too, unless the agent runs without root.
+//
+// # Revoking node certificates
+//
+// Node certificates are revoked by series, because a list of serial numbers would need a write for each renewal. Each certificate contains
+// a series number, and the store has the lowest accepted number for each node name. A renewal keeps the number. A join with a token starts
+// a new series, so if two machines join under one name, only the second certificate is valid. Deleting a node raises the minimum above all
+// of its certificates, and that record stays for their lifetime of 30 days. The number is a time in milliseconds, and higher numbers are
+// accepted. So restoring an old snapshot locks out no node.
 package trust
 
 import (

@@ -49,6 +49,14 @@
 // 30 minutes. The node is not excluded altogether: in a small, unstable cluster, every node would soon be excluded, and the
 // pods
 // would run nowhere.
+//
+// # An isolated coordinator
+//
+// While the coordinator reaches fewer than half of the other machines, the silence of a node proves nothing. Only the node's own machine,
+// or witnesses on other machines, can then show that it is lost. A longer timeout would not be enough: after an outage of 30 s, three
+// healthy nodes still lost their pods. Gossip alone is wrong whenever UDP is blocked. With only two machines, either one could be the
+// disconnected one, so failover is not automatic. Machines are told apart by their addresses, because containers share a boot ID even if a
+// network separates them.
 package failover
 
 import (
