@@ -37,7 +37,8 @@ func (b *Batcher) Commit(ctx context.Context, t Txn) (revision int64, err error)
 	b.waiting = append(b.waiting, own)
 	if !b.running {
 		b.running = true
-		go b.run() // ends when nothing waits
+		// The goroutine ends when no transaction is waiting.
+		go b.run()
 	}
 	b.mu.Unlock()
 	if !wake.Wait(ctx, own.done) {
@@ -47,12 +48,17 @@ func (b *Batcher) Commit(ctx context.Context, t Txn) (revision int64, err error)
 }
 
 func (b *Batcher) run() {
-	for batch := b.take(); len(batch) > 0; batch = b.take() {
+	for {
+		batch := b.take()
+		if len(batch) == 0 {
+			return
+		}
 		txns := make([]Txn, len(batch))
 		for i, t := range batch {
 			txns[i] = t.txn
 		}
-		revision, errs, err := b.store.CommitEach(context.WithoutCancel(batch[0].ctx), txns) // the store limits the time
+		// One caller's cancellation must not fail the other transactions. The store has its own timeout.
+		revision, errs, err := b.store.CommitEach(context.WithoutCancel(batch[0].ctx), txns)
 		for i, t := range batch {
 			t.revision, t.err = revision, err
 			if err == nil {

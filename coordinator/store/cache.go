@@ -26,8 +26,9 @@ const (
 	pages, buckets = 256, 64
 	// maxHistory is the number of changes kept for resuming subscriptions. Only their keys are kept, which takes about 5 MiB.
 	maxHistory = 1 << 15
-	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. A change counts with Change.Size plus
-	// changeBytes, which covers a long key. The limit also applies without records, because such a subscriber may keep old objects.
+	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. Each change counts as Change.Size plus
+	// changeBytes, which allows for a long key. The limit also applies to a subscriber that gets only keys, because it may keep the old
+	// objects in memory until it reads their changes.
 	maxUnreadBytes, changeBytes = 64 << 20, 512
 	// The delay before restarting a failed watch doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
@@ -292,7 +293,8 @@ func (v *View) put(k Key, r *Record) {
 		v.families[k.Family] = f
 	} else if f.generation != v.generation {
 		f = new(*f)
-		f.generation, v.families[k.Family] = v.generation, f
+		f.generation = v.generation
+		v.families[k.Family] = f
 	}
 	h := hash(&k)
 	i, b := locate(h)
@@ -302,7 +304,8 @@ func (v *View) put(k Key, r *Record) {
 		f.pages[i] = p
 	} else if p.generation != v.generation {
 		p = new(*p)
-		p.generation, f.pages[i] = v.generation, p
+		p.generation = v.generation
+		f.pages[i] = p
 	}
 	old := p.buckets[b]
 	bucket := make([]slot, 0, len(old)+1)
@@ -588,8 +591,9 @@ type Interest struct {
 }
 
 func (i *Interest) matches(k *Key) bool {
-	return (len(i.Families) == 0 || slices.Contains(i.Families, k.Family)) &&
-		(i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace)
+	familyMatches := len(i.Families) == 0 || slices.Contains(i.Families, k.Family)
+	namespaceMatches := i.Namespace == "" || k.Namespace == "" || k.Namespace == i.Namespace
+	return familyMatches && namespaceMatches
 }
 
 // SubscribeTo is like Subscribe, but delivers only matching changes. Other changes do not use buffer space. The changes have no
@@ -623,7 +627,8 @@ func (c *Cache) SubscribeAfter(i Interest, revision int64, buffer int) (*Subscri
 	for _, batch := range missed {
 		s.deliverLocked(batch)
 	}
-	s.limit = maxUnreadBytes + s.unread.Load() // maxHistory already limits the missed changes
+	// The missed changes don't count against the limit, because maxHistory already limits them.
+	s.limit = maxUnreadBytes + s.unread.Load()
 	return s, nil
 }
 
@@ -659,8 +664,8 @@ func (s *Subscription) deliverLocked(c Changes) {
 	s.sendLocked(c)
 }
 
-// Touch reports keys as changed to the subscriptions that list their family, although the store is unchanged. It is for objects whose
-// status is in memory.
+// Touch tells subscribers that objects have changed, although the store has not. It is for objects whose status is kept only in memory.
+// Only subscriptions that name the family in their Interest get these changes.
 func (c *Cache) Touch(family Family, names iter.Seq[spec.ObjectName]) {
 	var touched []Change
 	for name := range names {
@@ -676,7 +681,8 @@ func (c *Cache) Touch(family Family, names iter.Seq[spec.ObjectName]) {
 }
 
 func (s *Subscription) sendLocked(c Changes) {
-	if size := c.size(); s.unread.Add(size) > max(s.limit, size) { // a single batch always fits
+	// A single batch is accepted even if it is larger than the limit.
+	if size := c.size(); s.unread.Add(size) > max(s.limit, size) {
 		s.dropLocked()
 		return
 	}

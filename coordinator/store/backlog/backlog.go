@@ -22,7 +22,8 @@ const (
 	batchPause = 50 * time.Millisecond
 	// retryPause is the time until failed and resting keys are tried again.
 	retryPause = 250 * time.Millisecond
-	// maxBatchBytes ends a batch early. It leaves room for a last value of any size.
+	// maxBatchBytes is the size at which a batch takes no further keys. The last value may exceed it, so it leaves room for the largest
+	// value.
 	maxBatchBytes = store.MaxRoundBytes - store.MaxValueBytes
 )
 
@@ -30,7 +31,8 @@ const (
 type Owner[K comparable] struct {
 	// Mutex guards the state, and the Writer's keys. So a batch never sees half of a change.
 	Mutex *sync.Mutex
-	// Record returns the write for a key, or nil if none is needed. Run does not write the key again during rest. Mutex is held.
+	// Record returns the write for a key, or nil if none is needed. The key then rests: Run does not write it again for the returned
+	// duration. Record is called with Mutex held.
 	Record func(K) (write *store.Write, rest time.Duration)
 	// Commit stores a batch. Its calls never overlap.
 	Commit func(context.Context, store.Txn) (revision int64, err error)
@@ -86,7 +88,8 @@ func (w *Writer[K]) Run(ctx context.Context) {
 // Flush writes all marked keys now, including those that rest. It gives up at an error or when ctx ends, and Run retries.
 func (w *Writer[K]) Flush(ctx context.Context) { _ = w.FlushSome(ctx, nil) }
 
-// FlushSome is like Flush for the selected keys, or for all if selected is nil. Without an error, their earlier changes are stored.
+// FlushSome is like Flush, but writes only the selected keys. A nil function selects all. If it returns nil, all changes that were marked
+// for these keys before the call are stored.
 func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error {
 	for {
 		if full, err := w.writeBatch(ctx, map[K]time.Time{}, selected); err != nil || !full {
@@ -99,7 +102,8 @@ func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error 
 func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, selected func(K) bool) (full bool, err error) {
 	select {
 	case w.writing <- struct{}{}:
-	case <-ctx.Done(): // another commit may hang
+	case <-ctx.Done():
+		// Don't wait forever for the semaphore, because the commit that holds it may hang.
 		return false, ctx.Err()
 	}
 	defer func() { <-w.writing }()
@@ -124,7 +128,9 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time, selected func(K) bool) (b
 	batch = map[K]store.Write{}
 	size := 0
 	for key := range w.marked {
-		if _, rests := resting[key]; rests || selected != nil && !selected(key) {
+		_, rests := resting[key]
+		wanted := selected == nil || selected(key)
+		if rests || !wanted {
 			continue
 		}
 		delete(w.marked, key)

@@ -69,7 +69,7 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 	scheme := ""
 	for _, e := range c.Endpoints {
 		u, err := url.Parse(e)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" {
+		if err != nil || !isEndpoint(u) {
 			return out, fmt.Errorf("--etcd-endpoints %s: want https://HOST:PORT or http://HOST:PORT", e)
 		}
 		if scheme != "" && u.Scheme != scheme {
@@ -119,6 +119,12 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 		}
 	}
 	return out, nil
+}
+
+// isEndpoint reports whether a URL has the form http://HOST:PORT or https://HOST:PORT.
+func isEndpoint(u *url.URL) bool {
+	knownScheme := u.Scheme == "http" || u.Scheme == "https"
+	return knownScheme && u.Hostname() != "" && u.Port() != "" && strings.Trim(u.Path, "/") == ""
 }
 
 // Connect returns a store on an external etcd cluster. It retries until the cluster responds, because etcd may start later than

@@ -73,6 +73,9 @@ func withUser(t *testing.T, s *etcdtest.Server) string {
 }
 
 func TestExternalEtcdConforms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts etcd in child processes")
+	}
 	t.Parallel()
 	suite := func(start func(t *testing.T) ClientConfig) func(t *testing.T) {
 		return func(t *testing.T) {
@@ -120,6 +123,9 @@ func (a oldVersion) Status(ctx context.Context, endpoint string) (*clientv3.Stat
 }
 
 func TestCacheWaitIgnoresForeignWritesOnOldEtcd(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts etcd in a child process")
+	}
 	t.Parallel()
 	s := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{})))
 	s.client.Maintenance = oldVersion{s.client.Maintenance, "3.5.12"}
@@ -147,6 +153,9 @@ func TestConnectWarnsAboutVersionWithStaleReads(t *testing.T) {
 }
 
 func TestConnectFailsOnAuthErrorAndWaitsForServer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a real etcd")
+	}
 	t.Parallel()
 	s := etcdtest.Start(t, etcdtest.Config{})
 	cfg := configFor(s)

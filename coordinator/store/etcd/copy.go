@@ -23,16 +23,20 @@ type Raw struct {
 // second callback, in key order. It fails with store.ErrCompacted if the revision is compacted before the copy is complete.
 func (s *Store) Copy(ctx context.Context, begin func(revision int64) error, each func(Raw) error) error {
 	first := true
-	_, err := s.read(ctx, []string{root}, copyPage, func(revision int64, kvs []*mvccpb.KeyValue) (err error) {
+	_, err := s.read(ctx, []string{root}, copyPage, func(revision int64, kvs []*mvccpb.KeyValue) error {
 		if first {
-			first, err = false, begin(revision)
-		}
-		for _, kv := range kvs {
-			if err == nil {
-				err = each(Raw{strings.TrimPrefix(string(kv.Key), root), kv.Value, kv.ModRevision, kv.CreateRevision, kv.Version})
+			first = false
+			if err := begin(revision); err != nil {
+				return err
 			}
 		}
-		return err
+		for _, kv := range kvs {
+			raw := Raw{strings.TrimPrefix(string(kv.Key), root), kv.Value, kv.ModRevision, kv.CreateRevision, kv.Version}
+			if err := each(raw); err != nil {
+				return err
+			}
+		}
+		return nil
 	})
 	return err
 }

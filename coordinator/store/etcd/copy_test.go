@@ -12,6 +12,7 @@ import (
 )
 
 func TestCopyIsConsistentUnderConcurrentWrites(t *testing.T) {
+	t.Parallel()
 	s, err := Open(t.Context(), Config{
 		Dir: filepath.Join(t.TempDir(), "etcd"), UnsafeNoSync: true, Codec: jsonCodec{}, Log: slog.New(slog.DiscardHandler),
 	})

@@ -40,6 +40,9 @@ func reopen(t *testing.T, dir string, log *slog.Logger) (*Store, error) {
 }
 
 func TestDamagedFilesAreReported(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts etcd many times")
+	}
 	t.Parallel()
 	const page = 4096
 	for name, damage := range map[string]func(db, log []byte){
@@ -80,6 +83,9 @@ func TestDamagedFilesAreReported(t *testing.T) {
 }
 
 func TestAMemberWhoseLogEndsBeforeItsDatabaseIsReadySoon(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes many writes, and restarts etcd")
+	}
 	t.Parallel()
 	dir := populatedDir(t)
 	if err := os.RemoveAll(filepath.Join(dir, "member", "wal")); err != nil {

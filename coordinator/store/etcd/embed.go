@@ -44,8 +44,9 @@ const (
 	catchUpEntries = 100
 )
 
-// Raft's leader sends a heartbeat every tickMs. A member starts an election after one to two times electionMs without one. etcd's
-// defaults, 100 and 1,000, would use up the time for a takeover. With 10 and 100, one slow fsync causes an election.
+// Raft's leader sends a heartbeat every tickMs. A member that gets no heartbeat for one to two times electionMs starts an election. With
+// etcd's defaults of 100 and 1,000, the election alone would use up the time that a takeover may take. With 10 and 100, one slow fsync
+// causes an election.
 const tickMs, electionMs = 30, 300
 
 // These constants control fillLog, which repairs a Raft log that is behind the database.
@@ -111,8 +112,10 @@ func HasLog(dir string) bool { return wal.Exist(filepath.Join(dir, "member", "wa
 func (p *Peers) configure(ec *embed.Config) {
 	ec.PeerTLSInfo = transport.TLSInfo{CertFile: p.Identity, KeyFile: p.Identity, TrustedCAFile: p.CA, ServerName: p.ServerName}
 	// etcd's own check refuses every change for 5 s after a member has connected. Package peers checks the quorum instead.
-	ec.MaxLearners, ec.StrictReconfigCheck = MaxLearners, false
-	if p.Address != "" { // each message names this URL, and a member that does not know the sender yet replies to it
+	ec.StrictReconfigCheck = false
+	ec.MaxLearners = MaxLearners
+	// Each Raft message contains this URL. A member that does not know the sender yet sends its reply there.
+	if p.Address != "" {
 		ec.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: p.Address}}
 		ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	}
@@ -129,15 +132,17 @@ func (p *Peers) configure(ec *embed.Config) {
 	ec.InitialCluster = strings.Join(members, ",")
 }
 
-// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. A lone member is
-// ready when Open returns. One of several is ready when it has a quorum, and then needs a call of ReclaimIfFull.
+// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. If the member is alone,
+// it is ready when Open returns. In a cluster of several members, it is ready only when it has a quorum. The caller must then call
+// ReclaimIfFull.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, DefaultQuota)
 	if cfg.QuotaBytes < minQuota {
 		return nil, fmt.Errorf("store quota: %d bytes, at least %d", cfg.QuotaBytes, minQuota)
 	}
 	ec := embed.NewConfig()
-	ec.Name, ec.Dir = "member", cfg.Dir
+	ec.Name = "member"
+	ec.Dir = cfg.Dir
 	ec.ListenPeerUrls, ec.ListenClientUrls = nil, nil
 	// etcd requires an advertised URL as its identity, but nothing listens on it. Peers.configure replaces it.
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
@@ -176,7 +181,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		}
 	}()
 	space := &reserve{dir: cfg.Dir, log: cfg.Log}
-	// etcd begins with 0.tmp, but after a run on a full disk only 1.tmp may have space. In a new store, both calls fail.
+	// etcd prepares its next WAL segment in 0.tmp first. After a run on a full disk, only 1.tmp may have allocated space, so use that file
+	// instead. In a new store, both calls fail, which is harmless.
 	if datadir.Allocate(space.walFile("0.tmp"), segmentBytes, datadir.ReserveBytes) != nil {
 		_ = os.Rename(space.walFile("1.tmp"), space.walFile("0.tmp"))
 	}
@@ -193,16 +199,19 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	s.stopping = stopping
 	s.page = embeddedPage
 	s.preload = preloaded
-	if several := cfg.Peers != nil && cfg.Peers.Several || len(e.Server.Cluster().Members()) > 1; !several {
+	expectsPeers := cfg.Peers != nil && cfg.Peers.Several
+	if alone := !expectsPeers && len(e.Server.Cluster().Members()) <= 1; alone {
 		if err := awaitReady(ctx, e, preloaded, cfg.Log); err != nil {
 			e.Close()
 			return nil, fmt.Errorf("start the embedded store in %s: %w", cfg.Dir, err)
 		}
 		s.ReclaimIfFull(ctx)
 	}
-	// A snapshot from another member replaces the backend.
+	// Look up the backend at each call, because a snapshot from another member replaces it.
 	space.databaseBytes = func() int64 { return e.Server.Backend().Size() }
-	if space.renewWAL(datadir.ReserveBytes) != nil { // the last run may have used most of the reserve, so keep the rest for deletions
+	// If the disk is still full, the last run may have used most of the reserve. Refuse users' objects, so that the rest is left for
+	// deletions.
+	if space.renewWAL(datadir.ReserveBytes) != nil {
 		space.written = userBytes + 1
 	}
 	space.renew()
@@ -212,7 +221,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	s.unused = make(chan struct{})
 	e.Server.GoAttach(func() { <-s.unused })
 	select {
-	case <-s.Member().Removed(): // etcd may not have attached it
+	case <-s.Member().Removed():
+		// etcd was already stopping, so it may not have started the goroutine above.
 		return nil, errors.Join(ErrRemoved, s.Close())
 	default:
 		return s, nil
@@ -244,7 +254,11 @@ func awaitReady(ctx context.Context, e *embed.Etcd, preloaded *preload, log *slo
 // indexes that the database has already applied. etcd skips such entries and never answers their requests, so start-up would take
 // minutes. To avoid this, fillLog appends no-op entries until the log has caught up.
 func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log *slog.Logger) {
-	for warned := false; wake.Sleep(ctx, fillPause); {
+	warned := false
+	for {
+		if !wake.Sleep(ctx, fillPause) {
+			return
+		}
 		end := s.CommittedIndex()
 		if s.Leader() == 0 || end >= applied {
 			continue
@@ -254,7 +268,9 @@ func fillLog(ctx context.Context, s *etcdserver.EtcdServer, applied uint64, log 
 			log.Warn("the disk has lost the end of the store's write-ahead log: starting from the database", "entries", applied-end)
 		}
 		var proposing sync.WaitGroup
-		for range min(applied-end+snapshotEntries, fillBatch) { // cause a snapshot, so that no new member replays this log
+		// Append enough additional entries to cause a snapshot. A new member then gets the database, and does not replay this incomplete
+		// log.
+		for range min(applied-end+snapshotEntries, fillBatch) {
 			proposing.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, fillPause)
 				defer cancel()

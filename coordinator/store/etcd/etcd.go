@@ -1,10 +1,20 @@
-// Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses
-// an external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for
-// snapshots. quota.go and reserve.go keep room for the most important writes.
+// Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses an
+// external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for snapshots.
+// quota.go and reserve.go keep room for the most important writes.
+//
+// # Damaged records
+//
+// A damaged ConfigMap, Secret or event appears without its data and is marked as unreadable. The next apply or delete replaces it. Stopping
+// for such a record would let one ConfigMap disable failover for the whole cluster.
+//
+// Any other damaged record gives store.ErrDamaged, and the coordinator exits with a message that names the record. Skipping it would be
+// unsafe. A missing binding could start a fenced pod twice, and a missing Deployment would delete its pods.
+//
+// etcd does not report damaged pages as errors, so Open checks the database before etcd opens it (preload.go). If the end of etcd's log is
+// missing, Open fills the gap with empty entries.
 package etcd
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -278,8 +288,12 @@ func (s *Store) List(ctx context.Context, families ...store.Family) ([]store.Rec
 		}
 		return nil
 	})
-	if err := cmp.Or(err, g.Wait()); err != nil {
+	decodeErr := g.Wait()
+	if err != nil {
 		return nil, 0, err
+	}
+	if decodeErr != nil {
+		return nil, 0, decodeErr
 	}
 	return slices.DeleteFunc(slices.Concat(chunks...), func(r store.Record) bool { return r.Revision == 0 }), revision, nil
 }
@@ -305,7 +319,9 @@ func (s *Store) read(ctx context.Context, prefixes []string, size int, page func
 			if err != nil {
 				return 0, fmt.Errorf("list %s: %w", prefix, err)
 			}
-			revision = cmp.Or(revision, resp.Header.Revision)
+			if revision == 0 {
+				revision = resp.Header.Revision
+			}
 			if err := page(revision, resp.Kvs); err != nil {
 				return 0, err
 			}
@@ -376,7 +392,10 @@ func (s *Store) Commit(ctx context.Context, t store.Txn) (int64, error) {
 		return 0, err
 	}
 	if !resp.Succeeded {
-		return resp.Header.Revision, cmp.Or(ctx.Err(), store.ErrConflict)
+		if err := ctx.Err(); err != nil {
+			return resp.Header.Revision, err
+		}
+		return resp.Header.Revision, store.ErrConflict
 	}
 	return resp.Header.Revision, nil
 }
@@ -441,7 +460,8 @@ func (s *Store) admit(ctx context.Context, p priority, bytes int) error {
 	}
 	deadline, _ := ctx.Deadline()
 	admitted := make(chan error, 1)
-	go func() { admitted <- s.reserve.admit(p, bytes) }() // a hanging disk blocks it
+	// Use a goroutine, because the call blocks for as long as the disk hangs.
+	go func() { admitted <- s.reserve.admit(p, bytes) }()
 	select {
 	case err := <-admitted:
 		return err
@@ -561,8 +581,13 @@ func (f fix) in(version string) bool {
 	if _, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch); err != nil {
 		return false
 	}
-	least, known := f[minor]
-	return major > 3 || major == 3 && (known && patch >= least || minor > slices.Max(slices.Collect(maps.Keys(f))))
+	if major != 3 {
+		return major > 3
+	}
+	if least, known := f[minor]; known {
+		return patch >= least
+	}
+	return minor > slices.Max(slices.Collect(maps.Keys(f)))
 }
 
 // Grant implements store.Store.
@@ -597,7 +622,8 @@ func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
 	return nil
 }
 
-// alarms reads the embedded etcd's own list. The call AlarmList is an entry in Raft's log, so every member syncs its disk for it.
+// alarms returns etcd's active alarms. For the embedded etcd, it reads the member's own list. The call AlarmList would add an entry to
+// Raft's log, and every member would sync its disk for it.
 func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
 	if s.server != nil {
 		return s.server.Server.Alarms(), s.closed.Err()

@@ -89,6 +89,7 @@ func (d ignoresCancel) Txn(ctx context.Context) clientv3.Txn {
 }
 
 func TestCanceledCallFailsUnlessItsWriteSucceeded(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	s.client.KV = ignoresCancel{s.client.KV}
 	key := store.Key{Family: store.Config, Name: "a"}
@@ -115,6 +116,7 @@ func TestCanceledCallFailsUnlessItsWriteSucceeded(t *testing.T) {
 }
 
 func TestRecordsOutliveTheProcess(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	s := open(t, dir, 0)
 	key := store.Key{Family: store.Config, Name: "a"}
@@ -132,6 +134,9 @@ func TestRecordsOutliveTheProcess(t *testing.T) {
 }
 
 func TestUsedBytesFallAfterCompaction(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many megabytes")
+	}
 	s := open(t, t.TempDir(), minQuota)
 	put := func(size int) int64 {
 		key := store.Key{Family: store.Config, Name: "a"}
@@ -157,6 +162,7 @@ func TestUsedBytesFallAfterCompaction(t *testing.T) {
 }
 
 func TestAFullStoreStillReadsAndDeletes(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), minQuota)
 	key := func(i int) store.Key { return store.Key{Family: store.Config, Name: fmt.Sprint(i)} }
 	var err error
@@ -179,6 +185,7 @@ func TestAFullStoreStillReadsAndDeletes(t *testing.T) {
 }
 
 func TestExternalEtcdIsNotReclaimed(t *testing.T) {
+	t.Parallel()
 	inner := open(t, t.TempDir(), 0)
 	s := NewFromClient(v3client.New(inner.server.Server), jsonCodec{}, slog.New(slog.DiscardHandler))
 	if _, err := s.Commit(t.Context(),
@@ -195,6 +202,7 @@ func TestExternalEtcdIsNotReclaimed(t *testing.T) {
 }
 
 func TestWithoutAnAnswerTheOutcomeIsUnknown(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -248,6 +256,7 @@ func (kv *interruptedKV) Get(ctx context.Context, key string, opts ...clientv3.O
 // etcd 3.7.5 fails the waiting linearizable reads with "leader changed" when Raft's leader changes. Its network client repeats them,
 // but the in-process client of package v3client does not. A joining coordinator got "internal error" this way, and exited.
 func TestAnElectionDoesNotFailARead(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	s.client.KV = &interruptedKV{KV: s.client.KV, elections: 2}
 	if _, err := s.Get(t.Context(), store.Key{Family: store.Config, Name: "none"}); !errors.Is(err, store.ErrNotFound) {
@@ -256,6 +265,7 @@ func TestAnElectionDoesNotFailARead(t *testing.T) {
 }
 
 func TestAListLongerThanAPageIsOfOneRevision(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	s.page = 1000
 	n := 2*s.page + 1
@@ -279,6 +289,9 @@ func TestAListLongerThanAPageIsOfOneRevision(t *testing.T) {
 }
 
 func TestEveryListIsOfOneRevisionWhileOthersWrite(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes many writes")
+	}
 	s := open(t, t.TempDir(), 0)
 	s.page = 1000
 	key := func(name string) store.Key { return store.Key{Family: store.Config, Name: name} }
@@ -318,10 +331,14 @@ func TestEveryListIsOfOneRevisionWhileOthersWrite(t *testing.T) {
 }
 
 func TestPreloadedListMatchesNormalList(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "etcd")
 	random := rand.New(rand.NewPCG(1, 2))
 	churn := func(s *Store, rounds int) {
 		t.Helper()
+		if testing.Short() {
+			rounds = min(rounds, 3)
+		}
 		for i := range rounds {
 			var writes []store.Write
 			for _, n := range random.Perm(3000)[:store.MaxOps] {
@@ -400,6 +417,7 @@ func TestPreloadedListMatchesNormalList(t *testing.T) {
 }
 
 func TestEncodedSizesAreBoundedBeforeAnythingIsWritten(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	record := func(i, size int) store.Txn {
 		return store.Txn{
@@ -495,6 +513,7 @@ func waitForForeignWrite(ctx context.Context, t *testing.T, s *Store, cache *sto
 }
 
 func TestCacheWaitIgnoresForeignWrites(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -509,6 +528,7 @@ func TestCacheWaitIgnoresForeignWrites(t *testing.T) {
 }
 
 func TestForeignKeysAreIgnored(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	if _, err := s.client.Put(t.Context(), root+"a/b/c/d", "x"); err != nil {
 		t.Fatal(err)

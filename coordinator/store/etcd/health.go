@@ -16,7 +16,7 @@ import (
 // probeTimeout is how long Writable waits for the store.
 const probeTimeout = 2 * time.Second
 
-// Writable implements store.Store. Its callers share one probe, because a hanging disk blocks a thread.
+// Writable implements store.Store. Concurrent callers share one probe. On a hanging disk, each probe would block another thread.
 func (s *Store) Writable(ctx context.Context) (err error) {
 	select {
 	case result := <-s.probes.DoChan("", func() (any, error) { return nil, s.probe() }):
@@ -32,7 +32,8 @@ func (s *Store) Writable(ctx context.Context) (err error) {
 	return err
 }
 
-// probe tries what a write needs. In a healthy and idle embedded store, it writes nothing.
+// probe tests the things that a write needs: no alarm, a working disk, and enough room. In a healthy and idle embedded store, it writes
+// nothing.
 func (s *Store) probe() error {
 	ctx, cancel := s.requestContext(s.closed)
 	defer cancel()
@@ -49,8 +50,10 @@ func (s *Store) probe() error {
 		return store.ErrFull
 	}
 	if s.server != nil {
-		s.server.Server.KV().Rev() // waits for a commit of the database
-		// Linux waits for a frozen file system, and refuses a read-only one, before it looks for the file.
+		// Rev blocks while a commit of the database is running, so it detects a hanging disk.
+		s.server.Server.KV().Rev()
+		// Test the file system by removing a file that does not exist. Linux blocks the call on a frozen file system, and fails it on a
+		// read-only one. Both happen before it looks for the file.
 		if err := os.Remove(s.reserve.walFile("absent")); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -13,6 +13,9 @@ import (
 )
 
 func TestWritableReportsAHangAndItsEnd(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for timeouts")
+	}
 	t.Parallel()
 	for name, lock := range map[string]func(*Store) sync.Locker{
 		"database": func(s *Store) sync.Locker { return s.server.Server.Backend().BatchTx() },

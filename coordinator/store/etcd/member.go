@@ -24,12 +24,12 @@ const MaxLearners = 2
 
 const peerScheme = "https://"
 
-// Maintain tries the disk at each maintainInterval. A leader hands over if that takes maxStall. Their sum leaves time for a takeover
-// within 3 s.
+// Maintain tests the disk once in each maintainInterval. If a test takes longer than maxStall, Raft's leader hands over. The sum of both
+// leaves enough time to finish a takeover within 3 s.
 const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
 
-// Member is the embedded etcd as a member of Raft. Addresses are HOST:PORT. The changes of membership need a quorum, and leave it
-// to the caller not to endanger that quorum.
+// Member is the embedded etcd as a member of Raft. Addresses have the form HOST:PORT. The methods that change the membership need a quorum.
+// They don't check whether the change endangers that quorum, so the caller must.
 type Member struct {
 	server  *etcdserver.EtcdServer
 	reserve *reserve
@@ -70,7 +70,7 @@ func (m *Member) Addresses() (all []string) {
 	return all
 }
 
-// DiskFull reports whether the member lives on its reserve of disk space.
+// DiskFull reports whether the disk is full, so that the member is using up its reserved space.
 func (m *Member) DiskFull() bool { return m.reserve.short.Load() }
 
 // Removed is closed when etcd begins to stop by itself. It does that when it learns that the member was removed.
@@ -124,37 +124,50 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 	return m.server.MoveLeader(ctx, m.ID(), id)
 }
 
-// Maintain looks after a member until ctx is canceled. It renews a follower's reserve of disk space, as Commit does for the
-// leader. It notices when a full store has room again. And it makes a leader hand over while its disk hangs.
+// Maintain does three jobs until ctx is canceled. It renews a follower's reserve of disk space, as Commit does for the leader. It notices
+// when a full store has room again. And it makes Raft's leader hand over while its disk hangs.
 //
-// Raft misses a hanging disk until it must write to its log. That write may never come: a commit of the database blocks all reads,
-// and most writes follow a read (seen with etcd 3.7.5).
+// Raft itself notices a hanging disk only when it writes to its log, and that write may never come. A hanging commit of the database blocks
+// all reads, and most writes follow a read (seen with etcd 3.7.5).
 func (m *Member) Maintain(ctx context.Context) error {
 	counting := rate.Sometimes{Interval: 2 * time.Second}
-	for applied := uint64(0); wake.Sleep(ctx, maintainInterval); {
+	var applied uint64
+	for {
+		if !wake.Sleep(ctx, maintainInterval) {
+			return nil
+		}
 		full := m.store.checkQuota(ctx, userObjects) != nil
 		if m.Alone() && !full {
 			continue
 		}
 		hanging, done := context.WithCancel(ctx)
-		go func() {
-			for wake.Sleep(hanging, maxStall) {
-				_ = m.server.TryTransferLeadershipOnShutdown() // it stops nothing, and does nothing on a follower
-			}
-		}()
+		go m.handOverUntil(hanging)
 		if full {
 			counting.Do(m.store.countFreePages)
 		}
-		m.server.KV().Rev() // waits for a commit of the database
+		// Rev blocks while a commit of the database is running, so it detects a hanging disk.
+		m.server.KV().Rev()
 		m.reserve.mu.Lock()
-		if now := m.server.AppliedIndex(); now != applied && !m.Leads() || m.DiskFull() {
-			applied = now
+		index := m.server.AppliedIndex()
+		followerHasWritten := index != applied && !m.Leads()
+		if followerHasWritten || m.DiskFull() {
+			applied = index
 			m.reserve.renew()
 		}
 		m.reserve.mu.Unlock()
 		done()
 	}
-	return nil
+}
+
+// handOverUntil gives Raft's leadership to another member after each maxStall, until ctx ends.
+func (m *Member) handOverUntil(ctx context.Context) {
+	for {
+		if !wake.Sleep(ctx, maxStall) {
+			return
+		}
+		// Despite its name, this call does not stop the member. On a follower, it does nothing.
+		_ = m.server.TryTransferLeadershipOnShutdown()
+	}
 }
 
 // Local returns a store whose Get reads this member's copy, which needs no quorum. The copy may be out of date. Local

@@ -11,6 +11,7 @@ import (
 // etcd 3.7.5 derives both IDs from the first member's URL and the cluster's token (api/membership/member.go). It accepts Raft
 // messages from any sender with its cluster's ID.
 func TestEveryNewStoreHasItsOwnIDs(t *testing.T) {
+	t.Parallel()
 	a, b := open(t, t.TempDir(), 0).Member().server, open(t, t.TempDir(), 0).Member().server
 	if a.MemberID() == b.MemberID() || a.Cluster().ID() == b.Cluster().ID() {
 		t.Errorf("members %v and %v, clusters %v and %v", a.MemberID(), b.MemberID(), a.Cluster().ID(), b.Cluster().ID())
@@ -18,6 +19,7 @@ func TestEveryNewStoreHasItsOwnIDs(t *testing.T) {
 }
 
 func TestFullDiskAloneCausesNoDefragmentation(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	s.reserve.written, s.reserve.failed = userBytes, time.Now().Add(time.Hour)
 	before, _ := os.Stat(databaseFile(s.reserve.dir))
@@ -28,6 +30,9 @@ func TestFullDiskAloneCausesNoDefragmentation(t *testing.T) {
 }
 
 func TestMemberThatStopsByItselfCanBeReadUntilItIsClosed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for etcd to stop")
+	}
 	s := open(t, t.TempDir(), 0)
 	putBlob(t, s, "kept", 10)
 	local, err := s.Local(t.Context())
@@ -49,6 +54,7 @@ func TestMemberThatStopsByItselfCanBeReadUntilItIsClosed(t *testing.T) {
 // etcd 3.7.5 proposes every request about alarms to Raft, also one that only lists them (etcdserver/v3_server.go, Alarm). The page
 // asks for the cluster's status every second.
 func TestWritableAddsNothingToTheLog(t *testing.T) {
+	t.Parallel()
 	s := open(t, t.TempDir(), 0)
 	before := s.server.Server.CommittedIndex()
 	for range 20 {

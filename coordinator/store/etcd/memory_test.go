@@ -64,6 +64,9 @@ func TestOldVersionsAreNotKeptInMemory(t *testing.T) {
 }
 
 func TestPreloadFreesEachValueAfterDecodingIt(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes many megabytes")
+	}
 	f, err := readFile(databaseFile(populatedDir(t)), jsonCodec{})
 	if err == nil {
 		err = f.reading.Wait()
@@ -113,6 +116,9 @@ func TestPagesOfLargeRecordsAreLimitedInBytes(t *testing.T) {
 }
 
 func TestSubscriberIsDroppedAtItsLimitInBytes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes more than 64 MiB")
+	}
 	s := open(t, t.TempDir(), 0)
 	cache := store.NewCache(s, slog.New(slog.DiscardHandler))
 	go func() { _ = cache.Run(t.Context()) }()

@@ -95,7 +95,7 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		err := tx.ForEach(func(name []byte, b *bolt.Bucket) error {
 			var last []byte
 			return b.ForEach(func(key, entry []byte) error {
-				if bytes.Compare(last, key) >= 0 || pageOf(last) != pageOf(key) && !(findable(b, last) && findable(b, key)) {
+				if !inOrder(b, last, key) {
 					return fmt.Errorf("%w: the keys of %q are not in order", store.ErrDamaged, name)
 				}
 				last = key
@@ -124,6 +124,17 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		return f.decodeAll(ctx)
 	})
 	return f, nil
+}
+
+// inOrder reports whether two consecutive keys of a bucket are sorted. If they are on different pages, a lookup must also find both.
+func inOrder(b *bolt.Bucket, previous, key []byte) bool {
+	if bytes.Compare(previous, key) >= 0 {
+		return false
+	}
+	if pageOf(previous) == pageOf(key) {
+		return true
+	}
+	return findable(b, previous) && findable(b, key)
 }
 
 // pageOf returns the number of the memory page that contains key, which points into the memory-mapped database file.
@@ -203,7 +214,8 @@ func (f *preload) decodeOne(i int32) (err error) {
 	if k, ours := parse(r.key); ours && !r.deleted {
 		f.records[i], err = decode(f.codec, k, r.value, r.revision, r.created)
 	}
-	r.value = nil // so that the store is never in memory twice
+	// Free the encoded value, so that the store is never in memory twice.
+	r.value = nil
 	return err
 }
 

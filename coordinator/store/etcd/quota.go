@@ -17,17 +17,17 @@ import (
 // sizeTimeout limits how long a write waits for the size of an external etcd.
 const sizeTimeout = 500 * time.Millisecond
 
-// fullMargin is by how many bytes a full store must shrink to have room again. Its size includes the old pages of the last two
-// commits, so after large writes it falls by megabytes without any deletion.
+// fullMargin is how many bytes a full store must shrink before it accepts users' objects again. The size includes the old pages of the last
+// two commits. So after large writes it falls by megabytes without any deletion, and that must not count as room.
 const fullMargin = 32 << 20
 
 // priority orders the writes. When the quota or the disk runs out, the lowest ones are refused first.
 type priority int64
 
 const (
-	// latencies are the frames of checks' series. They leave a fifth of the quota to all others.
+	// latencies are the frames of checks' series. They are refused when the store has used four fifths of its quota.
 	latencies priority = iota - 1
-	// userObjects includes events.
+	// userObjects are the objects that users create, and events.
 	userObjects
 	// ownObjects are nodes, and the objects that workloads create.
 	ownObjects
@@ -62,8 +62,9 @@ func priorityOf(txns []store.Txn) priority {
 	return lowest
 }
 
-// checkQuota returns store.ErrFull if the store is too large for a write. Each priority gets an eighth of the quota more than the one
-// below it. etcd's own quota can't do that: it refuses every put, and so also an election.
+// checkQuota returns store.ErrFull if the store is too large for a write of the given priority. Each priority may use an eighth of the
+// quota more than the one below it. etcd's own quota has no priorities. It refuses every put, so a full store could not even elect a
+// leader.
 func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	var used, quota int64
 	if s.server != nil && p < leadership {
@@ -71,7 +72,8 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	} else if conn := s.client.ActiveConnection(); conn != nil && p < clusterState {
 		ctx, cancel := context.WithTimeout(ctx, sizeTimeout)
 		defer cancel()
-		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{}) // etcd's own quota still applies
+		// If the request fails, the write is allowed. etcd's own quota still applies.
+		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{})
 		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
 		// etcd's quota counts the whole file, whose free pages may be too scattered for a large value.
 		// Frames and users' objects may fill it to 85% of etcd's quota, and muster's own objects to 95%.
@@ -79,7 +81,8 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 			return fmt.Errorf("%w: etcd's file has %d MiB, which is near its quota", store.ErrFull, size>>20)
 		}
 	}
-	if quota <= 0 { // etcd reports it since version 3.6
+	// The quota is unknown, or does not apply to this priority. An external etcd reports it only since version 3.6.
+	if quota <= 0 {
 		return nil
 	}
 	limit := quota
@@ -107,15 +110,14 @@ func (s *Store) ReclaimIfFull(ctx context.Context) {
 	if s.server == nil {
 		return
 	}
-	if s.UsedBytes() >= s.quota/4*3 || len(s.server.Server.Alarms()) > 0 {
+	if s.UsedBytes() >= s.quota/4*3 {
 		if err := s.reclaim(ctx); err != nil {
 			s.log.Warn("cannot free space in the full store", "err", err)
 		}
 	}
 }
 
-// reclaim compacts the history, and clears the alarm of etcd's own quota, which older builds use. It does not defragment, because
-// that can block the store for longer than a node lease lasts.
+// reclaim compacts the history. It does not defragment the database, because that can block the store for longer than a node lease lasts.
 func (s *Store) reclaim(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
 	defer cancel()
@@ -125,12 +127,12 @@ func (s *Store) reclaim(ctx context.Context) error {
 	}
 	s.awaitOldReads()
 	s.countFreePages()
-	_, err = s.client.AlarmDisarm(ctx, &clientv3.AlarmMember{})
-	return err
+	return nil
 }
 
-// awaitOldReads waits a few seconds for the reads that began before the last commit, because their pages are not free yet. etcd 3.7.5
-// ends even its own read in the background (storage/backend/batch_tx.go), and counts the open ones only at a commit.
+// awaitOldReads waits a few seconds for the reads that began before the last commit. The pages that they use can't be freed until they end.
+// etcd 3.7.5 ends even its own read in the background (storage/backend/batch_tx.go). It updates the number of open reads only at a commit,
+// so each round forces one.
 func (s *Store) awaitOldReads() {
 	database := s.server.Server.Backend()
 	for range 100 {

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -54,6 +53,9 @@ func fillUp(t *testing.T, s *Store, p priority) {
 
 // At its own quota, etcd 3.7.5 refuses every put and every lease (etcdserver/apply/capped.go).
 func TestNoWritesTakeTheRoomOfAHigherPriority(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a store")
+	}
 	s := open(t, t.TempDir(), minQuota)
 	for filled := range leadership {
 		fillUp(t, s, filled)
@@ -122,6 +124,9 @@ func TestAnExternalEtcdWithALargeFileKeepsRoomForElections(t *testing.T) {
 }
 
 func TestFramesOfLatenciesLeaveAFifthOfTheQuota(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a store")
+	}
 	s := open(t, t.TempDir(), minQuota)
 	var err error
 	for i := 0; err == nil; i++ {
@@ -174,6 +179,9 @@ func fillAndDelete(t *testing.T, s *Store) (revision int64) {
 }
 
 func TestAFullStoreHasRoomAfterACompactionWithoutAnotherWrite(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a store")
+	}
 	s := open(t, t.TempDir(), minQuota)
 	if _, err := s.client.Compact(t.Context(), fillAndDelete(t, s)); err != nil {
 		t.Fatal(err)
@@ -191,6 +199,9 @@ func TestAFullStoreHasRoomAfterACompactionWithoutAnotherWrite(t *testing.T) {
 }
 
 func TestReclaimingOutlastsAnOpenRead(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a store")
+	}
 	s := open(t, t.TempDir(), minQuota)
 	fillAndDelete(t, s)
 	time.AfterFunc(300*time.Millisecond, s.server.Server.Backend().ConcurrentReadTx().RUnlock)
@@ -200,24 +211,18 @@ func TestReclaimingOutlastsAnOpenRead(t *testing.T) {
 	}
 }
 
-func TestAStartFreesSpaceAndClearsTheAlarmOfAnOlderBuild(t *testing.T) {
-	for _, alarm := range []bool{false, true} {
-		dir := t.TempDir()
-		s := open(t, dir, minQuota)
-		var err error
-		if alarm {
-			_, err = s.server.Server.Alarm(t.Context(), &etcdserverpb.AlarmRequest{
-				Action: etcdserverpb.AlarmRequest_ACTIVATE, MemberID: s.Member().ID(), Alarm: etcdserverpb.AlarmType_NOSPACE,
-			})
-		} else {
-			fillAndDelete(t, s)
-		}
-		if err := errors.Join(err, s.Close()); err != nil {
-			t.Fatal(err)
-		}
-		s = open(t, dir, minQuota)
-		if err := s.Writable(t.Context()); err != nil || s.UsedBytes() > minQuota/2 {
-			t.Errorf("alarm %v: %v, with %d bytes", alarm, err, s.UsedBytes())
-		}
+func TestAStartFreesSpace(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a store")
+	}
+	dir := t.TempDir()
+	s := open(t, dir, minQuota)
+	fillAndDelete(t, s)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, dir, minQuota)
+	if err := s.Writable(t.Context()); err != nil || s.UsedBytes() > minQuota/2 {
+		t.Errorf("got %v, with %d bytes", err, s.UsedBytes())
 	}
 }

@@ -1,7 +1,6 @@
 package etcd
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -25,14 +24,15 @@ const (
 	segmentBytes = 12 << 20
 	// overshootBytes covers the last entries of a segment. etcd starts a new segment only after it has exceeded the old one.
 	overshootBytes = 4 << 20
-	// databaseReserve is allocated after the database's last page. It exceeds the admitted writes, because bbolt copies pages on write.
+	// databaseReserve is the space that is allocated after the database's last page. It is larger than the writes that admit allows,
+	// because bbolt copies each page that it changes.
 	databaseReserve = 24 << 20
 	// renewBytes is how much is written between two renewals of the reserve.
 	renewBytes = 1 << 20
 	// renewPause is the pause after a failed renewal. A failure takes milliseconds on a tmpfs.
 	renewPause = 100 * time.Millisecond
-	// userBytes limits the writes since the last successful renewal, for users' objects. Each higher priority gets priorityBytes more.
-	// The sum is below segmentBytes, so etcd starts at most one new segment.
+	// While the reserve can't be renewed, writes use it up. Users' objects are refused after userBytes, and each higher priority may write
+	// priorityBytes more. The sum is below segmentBytes, so etcd starts at most one new segment in that time.
 	userBytes, priorityBytes = 4 << 20, 2 << 20
 	// writeOverhead estimates the bytes of a write's key, conditions and framing.
 	writeOverhead = 512
@@ -91,13 +91,15 @@ func (r *reserve) renew() {
 
 func (r *reserve) walFile(name string) string { return filepath.Join(r.dir, "member", "wal", name) }
 
-// renewWAL deletes obsolete segments, and allocates the current segment and the next two. etcd prepares its next segment in 0.tmp
-// and 1.tmp in turn. If that fails once, it exits when it needs the segment, even if the disk has space again. An allocation
-// fails unless leave bytes stay free.
+// renewWAL deletes obsolete segments, and allocates space for the current segment and the next two. An allocation fails unless leave bytes
+// stay free on the disk.
+//
+// etcd prepares its next segment in the files 0.tmp and 1.tmp in turn. If that fails once, etcd exits when it needs the segment, even if
+// the disk has space again by then.
 func (r *reserve) renewWAL(leave int64) (err error) {
 	segments, snapshots := filesOf(r.walFile(""), ".wal"), filesOf(filepath.Dir(databaseFile(r.dir)), ".snap")
-	// Both kinds of names are two numbers of 16 hex digits. The second is a Raft index. The WAL may not list the newest snapshot
-	// yet, so a start may need the entries since the one before it.
+	// The name of a segment or a snapshot consists of two numbers of 16 hex digits. The second number is a Raft index. The WAL may not
+	// mention the newest snapshot yet, so a restart may need all entries since the snapshot before it.
 	for len(segments) > 1 && len(snapshots) > 1 && segments[1][17:33] <= snapshots[len(snapshots)-2][17:33] {
 		if err := os.Remove(r.walFile(segments[0])); err != nil {
 			return err
@@ -105,7 +107,10 @@ func (r *reserve) renewWAL(leave int64) (err error) {
 		segments = segments[1:]
 	}
 	for _, name := range append(segments[max(0, len(segments)-1):], "0.tmp", "1.tmp") {
-		err = cmp.Or(err, datadir.Allocate(r.walFile(name), segmentBytes+overshootBytes, leave))
+		// Try the other files even after a failure, and return the first error.
+		if failure := datadir.Allocate(r.walFile(name), segmentBytes+overshootBytes, leave); err == nil {
+			err = failure
+		}
 	}
 	return err
 }
@@ -130,6 +135,7 @@ func (skipSnapshotOnFullDisk) OnWrite(e *zapcore.CheckedEntry, fields []zapcore.
 		err, _ := f.Interface.(error)
 		return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 	})
+	// The entries of etcd's log have no codes, so only the text identifies this panic.
 	if !full || e.Message != "failed to save snapshot" {
 		panic(e.Message)
 	}

@@ -67,6 +67,9 @@ func keepFull(t *testing.T, dir string) (stop func()) {
 // etcd 3.7.5 exits if it can't grow its database or allocate a WAL segment, and panics with "failed to save snapshot" if it can't
 // create a snapshot file (etcdserver/raft.go, etcdserver/server.go and storage/backend/batch_tx.go).
 func TestStoreSurvivesAFullDisk(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a disk")
+	}
 	dir := smallDisk(t)
 	s := open(t, dir, 0)
 	key := store.Key{Family: store.Config, Name: "object"}

@@ -46,6 +46,7 @@ func New() *Store {
 
 var _ store.Store = (*Store)(nil)
 
+// enter locks s.mu, unless it returns an error.
 func (s *Store) enter(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

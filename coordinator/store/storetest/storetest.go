@@ -65,10 +65,24 @@ var tests = map[string]func(t *testing.T, h Harness){
 	"a closed store returns ErrClosed":                             closed,
 }
 
+// slow has the tests that Run skips with the flag -short.
+var slow = map[string]bool{
+	"an expired lease deletes its keys":              true,
+	"a lease lasts two seconds at least":             true,
+	"an unread watch does not block writers":         true,
+	"exactly one of many competing writers wins":     true,
+	"concurrent conditional increments are not lost": true,
+}
+
 // Run runs the conformance suite. newStore must return an empty store and close it when the test ends.
 func Run(t *testing.T, newStore func(t *testing.T) Harness) {
 	for name, test := range tests {
-		t.Run(name, func(t *testing.T) { test(t, newStore(t)) })
+		t.Run(name, func(t *testing.T) {
+			if testing.Short() && slow[name] {
+				t.Skip("waits for a lease, or makes many writes")
+			}
+			test(t, newStore(t))
+		})
 	}
 }
 
@@ -463,10 +477,15 @@ func compacted(t *testing.T, h Harness) {
 
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !cond(); time.Sleep(20 * time.Millisecond) {
+	deadline := time.Now().Add(20 * time.Second)
+	for {
+		if cond() {
+			return
+		}
 		if time.Now().After(deadline) {
 			t.Fatalf("not within 20 s: %s", what)
 		}
+		time.Sleep(20 * time.Millisecond)
 	}
 }
 
@@ -476,10 +495,12 @@ func leaseExpires(t *testing.T, h Harness) {
 	w.Lease = id
 	rev := commit(t, h.Store, nil, w)
 	changes := h.Store.Watch(t.Context(), rev)
-	for start := time.Now(); time.Since(start) < 7*time.Second; time.Sleep(500 * time.Millisecond) {
+	start := time.Now()
+	for time.Since(start) < 7*time.Second {
 		if err := h.Store.KeepAlive(t.Context(), id); err != nil {
 			t.Fatalf("keep alive: %v", err)
 		}
+		time.Sleep(500 * time.Millisecond)
 	}
 	if node(t, h.Store, "a") == "" {
 		t.Fatal("the key went away while its lease was kept alive")

@@ -219,9 +219,14 @@ func (s *Server) certificates(ip net.IP) {
 // Until polls the callback until it returns true. It fails the test after 20 s.
 func Until(ctx context.Context, t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(50 * time.Millisecond) {
+	end := time.Now().Add(20 * time.Second)
+	for {
+		if ok() {
+			return
+		}
 		if time.Now().After(end) || ctx.Err() != nil {
 			t.Fatalf("not within 20 s: %s", what)
 		}
+		time.Sleep(50 * time.Millisecond)
 	}
 }
