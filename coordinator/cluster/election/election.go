@@ -1,14 +1,15 @@
-// Package election chooses the coordinator that leads. The leader owns the key "leader" in the store, and one ownership is a [Term].
+// Package election chooses the coordinator that leads. The leader owns the key "leader" in the store. One period of ownership is a [Term].
 //
-// With the embedded etcd, the coordinator whose member leads Raft claims the key. With an external etcd, the key has an etcd lease,
-// and any coordinator claims it once it is gone. Both rules only say who tries. Safety rests on three others:
+// With the embedded etcd, the coordinator whose member leads Raft claims the key. With an external etcd, the key has an etcd lease, and any
+// coordinator claims the key once it is gone. These two rules only decide who tries. Three other rules make the election safe:
 //
-//   - A claim is conditional on the revision of the key that it replaces, and all writes of a term on the revision of its claim.
-//   - The leader proves twice a second that it still owns the key. It acknowledges renewals only for fence.Certainty after it sent
-//     the last good proof.
-//   - A new leader assumes that earlier ones acknowledge renewals for fence.TakeoverWait after its claim was confirmed.
+//   - A claim succeeds only if the key still has the revision that the candidate has seen. A write of a term succeeds only if the key
+//     still has the revision of that term's claim.
+//   - Twice a second, the leader verifies with a quorum that it still owns the key. The leader is then certain of its term for
+//     fence.Certainty, counted from when it sent the request. It acknowledges the renewals of node leases only while it is certain.
+//   - A new leader assumes that earlier leaders still acknowledge renewals for fence.TakeoverWait after its own claim was confirmed.
 //
-// An embedded member that has always been alone needs neither proofs nor a wait. Only one process can open its store.
+// An embedded member that has always been alone needs neither the verification nor the wait, because only one process can open its store.
 package election
 
 import (
@@ -52,21 +53,23 @@ const (
 type Raft interface {
 	// Leads reports whether the member believes that it leads Raft. A member that hangs can be wrong for a long time.
 	Leads() bool
-	// Alone reports whether there has never been another member. One that was just removed may still be certain of its term.
+	// Alone reports whether there has never been another member. Removed members count too, because one that was just removed may still be
+	// certain of its term.
 	Alone() bool
 }
 
 // Config identifies a candidate.
 type Config struct {
 	Name string
-	// Home identifies the data directory. Only one process can lock it, so a key with the same Home is free. A copy of the directory
-	// must have another Home.
+	// Home identifies the data directory. Only one process can lock that directory. So if the key has this Home, its owner was an earlier
+	// run of this coordinator, and the key may be claimed. A copy of the directory must have another Home.
 	Home string
 	// Raft is nil with an external etcd.
 	Raft Raft
 	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
-	// Yield is called before each claim with the embedded etcd. It reports whether the last leader goes on, and may be nil.
+	// Yield is called before each claim with the embedded etcd. If it returns true, the previous leader continues its term, and no claim is
+	// made. It may be nil.
 	Yield func(context.Context) bool
 	// StoreFull is called each time that the store has no room for a claim. It may be nil.
 	StoreFull func()
@@ -85,14 +88,18 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) *Elector {
 	return &Elector{cfg: cfg, store: s, cache: c, log: log}
 }
 
-// Run campaigns until ctx is canceled, and calls lead for each term. The cache then has all writes of earlier terms. The context of
-// lead ends with the term, and its cause says why. If lead returns, the term ends. If it fails, Run returns its error.
+// Run campaigns until ctx is canceled, and calls lead for each term. At that call, the cache has all writes of earlier terms. The context
+// of lead ends with the term, and its cause says why. If lead returns, the term ends. If lead fails, Run returns its error.
 func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) error) error {
 	var repeats telemetry.Repeats
-	for pause := time.Duration(0); wake.Sleep(ctx, pause); {
+	var pause time.Duration
+	for {
+		if !wake.Sleep(ctx, pause) {
+			return nil
+		}
 		pause = pollInterval
-		held, revision, taken := store.Get[*spec.Leadership](e.cache.View(), Key)
-		if e.cfg.Raft != nil && !e.cfg.Raft.Leads() || e.cfg.Raft == nil && taken && held.Home != e.cfg.Home {
+		held, revision, _ := store.Get[*spec.Leadership](e.cache.View(), Key)
+		if !e.mayClaim(held) {
 			continue
 		}
 		if e.cfg.Yield != nil && e.cfg.Yield(ctx) {
@@ -119,18 +126,27 @@ func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) err
 			}
 		}
 	}
-	return nil
+}
+
+// mayClaim reports whether it is this coordinator's turn to claim the key. held is the key's value, or nil if the key is absent.
+func (e *Elector) mayClaim(held *spec.Leadership) bool {
+	if e.cfg.Raft != nil {
+		return e.cfg.Raft.Leads()
+	}
+	return held == nil || held.Home == e.cfg.Home
 }
 
 func (e *Elector) alone() bool { return e.cfg.Raft != nil && e.cfg.Raft.Alone() }
 
-// claim replaces the given revision of the key. If the outcome is unknown, the next claim replaces this one.
+// claim writes the key if it still has the given revision. If the store does not respond, the write may still succeed. That is harmless,
+// because the next claim replaces it.
 func (e *Elector) claim(ctx context.Context, revision int64) (_ *Term, err error) {
 	t := &Term{ID: e.cfg.Name + "/" + strings.ToLower(rand.Text()[:12]), elector: e}
 	request := ctx
 	if !e.alone() {
 		var cancel context.CancelFunc
-		request, cancel = context.WithTimeout(ctx, fence.Certainty) // a later answer would give no certainty
+		// The certainty counts from the request. If the response takes longer than that, the term would be uncertain from its start.
+		request, cancel = context.WithTimeout(ctx, fence.Certainty)
 		defer cancel()
 		t.Wait = fence.TakeoverWait
 	}
@@ -156,7 +172,7 @@ func (t *Term) run(lead func(context.Context, *Term) error) (err error) {
 	e := t.elector
 	e.log.Info("elected", "term", t.ID, "revision", t.Revision)
 	var guards sync.WaitGroup
-	guards.Go(func() { t.end(t.keepProving(&guards)) })
+	guards.Go(func() { t.end(t.keepVerifying(&guards)) })
 	if e.cache.Wait(t.ctx, t.Revision) == nil {
 		guards.Go(func() { t.end(t.watchKey()) })
 		err = lead(t.ctx, t)

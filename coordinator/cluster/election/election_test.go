@@ -185,7 +185,7 @@ func TestCertaintyCountsFromTheRequest(t *testing.T) {
 			}
 			return storetest.Fault{Refuse: errCut}
 		})
-		sleep(proofInterval)
+		sleep(verifyInterval)
 		sleep(time.Until(last.Load().Add(fence.Certainty - time.Millisecond)))
 		if !a.certain() {
 			t.Error("the slow proof has not counted")
@@ -212,7 +212,7 @@ func TestHangingProofsEndNoTermWhileOthersSucceed(t *testing.T) {
 		a, _ := leader(t, start, "a")
 		began := time.Now()
 		a.On(func(storetest.Call) storetest.Fault {
-			if time.Since(began)/proofInterval%3 != 2 {
+			if time.Since(began)/verifyInterval%3 != 2 {
 				return storetest.Fault{Delay: time.Hour}
 			}
 			return storetest.Fault{}
@@ -393,7 +393,7 @@ func TestATermBeginsOnlyWhenTheCacheHasItsClaim(t *testing.T) {
 }
 
 func TestAReplacedTermEndsAtOnceOrWithoutAWatchAtItsNextProof(t *testing.T) {
-	for _, delay := range []time.Duration{0, proofInterval} {
+	for _, delay := range []time.Duration{0, verifyInterval} {
 		bothStores(t, func(t *testing.T, start func(string) *candidate) {
 			a, term := leader(t, start, "a")
 			if delay > 0 {

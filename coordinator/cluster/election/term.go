@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// proofInterval is the time between two proofs. Three in a row may fail.
-	proofInterval = fence.Certainty / 4
-	// maxDoubt is how long a term outlasts its certainty while its member still leads Raft. A new term would make all agents reconnect
-	// to a machine that is too slow already.
+	// verifyInterval is the time between two verifications of the key. Three in a row may fail before the certainty ends.
+	verifyInterval = fence.Certainty / 4
+	// maxDoubt is how long a term may continue without certainty, as long as its member still leads Raft. The machine is then probably
+	// overloaded. It would win the next term too, and all agents would have to reconnect to it.
 	maxDoubt = 5 * time.Second
 )
 
@@ -62,10 +62,11 @@ func (t *Term) Confirm(ctx context.Context) error {
 	var revision int64
 	var err error
 	done := make(chan struct{})
+	// Read in a goroutine, because the embedded etcd ignores ctx while its disk hangs.
 	go func() {
 		revision, err = t.read(ctx)
 		close(done)
-	}() // the embedded etcd ignores ctx while its disk hangs
+	}()
 	if !wake.Wait(ctx, done) {
 		return ctx.Err()
 	}
@@ -85,29 +86,36 @@ func (t *Term) read(ctx context.Context) (int64, error) {
 	return revision, err
 }
 
-// keepProving starts a proof at each interval, and returns when the term must end. Proofs overlap, so one that hangs delays no other.
-func (t *Term) keepProving(proofs *sync.WaitGroup) error {
-	for pause := time.Duration(0); wake.Sleep(t.ctx, pause); {
-		left := t.left()
-		raft := t.elector.cfg.Raft
-		if left <= 0 && !t.elector.alone() && (raft == nil || !raft.Leads() || left <= -maxDoubt) {
-			return errUncertain
+// keepVerifying verifies the key once in each interval, and returns when the term must end. Each verification has its own goroutine, so one
+// that hangs does not delay the next.
+func (t *Term) keepVerifying(requests *sync.WaitGroup) error {
+	var pause time.Duration
+	for {
+		if !wake.Sleep(t.ctx, pause) {
+			return nil
 		}
-		pause = proofInterval
+		left := t.left()
+		if left <= 0 && !t.elector.alone() {
+			raft := t.elector.cfg.Raft
+			mayRecover := raft != nil && raft.Leads() && left > -maxDoubt
+			if !mayRecover {
+				return errUncertain
+			}
+		}
+		pause = verifyInterval
 		if left > 0 {
 			pause = min(pause, left)
 		}
-		proofs.Go(t.prove)
+		requests.Go(t.verify)
 		if t.lease != 0 {
-			proofs.Go(func() { _ = t.elector.store.KeepAlive(t.ctx, t.lease) }) // if the lease expires, the key disappears
+			requests.Go(func() { _ = t.elector.store.KeepAlive(t.ctx, t.lease) }) // if the lease expires, the key disappears
 		}
 	}
-	return nil
 }
 
-// prove extends the certainty if a quorum confirms the key. For an external etcd that takes a transaction. Some of its versions
-// renew leases and answer linearizable reads without a quorum (docs/decisions/0015).
-func (t *Term) prove() {
+// verify extends the certainty if a quorum confirms that the term still owns the key. For an external etcd it uses a transaction, because
+// some versions of etcd renew leases and answer linearizable reads without a quorum (docs/decisions/0015).
+func (t *Term) verify() {
 	until := int64(t.elector.cfg.Now() + fence.Certainty)
 	ctx, cancel := context.WithTimeout(t.ctx, fence.Certainty)
 	defer cancel()
@@ -120,13 +128,22 @@ func (t *Term) prove() {
 	if errors.Is(err, store.ErrConflict) {
 		t.end(errReplaced)
 	}
-	for was := t.until.Load(); err == nil && until > was && !t.until.CompareAndSwap(was, until); was = t.until.Load() {
+	if err != nil {
+		return
+	}
+	// Verifications overlap, so a later one may have finished first. Never move the end of the certainty back.
+	for {
+		was := t.until.Load()
+		if until <= was || t.until.CompareAndSwap(was, until) {
+			return
+		}
 	}
 }
 
 // watchKey returns when the cache shows another revision of the key, or when the term has ended.
 func (t *Term) watchKey() error {
-	for cache := t.elector.cache; ; {
+	cache := t.elector.cache
+	for {
 		changed := cache.Changed()
 		if r := cache.View().Lookup(Key); r == nil || r.Revision != t.Revision {
 			return errReplaced
@@ -171,7 +188,8 @@ func (s termStore) CommitEach(ctx context.Context, txns []store.Txn) (int64, []e
 	return revision, errs, err
 }
 
-// deposed reports whether the term's own condition may have caused a conflict. etcd does not say which condition has failed.
+// deposed is called after a conflict. It reports whether the cause may be that this term has lost the key. It must read the key, because
+// etcd does not say which condition has failed.
 func (s termStore) deposed(ctx context.Context) bool {
 	if s.term.elector.alone() && s.term.ctx.Err() == nil {
 		return false

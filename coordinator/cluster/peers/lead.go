@@ -27,12 +27,13 @@ const (
 	maxAnswerGap = 3 * heartbeatInterval
 	// handOverTimeout limits a hand-over.
 	handOverTimeout = time.Second
-	// maxClockOffset is the largest difference between clocks that gives no warning. An answer can be maxSilence old.
+	// maxClockOffset is the largest difference between two clocks that causes no warning. It allows for a response that is maxSilence old.
 	maxClockOffset = 2 * maxSilence
 	// maxLag is the number of revisions that a coordinator may lack and still count as in sync.
 	maxLag = 1000
-	// A coordinator begins handOverBurst hand-overs by itself, and then one for each handOverPause. If no coordinator is better than
-	// the others, the leadership must not circle among them. But a hand-over can fail, or an election can undo it.
+	// These constants limit the hand-overs that a coordinator starts by itself: handOverBurst at once, and then one in each handOverPause.
+	// Without a limit, the leadership could circle among coordinators that are equally bad. The burst allows a retry, because a hand-over
+	// can fail, or an election can undo it.
 	handOverPause, handOverBurst = 30 * time.Second, 3
 )
 
@@ -102,8 +103,9 @@ func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	return last
 }
 
-// Yield returns the leadership of Raft to a leader that is still in its term, and reports whether it did. In a large fleet, a busy
-// moment is enough for an election of Raft. A new term would then cost a full sync of every node, and make the next leader busier.
+// Yield is called when this member has won an election of Raft. If the previous leader is still in its term, Yield gives Raft's leadership
+// back to it, and reports whether it did. In a large fleet, a busy moment is enough to cause such an election. A new term would then cost a
+// full sync of every node, and make the next leader even busier.
 func (p *Peers) Yield(ctx context.Context) bool {
 	nodes := p.deps.Cache.View().Len(store.NodeLeases)
 	if nodes < locator.LargeFleet {
@@ -168,19 +170,20 @@ func (f *Followers) Run(ctx context.Context) error {
 	var working sync.WaitGroup
 	defer working.Wait()
 	defer f.forget(self)
-	// With a hanging disk, the heartbeat of the next leader is all that this one learns.
+	// End the term when a later leader sends a heartbeat. If this coordinator's disk hangs, it can't learn that from the store.
 	defer context.AfterFunc(self.Context, func() { f.term.End(errLaterTerm) })()
 	working.Go(func() { f.supervise(ctx) })
 	req := &peerv1.HeartbeatRequest{Term: self.term, Revision: self.revision, Address: self.Address}
-	for ; ctx.Err() == nil; wake.Sleep(ctx, heartbeatInterval) {
-		if !f.term.Certain() { // a follower must not pass calls to a leader that may be cut off
-			continue
+	for ctx.Err() == nil {
+		// A leader that is not certain of its term may be cut off. It sends no heartbeats, so that followers stop passing calls to it.
+		if f.term.Certain() {
+			f.mu.Lock()
+			f.contact = time.Now()
+			f.mu.Unlock()
+			revision := f.deps.Cache.View().Revision()
+			f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision) })
 		}
-		f.mu.Lock()
-		f.contact = time.Now()
-		f.mu.Unlock()
-		revision := f.deps.Cache.View().Revision()
-		f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision) })
+		wake.Sleep(ctx, heartbeatInterval)
 	}
 	return nil
 }
@@ -207,10 +210,15 @@ type status struct {
 	self, votes, reachable bool
 }
 
-// ready reports whether the coordinator has a current copy of the store. One whose disk hangs, or that has lost its external etcd,
-// still answers. Its lag can stay small for hours in a quiet cluster.
+// ready reports whether the coordinator has a current copy of the store. A coordinator still answers heartbeats if its disk hangs, or if it
+// has lost its external etcd. In a quiet cluster, its lag then stays small for hours. So its revision must also advance.
 func (s status) ready() bool {
-	return s.self || s.reachable && s.GetRevision() > 0 && s.lag <= maxLag && s.at.Sub(s.advanced) < maxSilence
+	if s.self {
+		return true
+	}
+	closeBehind := s.GetRevision() > 0 && s.lag <= maxLag
+	advancing := s.at.Sub(s.advanced) < maxSilence
+	return s.reachable && closeBehind && advancing
 }
 
 func (f *Followers) statuses() (all []status) {
@@ -244,10 +252,13 @@ func (f *Followers) count(all []status) (voters, spare int) {
 
 // settled is like statuses, but in a new term it waits up to 1 s for the first answers. Until then, all followers would look dead.
 func (f *Followers) settled() []status {
-	for ; ; time.Sleep(10 * time.Millisecond) {
-		if all := f.statuses(); time.Since(f.began) > time.Second || !slices.ContainsFunc(all, func(s status) bool { return !s.reachable }) {
+	for {
+		all := f.statuses()
+		allAnswered := !slices.ContainsFunc(all, func(s status) bool { return !s.reachable })
+		if allAnswered || time.Since(f.began) > time.Second {
 			return all
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 
@@ -257,9 +268,11 @@ func (f *Followers) List() *musterv1.ListCoordinatorsResponse {
 	voters, spare := f.count(all)
 	resp := &musterv1.ListCoordinatorsResponse{FailuresTolerated: int32(max(0, spare))}
 	for _, s := range all {
+		// Stopping a coordinator that is already unreachable changes nothing, as long as the others still have a quorum.
+		alreadyAway := !s.reachable && spare == 0
 		c := &musterv1.Coordinator{
 			Name: s.Name, Role: musterv1.CoordinatorRole_COORDINATOR_ROLE_FOLLOWER, Address: s.Address, Version: s.Version,
-			Reachable: s.reachable, Lag: s.lag, Message: f.problem(s, voters), MayStop: spare > 0 || !s.votes || !s.reachable && spare == 0,
+			Reachable: s.reachable, Lag: s.lag, Message: f.problem(s, voters), MayStop: spare > 0 || !s.votes || alreadyAway,
 		}
 		if s.self {
 			c.Role = musterv1.CoordinatorRole_COORDINATOR_ROLE_LEADER
@@ -359,11 +372,16 @@ func (f *Followers) HasOlderBuild() bool {
 
 // supervise promotes learners and hands over, until ctx ends.
 func (f *Followers) supervise(ctx context.Context) {
-	for before := ""; wake.Sleep(ctx, heartbeatInterval); {
+	before := ""
+	for {
+		if !wake.Sleep(ctx, heartbeatInterval) {
+			return
+		}
 		all := f.statuses()
 		f.promote(ctx, all)
 		why := f.weakness(all)
-		if why != "" && why == before && f.handOvers.Allow() { // seen twice, because all agents ask around for a moment when they reconnect
+		// Hand over only if the reason is seen twice in a row. When agents reconnect, they all ask the other coordinators for a moment.
+		if why != "" && why == before && f.handOvers.Allow() {
 			f.HandOver(ctx, why)
 		}
 		before = why
@@ -376,7 +394,8 @@ func (f *Followers) weakness(all []status) string {
 	if raft := f.deps.Raft; ok && raft != nil && raft.DiskFull() {
 		return "its disk is full"
 	}
-	// Agents also ask the others if this leader is overloaded. Its heartbeats are then slow too, and a successor would have more work.
+	// Agents also turn to the other coordinators if this leader is overloaded. A hand-over would not help then, because the successor would
+	// have even more work. Slow heartbeats are the sign of that case.
 	overloaded := time.Since(best.at) > maxAnswerGap || time.Since(best.slow) < maxSilence
 	if best.GetWaitingNodes() > 0 && !overloaded {
 		if onTime, arriving := f.termDeps.Nodes(); !arriving && int(best.GetWaitingNodes()) > onTime {
@@ -386,7 +405,7 @@ func (f *Followers) weakness(all []status) string {
 	return ""
 }
 
-// successor returns the best coordinator to hand over to. It prefers the one that most agents ask for a leader.
+// successor returns the best coordinator to hand over to. It prefers the one at which the most agents wait for a leader.
 func successor(all []status) (status, bool) {
 	fit := slices.DeleteFunc(slices.Clone(all), func(s status) bool { return s.self || !s.votes || !s.ready() || s.GetDiskFull() })
 	if len(fit) == 0 {

@@ -45,7 +45,8 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 		}
 	}()
 	resp, err := f.termDeps.Admit(ctx, req, func() (err error) {
-		if !locked { // only a caller with a valid token may delay other changes
+		// Take the lock only here, after Admit has checked the token. A caller without a valid token must not delay other changes.
+		if !locked {
 			f.changing.Lock()
 			locked = true
 		}
@@ -85,7 +86,8 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 	return resp, nil
 }
 
-// newMember checks a request against the roster, and returns the coordinator's entry. A coordinator that has not started yet may ask again.
+// newMember checks a request against the roster, and returns the entry for the joining coordinator. A coordinator that has joined but never
+// started may repeat its request, and keeps its ID.
 func (f *Followers) newMember(req *peerv1.JoinRequest) (Member, error) {
 	m := Member{ID: req.GetDirectory(), Directory: req.GetDirectory(), Name: req.GetName(), Address: req.GetAddress()}
 	if f.deps.Raft != nil {
@@ -130,7 +132,9 @@ func checkAddress(joining, leader string) error {
 		return ip.IsLoopback() || host == "localhost"
 	}
 	host, port, err := net.SplitHostPort(joining)
-	if _, notIP := netip.ParseAddr(host); err != nil || port == "" || notIP != nil && validation.CheckNodeName(host) != "" {
+	_, ipErr := netip.ParseAddr(host)
+	validHost := ipErr == nil || validation.CheckNodeName(host) == ""
+	if err != nil || port == "" || !validHost {
 		return fmt.Errorf("%w: --advertise %.80q: want an IP address, or a host name in lower case", ErrRefused, host)
 	}
 	if loopback(joining) != loopback(leader) {
@@ -152,9 +156,13 @@ func (f *Followers) promote(ctx context.Context, all []status) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	for _, s := range learners[:need] {
-		for raft := f.deps.Raft; raft.Promote(ctx, s.raftID()) != nil; {
+		for {
+			if err := f.deps.Raft.Promote(ctx, s.raftID()); err == nil {
+				break
+			}
 			if !wake.Sleep(ctx, 20*time.Millisecond) {
-				return // the next round counts again
+				// Give up for now. The next call counts the voters again.
+				return
 			}
 		}
 		f.deps.Log.Info("coordinator has a vote", "name", s.Name)

@@ -40,13 +40,14 @@ import (
 )
 
 const (
-	// maxSilence is how long a heartbeat, or its response, counts as contact.
+	// maxSilence is how long two coordinators count as connected after a heartbeat or its response.
 	maxSilence = 2 * time.Second
 	// electionTime is how long a coordinator expects a new leader, after it has lost the old one.
 	electionTime = 2 * time.Second
 	// lastAnswers is how long a follower still waits for the responses of a replaced leader.
 	lastAnswers = 200 * time.Millisecond
-	// waitPerNode is what each waiting node adds to the wait in GetLeader, so that all of them together call at most 200 times a second.
+	// waitPerNode makes GetLeader wait longer in a large fleet. Each waiting node adds this much, so all nodes together call at most 200
+	// times a second.
 	waitPerNode = 5 * time.Millisecond
 	// window is the size of the flow control window between coordinators, in bytes.
 	window = 1 << 20
@@ -64,7 +65,7 @@ type Config struct {
 	Name string
 	// Address is HOST:PORT of its API.
 	Address string
-	// Known has the addresses of all coordinators at its last run. They count until the cache has the roster.
+	// Known has the addresses of all coordinators, as this one knew them in its last run. They are used until the cache has the roster.
 	Known []string
 	// TLS returns a configuration that has its certificate, and verifies the other coordinators.
 	TLS func() *tls.Config
@@ -120,7 +121,8 @@ type Peers struct {
 
 	mu     sync.Mutex
 	leader *Leader
-	// contact is when this coordinator last led or had a heartbeat, or zero. lost is when it started or lost its leader.
+	// contact is the last time at which this coordinator was the leader or got a heartbeat, or zero. lost is when it started, or when its
+	// leader last changed.
 	contact, lost time.Time
 	changesSeen   int
 	addresses     []string
@@ -148,7 +150,8 @@ func New(cfg Config, deps Deps) *Peers {
 func (p *Peers) Run(ctx context.Context) error {
 	defer close(p.stopped)
 	defer p.setAddresses(nil, false)
-	defer func() { // after a restart inside the process, the timer would warn of a silent leader
+	// Stop the timer. Otherwise it would warn of a silent leader after the coordinator has restarted inside the same process.
+	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.leader != nil && p.leader.expiry != nil {
@@ -159,7 +162,8 @@ func (p *Peers) Run(ctx context.Context) error {
 	if p.deps.Raft != nil {
 		removed = p.deps.Raft.Removed()
 	}
-	for seen := int64(0); ; {
+	var seen int64
+	for {
 		changed, view := p.deps.Cache.Changed(), p.deps.Cache.View()
 		if record := view.Lookup(RosterKey); record != nil && record.Revision != seen {
 			seen = record.Revision
@@ -182,7 +186,8 @@ func (p *Peers) Run(ctx context.Context) error {
 	}
 }
 
-// setAddresses closes the connections to all other addresses. If publish is true, it also tells the callers of GetLeader.
+// setAddresses closes the connections to coordinators that are not in the list. If publish is true, it also stores the list and wakes the
+// callers of GetLeader.
 func (p *Peers) setAddresses(addresses []string, publish bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -226,7 +231,8 @@ func (p *Peers) Contact() (last time.Time, terms int) {
 	return p.contact, p.changesSeen
 }
 
-// Leader returns the current leader. It returns nil, nil while an election may be under way, and ErrNoQuorum after that time.
+// Leader returns the current leader. For a short time after the loss of a leader, it returns nil and no error, because an election may be
+// under way. After that time it returns ErrNoQuorum.
 func (p *Peers) Leader() (*Leader, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -291,7 +297,9 @@ func (p *Peers) RegisterServices(s grpc.ServiceRegistrar) {
 func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*peerv1.HeartbeatResponse, error) {
 	resp := &peerv1.HeartbeatResponse{
 		Id: p.cfg.ID, Revision: p.deps.Cache.View().Revision(), DiskFull: p.deps.Raft != nil && p.deps.Raft.DiskFull(),
-		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(), ReadsPartitioned: true,
+		Time: timestamppb.Now(), CertificateExpiry: p.certificateExpiry(),
+		// A leader of an older build stores the verdict Partitioned only if all followers set this field.
+		ReadsPartitioned: true,
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -302,6 +310,7 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 	}
 	switch l := p.leader; {
 	case req.GetTerm() == "", l != nil && req.GetRevision() < l.revision:
+		// The caller only asks for this coordinator's state, or it is the leader of an older term.
 	case l != nil && req.GetTerm() == l.term:
 		if l.expiry != nil {
 			p.contact = time.Now()
@@ -353,7 +362,8 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 		if crowd < locator.LargeFleet {
 			break
 		}
-		// Only the leader wakes a crowd, and not all of it at once. Each node waits at all coordinators, so it misses nothing.
+		// In a large fleet, only the leader responds early, and it spreads its responses over time. A node still learns of the new leader,
+		// because it waits at all coordinators.
 		if state.GetLeads() {
 			wake.Sleep(ctx, rand.N(time.Duration(crowd)*locator.SpreadPerNode))
 			break
@@ -381,8 +391,12 @@ func (p *Peers) countWaiting(node string, calls int) int {
 // AwaitLeader blocks until the cluster has a leader, and reports whether ctx is still active.
 func (p *Peers) AwaitLeader(ctx context.Context) bool {
 	for {
-		if state, changed := p.State(); state.GetTerm() != "" || !wake.Wait(ctx, changed) {
+		state, changed := p.State()
+		if state.GetTerm() != "" {
 			return ctx.Err() == nil
+		}
+		if !wake.Wait(ctx, changed) {
+			return false
 		}
 	}
 }

@@ -23,7 +23,8 @@ var RosterKey = store.Key{Family: store.Config, Name: "coordinators"}
 
 // Roster lists the coordinators of the cluster.
 type Roster struct {
-	// Members is sorted by name. With the embedded etcd, a coordinator is listed from before its member is added until after its removal.
+	// Members is sorted by name. With the embedded etcd, a coordinator is added here before it joins Raft, and is removed here after it has
+	// left Raft.
 	Members []Member
 	// Removed has the IDs of removed coordinators.
 	Removed []string
@@ -105,7 +106,8 @@ func (r *Roster) remove(id string) {
 	r.Removed = append(r.Removed[max(0, len(r.Removed)+1-maxRemoved):], id)
 }
 
-// updateRoster stores the changes that the callback makes, and waits until the cache has them. After a conflict it calls it again.
+// updateRoster calls change with the current roster, stores the result, and waits until the cache has it. After a conflict, it starts
+// again.
 func (p *Peers) updateRoster(ctx context.Context, s store.Store, change func(*Roster) error) error {
 	for {
 		view := p.deps.Cache.View()
@@ -146,8 +148,10 @@ func (p *Peers) Register(ctx context.Context, s store.Store, self Member) error 
 			if was, ok := r.find(func(m Member) bool { return m.ID == self.ID }); ok {
 				return fmt.Errorf("%w: --name %s belongs to another coordinator: this data directory has --name %s", ErrRefused, self.Name, was.Name)
 			}
-			// A new data directory replaces an old one on an external etcd, if the old coordinator can't be running.
-			if p.deps.Raft != nil || other.Address != self.Address && p.deps.Cache.View().Lookup(election.Key) != nil {
+			// With an external etcd, a coordinator with a new data directory may take the name of an old one that can't be running.
+			// That is certain if both have the same address, or if the cluster has no leader.
+			otherMayRun := other.Address != self.Address && p.deps.Cache.View().Lookup(election.Key) != nil
+			if p.deps.Raft != nil || otherMayRun {
 				return nameTaken(other)
 			}
 			r.remove(other.ID)

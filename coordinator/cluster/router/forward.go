@@ -23,9 +23,14 @@ func forward(caller context.Context, leader *peers.Leader, c call) error {
 	ctx, cancel := until(caller, leader.Context)
 	defer cancel()
 	err := c.forward(trust.OnBehalf(ctx), leader.Address)
-	lost := status.Code(err) == codes.Unavailable && reason.Of(err) == "" || status.Code(err) == codes.Canceled && caller.Err() == nil
+	// An error of the leader itself has a reason. Without one, Unavailable comes from the connection.
+	disconnected := status.Code(err) == codes.Unavailable && reason.Of(err) == ""
+	leaderGone := status.Code(err) == codes.Canceled && caller.Err() == nil
+	lost := disconnected || leaderGone
+	refused := reason.Of(err) == reason.NotLeader
+	safeToRepeat := lost && c.repeatable()
 	switch {
-	case !c.stream && (reason.Of(err) == reason.NotLeader || lost && c.repeatable()):
+	case !c.stream && (refused || safeToRepeat):
 		return errNotBegun
 	case lost:
 		return c.interrupted()
@@ -38,7 +43,8 @@ func (r *Router) forwardUnary(ctx context.Context, leader, method string, req an
 	if err != nil {
 		return nil, err
 	}
-	to, err := conn.NewStream(ctx, &grpc.StreamDesc{}, method) // unlike Invoke, this shows whether the request was sent
+	// Use a stream instead of Invoke. If opening it fails, the request has certainly not been sent, and may be routed again.
+	to, err := conn.NewStream(ctx, &grpc.StreamDesc{}, method)
 	if err != nil {
 		return nil, errNotBegun
 	}

@@ -31,7 +31,8 @@ import (
 const (
 	// retryPause is how often a waiting call looks for a leader.
 	retryPause = 20 * time.Millisecond
-	// maxBuildPause is added to retryPause while this coordinator builds its term, because all agents may be waiting.
+	// maxBuildPause is added to retryPause while this coordinator has won the election but is still starting its services. All agents may
+	// be waiting then, and frequent polling would slow the start.
 	maxBuildPause = 250 * time.Millisecond
 	// maxWait limits how long a call waits for a leader that is known, but can't be reached.
 	maxWait = 5 * time.Second
@@ -43,7 +44,7 @@ const agentService = "/muster.agent.v1.AgentService/"
 // Services is a set of gRPC methods by their full names. It is a grpc.ServiceRegistrar.
 type Services map[string]handler
 
-// handler has either of its two functions.
+// handler serves one method. Either unary or stream is set.
 type handler struct {
 	service any
 	unary   grpc.MethodHandler
@@ -90,8 +91,8 @@ func New(p Peers, own Services) *Router {
 	return r
 }
 
-// Serve routes calls to the services of a term until ctx ends. A user's call first waits for confirm, so that a deposed leader
-// answers no read with old data. Until indexed is closed, only the resumption of leases runs, and all other calls wait.
+// Serve routes calls to the services of a term until ctx ends. A user's call first waits for confirm, so that a leader that has been
+// replaced does not answer with old data. Until indexed is closed, only ResumeLease runs, and all other calls wait.
 func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error, indexed <-chan struct{}) {
 	r.term.Store(&term{ctx, services, confirm, indexed})
 	close(*r.begun.Swap(new(make(chan struct{}))))
@@ -170,7 +171,7 @@ type contextStream struct {
 
 func (s contextStream) Context() context.Context { return s.ctx }
 
-// call is a gRPC call, with the two ways to answer it.
+// call is a gRPC call. run answers it on this coordinator, and forward passes it on to the leader.
 type call struct {
 	method  string
 	stream  bool
@@ -185,7 +186,8 @@ func (r *Router) route(ctx context.Context, c call) error {
 	if h, ok := r.own[c.method]; ok {
 		return c.run(ctx, h)
 	}
-	for start := time.Now(); ; {
+	start := time.Now()
+	for {
 		begun := r.begun.Load()
 		leader, err := r.peers.Leader()
 		switch t := r.term.Load(); {

@@ -279,6 +279,9 @@ func TestACallWaitsAsLongAsTheTermIsBeingBuilt(t *testing.T) {
 }
 
 func TestAnUnsentCallWaitsFiveSecondsForAnotherLeader(t *testing.T) {
+	if testing.Short() {
+		t.Skip("retries a connection hundreds of times")
+	}
 	forEach(t, forwardable, func(m method, a, b *coordinator) {
 		a.listener.Close()
 		b.follow(a)
