@@ -1,9 +1,12 @@
 // Package checks runs the coordinator's side of checks. It follows the checks and nodes in the store, gives each agent its targets,
-// collects the votes, and stores the changes of verdicts. Package verdict makes all decisions.
+// collects the votes, and stores the changes of verdicts. Package verdict makes all decisions, and package alert sends notifications.
 //
-// votes.go serves the agents' streams, outposts.go registers outposts, records.go writes to the store, watch.go informs watchers, and
-// metrics.go serves Prometheus. Package alert sends notifications. Attempts and votes stay in memory, so a steady cluster writes only the
-// frames of latencies (frames.go). notices.go turns maintenance windows into pauses, and pings.go applies the pings of push checks.
+// votes.go serves the agents' streams, outposts.go registers outposts, and trials.go runs single attempts on request. notices.go turns
+// maintenance windows into pauses, and pings.go applies the pings of push checks. watch.go informs watchers, and metrics.go serves
+// Prometheus.
+//
+// Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go stores the latencies. While no verdict
+// changes, only the latencies are written.
 package checks
 
 import (
@@ -49,7 +52,7 @@ type Deps struct {
 	Returning func(node string) bool
 	// LastRun is when the cluster last had a leader. If it is zero, the time before this term is not recorded as a gap.
 	LastRun time.Time
-	// History configures the series of latencies. The zero value deletes them.
+	// History configures the series of latencies. With the zero value, no series are kept and the stored ones are deleted.
 	History series.Config
 	Log     *slog.Logger
 }
@@ -59,7 +62,7 @@ type Checks struct {
 	agentv1.UnimplementedVoterServiceServer
 
 	deps Deps
-	// woken is notified for Run, and transitioned for reportChanges.
+	// woken wakes Run, and transitioned wakes reportChanges.
 	woken, transitioned chan struct{}
 	// scraping is a semaphore for ServeHTTP.
 	scraping chan struct{}
@@ -77,18 +80,21 @@ type Checks struct {
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which one did, or zero.
 	gaps    []verdict.Gap
 	lastRun time.Time
-	// synced has a view of each family at the last sync. The views contain nothing else, so they keep little memory alive.
+	// synced has the state of each family at the last sync. Each view contains only its own family, so it does not keep other old records
+	// in memory.
 	synced  map[store.Family]*store.View
 	streams map[string]*stream
-	// recordedURLs is the result of the function of that name at the start, without the checks that the table has got since.
+	// recordedURLs has the URLs that had a stored record when this term began, by the UID of their check. syncCheck deletes an entry when
+	// it has passed the check to the table.
 	recordedURLs map[string][]string
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
-	// outposts has the last time at which each outpost had a stream, or else when this coordinator first saw it.
+	// outposts has the last time at which each outpost was connected. For one that has not connected yet, it has the time at which this
+	// coordinator first saw it in the store.
 	outposts map[string]time.Time
 	// streamRates limits the new streams of each outpost.
 	streamRates map[string]*rate.Limiter
-	// unreported has the checks for Deps.Changed.
+	// unreported has the changed checks that Deps.Changed has not been told about yet.
 	unreported map[spec.ObjectName]bool
 	watches    map[*Watch]bool
 	trials     map[uint64]*trial
@@ -164,14 +170,15 @@ func (c *Checks) Run(ctx context.Context) error {
 // the table, because votes wait while it runs.
 func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) { c.doFor(nil, f) }
 
-// doFor is like Do. For a stream that the table already knows, it leaves the sync to Run. A sync can visit all nodes and targets, so
-// it must not follow each node that connects or leaves.
+// doFor is like Do, for the work of one stream. A sync can visit all nodes and targets, so it is too slow for every message. doFor
+// therefore syncs only if the table does not know the stream yet, or if a maintenance window has changed. Run does the other syncs.
 func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.noteGapLocked(now)
-	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) { // a vote may arrive before the next tick
+	// A window may open between two ticks, and a vote that arrives then must already see the pause.
+	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) {
 		c.syncLocked(now)
 	}
 	f(c.table, now)
@@ -202,7 +209,9 @@ func (c *Checks) Serving(name spec.ObjectName) (serving map[netip.Addr]bool) {
 // syncLocked passes the changes of nodes, checks, Secrets and maintenance windows to the table.
 func (c *Checks) syncLocked(now time.Time) {
 	view := c.deps.Cache.View()
-	if last := c.synced[store.Checks]; last != nil && last.Revision() == view.Revision() && len(c.staleNodes) == 0 && !c.calendar.due(now) {
+	last := c.synced[store.Checks]
+	storeUnchanged := last != nil && last.Revision() == view.Revision()
+	if storeUnchanged && len(c.staleNodes) == 0 && !c.calendar.due(now) {
 		return
 	}
 	for name := range c.takeChanged(view, store.Nodes, store.NodeInfo, store.NodeStatus) {
@@ -225,13 +234,15 @@ func (c *Checks) syncLocked(now time.Time) {
 	}
 	if len(c.takeChanged(view, store.Notices)) > 0 || c.calendar.due(now) {
 		notices := c.calendar.update(view, now)
-		for _, notice := range notices { // its status has changed
+		// The status of a notice is not stored, so tell its watchers that it has changed.
+		for _, notice := range notices {
 			c.deps.Cache.Touch(store.Notices, slices.Values([]spec.ObjectName{notice.Key()}))
 		}
 		for chk := range store.AllOf[*check.Check](view, store.Checks) {
 			if slices.ContainsFunc(notices, func(n *check.Notice) bool { return n.Selects(chk) }) {
 				checks[chk.Key()] = true
-				c.unreported[chk.Key()] = true // its status may change without a transition
+				// The check's status names the notice that pauses it, and that can change without a transition.
+				c.unreported[chk.Key()] = true
 				wake.Notify(c.transitioned)
 			}
 		}
@@ -239,7 +250,8 @@ func (c *Checks) syncLocked(now time.Time) {
 	for name := range checks {
 		c.syncCheck(view, name, now)
 	}
-	if nodesChanged || len(checks) > 0 { // Reassign visits all nodes
+	// Reassign visits all nodes, so skip it if nothing has changed.
+	if nodesChanged || len(checks) > 0 {
 		c.table.Reassign(now)
 	}
 }
@@ -263,7 +275,8 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	node, _ := fleet.LookupNode(view, name)
 	stream := c.streams[name]
 	if stream != nil {
-		if _, err := c.deps.Caller(stream.ctx); err != nil { // deleting a node revokes its certificate
+		// Deleting a node revokes its certificate. Its open stream must then end.
+		if _, err := c.deps.Caller(stream.ctx); err != nil {
 			stream.cancel(err)
 		}
 	}
@@ -287,7 +300,8 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	if stream != nil {
 		update.Connected = stream.opened
-		update.Ready = healthy || node.Outpost() // the status of an outpost only follows its stream
+		// The stored status of an outpost lags behind its stream, so an open stream is enough.
+		update.Ready = healthy || node.Outpost()
 	} else {
 		update.Lost = node.Verdict() == spec.VerdictLost
 	}
@@ -312,13 +326,15 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 	}
 	known := c.table.Check(name) != nil
 	stored := func(url string) *check.TargetRecord {
-		if known { // a record of a new URL is from before its removal
+		// An edit has added this URL. If the store has a record for it, that is left from an earlier time and is about to be deleted.
+		if known {
 			return nil
 		}
 		record, _, _ := store.Get[*check.TargetRecord](view, recordKey(verdict.TargetID{Check: name, URL: url}))
 		return record
 	}
-	// The previous leader may have stopped between an edit and the write of its records. Repeating the edit then keeps the history.
+	// The previous leader may have stopped after a user edited the URLs, but before it updated the records. In that case, add the check
+	// with its old URLs first. The table then sees the edit, and a replaced URL keeps its history.
 	if urls := c.recordedURLs[chk.UID]; urls != nil && !slices.Equal(slices.Sorted(slices.Values(chk.Spec.Targets)), urls) {
 		before := *chk
 		before.Spec.Targets = urls
@@ -346,7 +362,8 @@ func (c *Checks) publishLocked() {
 		}
 	}
 	for _, request := range c.table.TakeTraceRequests() {
-		if stream := c.streams[request.Node]; stream != nil && len(stream.trials) < maxTrialAttempts { // the agent may have stopped reading
+		// Limit the queue, because the agent may have stopped reading its stream.
+		if stream := c.streams[request.Node]; stream != nil && len(stream.trials) < maxTrialAttempts {
 			check := c.assignment(request.Check, []verdict.AssignedTarget{request.Target})
 			check.Secrets = nil
 			stream.trials = append(stream.trials, &agentv1.Trial{Check: check, Trace: true, TraceAddress: request.Address})

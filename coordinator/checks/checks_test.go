@@ -464,6 +464,9 @@ func TestLargestTrialKeepsAllResultsDespiteASuspectNode(t *testing.T) {
 }
 
 func TestSlowTailDropsAttemptsAndCountsThem(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes thousands of attempts")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		f.apply()

@@ -20,7 +20,8 @@ func frameKey(index int) store.Key {
 	return store.Key{Family: store.CheckSeries, Name: strconv.Itoa(index)}
 }
 
-// loadFrames gives the table its series. Frames have their own writer, so that a refused one never holds back a verdict.
+// loadFrames gives the table its series of latencies. The frames have their own writer, because a nearly full store refuses them first. A
+// refused frame must not delay the write of a verdict.
 func (c *Checks) loadFrames() {
 	c.frames = backlog.New(backlog.Owner[int]{
 		Mutex: &c.mu, Log: c.deps.Log.With("records", "latencies of checks"),

@@ -165,7 +165,11 @@ func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
 
 // The seeds run as a test. "make ci STAGE=fuzz" tries further ones.
 func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
-	for seed := range uint64(9) {
+	seeds := uint64(9)
+	if testing.Short() {
+		seeds = 1
+	}
+	for seed := range seeds {
 		fuzz.Add(seed)
 	}
 	fuzz.Fuzz(func(t *testing.T, seed uint64) {

@@ -29,7 +29,8 @@ type family struct {
 	values     func(*check.TargetStatus, sample)
 }
 
-// ofLast returns the values of a metric that describes the newest attempt that agrees with the verdict. An empty handler means all.
+// ofLast returns the function for a metric that reads TargetStatus.Last, the newest attempt that agrees with the verdict. The metric exists
+// only for targets of the given handler. An empty handler selects all targets.
 func ofLast(handler spec.CheckHandler, values func(*check.Attempt, sample)) func(*check.TargetStatus, sample) {
 	return func(target *check.TargetStatus, report sample) {
 		applies := handler == "" || handler == check.HandlerOf(target.Target)
@@ -107,7 +108,8 @@ func ofVotes(value func(*check.NodeVote) float64) func(*check.TargetStatus, samp
 
 var labelValue = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// reservedLabel matches the names that these metrics or Prometheus use. It also matches their replacements, which keeps names unique.
+// reservedLabel matches the label names that these metrics or Prometheus use themselves. It also matches such names with the prefix
+// "exported_". Otherwise a renamed label could collide with another label of the check.
 var reservedLabel = regexp.MustCompile(`^(exported_)*(check|instance|namespace|node|phase|reason|verdict|job|le|quantile|__.*)$`)
 
 // formatLabels returns the labels of a check, each after a comma. As in Prometheus, a reserved name gets the prefix "exported_".
@@ -134,7 +136,8 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var targets []*check.TargetStatus
 	var labels []string
 	checkLabels := map[spec.ObjectName]string{} // the targets of a check share this text
-	for _, id := range ids {                    // one at a time, so that votes don't wait
+	// Take the lock for one target at a time, so that votes don't wait for the whole scrape.
+	for _, id := range ids {
 		if target, check := c.Target(id); target != nil {
 			if checkLabels[id.Check] == "" {
 				checkLabels[id.Check] = formatLabels(check)

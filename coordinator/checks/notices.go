@@ -29,7 +29,7 @@ func (w window) nextChange() time.Time {
 type calendar struct {
 	// windows is sorted by the start.
 	windows []window
-	// The windows are valid from the time updated until expires, on the wall clock.
+	// updated is the time of the last update, and expires is when the next window opens or closes. Both use the wall clock.
 	updated, expires time.Time
 }
 
@@ -42,13 +42,14 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 	for _, w := range c.windows {
 		old[w.notice] = w
 	}
-	next := calendar{updated: now.Round(0), expires: now.AddDate(1, 0, 0)} // Notice.Window looks only five years ahead
+	// Notice.Window looks only five years ahead, so compute the windows again after a year at the latest.
+	next := calendar{updated: now.Round(0), expires: now.AddDate(1, 0, 0)}
 	for notice := range store.AllOf[*check.Notice](view, store.Notices) {
 		w := old[notice]
 		if now.Before(c.updated) || !now.Before(w.nextChange()) {
 			w = window{notice, notice.Status(now)}
 		}
-		if w.StartTime.IsZero() {
+		if w.StartTime.IsZero() { // the notice has no further window
 			continue
 		}
 		if w != old[notice] {
@@ -56,7 +57,9 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 		}
 		delete(old, notice)
 		next.windows = append(next.windows, w)
-		next.expires = spec.Earlier(next.expires, cmp.Or(w.nextChange(), next.expires))
+		if change := w.nextChange(); !change.IsZero() {
+			next.expires = spec.Earlier(next.expires, change)
+		}
 	}
 	slices.SortFunc(next.windows, func(a, b window) int {
 		return cmp.Or(a.StartTime.Compare(b.StartTime), cmp.Compare(a.notice.Name, b.notice.Name))
@@ -65,16 +68,17 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 	return slices.AppendSeq(changed, maps.Keys(old))
 }
 
-// pause returns the check with the pause that results from its own pause and from the windows. A window that follows without a gap
-// extends the pause.
+// pause returns the check with its effective pause. That combines the check's own pause with the open maintenance windows that select it. A
+// later window extends the pause if it opens before or when the pause ends.
 func (c *calendar) pause(chk *check.Check) *check.Check {
 	until, by := chk.PausedUntil(), ""
 	for _, w := range c.windows {
-		if w.notice.Spec.Type != check.NoticeMaintenance || !w.Active && w.StartTime.After(until) || !w.notice.Selects(chk) {
+		opensAfterPause := !w.Active && w.StartTime.After(until)
+		if w.notice.Spec.Type != check.NoticeMaintenance || opensAfterPause || !w.notice.Selects(chk) {
 			continue
 		}
-		if w.Active {
-			by = cmp.Or(by, w.notice.Name)
+		if w.Active && by == "" {
+			by = w.notice.Name
 		}
 		until = spec.Later(until, w.EndTime)
 	}

@@ -129,11 +129,6 @@ func TestEditsOfNoticesAndChecksTakeEffectAtOnce(t *testing.T) {
 		f.wantPausedBy("work", end)
 		f.put(noticeKey("work"), nil)
 		f.wantPausedBy("", time.Time{})
-
-		other := &check.Notice{Meta: spec.Meta{Namespace: "other", Name: "work"}, Spec: check.NoticeSpec{EndTime: end}}
-		check.DefaultNotice(other)
-		f.put(store.Key{Family: store.Notices, Namespace: "other", Name: "work"}, other)
-		f.wantPausedBy("", time.Time{})
 	})
 }
 
@@ -199,4 +194,71 @@ func TestVoteSeesAWindowThatOpensBetweenTwoTicks(t *testing.T) {
 			}
 		})
 	})
+}
+
+// Each case changes one thing about a notice that pauses the check.
+func TestOnlyAnOpenMaintenanceThatSelectsACheckPausesIt(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*check.Notice)
+		pauses bool
+	}{
+		"unchanged":         {func(*check.Notice) {}, true},
+		"another namespace": {func(n *check.Notice) { n.Namespace = "other" }, false},
+		"another label":     {func(n *check.Notice) { n.Spec.Selector.Labels["team"] = "other" }, false},
+		"incident":          {func(n *check.Notice) { n.Spec.Type = check.NoticeIncident }, false},
+		"not open yet":      {func(n *check.Notice) { n.Spec.StartTime = time.Now().Add(time.Minute) }, false},
+		"closed":            {func(n *check.Notice) { n.Spec.EndTime = time.Now() }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := start(t, "n1")
+				f.apply(inTeam)
+				notice := &check.Notice{Meta: spec.Meta{Name: "work", CreateTime: time.Now()}}
+				notice.Spec = check.NoticeSpec{Selector: spec.Selector{Labels: map[string]string{"team": "shop"}}, EndTime: time.Now().Add(time.Hour)}
+				check.DefaultNotice(notice)
+				c.change(notice)
+				f.put(store.Key{Family: store.Notices, Namespace: notice.Namespace, Name: notice.Name}, notice)
+				for range 2 { // the second round sets the check while the notice exists
+					if c.pauses {
+						f.wantPausedBy("work", notice.Spec.EndTime)
+					} else {
+						f.wantPausedBy("", time.Time{})
+					}
+					f.apply(inTeam)
+				}
+			})
+		})
+	}
+}
+
+func TestPauseIsNamedByItsFirstOpenWindowAndEndsAtTheFirstBreak(t *testing.T) {
+	type minutes struct{ from, to time.Duration }
+	for name, c := range map[string]struct {
+		a, b  minutes
+		by    string
+		until time.Duration
+	}{
+		"same start":      {minutes{-1, 5}, minutes{-1, 3}, "a", 5},
+		"earlier start":   {minutes{-1, 5}, minutes{-2, 3}, "b", 5},
+		"without a break": {minutes{3, 5}, minutes{-1, 3}, "b", 5},
+		"after a break":   {minutes{4, 5}, minutes{-1, 3}, "b", 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := start(t, "n1")
+				now := time.Now()
+				for name, w := range map[string]minutes{"a": c.a, "b": c.b} {
+					f.announce(name, check.NoticeSpec{StartTime: now.Add(w.from * time.Minute), EndTime: now.Add(w.to * time.Minute)})
+				}
+				f.announce("endless", check.NoticeSpec{Type: check.NoticeIncident})
+				f.apply(inTeam)
+				f.wantPausedBy(c.by, now.Add(c.until*time.Minute))
+				f.Do(func(_ *verdict.Table, now time.Time) {
+					if f.calendar.due(now) {
+						t.Error("a window without an end keeps the calendar due")
+					}
+				})
+			})
+		})
+	}
 }

@@ -24,12 +24,13 @@ const (
 	outpostGrace = 10 * time.Second
 	// helloTimeout and maxHello limit an outpost's first message.
 	helloTimeout, maxHello = 15 * time.Second, 64 << 10
-	// maxField limits each stored text of that message. The longest is a version with a commit.
+	// maxField limits each text of that message that is stored, in bytes. The longest honest one is a version with a commit hash.
 	maxField = 100
-	// An outpost may open streamBurst streams at once, and then one in each streamPause. Each can cause a write and new assignments.
+	// Each new stream of an outpost can cause a write and new assignments. So an outpost may open streamBurst streams at once, and then one
+	// in each streamPause.
 	streamBurst, streamPause = 5, 5 * time.Second
-	// The stream of an outpost rests for messagePause after a message, and for reportPause more for each report in it. So it can't keep
-	// the table locked. An agent pauses twice as long between its messages.
+	// A hostile outpost could keep the table locked by sending messages without a break. So after each message, its stream waits for
+	// messagePause, plus reportPause for each report in the message. An honest agent pauses twice as long between its messages.
 	messagePause, reportPause = 5 * time.Millisecond, 50 * time.Microsecond
 )
 
@@ -88,9 +89,13 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	})
 }
 
-// judgeOutposts stores the verdicts of outposts until ctx ends. The stream alone decides them. The leader ignores outposts.
+// judgeOutposts stores the node verdicts of outposts until ctx ends. Package leader ignores outposts, so their verdict depends only on
+// whether they have a stream.
 func (c *Checks) judgeOutposts(ctx context.Context) {
-	for wake.Sleep(ctx, 250*time.Millisecond) {
+	for {
+		if !wake.Sleep(ctx, 250*time.Millisecond) {
+			return
+		}
 		if txns := c.outpostChanges(c.deps.Cache.View(), time.Now()); len(txns) > 0 {
 			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
 		}

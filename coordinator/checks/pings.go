@@ -19,7 +19,7 @@ import (
 // maxEvidence limits the end of a ping's body that is kept, in bytes.
 const maxEvidence = 256
 
-// Evidence returns the part of a ping's body that viewers may see. A job's log often has the URL with the token.
+// Evidence returns the end of a ping's body, which viewers may see. It hides the token, because a job's log often contains the ping URL.
 func Evidence(body []byte, token string) string {
 	text := strings.ReplaceAll(string(body), token, "TOKEN")
 	if len(text) > maxEvidence {
@@ -68,7 +68,8 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	}
 	// Pings that arrive together share a commit.
 	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return check.HandlerOf(id.URL) == check.HandlerPush })
-	if errors.Is(err, store.ErrFull) { // the ping counts from memory, as votes do
+	// A full store is no error for the job. The ping has its effect in memory, as votes do.
+	if errors.Is(err, store.ErrFull) {
 		return nil
 	}
 	return err

@@ -282,7 +282,7 @@ func TestShortestRestartExcusesOnlyThePingThatItMayHaveLost(t *testing.T) {
 				f.wait(c.restartAt)
 				f.restart(time.Millisecond)
 				f.wait(20*time.Minute - c.restartAt)
-				f.restart(time.Millisecond) // the excuse is stored
+				f.restart(time.Millisecond) // the extended deadline is stored
 				f.wait(11 * time.Minute)
 				f.expect(c.want[0], c.want[1])
 				f.wait(3 * time.Minute)
@@ -462,7 +462,11 @@ func TestRollingRestartIsOneExcuse(t *testing.T) {
 
 // The model: a job runs on time until it dies, and a ping is lost if and only if no coordinator runs.
 func TestHealthyJobIsNeverDownAndADeadOneIsInTheEnd(t *testing.T) {
-	for seed := range uint64(20) {
+	jobs := uint64(20)
+	if testing.Short() {
+		jobs = 4
+	}
+	for seed := range jobs {
 		random := rand.New(rand.NewPCG(seed, 0))
 		pick := func(seconds ...int) int { return seconds[random.IntN(len(seconds))] }
 		every, grace, runTime := pick(5, 30, 120, 300), pick(5, 20, 200), pick(0, 0, 1, 3)
@@ -495,4 +499,33 @@ func TestHealthyJobIsNeverDownAndADeadOneIsInTheEnd(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTokenComesFromTheNamedSecretInTheChecksNamespace(t *testing.T) {
+	testJob(t, pushing(time.Minute, time.Minute, ""), func(t *testing.T, f *jobFixture) {
+		for name, c := range map[string]struct {
+			change func(*check.Check)
+			want   string
+		}{
+			"unchanged":         {func(*check.Check) {}, check.HashToken(jobToken)},
+			"another namespace": {func(c *check.Check) { c.Namespace = "other" }, ""},
+			"another Secret":    {func(c *check.Check) { c.Spec.Probe.Push.SecretName = "other" }, ""},
+			"no push check":     {func(c *check.Check) { c.Spec.Probe.Push = nil }, ""},
+		} {
+			job := newCheck(pushing(time.Minute, time.Minute, ""))
+			c.change(job)
+			if got := TokenOf(f.cache.View(), job); got != c.want {
+				t.Errorf("%s: got %q, want %q", name, got, c.want)
+			}
+		}
+	})
+}
+
+func TestLogPingEndsNoRun(t *testing.T) {
+	testJob(t, pushing(time.Minute, time.Minute, ""), func(_ *testing.T, f *jobFixture) {
+		f.ping(musterv1.PingSignal_PING_SIGNAL_LOG)
+		f.expect("Unknown NoPing")
+		f.ping(succeeded)
+		f.expect("Up")
+	})
 }

@@ -20,11 +20,12 @@ import (
 const (
 	// flapPause is the shortest time between two writes of a flapping target.
 	flapPause = time.Minute
-	// maxRecordBytes limits a stored record without its outages, which have at most 20 KiB. See fit.
+	// maxRecordBytes limits the size of a stored record; see fit. The outages don't count, and add at most 20 KiB.
 	maxRecordBytes = 8 << 10
 	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
 	minGap = verdict.Grace
-	// minPingGap is the shortest standstill of a leader in which a ping may be lost. runitor waits that long for a response.
+	// minPingGap is how long a leader must stand still before a ping counts as possibly lost. The client runitor waits that long for a
+	// response.
 	minPingGap = 5 * time.Second
 	// maxGaps limits the stored gaps.
 	maxGaps = 1000
@@ -66,7 +67,8 @@ func (c *Checks) writeRecords(ctx context.Context) {
 	c.Do(func(table *verdict.Table, _ time.Time) {
 		for stored := range c.deps.Cache.View().All(store.CheckStates) {
 			id := verdict.TargetID{Check: CheckOf(stored.Key), URL: stored.Value.(*check.TargetRecord).Target}
-			if table.Record(id) == nil { // the last coordinator has stopped before it deleted this record
+			// The target no longer exists, but the previous leader stopped before it deleted the record.
+			if table.Record(id) == nil {
 				c.backlog.MarkLocked(id)
 			}
 		}
@@ -139,9 +141,11 @@ func (c *Checks) loadGaps() {
 
 // noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended.
 func (c *Checks) noteGapLocked(now time.Time) {
-	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true} // the monotonic clock stands still during a suspend
+	// Use the wall clock, because the monotonic clock stands still while the machine is suspended.
+	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true}
 	c.lastRun = gap.To
-	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 { // the time before a term counts, however short
+	// A ping may be lost in any change of the leader, however short. Nothing is synced yet at the first call of a term.
+	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 {
 		c.table.NotePingGap(push.Gap{From: gap.From, To: gap.To})
 	}
 	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
@@ -150,8 +154,9 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	var kept []verdict.Gap
 	for _, old := range c.gaps[max(0, len(c.gaps)+1-maxGaps):] {
 		switch {
-		case old.To.After(gap.From): // they overlap, because the last term ended before its time was recorded
-			gap.From = slices.MinFunc([]time.Time{old.From, gap.From}, time.Time.Compare)
+		case old.To.After(gap.From):
+			// The previous term ended before it stored the time of its last run. So the new gap overlaps the old one, and they are merged.
+			gap.From = spec.Earlier(old.From, gap.From)
 		case now.Sub(old.To) <= check.KeptDays*spec.Day:
 			kept = append(kept, old)
 		}
@@ -161,7 +166,8 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	c.table.SetGaps(c.gaps)
 }
 
-// ReportGaps calls report with each gap, until a call in this term or a later one returns true. report must be quick.
+// ReportGaps calls report for each gap that has not been reported yet. If report returns true, the gap is stored as reported, so later
+// leaders skip it too. report must be quick.
 func (c *Checks) ReportGaps(report func(verdict.Gap) (done bool)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,10 +20,10 @@ const (
 	MaxTrialTargets = 20
 	// maxTrialAttempts limits the attempts of all running trials.
 	maxTrialAttempts = 1000
-	// trialSlack is how much longer than the check's timeout a trial waits for a node's attempts.
-	trialSlack = 3 * time.Second
-	// trialTraceWait is how long it then waits for paths, plus a second for each target, because a node starts one trace a second.
-	// It is enough for 30 hops that each answer only the second packet.
+	// trialMargin is how much longer than the check's timeout a trial waits for a node's attempts.
+	trialMargin = 3 * time.Second
+	// trialTraceWait is how long a trial waits for paths after the attempts. It is enough for 30 hops that each need two packets. Try adds
+	// a second for each target, because a node starts only one trace a second.
 	trialTraceWait = time.Minute
 )
 
@@ -32,7 +31,7 @@ const (
 var (
 	// ErrTooManyTrials means that the running calls of Try leave no room for the attempts of another one.
 	ErrTooManyTrials = errors.New("too many checks are being tried at a time")
-	// ErrCannotTry means that no node may probe a check, or that it alone needs too many attempts.
+	// ErrCannotTry means that no node may probe the check, or that this one call would need more than maxTrialAttempts.
 	ErrCannotTry = errors.New("cannot probe")
 )
 
@@ -55,9 +54,11 @@ type trial struct {
 
 // accept takes the first attempt, and the first path if one was requested.
 func (t *trial) accept(report check.VoteReport) {
-	t.Attempt = cmp.Or(t.Attempt, report.Attempt)
-	if t.traces {
-		t.Path = cmp.Or(t.Path, report.Path)
+	if t.Attempt == nil {
+		t.Attempt = report.Attempt
+	}
+	if t.traces && t.Path == nil {
+		t.Path = report.Path
 	}
 	wake.Notify(t.woken)
 }
@@ -68,7 +69,7 @@ func (c *Checks) Try(ctx context.Context, chk *check.Check, options TryOptions) 
 	start := time.Now()
 	var trials []*trial
 	c.Do(func(table *verdict.Table, _ time.Time) { trials, err = c.startTrials(table, chk, options) })
-	c.awaitTrials(ctx, trials, chk.Spec.Probe.Timeout+trialSlack, func(t *trial) bool { return t.handle != 0 && t.Attempt == nil })
+	c.awaitTrials(ctx, trials, chk.Spec.Probe.Timeout+trialMargin, func(t *trial) bool { return t.handle != 0 && t.Attempt == nil })
 	traceWait := trialTraceWait + time.Duration(len(chk.Spec.Targets))*time.Second
 	c.awaitTrials(ctx, trials, traceWait, func(t *trial) bool { return t.traces && t.Attempt != nil && t.Path == nil })
 	c.mu.Lock()
@@ -81,8 +82,9 @@ func (c *Checks) Try(ctx context.Context, chk *check.Check, options TryOptions) 
 				t.Path.Message = check.NoTrace
 			}
 		}
-		silence := &check.Attempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
-		t.Attempt = cmp.Or(t.Attempt, silence)
+		if t.Attempt == nil {
+			t.Attempt = &check.Attempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
+		}
 		results = append(results, t.Result)
 	}
 	return results, err
@@ -121,7 +123,8 @@ func (c *Checks) startTrials(table *verdict.Table, chk *check.Check, options Try
 		}
 	}
 	for stream := range targets {
-		dropped := max(0, len(stream.trials)-maxTrialAttempts) // the agent may have stopped reading
+		// The agent may have stopped reading its stream, so drop the oldest requests beyond the limit.
+		dropped := max(0, len(stream.trials)-maxTrialAttempts)
 		stream.trials = append(stream.trials[dropped:], &agentv1.Trial{Check: c.assignment(chk, targets[stream]), Trace: traces(stream.node)})
 		wake.Notify(stream.woken)
 	}

@@ -106,7 +106,7 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 	}{
 		"a slow trace":        {true, true, true, 40 * time.Second, 40 * time.Second, ""},
 		"a lost path":         {true, true, true, time.Hour, trialTraceWait + time.Second, silent},
-		"a silent node":       {true, true, false, time.Hour, newCheck().Spec.Probe.Timeout + trialSlack, silent},
+		"a silent node":       {true, true, false, time.Hour, newCheck().Spec.Probe.Timeout + trialMargin, silent},
 		"tracing is off":      {false, true, true, 0, 0, off},
 		"an unrequested path": {true, false, true, 0, 0, ""},
 	} {

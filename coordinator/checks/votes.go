@@ -29,8 +29,8 @@ var (
 	errReplaced = status.Error(codes.Aborted, "a newer stream of this node has opened")
 )
 
-// stream is the state of one agent's Vote call. Checks.mu guards the fields that follow woken. They are the work that is not sent
-// yet, so a slow agent gets only the latest state.
+// stream is the state of one agent's Vote call. The fields checks, triggers and trials have the work that is not sent yet, and Checks.mu
+// guards them. For a changed check, only its name waits there. So a slow agent gets only the latest state.
 type stream struct {
 	node   string
 	opened time.Time
@@ -95,10 +95,12 @@ func (c *Checks) removeStream(stream *stream) {
 
 // keepSending sends the node's checks, and then changes, triggers and trials. It returns as soon as the stream ends.
 func (c *Checks) keepSending(call agentv1.VoterService_VoteServer, stream *stream) {
-	wake.Sleep(stream.ctx, 2*syncPause) // let Run assign targets to all nodes that connect together
+	// Many nodes may connect together. Wait until Run has seen them all, so that the first ones don't get all targets.
+	wake.Sleep(stream.ctx, 2*syncPause)
 	sent := make(chan struct{}, 1)
 	for full := true; stream.ctx.Err() == nil; full = false {
-		go func() { // if the agent does not read, Send blocks until the handler returns
+		// Send in another goroutine. If the agent does not read, Send blocks until the handler returns.
+		go func() {
 			if err := c.send(call, stream, full); err != nil {
 				stream.cancel(err)
 			}
@@ -170,7 +172,8 @@ func (c *Checks) assignment(check *check.Check, targets []verdict.AssignedTarget
 	for _, target := range targets {
 		assignment.Targets = append(assignment.Targets, &agentv1.AssignedTarget{Handle: target.Handle, Url: target.URL, Urgent: target.Urgent})
 	}
-	view := c.synced[store.Secrets] // a newer value may be meant for other nodes or targets than the table has
+	// Use the Secrets of the last sync. A newer value may belong to a newer version of the check, with other nodes or targets.
+	view := c.synced[store.Secrets]
 	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
 		secret, _, ok := store.Get[*spec.Secret](view, store.Key{Family: store.Secrets, Namespace: check.Namespace, Name: ref.Name})
@@ -197,7 +200,8 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "%v", err)
 		}
-		if rest := time.Until(restUntil); rest > 0 { // a timer after every message would double the wake-ups
+		// Wait only if the message has come too early. A timer after every message would double the wake-ups.
+		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)
 		}
 		c.doFor(stream, func(table *verdict.Table, now time.Time) {

@@ -75,13 +75,17 @@ func (w *Watch) Close() {
 
 // reportChanges informs Deps.Changed and the watches of checks, until ctx ends.
 func (c *Checks) reportChanges(ctx context.Context) {
-	for wake.Wait(ctx, c.transitioned) {
+	for {
+		if !wake.Wait(ctx, c.transitioned) {
+			return
+		}
 		c.mu.Lock()
 		changed := c.unreported
 		c.unreported = map[spec.ObjectName]bool{}
 		c.mu.Unlock()
 		c.deps.Changed(changed)
-		c.deps.Cache.Touch(store.Checks, maps.Keys(changed)) // the record of a flapping target is written late
+		// The record of a flapping target is written late, so the watchers of checks can't wait for that write.
+		c.deps.Cache.Touch(store.Checks, maps.Keys(changed))
 	}
 }
 

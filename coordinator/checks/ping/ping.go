@@ -1,9 +1,9 @@
-// Package ping receives the pings of push checks in the protocol of Healthchecks, and passes them on to the leader. Every coordinator
-// may run it. Most clients never repeat a ping, so one that can't be passed on is accepted, and waits in a queue in memory (queue.go).
+// Package ping receives the pings of push checks in the protocol of Healthchecks, and passes them on to the leader. Every coordinator may
+// run it. Most clients never repeat a ping. So if the leader can't be reached, the ping is still accepted, and waits in a queue in memory
+// (queue.go).
 package ping
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -32,11 +32,12 @@ const (
 	// maxHeaderBytes gives a limit of 8 KiB, because net/http adds 4 KiB.
 	maxHeaderBytes = 4 << 10
 	maxBodyBytes   = 100_000
-	// MaxConnections is for the listener of a Server.
+	// MaxConnections is the number of connections that the listener of a Server should allow.
 	MaxConnections = 1000
-	// maxRate limits the pings a second for one check, and also the calls of the leader for all unknown tokens together.
+	// maxRate limits the pings per second for one check. All unknown tokens together have the same limit, because each costs a call to the
+	// leader.
 	maxRate = 10
-	// stopTimeout is how long the requests may take at a shutdown, and then the queue.
+	// stopTimeout limits each of the two steps of a shutdown: finishing the open requests, and passing on the queue.
 	stopTimeout = 500 * time.Millisecond
 )
 
@@ -46,7 +47,8 @@ type Deps struct {
 	Cache *store.Cache
 	// Send calls PingCheck on the leader. Its errors are those of gRPC.
 	Send func(context.Context, *musterv1.PingCheckRequest) error
-	// Stopped is when this coordinator's previous run ended. The leader is told that pings were lost since then, unless it is zero.
+	// Stopped is when this coordinator's previous run ended. Unless it is zero, the Server tells the leader that pings may have been lost
+	// since then.
 	Stopped time.Time
 	Log     *slog.Logger
 }
@@ -58,7 +60,7 @@ type Server struct {
 	unknowns *rate.Limiter
 
 	mu sync.Mutex
-	// limits has an entry for the hash of each token in the views checks and secrets.
+	// limits has a rate limiter for the hash of each known token. It was built from the views checks and secrets.
 	limits          map[string]*rate.Limiter
 	checks, secrets *store.View
 }
@@ -74,11 +76,12 @@ func New(deps Deps) *Server {
 	return s
 }
 
-// Run serves and passes on the queue until ctx ends. It then makes a last attempt.
+// Run serves requests and passes on the queued pings until ctx ends. It then tries once more to empty the queue.
 func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	server := &http.Server{
 		Handler: s, ReadTimeout: requestTimeout, WriteTimeout: 2 * requestTimeout, MaxHeaderBytes: maxHeaderBytes,
-		ErrorLog: stdlog.New(io.Discard, "", 0), // anyone can cause these errors
+		// Discard the server's log, because any client could flood it.
+		ErrorLog: stdlog.New(io.Discard, "", 0),
 	}
 	ctx, fail := context.WithCancel(ctx)
 	served := make(chan error, 1)
@@ -102,7 +105,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
-// pingPath allows repeated slashes, because borgmatic appends to a URL as text. A redirect would lose the body.
+// pingPath allows repeated slashes, because borgmatic appends "/start" even to a URL that ends with a slash. A redirect to the clean path
+// would lose the body.
 var pingPath = regexp.MustCompile(`^/+ping/+([^/]+)(?:/+(?:(start|fail|log)|(\d+)))?/*$`)
 
 var signals = map[string]musterv1.PingSignal{
@@ -125,14 +129,16 @@ func (s *Server) receive(r *http.Request) int {
 	if match == nil || check.HashToken(match[1]) == "" {
 		return http.StatusNotFound
 	}
-	p := &ping{token: strings.Clone(match[1]), signal: signals[match[2]], arrived: time.Now()} // the copy frees a long URL
+	// Copy the token, so that a queued ping does not keep a long URL in memory.
+	p := &ping{token: strings.Clone(match[1]), signal: signals[match[2]], arrived: time.Now()}
 	exitCode, err := strconv.ParseUint("0"+match[3], 10, 8)
 	if err != nil {
 		return http.StatusBadRequest
 	}
 	p.exitCode = int32(exitCode)
 	limit, ready := s.limitOf(p.token)
-	// Only the leader knows a check that was just created. But an unknown token gets no place in the queue.
+	// A token that this coordinator does not know may belong to a check that was just created, so the leader is asked. But such a ping
+	// never gets a place in the queue.
 	unknown := ready && limit == nil
 	switch {
 	case unknown && !s.unknowns.Allow():
@@ -170,11 +176,17 @@ func (s *Server) limitOf(token string) (limit *rate.Limiter, ready bool) {
 	if changed(view, s.checks, store.Checks) || changed(view, s.secrets, store.Secrets) {
 		limits := map[string]*rate.Limiter{}
 		for c := range store.AllOf[*check.Check](view, store.Checks) {
-			if hash := checks.TokenOf(view, c); hash != "" {
-				limits[hash] = cmp.Or(s.limits[hash], rate.NewLimiter(maxRate, maxRate))
+			hash := checks.TokenOf(view, c)
+			if hash == "" {
+				continue
+			}
+			limits[hash] = s.limits[hash]
+			if limits[hash] == nil {
+				limits[hash] = rate.NewLimiter(maxRate, maxRate)
 			}
 		}
-		s.limits, s.checks, s.secrets = limits, view.Only(store.Checks), view.Only(store.Secrets)
+		s.limits = limits
+		s.checks, s.secrets = view.Only(store.Checks), view.Only(store.Secrets)
 	}
 	return s.limits[check.HashToken(token)], true
 }

@@ -19,10 +19,11 @@ import (
 )
 
 const (
-	// sendTimeout is well below the 5 s for which runitor waits.
+	// sendTimeout limits a call to the leader. It is well below the 5 s for which the client runitor waits for its response.
 	sendTimeout = 2 * time.Second
 	retryPause  = 250 * time.Millisecond
-	// A token keeps its newest maxPerToken pings. While the queue has crowded pings, it keeps only two: a start and an end.
+	// The queue keeps the newest maxPerToken pings of each token. If the whole queue has reached the size crowded, a token's share stops
+	// growing at two pings, which is enough for a start and an end.
 	maxPerToken, crowded = 100, 10_000
 	// senders is the number of tokens that are passed on at a time, so that their writes share commits.
 	senders = 32
@@ -34,7 +35,8 @@ type ping struct {
 	exitCode int32
 	evidence string
 	arrived  time.Time
-	// lag is the longest attempt. The leader may take the ping for that much younger than it is.
+	// lag is the duration of the longest call that has sent this ping. The age in the request does not include that time, so the leader may
+	// see the ping as younger by up to lag.
 	lag time.Duration
 }
 
@@ -53,7 +55,7 @@ func newQueue(call func(context.Context, *musterv1.PingCheckRequest) error) *que
 	return &queue{call: call, woken: make(chan struct{}, 1), waiting: map[string][]*ping{}}
 }
 
-// send makes one attempt. It sends the age in place of the time, so the coordinators' clocks may differ.
+// send calls the leader once. It sends the ping's age instead of its time, so the clocks of the coordinators need not agree.
 func (q *queue) send(ctx context.Context, p *ping) error {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
@@ -77,10 +79,11 @@ func (q *queue) add(p *ping) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	pings := q.waiting[p.token]
+	overCrowdedShare := len(pings) >= 2 && q.count >= crowded
 	switch {
 	case len(pings) == 0 && len(q.waiting) > check.MaxPushChecks:
 		return false
-	case len(pings) >= maxPerToken || len(pings) >= 2 && q.count >= crowded:
+	case len(pings) >= maxPerToken || overCrowdedShare:
 		pings = pings[1:]
 	default:
 		q.count++
@@ -90,7 +93,7 @@ func (q *queue) add(p *ping) bool {
 	return true
 }
 
-// remove drops a ping that was the oldest of its token, unless add has done so.
+// remove drops a ping that the leader has confirmed. It does nothing if add has already dropped the ping to make room.
 func (q *queue) remove(p *ping) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -99,7 +102,9 @@ func (q *queue) remove(p *ping) {
 		q.waiting[p.token] = pings[1:]
 		if len(pings) == 1 {
 			delete(q.waiting, p.token)
-		} else { // the leader must not see the end of a short run before its start
+		} else {
+			// The leader may have dated the removed ping later by its lag. Date the next one at least as late, or the end of a short run
+			// could seem to come before its start.
 			pings[1].arrived = spec.Later(pings[1].arrived, p.arrived.Add(p.lag))
 		}
 	}
@@ -112,7 +117,10 @@ func (q *queue) len() int {
 }
 
 func (q *queue) run(ctx context.Context) {
-	for wake.Wait(ctx, q.woken) && wake.Sleep(ctx, retryPause) {
+	for {
+		if !wake.Wait(ctx, q.woken) || !wake.Sleep(ctx, retryPause) {
+			return
+		}
 		if q.drain(ctx) != nil {
 			wake.Notify(q.woken)
 		}
@@ -122,7 +130,8 @@ func (q *queue) run(ctx context.Context) {
 // drain passes on the pings that wait now, those of a token in their order. It stops at the first error.
 func (q *queue) drain(ctx context.Context) error {
 	q.mu.Lock()
-	all := slices.Collect(maps.Values(q.waiting)) // add and remove never overwrite an item
+	// The slices can be read without the lock, because add and remove never overwrite an item.
+	all := slices.Collect(maps.Values(q.waiting))
 	q.mu.Unlock()
 	group, sending := errgroup.WithContext(ctx)
 	group.SetLimit(senders)

@@ -11,13 +11,14 @@ import (
 const (
 	// headerBytes is the size of a frame's start, end and step, and slotBytes that of one target's sum.
 	headerBytes, slotBytes = 24, 4
-	// ratio is the quotient of two neighbours on the logarithmic scale. Its square root gives the error of 3%.
+	// Values are stored as one byte on a logarithmic scale. ratio is the factor between two consecutive values of that scale. Rounding to
+	// the nearest one causes an error of at most 3%.
 	ratio = 1.06
 	// unit is the shortest duration on the scale. The longest is 67 s, which is above every timeout.
 	unit = 25 * time.Microsecond
 )
 
-// scale has the value of each code. The code 0 means none.
+// scale has the value that each byte stands for. The byte 0 stands for no value.
 var scale = func() (values [256]float64) {
 	for code := 1; code < len(values); code++ {
 		values[code] = math.Pow(ratio, float64(code-1))
@@ -54,15 +55,17 @@ func (s *sum) encode() [slotBytes]byte {
 		return [slotBytes]byte{}
 	}
 	share := math.Round(255 * s.failed / s.attempts)
+	// Rounding must not hide a single failure, or a single success.
 	if s.failed > 0 && s.failed < s.attempts {
 		share = min(max(share, 1), 254)
 	}
 	return [...]byte{codeOf(s.attempts), byte(share), codeOf(s.mean()), codeOf(s.longest)}
 }
 
-// frame has the sums of all slots in one interval. It is never modified. Its header has three numbers of nanoseconds: the interval's
-// start, the time up to which it is counted, and the Recorder's step. A slot has the attempts, their failed share, their mean duration
-// and the longest one.
+// frame has the sums of all slots in one interval. It is never modified.
+//
+// Its header has three numbers in nanoseconds: the start of the interval, the time up to which attempts are counted, and Config.Step. Each
+// slot then has four bytes: the number of attempts, the share that failed, and the mean and the longest duration of the others.
 type frame []byte
 
 func newFrame(start, end time.Time, step time.Duration, slots int) frame {
@@ -84,7 +87,8 @@ func (f frame) start() time.Time    { return time.Unix(0, f.header(0)) }
 func (f frame) end() time.Time      { return time.Unix(0, f.header(1)) }
 func (f frame) step() time.Duration { return time.Duration(f.header(2)) }
 
-// sumOf returns the sum of a target that has a slot. It is empty if the frame is older than that slot.
+// sumOf returns the sum in a target's slot. It is empty if the frame ended before the target got the slot, because that data belongs to
+// another target.
 func (f frame) sumOf(target *check.TargetRecord) sum {
 	end := headerBytes + int(target.Slot)*slotBytes
 	if end > len(f) || !f.end().After(target.SlotTime) {

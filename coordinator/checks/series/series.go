@@ -1,7 +1,8 @@
 // Package series keeps the latency of targets for 30 days, in four bytes for each target and interval.
 //
-// A frame has all targets of one interval, so one write stores them all (decision 70). A target finds its bytes by its slot. The frames
-// form two rings: 288 steps of five minutes, and 720 hours, which are computed from those. The package has no clock, I/O or goroutines.
+// A frame has the data of all targets for one interval, so one write stores them all (decision 70). Each target has a slot, which is its
+// position in every frame. The frames form two ring buffers. One has 288 steps of five minutes. The other has 720 hours, which are computed
+// from the steps. The package has no clock, I/O or goroutines.
 package series
 
 import (
@@ -15,7 +16,7 @@ import (
 )
 
 const (
-	// Frames is the number of frames in both rings. The steps come first.
+	// Frames is the number of frames in both rings together. The frames of the steps have the lower indexes.
 	Frames = keptSteps + keptHours
 
 	keptSteps, keptHours, stepsPerHour = 288, 720, 12
@@ -51,7 +52,7 @@ type Recorder struct {
 	// changed is called with the index of a new frame.
 	changed func(index int)
 	slots   []slot
-	// free is the index of a slot below which none is free.
+	// free is where the search for a free slot begins. All slots with a lower index are in use.
 	free int
 	// start is the start of the current step.
 	start time.Time
@@ -63,8 +64,9 @@ type slot struct {
 	sum sum
 }
 
-// New returns a Recorder. stored returns the stored frame with an index, or nil. A frame of another step is ignored. changed is called
-// with the index of each frame that must be stored. With the zero Config, the Recorder keeps nothing.
+// New returns a Recorder. The function stored returns the stored frame with an index, or nil. A frame that was recorded with another
+// Config.Step is ignored. The function changed is called with the index of each frame that must be stored or deleted. With the zero Config,
+// the Recorder keeps nothing.
 func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Recorder {
 	cfg.Step = cmp.Or(cfg.Step, Defaults.Step)
 	r := &Recorder{cfg: cfg, changed: changed}
@@ -82,7 +84,7 @@ func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Re
 // Frame returns the bytes to store for an index, or nil if there are none. They must not be modified.
 func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
 
-// Claim gives a target the slot in its record, unless another target has got that slot later.
+// Claim gives a target the slot that its stored record names. If two records name the same slot, the one with the later SlotTime wins.
 func (r *Recorder) Claim(target *check.TargetRecord) {
 	if target.Slot < 1 || int(target.Slot) > r.cfg.Targets {
 		return
@@ -93,7 +95,8 @@ func (r *Recorder) Claim(target *check.TargetRecord) {
 	switch slot := &r.slots[target.Slot-1]; {
 	case slot.owner == nil || slot.owner.SlotTime.Before(target.SlotTime):
 		slot.owner, slot.sum = target, sum{}
-	case slot.owner.SlotTime.Equal(target.SlotTime): // the target has inherited the slot
+	case slot.owner.SlotTime.Equal(target.SlotTime):
+		// An edit has replaced the URL, and the new target has a copy of the old one's record.
 		slot.owner = target
 	}
 }
@@ -110,8 +113,8 @@ func (r *Recorder) owns(target *check.TargetRecord) bool {
 	return target.Slot > 0 && int(target.Slot) <= len(r.slots) && r.slots[target.Slot-1].owner == target
 }
 
-// Add counts an attempt that has passed or failed. A target gets its slot with its first one, so all stored targets must have made their
-// Claim. Add reports whether it has changed the record.
+// Add counts an attempt that has passed or failed, and reports whether it has changed the target's record. A target without a slot gets a
+// free one. So call Claim for all stored targets first, or Add may give their slots away.
 func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now time.Time) (changed bool) {
 	r.Tick(now)
 	if !r.owns(target) {
@@ -137,7 +140,7 @@ func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now t
 	return changed
 }
 
-// Tick makes the frames of the intervals that have ended, also of hours that an earlier leader has left.
+// Tick creates the frames of the intervals that have ended. That includes the hours that an earlier leader did not finish.
 func (r *Recorder) Tick(now time.Time) {
 	if elapsed := now.Round(0).Sub(r.start); elapsed >= 0 && elapsed < r.cfg.Step {
 		return
@@ -147,7 +150,11 @@ func (r *Recorder) Tick(now time.Time) {
 	for _, f := range r.frames[:keptSteps] {
 		hour := f.start().Truncate(r.hour())
 		made := r.frames[r.index(hour, r.hour())].start()
-		if f == nil || hour.Add(r.hour()).After(now) || !made.Before(hour) && made.Before(now) {
+		stillRunning := hour.Add(r.hour()).After(now)
+		// The place in the ring may have this hour already, or a later one. A frame from the future comes from a clock that was
+		// ahead, and is replaced.
+		alreadyMade := !made.Before(hour) && made.Before(now)
+		if f == nil || stillRunning || alreadyMade {
 			continue
 		}
 		r.makeFrame(hour, hour.Add(r.hour()), r.hour(), func(target *check.TargetRecord) (total sum) {
@@ -159,7 +166,7 @@ func (r *Recorder) Tick(now time.Time) {
 	}
 }
 
-// Flush makes a frame of the current step so far, for the next leader.
+// Flush puts the attempts of the unfinished step into a frame, so that the next leader can continue it.
 func (r *Recorder) Flush(now time.Time) {
 	if !slices.ContainsFunc(r.slots, func(s slot) bool { return s.sum.attempts > 0 }) {
 		return
@@ -214,8 +221,8 @@ func (r *Recorder) stepSum(start time.Time, target *check.TargetRecord) sum {
 	return total
 }
 
-// Points returns a target's series since from, oldest first. A point has the stored intervals that begin in it. It is step long, but at
-// least as long as those. An interval without attempts has no point.
+// Points returns a target's series since from, oldest first. Each point sums up the stored intervals that begin within it. A point is step
+// long, or as long as the stored intervals if those are longer. A time without attempts has no point.
 func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step time.Duration) (points []check.Point) {
 	if !r.owns(target) {
 		return nil
@@ -238,7 +245,8 @@ func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step 
 	oldestStep := now.Truncate(r.cfg.Step).Add(-keptSteps * r.cfg.Step)
 	from = spec.Later(from, now.Add(-keptHours*r.hour()))
 	for hour := from.Truncate(r.hour()); !hour.After(now); hour = hour.Add(r.hour()) {
-		if f := r.frame(hour, r.hour()); f != nil && (wholeHours || spec.Later(hour, from).Before(oldestStep)) {
+		stepsAreGone := spec.Later(hour, from).Before(oldestStep)
+		if f := r.frame(hour, r.hour()); f != nil && (wholeHours || stepsAreGone) {
 			add(hour, r.hour(), f.sumOf(target))
 			continue
 		}
@@ -249,7 +257,7 @@ func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step 
 	return points
 }
 
-// Step returns the default step for a series that goes back by since.
+// Step returns the default length of the points for a series that covers the given duration.
 func (r *Recorder) Step(since time.Duration) time.Duration {
 	if since > spec.Day {
 		return r.hour()

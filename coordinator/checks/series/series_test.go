@@ -284,3 +284,109 @@ func TestDamagedFramesAndSlotsCauseNoPanic(t *testing.T) {
 		c.points(1, spec.Day, time.Hour)
 	})
 }
+
+func TestSlotGoesToTheLaterClaim(t *testing.T) {
+	for _, tc := range []struct {
+		later    time.Duration
+		slot     int32
+		wins     bool
+		attempts int
+	}{{1, 1, true, 0}, {0, 1, true, 1}, {-1, 1, false, 0}, {1, 0, false, 0}, {1, 2, false, 0}} {
+		c := newCluster(1)
+		c.cfg.Targets = 1
+		c.takeOver()
+		owner := c.targets[0]
+		c.Add(owner, failure, c.now)
+		rival := &check.TargetRecord{Slot: tc.slot, SlotTime: owner.SlotTime.Add(tc.later)}
+		c.Claim(rival)
+		if c.owns(rival) != tc.wins || c.owns(owner) == tc.wins || len(c.Points(rival, c.now, c.now, 0)) != tc.attempts {
+			t.Errorf("%+v: got the slots %+v", tc, c.slots)
+		}
+	}
+}
+
+func TestOnlyTheOwnerReleasesASlot(t *testing.T) {
+	c := newCluster(1)
+	c.Add(c.targets[0], failure, c.now)
+	c.Release(new(*c.targets[0]))
+	if !c.owns(c.targets[0]) {
+		t.Error("a copy of the record has released the slot")
+	}
+	if c.Lacks(&check.TargetRecord{}) {
+		t.Error("a new target lacks a slot although some are free")
+	}
+}
+
+func TestAddReportsOnlyANewSlotOrACorrectedTime(t *testing.T) {
+	c := newCluster(1)
+	for _, step := range []struct {
+		offset  time.Duration
+		changed bool
+	}{{0, true}, {0, false}, {time.Second, false}, {-time.Second, true}, {-time.Second, false}} {
+		if got := c.Add(c.targets[0], failure, c.now.Add(step.offset)); got != step.changed {
+			t.Errorf("%+v: got %t", step, got)
+		}
+	}
+}
+
+func TestFrameCountsOnlyIfItEndsAfterTheTargetGotItsSlot(t *testing.T) {
+	for early, want := range map[time.Duration]int{0: 0, 1: 1} {
+		c := newCluster(1)
+		c.run(c.cfg.Step, time.Second)
+		c.targets[0].SlotTime = c.now.Add(-early)
+		if got := c.points(0, time.Hour, 0); len(got) != want {
+			t.Errorf("%v before the end: got %+v", early, got)
+		}
+	}
+}
+
+func TestFramesOfAnotherStepAreIgnored(t *testing.T) {
+	for step, kept := range map[time.Duration]bool{Defaults.Step: true, time.Minute: false} {
+		c := newCluster(1)
+		index := c.index(c.now, c.cfg.Step)
+		c.run(c.cfg.Step, time.Second)
+		c.cfg.Step = step
+		c.takeOver()
+		if got := c.Frame(index) != nil; got != kept {
+			t.Errorf("with a step of %v: the frame is kept: %t", step, got)
+		}
+	}
+}
+
+func TestFrameOfAnEarlierRoundOfTheRingIsIgnored(t *testing.T) {
+	c := newCluster(1)
+	start := c.now
+	c.run(c.cfg.Step, time.Second)
+	if c.frame(start, c.cfg.Step) == nil || c.frame(start.Add(spec.Day), c.cfg.Step) != nil {
+		t.Error("the frame is not found by its start")
+	}
+}
+
+func TestWarningCountsAsAPassingAttempt(t *testing.T) {
+	for outcome, want := range map[spec.Outcome]float64{spec.OutcomeWarning: 0, spec.OutcomeFailure: 1} {
+		c := newCluster(1)
+		c.Add(c.targets[0], &check.Attempt{Outcome: outcome, Duration: time.Second}, c.now)
+		if got := c.points(0, time.Hour, 0)[0]; got.FailedRatio != want {
+			t.Errorf("%v: got %+v", outcome, got)
+		}
+	}
+}
+
+func TestDefaultStepIsAnHourBeyondADay(t *testing.T) {
+	if c := newCluster(0); c.Step(spec.Day) != Defaults.Step || c.Step(spec.Day+1) != time.Hour {
+		t.Errorf("got %v and %v", c.Step(spec.Day), c.Step(spec.Day+1))
+	}
+}
+
+func TestConfigHasBounds(t *testing.T) {
+	for cfg, valid := range map[Config]bool{
+		{0, time.Second}: true, {-1, time.Second}: false, {0, time.Second - 1}: false,
+		{check.MaxClusterTargets, 5 * time.Minute}:     true,
+		{check.MaxClusterTargets + 1, 5 * time.Minute}: false,
+		{check.MaxClusterTargets, 5*time.Minute + 1}:   false,
+	} {
+		if err := cfg.Check(); (err == nil) != valid {
+			t.Errorf("%+v: got %v", cfg, err)
+		}
+	}
+}

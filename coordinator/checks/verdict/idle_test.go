@@ -154,6 +154,9 @@ func (w *twins) report() {
 
 func TestSkippingIdleTargetsChangesNoOutput(t *testing.T) {
 	histories := 10
+	if testing.Short() {
+		histories = 1
+	}
 	if n, err := strconv.Atoi(os.Getenv("MUSTER_MODEL_HISTORIES")); err == nil {
 		histories = n / 1000
 	}

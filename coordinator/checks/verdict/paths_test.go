@@ -188,6 +188,9 @@ func TestOneFailingNodeIsComparedWithOnePassingNode(t *testing.T) {
 }
 
 func TestOneTraceCountsForAllTargetsOfItsNetwork(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates 200 targets")
+	}
 	for _, format := range []string{"10.80.6.%d", "2001:db8:1:%d::1"} {
 		var addresses []string
 		for i := range 200 {
@@ -325,6 +328,9 @@ func TestFailingVoteDoesNotKeepTheCompletePathToANeighbour(t *testing.T) {
 }
 
 func TestRequestsBeyondTheQueueAreDroppedAndSayWhy(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates 40 targets for minutes")
+	}
 	var addresses []string
 	for i := range 40 {
 		addresses = append(addresses, fmt.Sprintf("10.80.%d.2", 10+i))

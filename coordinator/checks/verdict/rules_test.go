@@ -64,6 +64,10 @@ func documented(letters string, quorum int) (check.Verdict, check.Reason) {
 }
 
 func TestEveryCombinationOfVotesGetsTheDocumentedVerdict(t *testing.T) {
+	maxNodes := 4
+	if testing.Short() {
+		maxNodes = 3
+	}
 	var extend func(letters string)
 	extend = func(letters string) {
 		for quorum := range len(letters) + 1 {
@@ -76,7 +80,7 @@ func TestEveryCombinationOfVotesGetsTheDocumentedVerdict(t *testing.T) {
 			verdict, reason := documented(letters, cmp.Or(quorum, len(letters)/2+1))
 			w.want("web", verdict, reason)
 		}
-		if len(letters) < 4 {
+		if len(letters) < maxNodes {
 			for _, letter := range "PWFE-" {
 				extend(letters + string(letter))
 			}

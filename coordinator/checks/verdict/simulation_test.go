@@ -38,6 +38,9 @@ type simulation struct {
 
 func TestVerdictsSurviveRandomFaults(t *testing.T) {
 	histories := 9
+	if testing.Short() {
+		histories = 1
+	}
 	if n, err := strconv.Atoi(os.Getenv("MUSTER_MODEL_HISTORIES")); err == nil {
 		histories = n / 3000 // a history here is far longer than one of the fence's model
 	}

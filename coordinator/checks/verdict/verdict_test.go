@@ -322,7 +322,11 @@ func TestErroredAttemptsProveNothingAndAddNodes(t *testing.T) {
 }
 
 func TestBrokenUplinkIsBlamedOnlyOnTheDependency(t *testing.T) {
-	for _, outage := range []int{12, 16, 20, 31, 45, 300} {
+	outages := []int{12, 16, 20, 31, 45, 300}
+	if testing.Short() {
+		outages = []int{20, 300}
+	}
+	for _, outage := range outages {
 		t.Run(fmt.Sprint(outage, "s"), func(t *testing.T) {
 			w := newWorld(t, "", "", "")
 			w.apply("uplink", 3)
