@@ -58,6 +58,7 @@ func init() {
 	allow(check.VoteMissing, check.VotePass, check.VoteWarn, check.VoteFail)
 	allow(check.Up, check.Warning, check.Down, check.Unknown)
 	allow("", check.ReasonDNS, check.ReasonStatus, check.ReasonSlow, check.ReasonUnconfirmed)
+	allow("", check.PhaseConnect, check.PhaseExchange)
 	allow(spec.ConditionTrue, spec.ConditionFalse, spec.ConditionUnknown)
 }
 
