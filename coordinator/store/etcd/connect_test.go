@@ -123,9 +123,6 @@ func (a oldVersion) Status(ctx context.Context, endpoint string) (*clientv3.Stat
 }
 
 func TestCacheWaitIgnoresForeignWritesOnOldEtcd(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts etcd in a child process")
-	}
 	t.Parallel()
 	s := connect(t, configFor(etcdtest.Start(t, etcdtest.Config{})))
 	s.client.Maintenance = oldVersion{s.client.Maintenance, "3.5.12"}

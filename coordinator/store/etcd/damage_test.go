@@ -40,9 +40,6 @@ func reopen(t *testing.T, dir string, log *slog.Logger) (*Store, error) {
 }
 
 func TestDamagedFilesAreReported(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts etcd many times")
-	}
 	t.Parallel()
 	const page = 4096
 	for name, damage := range map[string]func(db, log []byte){

@@ -30,9 +30,6 @@ func TestFullDiskAloneCausesNoDefragmentation(t *testing.T) {
 }
 
 func TestMemberThatStopsByItselfCanBeReadUntilItIsClosed(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for etcd to stop")
-	}
 	s := open(t, t.TempDir(), 0)
 	putBlob(t, s, "kept", 10)
 	local, err := s.Local(t.Context())
