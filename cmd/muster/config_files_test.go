@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/server/config"
+	"github.com/musterhq/muster/cmd/muster/config"
 )
 
 var update = flag.Bool("update", false, "rewrite the config files in deploy/, and docs/commands.md")

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/agent/dns/daemon"
 	"github.com/musterhq/muster/agent/guard"
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/server/config"
+	"github.com/musterhq/muster/cmd/muster/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"

@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/config"
 	"github.com/musterhq/muster/cmd/muster/kube"
 	"github.com/musterhq/muster/cmd/muster/operator"
-	"github.com/musterhq/muster/cmd/muster/server/config"
 	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/coordinator"
 	"github.com/musterhq/muster/coordinator/alert"

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/server/config"
+	"github.com/musterhq/muster/cmd/muster/config"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 

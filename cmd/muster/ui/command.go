@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
-	"github.com/musterhq/muster/cmd/muster/server/config"
+	"github.com/musterhq/muster/cmd/muster/config"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/model/spec"
