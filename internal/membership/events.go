@@ -6,7 +6,8 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// events receives memberlist's notifications. Its methods run under memberlist's lock and must not block.
+// events is a Membership in the role of memberlist's event, conflict and merge delegates. The separate type keeps these
+// callbacks out of Membership's API. They run under memberlist's lock and must not block.
 type events Membership
 
 func (e *events) NotifyJoin(n *memberlist.Node) { (*Membership)(e).record(n, Alive) }

@@ -39,10 +39,12 @@ func (m *Membership) Rejoin() {
 	wake.Notify(m.rejoin)
 }
 
-// keepJoined joins the cluster through one seed, at startup and after Rejoin. A join exchanges the full member lists, so keepJoined
-// repeats it only if the seed has rejected this member's address, and for about 30 s at most.
+// keepJoined joins the cluster through one seed, at startup and after Rejoin. A join is expensive, because it exchanges
+// the full member lists. So keepJoined repeats a successful join only if the seed has rejected this member's address,
+// and for about 30 s at most.
 //
-// It also keeps trying each seed that is not a live member. One live seed is not enough, because both sides of a partition may have one.
+// keepJoined also keeps trying each seed that is not a live member. Contact with one live seed is not enough, because
+// each side of a partition may have a live seed.
 func (m *Membership) keepJoined(ctx context.Context, list *memberlist.Memberlist) error {
 	pause := minRejoin
 	accepted := false
@@ -93,8 +95,9 @@ func (m *Membership) join(list *memberlist.Memberlist, address string) error {
 
 // announceOnlySelf replaces all queued broadcasts with one that announces this member. Call it only after the first join.
 //
-// memberlist queues a broadcast for each member that is new to it, although the cluster knows them all. With 5,000 members, that queue
-// lasts for 7 minutes. It also delays the refutation with which a restarted member replaces its earlier run.
+// During the first join, every member is new to memberlist, so it queues a broadcast about each of them. These
+// broadcasts are useless, because the cluster already knows all members. With 5,000 members, sending them takes 7
+// minutes. They also delay the message with which a restarted member replaces its earlier run.
 func announceOnlySelf(list *memberlist.Memberlist) {
 	// memberlist 0.7.0 exports the queue's type, which is safe for concurrent use, but not the field.
 	field := reflect.ValueOf(list).Elem().FieldByName("broadcasts")
@@ -105,10 +108,12 @@ func announceOnlySelf(list *memberlist.Memberlist) {
 	announce(list)
 }
 
-// announce raises this member's incarnation number, and queues a broadcast of it. Members that have declared this member dead accept
-// only a higher number. A join alone does not raise it if the seed has already forgotten that death.
+// announce raises this member's incarnation number, and queues a broadcast of it. Members that have declared this
+// member dead accept it again only with a higher number. A join raises the number only if the seed still remembers the
+// death, so a join alone is not enough.
 func announce(list *memberlist.Memberlist) {
-	_ = list.UpdateNode(time.Nanosecond) // the timeout ends only the wait for the broadcast
+	// UpdateNode queues the broadcast and then waits until it is sent. The short timeout skips that wait.
+	_ = list.UpdateNode(time.Nanosecond)
 }
 
 // seeds returns the addresses through which this member can join the cluster, in random order. It omits the member's own address.

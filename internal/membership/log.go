@@ -39,13 +39,14 @@ func (w *logWriter) admit(now time.Time) (ok bool, suppressed int) {
 	return w.lines <= maxLines, suppressed
 }
 
-// routine lists parts of the errors and warnings that memberlist repeats while a member is down or returns. They are logged at
-// debug level, because the member's new state is reported separately.
+// routine lists parts of the errors and warnings that memberlist repeats while a member is down or is coming back. They
+// are logged at debug level, because the member's new state is reported separately.
 var routine = []string{
 	"Failed fallback TCP ping", "Failed to send", "Push/Pull with", "Conflicting address", "Refuting", "Got ping for unexpected node",
 }
 
-// levelOf returns the level for a line of memberlist's log. It reads the text, because memberlist logs nothing else.
+// levelOf returns the level for a line of memberlist's log. It must decide by the text, because memberlist passes only
+// text to its logger.
 func levelOf(line string) slog.Level {
 	switch {
 	case slices.ContainsFunc(routine, func(part string) bool { return strings.Contains(line, part) }):

@@ -5,8 +5,22 @@
 // coordinator/leader/failover decides what happens to pods.
 //
 // Each member probes one peer every 500 ms with a timeout of 250 ms, and gossips every 100 ms. An unresponsive peer is suspected
-// for at least 4 probe intervals, longer in large clusters. It stays Alive during that time, because memberlist does not report
-// suspicion. All traffic is encrypted and labelled with the cluster ID.
+// for at least 4 probe intervals, longer in large clusters. All traffic is encrypted and labelled with the cluster ID.
+//
+// # A suspected member is shown as alive
+//
+// memberlist has no event for suspicion, and its member list does not report that state. So a member is Alive, Dead or
+// Left. Failover loses nothing by this, because the guard and the witnesses poll a late node sooner than gossip
+// suspects it. For a node that still renews its lease, agents report the probes that it misses (suspect.go, and
+// decision 77). Parsing memberlist's log was rejected, because its format is not an API. So was a full state exchange
+// with the local member, which costs hundreds of kilobytes with 5,000 members.
+//
+// # The transport is muster's own
+//
+// memberlist's transport allocates 64 KiB per datagram. With 100 agents on two CPUs, garbage collection took a third of
+// the CPU time, and the cluster never settled. transport.go reads datagrams into one buffer and copies only the
+// received bytes, which leaves the same CPUs 45% idle. A buffer pool would not work, because memberlist does not signal
+// when it has finished with a datagram.
 package membership
 
 import (
@@ -127,13 +141,15 @@ type Membership struct {
 	// missed has capacity 1. It passes the name of a member that has missed a probe to confirmMisses.
 	missed  chan string
 	suspect atomic.Pointer[string]
-	// joined is true after the first join that this member has begun and completed.
+	// joined is true once this member has completed a join that it started itself.
 	joined atomic.Bool
-	// addressRejected is true if the list in the current join has this member's name at another live address.
+	// addressRejected is true if, during the current join, the other member lists this member as alive at a different
+	// address.
 	addressRejected atomic.Bool
 
 	inviteLimit *rate.Limiter
-	// invitations is unbuffered. It has a receiver while invitable is true.
+	// invitations passes the address of an invitation to followInvitations. It is unbuffered. invitable is true while
+	// followInvitations is waiting to receive from it.
 	invitations chan string
 	invitable   atomic.Bool
 
@@ -184,7 +200,7 @@ func New(cfg Config, deps Deps) (m *Membership, err error) {
 	m.missed = make(chan string, 1)
 	m.inviteLimit = rate.NewLimiter(inviteRate, inviteBurst)
 	m.invitations = make(chan string)
-	m.exchange = newExchange(m)
+	m.exchange = newExchange()
 	m.conf = m.memberlistConfig()
 	if err := m.setUpTransport(); err != nil {
 		return nil, fmt.Errorf("gossip: %w", err)
@@ -247,7 +263,8 @@ func (m *Membership) setUpTransport() error {
 	return nil
 }
 
-// keyLinger is how long a member still accepts a key that it no longer has. The members learn of a rotation at different times.
+// keyLinger is how long a member still accepts a key after SetKeys has replaced it. This is needed because the members
+// learn of a key rotation at different times.
 const keyLinger = 2 * time.Minute
 
 // SetKeys makes the member encrypt with the first key, and also accept the second, which may be nil. It accepts earlier keys for two
@@ -296,7 +313,7 @@ func (m *Membership) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.keepJoined(ctx, list) })
 	g.Go(func() error { return m.followInvitations(ctx, list) })
-	g.Go(func() error { return m.exchange.run(ctx, list) })
+	g.Go(func() error { return m.serveRequests(ctx, list) })
 	g.Go(func() error { return m.confirmMisses(ctx) })
 	err = g.Wait()
 	m.leave(list)

@@ -238,6 +238,9 @@ func TestQuickRestartChangesRunAndBootID(t *testing.T) {
 }
 
 func TestMemberRejoinsFromNewAddress(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	for _, pause := range []time.Duration{0, 2 * time.Second, 4 * time.Second} {
 		t.Run(pause.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -264,6 +267,9 @@ func TestMemberRejoinsFromNewAddress(t *testing.T) {
 }
 
 func TestAPartitionHealsByItself(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	for _, lasts := range []time.Duration{20 * time.Second, 3 * time.Minute} {
 		t.Run(lasts.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -286,6 +292,9 @@ func TestAPartitionHealsByItself(t *testing.T) {
 
 // Each of three machines has a coordinator and an agent, so both sides of a partition have a live seed.
 func TestAPartitionHealsWhenBothSidesHaveSeeds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		seeds := []string{"10.0.0.1:7702", "10.0.0.1:7706", "10.0.0.2:7702", "10.0.0.2:7706", "10.0.0.3:7702", "10.0.0.3:7706"}
@@ -424,6 +433,9 @@ func TestIgnoresOtherClustersAndKeys(t *testing.T) {
 }
 
 func TestDuplicateNameIsIgnoredAndLogged(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		var log strings.Builder
@@ -561,7 +573,7 @@ func TestOutgoingRequestsAreLimited(t *testing.T) {
 }
 
 func TestWitnessLimitsChecksAndCachedResults(t *testing.T) {
-	a := newExchange(&Membership{})
+	a := newExchange()
 	looks := 0
 	for i := range 2 * maxChecks {
 		if _, check := a.begin(message{ID: uint64(i), From: "n1"}); check {
@@ -582,18 +594,18 @@ func TestWitnessLimitsChecksAndCachedResults(t *testing.T) {
 
 func TestDropsMalformedAndExcessMessages(t *testing.T) {
 	m := &Membership{deps: Deps{Log: logger()}}
-	m.exchange = newExchange(m)
+	m.exchange = newExchange()
 	for _, b := range []string{
 		"", "{", "null", "{}", `{"id":1}`, `{"id":1,"see":{}}`, `{"id":-1,"ask":{}}`,
 		`{"ask":{"Node":"` + strings.Repeat("x", maxMessage) + `"}}`,
 	} {
-		m.exchange.receive([]byte(b))
+		m.receive([]byte(b))
 	}
 	if n := len(m.exchange.inbox); n != 0 {
 		t.Errorf("malformed messages queued %d requests", n)
 	}
 	for i := range 2 * maxRequests {
-		m.exchange.receive(fmt.Appendf(nil, `{"id":%d,"from":"n1","ask":{"Node":"n2"}}`, i))
+		m.receive(fmt.Appendf(nil, `{"id":%d,"from":"n1","ask":{"Node":"n2"}}`, i))
 	}
 	if n := len(m.exchange.inbox); n != maxRequests {
 		t.Errorf("%d requests wait, want %d", n, maxRequests)
@@ -643,6 +655,9 @@ func bound(t *testing.T, listen string) *Sockets {
 }
 
 func TestTwoMembersMeetOnLoopback(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for real sockets")
+	}
 	var seeds []string
 	ms := map[string]*Membership{}
 	for name, listen := range map[string]string{"c": ":0", "n1": "localhost:0"} {
@@ -739,6 +754,9 @@ func TestQueryGuardClassifiesResponses(t *testing.T) {
 }
 
 func TestKeysChangeWithoutADepartureAndTheOldKeyEnds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		_, all := startFive(t)
 		next, stays := []byte("another key of thirty-two bytes."), all[4]

@@ -44,7 +44,8 @@ func decodeMeta(b []byte) (Meta, error) {
 	return m, err
 }
 
-// delegate implements memberlist.Delegate. Its methods may be called under memberlist's locks.
+// delegate is a Membership in the role of memberlist.Delegate. The separate type keeps these callbacks out of
+// Membership's API. They may be called under memberlist's locks.
 type delegate Membership
 
 // NodeMeta implements memberlist.Delegate.
@@ -59,7 +60,7 @@ func (d *delegate) NodeMeta(int) []byte {
 }
 
 // NotifyMsg implements memberlist.Delegate; b is only valid during the call.
-func (d *delegate) NotifyMsg(b []byte) { (*Membership)(d).exchange.receive(b) }
+func (d *delegate) NotifyMsg(b []byte) { (*Membership)(d).receive(b) }
 
 // GetBroadcasts implements memberlist.Delegate. muster does not broadcast application data through gossip.
 func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }

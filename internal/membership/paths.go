@@ -19,7 +19,7 @@ import (
 const (
 	// attemptInterval is the usual time between the starts of two attempts on one path.
 	attemptInterval = 150 * time.Millisecond
-	// pings is the number of UDP pings in a poll. memberlist gives each 250 ms.
+	// pings is the number of UDP pings in a poll. memberlist waits 250 ms for the answer to each ping.
 	pings = 3
 	// discardPort is a TCP port on which hardly any machine listens; see connectToNode.
 	discardPort = "9"
@@ -32,17 +32,18 @@ type schedule struct {
 	interval time.Duration
 }
 
-// effort says how hard a test tries on each path.
+// effort sets the attempts and the timeout that a test uses on each path.
 type effort struct {
 	datagrams, connections schedule
 	// timeout limits an attempt on TCP or on the pod network.
 	timeout time.Duration
 }
 
-// efforts keeps each mode within the time that package spec promises for it. A path that passes TestEach has the timeout of a poll,
-// so it is also fast enough for polls.
+// efforts has the effort of each test mode. The values keep each mode within the duration that package spec documents
+// for it. TestEach uses the same timeout as a poll, so a path that passes TestEach is also fast enough for polls.
 var efforts = map[spec.PathTestMode]effort{
-	// The guard may be the only open path to a node. With 20% packet loss, four connections to it all fail in one poll of 18.
+	// A poll makes four connections, because the guard may be the only open path to a node. With 20% packet loss, all
+	// four fail in only one of 18 polls.
 	spec.TestPoll: {datagrams: schedule{pings, attemptInterval}, connections: schedule{4, attemptInterval / 3}, timeout: guardTimeout},
 	spec.TestAny:  {datagrams: schedule{4, attemptInterval}, connections: schedule{3, attemptInterval}, timeout: 700 * time.Millisecond},
 	spec.TestEach: {datagrams: schedule{5, attemptInterval}, connections: schedule{5, attemptInterval}, timeout: guardTimeout},
@@ -82,7 +83,9 @@ func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathR
 	return report
 }
 
-// repeat starts attempts until one has an outcome that is not silence, and returns it. The remaining ones end by their own timeouts.
+// repeat starts attempts according to the schedule, and returns the first outcome other than PathSilent. It does not
+// wait for the attempts that are still running. It returns PathSilent if all attempts were silent, and PathUntested if
+// ctx ends first.
 func repeat(ctx context.Context, s schedule, try attempt) spec.PathOutcome {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -201,13 +204,16 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.
 	}
 	outcome := repeat(ctx, e.connections, func(context.Context) spec.PathOutcome { return m.connectToNode(t.Address, e.timeout) })
 	if outcome == spec.PathSilent && t.Mode == spec.TestEach {
-		return spec.PathUntested // muster does not need this port, so a firewall that drops it is no fault
+		// muster does not need discardPort. A firewall may drop packets to it, and that must not be reported as a
+		// fault.
+		return spec.PathUntested
 	}
 	return outcome
 }
 
-// connectToNode replaces the test over the pod network if one of the two nodes is not part of it. The target's pods then use the
-// node's own address, so any answer of its kernel counts, also a refusal.
+// connectToNode is used instead of a ping over the pod network if one of the two nodes has no pod network. Traffic to
+// the target's pods then goes to the node's own address. So the test only needs an answer from the target's kernel, and
+// a refused connection counts as one.
 func (m *Membership) connectToNode(address string, timeout time.Duration) spec.PathOutcome {
 	if address == "" {
 		return spec.PathUntested

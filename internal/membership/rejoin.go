@@ -12,25 +12,34 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// A member can't see that the others have declared it dead, but the leader can. So each lease renewal of an agent carries
-// RunToConfirm. The leader passes it to Invite, and the agent passes an invitation in the response to AcceptInvitation.
+// A member can't see that the others have declared it dead, but the leader can. So the leader invites such a member to
+// join again, in three steps:
+//  1. The agent sends the result of RunToConfirm with each lease renewal.
+//  2. The leader passes that value to Invite, and returns any invitation in its response.
+//  3. The agent passes the invitation to AcceptInvitation.
 
 const (
-	// inviteRate and inviteBurst limit the leader's invitations per second, because its own list may be the wrong one. With 5,000
-	// members, a join costs it about 20 ms of CPU, and 11 lists fit into maxStreamBytes.
+	// inviteRate and inviteBurst limit the leader's invitations per second. If the leader's own member list is wrong,
+	// it would otherwise invite the whole fleet at once. With 5,000 members, a join costs the leader about 20 ms of CPU
+	// time, and only 11 member lists fit into maxStreamBytes.
 	inviteRate, inviteBurst = 5, 10
-	// spreadTime is how long gossip gets to carry a member's first join to the leader.
+	// spreadTime is how long a new member waits before it accepts invitations. In that time, gossip can tell the leader
+	// about its first join.
 	spreadTime = 3 * time.Second
 	// maxInvitationPause is the longest pause of a member after an invitation. The pause doubles from minRejoin.
 	maxInvitationPause = 5 * time.Minute
-	// stableTime is how long a member must get no invitation before its pause is reset. During a lasting cut, each join makes the member
-	// alive until the others have declared it dead again. That takes less than a minute.
+	// stableTime is how long a member must get no invitation before its pause is reset to minRejoin. During a lasting
+	// partition, each join makes the member alive, until the others declare it dead again and a new invitation follows.
+	// That cycle takes less than a minute, so it does not reset the pause.
 	stableTime = 2 * time.Minute
-	// repairSample is the number of members that a member pings during a pause, once per repairInterval.
+	// During a pause, a member pings repairSample other members once per repairInterval, to notice when the network is
+	// repaired.
 	repairSample, repairInterval = 8, time.Second
-	// missedPings is the number of consecutive pings that an unreachable member has missed. One missed ping may be packet loss.
+	// missedPings is the number of consecutive pings that a member must miss to count as unreachable. One missed ping
+	// may be packet loss.
 	missedPings = 2
-	// repairBurst limits how often repairs reset the pause in quick succession. One more reset is allowed per maxInvitationPause.
+	// repairBurst is the number of times that a repair of the network may reset the pause in quick succession. After
+	// that, one reset is allowed per maxInvitationPause.
 	repairBurst = 3
 )
 
@@ -43,8 +52,11 @@ func (m *Membership) RunToConfirm() string {
 	return m.cfg.Meta.Run
 }
 
-// Invite returns this member's address if the named member should join through it, and otherwise "". It invites a member whose given
-// run is not alive in the local list. It invites at most 5 members per second, after a burst of 10, and none with an empty run.
+// Invite decides whether the named member must join again. That is the case unless the local list shows the member as
+// alive with the given Meta.Run. Invite then returns this member's address, through which the other should join.
+// Otherwise, it returns "".
+//
+// It also returns "" if run is empty, or if the rate limit is reached: 5 invitations per second, after a burst of 10.
 func (m *Membership) Invite(name, run string) string {
 	if run == "" {
 		return ""
@@ -88,7 +100,9 @@ func (m *Membership) followInvitations(ctx context.Context, list *memberlist.Mem
 		if err := m.join(list, address); err != nil {
 			m.deps.Log.Debug("gossip: cannot join through the leader", "address", address, "err", err)
 		}
-		if pause == minRejoin { // later pauses keep the sample, so that they also see a repair that came during the join
+		// Choose the members to watch only for the first pause. Later pauses keep them and their counts of missed
+		// pings, so that they also notice a repair that happened during the join.
+		if pause == minRejoin {
 			watched = m.sample(repairSample)
 		}
 		if m.pauseUntilRepair(ctx, pause, watched, repairs) {
@@ -138,8 +152,8 @@ func (m *Membership) pauseUntilRepair(ctx context.Context, pause time.Duration, 
 	}
 }
 
-// pingWatched pings the members concurrently, updates their counts, and reports whether an unreachable one has answered. It takes at
-// most 250 ms.
+// pingWatched pings the members concurrently, and updates their counts of missed pings. It reports whether a member has
+// answered that was unreachable before. It takes at most 250 ms.
 func (m *Membership) pingWatched(watched []watchedMember) bool {
 	var repaired atomic.Bool
 	var pinging sync.WaitGroup

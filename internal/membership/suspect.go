@@ -8,13 +8,15 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// confirmPause limits the second tests. If UDP is blocked, every probe fails.
+// confirmPause is the minimum time between two calls of confirmMiss. Without it, a member whose UDP traffic is blocked
+// would test constantly, because all its probes fail.
 const confirmPause = 500 * time.Millisecond
 
 // probeMissed is memberlist's Config.DisableTcpPingsForNode. memberlist has no event for a failed probe, but it calls this function
 // exactly when a direct probe has got no answer.
 //
-// The member's state would not show such a failure. A node that only the coordinator can reach refutes each suspicion through it.
+// Watching the member's state would not reveal such a failure. If only the coordinator can reach a node, the node
+// refutes each suspicion through the coordinator, and so stays Alive.
 func (m *Membership) probeMissed(name string) (disableTCPPing bool) {
 	select {
 	case m.missed <- name:
@@ -23,8 +25,9 @@ func (m *Membership) probeMissed(name string) (disableTCPPing bool) {
 	return false
 }
 
-// confirmMisses tests the agents that have missed a probe, until ctx ends. Most misses are lost packets, and the leader of a large
-// fleet could not follow them all.
+// confirmMisses runs a second test for each agent that has missed a probe, until ctx ends. Only an agent that fails
+// this test is reported to the leader. Most misses are just lost packets, and the leader of a large fleet could not
+// investigate them all.
 func (m *Membership) confirmMisses(ctx context.Context) error {
 	for {
 		select {

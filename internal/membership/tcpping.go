@@ -17,7 +17,8 @@ const (
 	pingType, ackType = 0, 2
 	// maxAck limits the answer, in bytes.
 	maxAck = 1024
-	// largeStreamPadding fills a segment, even with jumbo frames. The member lists on this path do that too.
+	// largeStreamPadding is large enough to fill a TCP segment, even with jumbo frames. The test needs full segments,
+	// because the member lists that travel on this path fill them too.
 	largeStreamPadding = 9000
 )
 

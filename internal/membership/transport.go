@@ -97,9 +97,8 @@ func (s *Sockets) Close() {
 	s.udp.Close()
 }
 
-// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as the datagram contains.
-// memberlist's default transport allocates 64 KiB per datagram. In a cluster of 100 nodes, those allocations took a third of an
-// agent's CPU time.
+// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as the datagram
+// contains. The package comment has the reason.
 type transport struct {
 	*Sockets
 	log     *log.Logger

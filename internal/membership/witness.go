@@ -62,17 +62,17 @@ type message struct {
 	ID      uint64   `json:"id"`
 	From    string   `json:"from"`
 	Request *Request `json:"ask,omitempty"`
-	// EchoTo asks the member named To for an empty Response of full size, at this HOST:PORT.
+	// EchoTo is the HOST:PORT of a sender that requests an echo. The member named To answers there with an empty
+	// Response, which is padded to a full datagram.
 	EchoTo   string        `json:"echo,omitempty"`
 	To       string        `json:"to,omitempty"`
 	Response *Reachability `json:"see,omitempty"`
 	Padding  string        `json:"pad,omitempty"`
 }
 
-// exchange tracks outgoing witness requests and serves incoming ones.
+// exchange is the state of the witness protocol: the outgoing requests that wait for a response, and the incoming
+// requests with their results. It is safe for concurrent use.
 type exchange struct {
-	m *Membership
-
 	mu sync.Mutex
 	// waiting maps the ID of each outgoing request to its response channel, which has capacity 1.
 	waiting map[uint64]chan Reachability
@@ -90,9 +90,9 @@ type requestKey struct {
 	id   uint64
 }
 
-func newExchange(m *Membership) *exchange {
+func newExchange() *exchange {
 	return &exchange{
-		m: m, waiting: map[uint64]chan Reachability{}, results: map[requestKey]*Reachability{}, inbox: make(chan message, maxRequests),
+		waiting: map[uint64]chan Reachability{}, results: map[requestKey]*Reachability{}, inbox: make(chan message, maxRequests),
 	}
 }
 
@@ -147,7 +147,7 @@ func (m *Membership) padded(msg message) message {
 
 // Ask sends a request to another member, called the witness. The witness runs Check, which takes up to 600 ms, and Ask returns
 // the result. Ask blocks until the response arrives or ctx is done. Its errors include ErrNotMember, ErrBusy and ErrNoAnswer.
-// The witness may be Dead, because that state outlasts a partition.
+// Ask also accepts a witness whose state is Dead, because gossip may still show that state after a partition has ended.
 func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachability, error) {
 	witness, ok := m.Member(member)
 	m.mu.Lock()
@@ -190,6 +190,7 @@ func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.PathT
 	return report, nil
 }
 
+// open registers an outgoing request. It returns the request's ID, and the channel that gets its response.
 func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -208,6 +209,18 @@ func (a *exchange) close(id uint64) {
 	delete(a.waiting, id)
 }
 
+// deliver passes a response to the outgoing request with the given ID. It drops late and duplicate responses, and never blocks.
+func (a *exchange) deliver(id uint64, response Reachability) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if c := a.waiting[id]; c != nil {
+		select {
+		case c <- response:
+		default:
+		}
+	}
+}
+
 // send sends one datagram. A nil error does not guarantee delivery.
 func (m *Membership) send(list *memberlist.Memberlist, to Member, msg message) error {
 	b, err := json.Marshal(msg)
@@ -221,55 +234,48 @@ func (m *Membership) send(list *memberlist.Memberlist, to Member, msg message) e
 }
 
 // receive handles an incoming datagram. It must not block, so it drops requests when the inbox is full. The sender retries them.
-func (a *exchange) receive(b []byte) {
+func (m *Membership) receive(b []byte) {
 	if len(b) > maxMessage {
 		return
 	}
 	var msg message
 	if err := json.Unmarshal(b, &msg); err != nil {
-		a.m.deps.Log.Debug("gossip: malformed message", "err", err)
+		m.deps.Log.Debug("gossip: malformed message", "err", err)
 		return
 	}
 	if msg.Response != nil {
-		a.mu.Lock()
-		defer a.mu.Unlock()
-		if c := a.waiting[msg.ID]; c != nil {
-			select {
-			case c <- *msg.Response:
-			default: // duplicate response
-			}
-		}
+		m.exchange.deliver(msg.ID, *msg.Response)
 		return
 	}
-	isEcho := msg.EchoTo != "" && msg.To == a.m.cfg.Name
+	isEcho := msg.EchoTo != "" && msg.To == m.cfg.Name
 	if msg.Request == nil && !isEcho {
 		return
 	}
 	select {
-	case a.inbox <- msg:
+	case m.exchange.inbox <- msg:
 	default:
 	}
 }
 
-// run serves incoming requests until ctx is done.
-func (a *exchange) run(ctx context.Context, list *memberlist.Memberlist) error {
+// serveRequests serves incoming requests until ctx is done.
+func (m *Membership) serveRequests(ctx context.Context, list *memberlist.Memberlist) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case msg := <-a.inbox:
+		case msg := <-m.exchange.inbox:
 			if msg.Request == nil {
-				a.replyToEcho(list, msg)
-			} else if result, check := a.begin(msg); result != nil {
-				a.reply(list, msg, *result)
+				m.replyToEcho(list, msg)
+			} else if result, check := m.exchange.begin(msg); result != nil {
+				m.reply(list, msg, *result)
 			} else if check {
 				wg.Go(func() {
-					result := a.m.Check(ctx, *msg.Request)
-					a.finish(msg, result)
+					result := m.Check(ctx, *msg.Request)
+					m.exchange.finish(msg, result)
 					if ctx.Err() == nil {
-						a.reply(list, msg, result)
+						m.reply(list, msg, result)
 					}
 				})
 			}
@@ -312,24 +318,25 @@ func (a *exchange) finish(msg message, result Reachability) {
 }
 
 // reply sends a result to the requester. It only sends to known members, so a request cannot direct traffic to arbitrary addresses.
-func (a *exchange) reply(list *memberlist.Memberlist, msg message, result Reachability) {
-	to, ok := a.m.Member(msg.From)
+func (m *Membership) reply(list *memberlist.Memberlist, msg message, result Reachability) {
+	to, ok := m.Member(msg.From)
 	if !ok {
 		return
 	}
-	if err := a.m.send(list, to, message{ID: msg.ID, From: a.m.cfg.Name, Response: &result}); err != nil {
-		a.m.deps.Log.Debug("gossip: failed to send a response", "to", to.Name, "err", err)
+	if err := m.send(list, to, message{ID: msg.ID, From: m.cfg.Name, Response: &result}); err != nil {
+		m.deps.Log.Debug("gossip: failed to send a response", "to", to.Name, "err", err)
 	}
 }
 
-// replyToEcho answers at the address in the request, because a blocked TCP port may keep the sender out of the member list. The answer
-// is no larger than the request, and only a holder of the gossip key can send one.
-func (a *exchange) replyToEcho(list *memberlist.Memberlist, msg message) {
+// replyToEcho answers a request for an echo. Unlike reply, it sends to the address in the request, because a blocked
+// TCP port may keep the sender out of the member list. This can't be abused for amplification: the answer is no larger
+// than the request, and a request needs the gossip key.
+func (m *Membership) replyToEcho(list *memberlist.Memberlist, msg message) {
 	if _, err := netip.ParseAddrPort(msg.EchoTo); err != nil {
 		return
 	}
-	response := a.m.padded(message{ID: msg.ID, Response: &Reachability{}})
-	if err := a.m.send(list, Member{Address: msg.EchoTo}, response); err != nil {
-		a.m.deps.Log.Debug("gossip: failed to send a response", "to", msg.EchoTo, "err", err)
+	response := m.padded(message{ID: msg.ID, Response: &Reachability{}})
+	if err := m.send(list, Member{Address: msg.EchoTo}, response); err != nil {
+		m.deps.Log.Debug("gossip: failed to send a response", "to", msg.EchoTo, "err", err)
 	}
 }

@@ -1,10 +1,12 @@
-// Package envelope labels and encrypts messages as memberlist does, for the few that muster sends without it. memberlist does not
-// export that code. The source is net.go and security.go of version 0.7.0, and the users' tests check it against real members.
+// Package envelope labels and encrypts messages in memberlist's format. muster sends a few messages without memberlist,
+// which does not export that code. The format follows net.go and security.go of memberlist 0.7.0. The tests of the
+// packages that use envelope check it against real members.
 //
 //	datagram:  label header | version | nonce | AES-GCM of the message
 //	stream:    type | length (4 bytes) | version | nonce | AES-GCM of the message
 //
-// The label is additional data of AES-GCM, and so are a stream's type and length. The side that dials sends a label header first.
+// AES-GCM also authenticates the label, and the type and length of a message on a stream. On a stream, the side that
+// dials sends a label header first.
 package envelope
 
 import (

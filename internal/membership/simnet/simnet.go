@@ -54,7 +54,10 @@ func (n *Network) Isolate(address string) {
 }
 
 func (n *Network) severed(a, b string) bool {
-	return a != b && n.cut != nil && (n.cut(a, b) || n.cut(b, a))
+	if a == b || n.cut == nil {
+		return false
+	}
+	return n.cut(a, b) || n.cut(b, a)
 }
 
 func (n *Network) breakStreams(which func(*stream) bool) {

@@ -25,13 +25,16 @@ const (
 	maxPacket = 1 << 16
 	// pingTimeout is how long a real member waits for the response to a ping.
 	pingTimeout = 250 * time.Millisecond
-	// DeadCheckTime is how long a real witness tries to reach a dead node. A living one answers at once.
+	// DeadCheckTime is how long a real witness tries to reach a dead node before it gives up.
 	DeadCheckTime = 550 * time.Millisecond
-	// suspicionDelay is how long real members need to suspect a dead one. The next probe comes after about 500 ms, and fails after 500 ms.
+	// suspicionDelay is how long real members need to suspect a node after its death. The next probe starts after about
+	// 500 ms, and fails after another 500 ms.
 	suspicionDelay = time.Second
-	// accusers is the number of members whose suspicion gives memberlist's shortest timeout.
+	// accusers is the number of nodes that report each dead node as suspect. With this many reports, memberlist uses
+	// its shortest suspicion timeout.
 	accusers = 3
-	// deathInterval paces the reports of deaths. Real gossip brings a member at most about 750 suspicions per second.
+	// deathInterval is the minimum time between the reports of two deaths. It keeps the rate at that of real gossip,
+	// which delivers at most about 750 suspicions per second to a member.
 	deathInterval = 4 * time.Millisecond
 )
 
@@ -171,7 +174,9 @@ func (n *Nodes) handle(ctx context.Context, to *node, from netip.AddrPort, messa
 		if decode(body, &p) != nil {
 			return
 		}
-		// The target responds to the first sender, so the node needs no state. That sender ignores a nack after a response.
+		// The forwarded ping names the original sender as its source. The target then responds directly to that sender,
+		// and this node needs no state. It always sends the nack, because the sender ignores a nack that follows a
+		// response.
 		forwarded := ping{SeqNo: p.SeqNo, Node: p.Node, SourceAddr: p.SourceAddr, SourcePort: p.SourcePort}
 		n.send(to, addrPort(p.Target, p.Port), encode(pingMsg, forwarded))
 		if p.Nack {
@@ -253,7 +258,8 @@ func (n *Nodes) recordRealMember(m memberState) {
 	case memberlist.StateDead, memberlist.StateLeft:
 		delete(n.members, m.Name)
 		delete(n.realMembers, m.Name)
-	case memberlist.StateSuspect: // it may still refute that
+	case memberlist.StateSuspect:
+		// Keep the member, because it may still refute the suspicion.
 	}
 }
 
@@ -274,8 +280,9 @@ type death struct {
 	at   time.Time
 }
 
-// reportDeaths makes living nodes suspect each killed one, until ctx ends. The real members then declare it dead after their own timeout.
-// Their own probes would need many minutes to find it among thousands.
+// reportDeaths makes living nodes report each killed node as suspect, until ctx ends. The real members then declare it
+// dead after their own timeout. Without these reports, the few real members would need many minutes to probe the killed
+// node among thousands.
 func (n *Nodes) reportDeaths(ctx context.Context) {
 	for {
 		select {
@@ -317,14 +324,15 @@ type witnessMessage struct {
 	Padding  string                   `json:"pad,omitempty"`
 }
 
-// witness answers a request for an echo, or to check another node. It sends nothing to that node, but takes as long as a real check.
+// witness answers a request for an echo, or a request to check another node. The check is simulated: it sends nothing
+// to the other node, but takes as long as a real check.
 func (n *Nodes) witness(ctx context.Context, to *node, from netip.AddrPort, body []byte) {
 	var m witnessMessage
 	if json.Unmarshal(body, &m) != nil {
 		return
 	}
 	if m.EchoTo != "" {
-		// The other fields of a response are longer than those of the request, and the whole must still fit into a datagram.
+		// Shorten the padding. A response has longer fields than the request, and must still fit into a datagram.
 		padding := m.Padding[:len(m.Padding)*9/10]
 		n.send(to, from, encodeWitnessMessage(&witnessMessage{ID: m.ID, Response: &membership.Reachability{}, Padding: padding}))
 	}

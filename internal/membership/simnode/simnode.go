@@ -80,7 +80,7 @@ type Nodes struct {
 	joined chan struct{}
 	// deaths passes killed nodes to reportDeaths. It has room for all nodes.
 	deaths chan death
-	// running has all goroutines that Run waits for.
+	// running tracks all goroutines that Run waits for.
 	running sync.WaitGroup
 
 	mu sync.Mutex
