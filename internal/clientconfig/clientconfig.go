@@ -54,7 +54,7 @@ type Context struct {
 	Server string `yaml:"server"`
 	// Coordinators has the addresses of all coordinators, if there are several. A client uses any one that works.
 	Coordinators []string `yaml:"coordinators,omitempty"`
-	// Learned is called when a connection has learned other addresses than Coordinators. It may be nil.
+	// Learned is called when a connection finds that the cluster's addresses differ from Coordinators. It may be nil.
 	Learned func(coordinators []string) `json:"-" yaml:"-"`
 	// File is the client config from which the context was read, or "". If the cluster refuses the credentials, a connection reads
 	// them again from there.
@@ -110,7 +110,8 @@ func (c *Config) Save(path string) error {
 // file may be read-only.
 func SaveCoordinators(path, name string) func([]string) {
 	return func(coordinators []string) {
-		path, _ := filepath.EvalSymlinks(path) // Save would replace a link
+		// Resolve symbolic links first. Otherwise, Save would replace the link with a regular file.
+		path, _ := filepath.EvalSymlinks(path)
 		if c, err := Load(path); err == nil {
 			if ctx, err := c.Context(name); err == nil && !slices.Equal(ctx.Coordinators, coordinators) && owns(path) {
 				ctx.Coordinators = coordinators
@@ -204,7 +205,7 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	creds := &observedTLS{TransportCredentials: credentials.NewTLS(renewable.tls()), renewable: renewable}
 	s := &switcher{creds: creds, locator: locator.New(locator.Config{
 		Given: []string{c.Server}, Learned: c.Coordinators, Save: c.Learned,
-		LastRead: func() time.Time { return *cmp.Or(creds.lastRead.Load(), &time.Time{}) },
+		LastRead: creds.lastReadTime,
 		Dial: func(address string) (locator.Conn, error) {
 			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(opts), grpc.WithTransportCredentials(creds.TransportCredentials))...)
 		},

@@ -28,6 +28,13 @@ type observedTLS struct {
 	lastRead  atomic.Pointer[time.Time]
 }
 
+// lastReadTime returns when a connection last finished a Read. It returns the zero time before the first Read.
+func (o *observedTLS) lastReadTime() time.Time {
+	if at := o.lastRead.Load(); at != nil {
+		return *at
+	}
+	return time.Time{}
+}
 func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := o.TransportCredentials.ClientHandshake(ctx, authority, raw)
 	if err != nil {
@@ -51,7 +58,8 @@ func (c *observedConn) Read(b []byte) (int, error) {
 	c.lastRead.Store(new(time.Now()))
 	if c.rejected != nil {
 		op, ok := errors.AsType[*net.OpError](err)
-		c.rejected.Store(ok && op.Op == "remote error") // crypto/tls marks an alert this way, and does not export its type
+		// crypto/tls does not export the type of a TLS alert. The only mark of an alert is this value of Op.
+		c.rejected.Store(ok && op.Op == "remote error")
 		c.rejected = nil
 	}
 	return n, err
@@ -70,11 +78,15 @@ func (o *observedTLS) interceptors() []grpc.DialOption {
 	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(unary), grpc.WithChainStreamInterceptor(stream)}
 }
 
+// annotate returns the error of a call, and adds ErrCertificate if the last handshake was rejected. If the credentials
+// were rejected or revoked, it also reloads them from their file, because the user may have renewed them.
 func (o *observedTLS) annotate(err error) error {
 	rejected := o.rejected.Load() && status.Code(err) == codes.Unavailable
-	if (rejected || reason.Of(err) == reason.Revoked) && o.renewable.reload() {
+	needsNewCredentials := rejected || reason.Of(err) == reason.Revoked
+	if needsNewCredentials && o.renewable.reload() {
 		if old := o.latest.Load(); old != nil {
-			(*old).Close() // gRPC connects again
+			// Close the connection that uses the old credentials. gRPC then connects again with the new ones.
+			(*old).Close()
 		}
 	}
 	if rejected {

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// renewable has the credentials of a connection, which a later version of their file can replace.
+// renewable holds the credentials of a connection. They are replaced if their file gets a new certificate.
 type renewable struct {
 	mu      sync.Mutex
 	context Context
@@ -28,7 +28,7 @@ func (r *renewable) tls() *tls.Config {
 	return conf
 }
 
-// reload reads the file again, and reports whether it has another certificate that is usable.
+// reload reads the file again. If the file has a different, usable certificate, reload switches to it and returns true.
 func (r *renewable) reload() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -36,7 +36,8 @@ func (r *renewable) reload() bool {
 	if err != nil {
 		return false
 	}
-	next, _ := file.Context(r.context.Name) // without the context, TLS fails
+	// If the file no longer has the context, next is empty, and next.TLS returns an error.
+	next, _ := file.Context(r.context.Name)
 	conf, err := next.TLS()
 	if err != nil || next.Certificate == r.context.Certificate {
 		return false

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/locator"
 )
 
-// choiceTimeout limits the search for a coordinator that has a leader. After it, a call goes to any that accepts it, for the error.
+// choiceTimeout limits the search for a coordinator that has a leader. If the search finds none, calls go to any
+// coordinator that accepts the connection, so that the user sees that coordinator's error.
 const choiceTimeout = 700 * time.Millisecond
 
 // switcher is a gRPC resolver that points a connection at a coordinator that works. gRPC alone would stay with a coordinator that has
@@ -27,12 +28,13 @@ type switcher struct {
 
 func (*switcher) Scheme() string { return "muster" }
 
-// Build is called by the first call on the connection.
+// Build implements resolver.Builder. gRPC calls it when the first RPC starts. It chooses a coordinator in the
+// background, and chooses again whenever that coordinator stops working.
 func (s *switcher) Build(_ resolver.Target, to resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(context.Background())
 	s.running.Go(func() {
-		for ok := true; ok; ok = s.locator.Follow(ctx, s.conn) {
+		for {
 			var state resolver.State
 			for _, address := range s.choose(ctx) {
 				state.Addresses = append(state.Addresses, resolver.Address{Addr: address})
@@ -40,13 +42,18 @@ func (s *switcher) Build(_ resolver.Target, to resolver.ClientConn, _ resolver.B
 			old := s.creds.latest.Swap(nil)
 			_ = to.UpdateState(state) // it fails only for an empty list
 			if old != nil {
-				(*old).Close() // gRPC would let its calls wait for the old coordinator
+				// Close the connection to the previous coordinator. Otherwise, gRPC would let the running calls wait for it.
+				(*old).Close()
+			}
+			if !s.locator.Follow(ctx, s.conn) {
+				return
 			}
 		}
 	})
 	return s, nil
 }
 
+// choose returns the address of a coordinator that works. If it finds none, it returns all known addresses.
 func (s *switcher) choose(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, choiceTimeout)
 	defer cancel()

@@ -8,11 +8,36 @@
 //	DIR/addresses.json  the server's listen addresses
 //	DIR/muster.json     the kind of server, the node name and the format version
 //	DIR/reserve/        disk space for the next start
+//
+// # Copies of a directory
+//
+// A copy of an agent's data directory contains the same agent ID, so both agents could run the node's fenced pods. A
+// [Location] has two values that differ in a copy. If they have changed at startup, the agent creates a new ID, and
+// must wait until the old lease has expired. The coordinator compares them too. An empty value does not count as a
+// difference.
+//
+// The same ID and the same Location.Machine with a new boot ID prove a reboot, so the node may join before its lease
+// expires. Hardware IDs are not always unique, so the last renewal must also be at least 3 s old.
+//
+// Three other designs were rejected. A lock file proves nothing about another machine. The guard at the old address
+// gives no authenticated response, and its silence proves nothing. A token that changes with each renewal needs a disk
+// write every second.
+//
+// # Finding the directories of other servers
+//
+// A pod that runs as the user of a local coordinator could read the cluster's keys. So the agent hides the data
+// directories of all muster servers on its machine from containers, at every mount that exposes them. A host program
+// can't run as the owner of such a directory while its server runs. [Machine.Dirs] combines three sources:
+//   - /var/lib/muster as a whole, which also covers servers that are installed later.
+//   - Sibling directories with a muster.json, which covers stopped servers.
+//   - The lock files of running servers, which covers any other location.
+//
+// A setting that lists the directories would go out of date. The list of user IDs that host programs may use is not
+// enough either, because a server may run as one of those users.
 package datadir
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -124,8 +149,13 @@ func (d *Dir) acquire(kind Kind, name string) error {
 		return err
 	}
 	// Release the reserve, and remove stale addresses from a previous process.
-	if err := cmp.Or(os.RemoveAll(filepath.Join(d.path, reserveDir)), atomicfile.Remove(filepath.Join(d.path, "addresses.json"))); err != nil {
-		return explain(d.path, err)
+	reserveErr := os.RemoveAll(filepath.Join(d.path, reserveDir))
+	addressesErr := atomicfile.Remove(filepath.Join(d.path, "addresses.json"))
+	if reserveErr != nil {
+		return explain(d.path, reserveErr)
+	}
+	if addressesErr != nil {
+		return explain(d.path, addressesErr)
 	}
 	if err := d.testWrite(); err != nil {
 		return explain(d.path, err)
@@ -285,7 +315,8 @@ func (d *Dir) write(name string, b []byte) error {
 	return atomicfile.Write(filepath.Join(d.path, name), b, 0o644)
 }
 
-// MoveAway returns the advice for a user who needs an empty data directory. No message may advise deleting one.
+// MoveAway returns the advice for a user who needs an empty data directory. Messages must never advise deleting a data
+// directory, because it may contain volumes and snapshots.
 func MoveAway(dir string) string {
 	return "move " + dir + " away (keep the files, which include any volumes and snapshots)"
 }

@@ -62,6 +62,8 @@ func hardwareID(root string) string {
 		return ""
 	}
 	slices.Sort(ids)
-	ids = slices.Compact(ids) // keep the ID stable if a hot-plugged NIC shares a virtual NIC's MAC address
+	// A hot-plugged NIC may have the same MAC address as a virtual NIC. Remove duplicates, so that the ID stays the
+	// same.
+	ids = slices.Compact(ids)
 	return strings.Join(append(ids, read(filepath.Join(root, "etc/machine-id"))), " ")
 }

@@ -33,7 +33,8 @@ type Machine struct {
 //   - /var/lib/muster, and the data directories in it
 //   - the data directories of running servers
 //
-// The result also includes what earlier calls found, for as long as it is a data directory. Some paths may not exist.
+// The result also includes the directories that earlier calls found, until their muster.json is gone. Some paths may
+// not exist.
 func (m *Machine) Dirs() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -55,7 +56,7 @@ func (m *Machine) Dirs() []string {
 	return m.known
 }
 
-// Stopped reports whether dir is a data directory whose server did not run at the last call of Dirs.
+// Stopped reports whether dir is a data directory whose server was not running when Dirs last scanned the machine.
 func (m *Machine) Stopped(dir string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -70,7 +71,11 @@ func lockedDirs() (dirs []string) {
 		return nil
 	}
 	for _, pid := range proc.PIDs() {
-		if argv := proc.Cmdline(pid); len(argv) < 2 || Kind(argv[1]) != Coordinator && Kind(argv[1]) != Agent {
+		argv := proc.Cmdline(pid)
+		if len(argv) < 2 {
+			continue
+		}
+		if kind := Kind(argv[1]); kind != Coordinator && kind != Agent {
 			continue
 		}
 		p := fmt.Sprint("/proc/", pid)

@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -24,8 +23,9 @@ const (
 // ReserveBytes is the space that [Lock] releases for a server's start.
 const ReserveBytes = reserveFiles * reserveFileBytes
 
-// KeepReserve sets aside 4 MiB and 16 inodes. The next [Lock] releases them, so that the server can start on a full disk. While they
-// are not free, KeepReserve retries every 10 s until ctx ends. Call it after the start. It always returns nil.
+// KeepReserve sets aside 4 MiB and 16 inodes. The next [Lock] releases them, so that the server can start on a full
+// disk. If the disk has too little room, KeepReserve retries every 10 s until ctx ends. Call it after the server has
+// started. It always returns nil.
 func (d *Dir) KeepReserve(ctx context.Context) error {
 	dir := filepath.Join(d.path, reserveDir)
 	for i := 0; i < reserveFiles; {
@@ -42,13 +42,14 @@ func (d *Dir) KeepReserve(ctx context.Context) error {
 // Allocate allocates disk blocks for the first n bytes of a file, which it creates if necessary. The file's size and content do not
 // change. On a file system without fallocate(2), it only creates the file.
 //
-// Allocate fails with ENOSPC, and takes nothing, unless leave bytes stay free.
+// If fewer than leave bytes would stay free, Allocate allocates nothing and fails with ENOSPC.
 func Allocate(path string, n, leave int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
-	if !fits(f, n, leave) { // a failed fallocate would keep the blocks that it got
+	// Check the space first, because a failed fallocate keeps the blocks that it has already allocated.
+	if !fits(f, n, leave) {
 		f.Close()
 		return os.NewSyscallError("fallocate "+path, unix.ENOSPC)
 	}
@@ -58,10 +59,15 @@ func Allocate(path string, n, leave int64) error {
 	if errors.Is(err, errors.ErrUnsupported) {
 		err = nil
 	}
-	return cmp.Or(os.NewSyscallError("fallocate "+path, err), f.Close())
+	closeErr := f.Close()
+	if err != nil {
+		return os.NewSyscallError("fallocate "+path, err)
+	}
+	return closeErr
 }
 
-// fits reports whether f can have n bytes allocated while leave bytes stay free. It is true if that is unknown.
+// fits reports whether at least leave bytes stay free if f grows to n allocated bytes. It returns true if the free
+// space is unknown.
 func fits(f *os.File, n, leave int64) bool {
 	var file unix.Stat_t
 	var fs unix.Statfs_t
@@ -69,5 +75,6 @@ func fits(f *os.File, n, leave int64) bool {
 		return true
 	}
 	missing := n - file.Blocks*512
-	return missing <= 0 || missing+leave <= int64(fs.Bavail)*fs.Bsize // on ext4, even root can't use all of Bfree
+	// Use Bavail and not Bfree. On ext4, even root can't use all the blocks that Bfree counts.
+	return missing <= 0 || missing+leave <= int64(fs.Bavail)*fs.Bsize
 }

@@ -29,13 +29,16 @@ import (
 const File = "dns-cache.json"
 
 const (
-	// maxWait limits how long the last addresses wait for a fresh answer. A takeover has about 3 s, and needs several connections.
+	// maxWait limits how long a dial waits for DNS before it uses the last addresses. It is short because a new leader
+	// must take over within about 3 s, and makes several connections in that time.
 	maxWait = 250 * time.Millisecond
-	// lookupTimeout limits a lookup in the background. It leaves time for a second DNS server, which gets a query after 5 s.
+	// lookupTimeout limits a lookup in the background. Go's resolver queries a second DNS server only after 5 s, so the
+	// limit must be well above that.
 	lookupTimeout = 30 * time.Second
 	// refreshWait limits how long Refresh delays the start of a server.
 	refreshWait = 2 * time.Second
-	// minRefresh and maxRefresh bound the pause between the lookups that no dial causes. It doubles after each change of the names.
+	// minRefresh and maxRefresh bound the pause between periodic lookups. The pause starts at minRefresh after each
+	// change of the names, and then doubles with each round.
 	minRefresh, maxRefresh = time.Second, time.Minute
 	// maxNames limits the names of a cache. A cluster has at most 7 coordinators.
 	maxNames = 64
@@ -108,8 +111,9 @@ func (c *Cache) Close() {
 	c.running.Wait()
 }
 
-// Set replaces the names to keep. Each argument is HOST or HOST:PORT. Set ignores empty hosts, IP addresses, and all names after the
-// first 64. The names are resolved in the background at once, and then at least once a minute. So a name needs no dial to be kept.
+// Set replaces the names to keep. Each argument is HOST or HOST:PORT. Set ignores empty hosts, IP addresses, and all
+// names after the first 64. The names are resolved in the background at once, and then at least once a minute. So the
+// cache also has the addresses of names that were never dialed.
 func (c *Cache) Set(addresses ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -130,15 +134,18 @@ func (c *Cache) Set(addresses ...string) {
 	wake.Notify(c.changed)
 }
 
-// Refresh waits up to 2 s for a fresh answer for a kept host name. Call it before a lookup whose result lasts, such as that of an
-// advertised address. A slow DNS server would otherwise leave that result out of date. For other hosts, it returns at once.
+// Refresh waits up to 2 s for a fresh DNS answer for a kept host name. For other hosts, it returns at once.
+//
+// A normal lookup returns the last addresses if DNS takes more than 250 ms, and these may be out of date. So call
+// Refresh before a lookup whose result is used for a long time, such as the lookup of an advertised address.
 func (c *Cache) Refresh(ctx context.Context, host string) {
 	if l := c.startLookup(host); l != nil {
 		wake.WaitAtMost(ctx, l.done, refreshWait)
 	}
 }
 
-// hostOf returns the host name for which Go's resolver asks a question, or "". It finds only names that have resolved.
+// hostOf returns the kept host name that belongs to the name in a DNS question, or "" if there is none. It ignores
+// hosts that have no addresses yet.
 func (c *Cache) hostOf(question string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,8 +157,8 @@ func (c *Cache) hostOf(question string) string {
 	return ""
 }
 
-// addresses returns a host's fresh addresses, or else its last ones. Callers share one lookup and its deadline. So while DNS hangs,
-// most of them don't wait at all.
+// addresses returns a host's fresh addresses if DNS answers within maxWait, and otherwise its last ones. All callers
+// share one lookup, and maxWait counts from its start. So while DNS hangs, only the first callers wait.
 func (c *Cache) addresses(ctx context.Context, host string) []netip.Addr {
 	if l := c.startLookup(host); l != nil {
 		wake.WaitAtMost(ctx, l.done, maxWait-time.Since(l.began))
@@ -226,9 +233,16 @@ func (c *Cache) keepFresh() {
 	}
 }
 
-// keepSaved writes the file whenever the addresses differ from the saved ones. Their order does not count, because DNS servers rotate it.
+// keepSaved writes the file whenever the addresses differ from the saved ones. It ignores their order, because DNS
+// servers rotate it.
 func (c *Cache) keepSaved(saved map[string][]netip.Addr) {
-	for c.path != "" && wake.Wait(c.ctx, c.resolved) {
+	if c.path == "" {
+		return
+	}
+	for {
+		if !wake.Wait(c.ctx, c.resolved) {
+			return
+		}
 		current := c.snapshot()
 		maps.DeleteFunc(current, func(_ string, addresses []netip.Addr) bool { return len(addresses) == 0 })
 		if maps.EqualFunc(current, saved, sameAddresses) {

@@ -87,7 +87,8 @@ func respond(query *dns.Msg, addresses []netip.Addr) *dns.Msg {
 
 // firstQuestion returns the first name that Go's resolver queries for a host, or "" if /etc/hosts has the host. It sends no packet.
 //
-// The name depends on the search domains and on ndots. A comparison of prefixes would confuse the host "db" with "db.example.com".
+// That name depends on the search domains and on the option ndots in resolv.conf, so it is found by running the
+// resolver. Matching queries by prefix would not work: it would confuse the host "db" with the host "db.example.com".
 func firstQuestion(host string) string {
 	first := make(chan string, 1)
 	recorder := interceptingResolver(nil, func(_ context.Context, query *dns.Msg) *dns.Msg {
@@ -109,7 +110,8 @@ func firstQuestion(host string) string {
 // answerFunc returns the response to a query with one question, or nil if the DNS server must answer.
 type answerFunc func(ctx context.Context, query *dns.Msg) *dns.Msg
 
-// interceptingResolver returns a resolver that offers each query to answer first.
+// interceptingResolver returns a resolver that passes each query to the function answer. If that returns nil, the query
+// goes to the DNS server through upstream.
 func interceptingResolver(upstream dialFunc, answer answerFunc) *net.Resolver {
 	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, server string) (net.Conn, error) {
 		placeholder, _ := net.Pipe()
@@ -134,7 +136,7 @@ type exchange struct {
 	stream bool
 	answer answerFunc
 	dial   func() (net.Conn, error)
-	// response is nil unless answer has returned one.
+	// response holds the encoded result of the function answer. It is nil if the query went to the DNS server.
 	response *bytes.Reader
 }
 
@@ -186,7 +188,8 @@ func (e *exchange) Read(b []byte) (int, error) {
 	return e.Conn.Read(b)
 }
 
-// packetExchange implements net.PacketConn, by which Go's resolver recognizes UDP. The resolver calls only the methods of net.Conn.
+// packetExchange is an exchange over UDP. Go's resolver treats a connection as UDP if it implements net.PacketConn. The
+// resolver still calls only the methods of net.Conn, so ReadFrom and WriteTo are stubs.
 type packetExchange struct{ *exchange }
 
 func (packetExchange) ReadFrom([]byte) (int, net.Addr, error) { return 0, nil, errors.ErrUnsupported }

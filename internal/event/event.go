@@ -207,7 +207,9 @@ func (r *Recorder) evictLocked() {
 }
 
 func (r *Recorder) objectLocked(ref spec.ObjectRef, kind string, now time.Time) *objectLimiter {
-	ref.FieldPath = kind // all containers share a limit, but Normal events must not crowd out a Warning
+	// Build the limiter's key. Overwriting FieldPath makes all containers of a pod share one limit. The event type
+	// takes its place, so that Normal events can't use up the limit for Warnings.
+	ref.FieldPath = kind
 	o := r.objects[ref]
 	if o != nil {
 		return o

@@ -7,7 +7,8 @@ import (
 	"unicode"
 )
 
-// Head returns the first limit bytes of s, without invalid bytes and without a character that the limit splits.
+// Head returns at most the first limit bytes of s. It removes invalid UTF-8, including a character that the limit cuts
+// in two.
 func Head(s string, limit int) string { return strings.ToValidUTF8(s[:min(len(s), limit)], "") }
 
 // Truncate returns at most limit bytes of s, and marks a cut with an ellipsis. Invalid bytes become U+FFFD. limit must be at least 3.
@@ -21,7 +22,8 @@ func Truncate(s string, limit int) string {
 
 // OneLine replaces each run of unprintable characters with a space, so that s cannot break a table or send escape sequences.
 func OneLine(s string) string {
-	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.Is(unicode.Join_Control, r) } // Persian needs joiners
+	// Joiners are not printable, but scripts such as Persian need them.
+	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.Is(unicode.Join_Control, r) }
 	parts := strings.FieldsFunc(strings.ToValidUTF8(s, "\uFFFD"), isUnprintable)
 	return strings.TrimSpace(strings.Join(parts, " "))
 }

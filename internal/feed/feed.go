@@ -24,10 +24,11 @@ type follower[K, T any] struct {
 	dropped uint64
 }
 
-// Follow passes the new events whose subjects match to take, in batches, until ctx ends or take fails. match must not block.
+// Follow subscribes to the new events whose subject satisfies match, and passes them to take in batches. It returns
+// when ctx ends or take fails. The function match must not block.
 //
-// The first call of take comes at once, without events, and signals that the subscription is active. If more than limit events wait,
-// the oldest are dropped, and the next call gets their number.
+// Follow first calls take without events, to signal that the subscription is active. If more than limit events are
+// queued, the oldest are dropped. The next call of take gets the number of dropped events.
 func (f *Feed[K, T]) Follow(ctx context.Context, limit int, match func(K) bool, take func(events []T, dropped uint64) error) error {
 	self := &follower[K, T]{limit: limit, match: match, woken: make(chan struct{}, 1)}
 	f.mu.Lock()
@@ -41,7 +42,10 @@ func (f *Feed[K, T]) Follow(ctx context.Context, limit int, match func(K) bool, 
 	if err := take(nil, 0); err != nil {
 		return err
 	}
-	for wake.Wait(ctx, self.woken) {
+	for {
+		if !wake.Wait(ctx, self.woken) {
+			return ctx.Err()
+		}
 		f.mu.Lock()
 		events, dropped := self.queue, self.dropped
 		self.queue, self.dropped = nil, 0
@@ -50,7 +54,6 @@ func (f *Feed[K, T]) Follow(ctx context.Context, limit int, match func(K) bool, 
 			return err
 		}
 	}
-	return ctx.Err()
 }
 
 // Publish queues an event for the followers of its subject.

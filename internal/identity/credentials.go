@@ -65,7 +65,8 @@ func (c *Credentials) chain() []*x509.Certificate {
 	return append([]*x509.Certificate{c.Bridge}, c.Roots()...)
 }
 
-// SameCAs reports whether a coordinator that has presented this chain has the same CAs.
+// SameCAs reports whether a coordinator has the same CAs as c. The argument is the chain that the coordinator has
+// presented in a TLS handshake.
 func (c *Credentials) SameCAs(chain []*x509.Certificate) bool {
 	return slices.EqualFunc(c.chain(), chain[1:], (*x509.Certificate).Equal)
 }

@@ -4,6 +4,15 @@
 //
 // A certificate identifies its subject with one URI: muster://coordinator/NAME, muster://node/NAME or
 // muster://user/NAME?role=ROLE. Keys are ECDSA (P-256 or P-384) or Ed25519. All connections use TLS 1.3.
+//
+// Clients verify a coordinator's identity, and ignore the host name that they dialed. The reason is that a certificate
+// is signed before all addresses of the coordinator are known: NAT, port forwarding and moves add more. The standard
+// check of host names would fail there, and its errors don't distinguish a wrong cluster from a wrong clock. A joining
+// agent has no CA yet. It compares the CA's public key with the hash in its token before it sends anything.
+//
+// grpcurl, Prometheus and browsers do check host names, so a coordinator's certificate also lists its configured names
+// and addresses. A node's certificate has no addresses and no bare names, because these could match those of a
+// coordinator. Its DNS names all end in node.muster.internal.
 package identity
 
 import (
@@ -28,7 +37,8 @@ import (
 var (
 	// ErrWrongCA means that a certificate was not signed by the expected cluster's CA.
 	ErrWrongCA = errors.New("not this cluster's CA")
-	// ErrRotated is the ErrWrongCA of a coordinator that claims to belong to the same cluster. That claim is not authenticated.
+	// ErrRotated is a special case of ErrWrongCA: the coordinator has another CA, but claims to belong to the same
+	// cluster. That claim is not authenticated.
 	ErrRotated = fmt.Errorf("%w: the cluster has replaced the CA that has issued this certificate", ErrWrongCA)
 	// ErrRevoked means that a user's certificate is revoked.
 	ErrRevoked = errors.New(`the certificate was revoked by "muster user revoke"`)
@@ -58,7 +68,7 @@ type Role string
 
 // The roles. An editor has all permissions of a viewer, and an admin has all permissions of an editor.
 const (
-	// RoleCoordinator is only a role of tokens.
+	// RoleCoordinator appears only in join tokens. A coordinator's certificate has no role.
 	RoleCoordinator Role = "coordinator"
 	RoleNode        Role = "node"
 	RoleOutpost     Role = "outpost"
@@ -84,7 +94,7 @@ type Principal struct {
 	// Series is the generation number of a node's or user's certificate, or 0 if unset. To revoke certificates, package
 	// coordinator/trust raises the minimum Series that it accepts for their name.
 	Series int64
-	// CA is the number of rotations that had started when the certificate was issued.
+	// CA is the number of CA rotations that had started when the certificate was issued.
 	CA int
 }
 
@@ -209,8 +219,8 @@ func CAHash(ca *x509.Certificate) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// ClusterHash identifies the cluster of a CA, also after a rotation. It is the CAHash of the cluster's first CA, which later CAs have
-// in their subject.
+// ClusterHash identifies the cluster to which a CA belongs. It is the CAHash of the cluster's first CA. Each later CA
+// has that hash in its subject, so the value survives rotations.
 func ClusterHash(ca *x509.Certificate) string {
 	if first := ca.Subject.OrganizationalUnit; len(first) == 1 && len(first[0]) == 2*sha256.Size {
 		return first[0]

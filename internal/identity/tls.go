@@ -65,8 +65,8 @@ func ClientTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 // from all targets of a job.
 const AnyNode = "node.muster.internal"
 
-// PeerServerName is a DNS name that only the certificates of coordinators include. The embedded etcd sends it as its TLS server name
-// (SNI), which tells Raft's connections from the others on the API's port.
+// PeerServerName is a DNS name that only the certificates of coordinators include. The embedded etcd sends it as its
+// TLS server name (SNI). Raft shares the API's port, and the coordinator recognizes Raft's connections by this name.
 const PeerServerName = "peers.muster.internal"
 
 // AgentServerName is the TLS server name (SNI) that agents send. It lets a coordinator recognize agents before the handshake completes.
@@ -77,7 +77,7 @@ const AgentServerName = "agents.muster"
 func AgentTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	c := ClientTLS(h, cas...)
 	c.ServerName = AgentServerName
-	// Like Go's default, X25519MLKEM768, the first of these resists quantum computers. It needs less CPU time in Go 1.26.
+	// SecP256r1MLKEM768 resists quantum computers, like Go's default X25519MLKEM768. It needs less CPU time in Go 1.26.
 	c.CurvePreferences = []tls.CurveID{tls.SecP256r1MLKEM768, tls.CurveP256}
 	if h != nil {
 		if cert := h.Get(); cert != nil {
@@ -143,9 +143,12 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 	}
 	if h != nil {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			// Leave out the CA. crypto/x509 would check the signature twice: against the root, and against its copy in the chain.
+			// Send the chain without the CA. Otherwise, crypto/x509 on the server would check the signature twice:
+			// against its own root, and against the copy in the chain.
 			if cert := h.Get(); cert != nil {
-				chain := cert.Certificate[:max(1, len(cert.Certificate)-2)] // during a rotation, this includes the bridge
+				// During a rotation, the chain is: own certificate, bridge, CA, previous CA. Then the bridge is sent
+				// too.
+				chain := cert.Certificate[:max(1, len(cert.Certificate)-2)]
 				return &tls.Certificate{Certificate: chain, PrivateKey: cert.PrivateKey, Leaf: cert.Leaf}, nil
 			}
 			return &tls.Certificate{}, nil // continue without a client certificate

@@ -17,8 +17,8 @@ import (
 // joinTimeout limits a call of Join.
 const joinTimeout = 10 * time.Second
 
-// Join makes one call of a method that needs no client certificate, on a connection of its own. It modifies cfg. If the coordinator
-// belongs to another cluster, it returns identity.ErrWrongCA.
+// Join calls a gRPC method that needs no client certificate. It opens a new connection for this one call, and it
+// modifies cfg. If the coordinator belongs to another cluster, it returns identity.ErrWrongCA.
 func Join(ctx context.Context, address string, cfg *tls.Config, method string, req, resp any) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()

@@ -1,7 +1,8 @@
 // Package locator finds a coordinator that works. Agents and clients use it.
 //
-// A Locator starts with the addresses that a user gave, and learns the others. It asks all of them at once who leads, so a dead
-// one costs no time. A node needs the leader itself. Outposts and clients can use any coordinator that has contact with the leader.
+// A Locator starts with the addresses that a user gave, and learns the others from the coordinators. It asks all
+// coordinators concurrently for the leader, so a dead coordinator causes no delay. A node must connect to the leader
+// itself. Outposts and clients can use any coordinator that has contact with the leader.
 package locator
 
 import (
@@ -24,16 +25,20 @@ import (
 )
 
 const (
-	// LargeFleet is the number of nodes from which their return to a new leader needs pacing.
+	// LargeFleet is the number of nodes at which a fleet counts as large. The agents of a large fleet must not all
+	// reconnect to a new leader at the same moment.
 	LargeFleet = 200
-	// SpreadPerNode is what each node adds to the time over which agents spread their return. So about 2,000 arrive per second.
+	// SpreadPerNode, multiplied by the number of nodes, is the period over which agents spread their reconnections to a
+	// new leader. With this value, about 2,000 agents arrive per second.
 	SpreadPerNode = 500 * time.Microsecond
 )
 
 const (
-	// retryPause is the pause before a coordinator that has failed is asked again. It delays no other.
+	// retryPause is the pause before a coordinator is queried again after an error. The queries to other coordinators
+	// continue.
 	retryPause = 250 * time.Millisecond
-	// restTime replaces retryPause while standby connections are kept.
+	// restTime is the longer pause that applies instead of retryPause in a large fleet, where standby connections are
+	// kept.
 	restTime = 2 * time.Second
 	// answerTime is how late a response may be before Follow looks for another coordinator.
 	answerTime = time.Second
@@ -41,7 +46,8 @@ const (
 	handOverTime = 300 * time.Millisecond
 )
 
-// MaxWait returns how long GetLeader waits for a change of the given state. With one coordinator, there is no other to switch to.
+// MaxWait returns how long a coordinator may hold a call of GetLeader while it waits for the given state to change. The
+// wait is long in a cluster with one coordinator, because a client can't switch to another one anyway.
 func MaxWait(state *musterv1.GetLeaderResponse) time.Duration {
 	if len(state.GetCoordinators()) == 1 {
 		return time.Minute
@@ -59,9 +65,10 @@ type Conn interface {
 
 // Config configures a Locator. Addresses are HOST:PORT.
 type Config struct {
-	// Given has at least one address. Learned has the last argument of Save, if there is one.
+	// Given has the addresses from the user, at least one. Learned has the addresses that an earlier run passed to
+	// Save, if any.
 	Given, Learned []string
-	// LeaderOnly is true for nodes.
+	// LeaderOnly is true if only the leader is acceptable. Nodes set it.
 	LeaderOnly bool
 	// Dial returns a connection, which need not be established yet.
 	Dial func(address string) (Conn, error)
@@ -71,19 +78,20 @@ type Config struct {
 	LastRead func() time.Time
 }
 
-// Locator is safe for concurrent use, but only one search may run at a time.
+// Locator finds a coordinator and connects to it. It is safe for concurrent use, but only one search may run at a time.
 type Locator struct {
 	cfg Config
 
 	mu      sync.Mutex
 	learned []string
-	// current is the address of the last connection, and term the last term that a search has found.
+	// current is the address of the last connection. term is the leader's term that the last search has found.
 	current, term string
-	// found is the result of Replace, for the next call of Connect.
+	// found is the connection that Replace has found. The next call of Connect returns it.
 	found Conn
 	// standby has unused connections by address. It is nil unless KeepStandby keeps connections.
 	standby map[string]Conn
-	// drops counts the calls of DropStandby. A connection that was in use during such a call is not kept.
+	// drops counts the calls of DropStandby. A connection that was dialed before such a call has the old certificate,
+	// so Release closes it.
 	drops int
 }
 
@@ -109,7 +117,9 @@ func (l *Locator) Addresses() []string {
 func (l *Locator) Learn(state *musterv1.GetLeaderResponse) {
 	l.mu.Lock()
 	addresses := state.GetCoordinators()
-	if len(addresses) == 1 && state.GetLeads() { // a second name for the only coordinator would double the connections
+	// If the cluster has only one coordinator, keep using the address that works. Its advertised address may be a
+	// second name for the same machine, and learning that name would double the connections.
+	if len(addresses) == 1 && state.GetLeads() {
 		addresses = slices.DeleteFunc([]string{l.current}, func(a string) bool { return slices.Contains(l.cfg.Given, a) })
 	}
 	changed := len(state.GetCoordinators()) > 0 && !slices.Equal(addresses, l.learned)
@@ -122,8 +132,10 @@ func (l *Locator) Learn(state *musterv1.GetLeaderResponse) {
 	}
 }
 
-// Connect returns a connection to a coordinator that works. The caller must close or release it. If there is only one address,
-// Connect sends no question, unless refused is true. Set that if the last coordinator has said that it does not lead.
+// Connect returns a connection to a coordinator that works. The caller must close or release it.
+//
+// If only one address is known, Connect normally dials it without asking for the leader. Pass true for refused if the
+// last coordinator has rejected a call because it is not the leader. Connect then searches even with one address.
 //
 // It fails with the code Unavailable when all addresses have failed, or when ctx ends before a leader is found.
 func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
@@ -140,9 +152,11 @@ func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
 	return l.search(ctx, "", "")
 }
 
-// Replace looks for another coordinator than the current one, and reports whether it has found one. The next call of Connect
-// returns it. It is for a coordinator that has stopped answering. A leader with the given term does not count, because it is the
-// same one under another address. The term defaults to the one that the last search has found.
+// Replace searches for a coordinator other than the current one, and reports whether it has found one. The next call of
+// Connect returns the connection to it. Call Replace when the current coordinator has stopped answering.
+//
+// A search for the leader ignores a leader with the given term, because that is the current coordinator under another
+// address. If term is empty, Replace uses the term that the last search has found.
 func (l *Locator) Replace(ctx context.Context, term string) bool {
 	l.mu.Lock()
 	term = cmp.Or(term, l.term)
@@ -161,10 +175,12 @@ func (l *Locator) Replace(ctx context.Context, term string) bool {
 	return false
 }
 
-// Follow learns the addresses through the current connection. It returns true when that coordinator is silent or has no leader,
-// and another one works. It returns false when ctx ends, or if the server does not support this.
+// Follow watches the coordinator at the other end of conn, and learns the addresses of all coordinators from it. It
+// returns true when that coordinator is silent or has no leader, and another one works. It returns false when ctx ends,
+// or if the server does not implement GetLeader.
 func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) bool {
-	for state := (*musterv1.GetLeaderResponse)(nil); ; {
+	var state *musterv1.GetLeaderResponse
+	for {
 		timeout := MaxWait(state) + answerTime
 		leaderless := state != nil && state.GetTerm() == ""
 		if leaderless {
@@ -174,17 +190,27 @@ func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) boo
 		var err error
 		state, err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(call, &musterv1.GetLeaderRequest{Previous: state})
 		cancel()
-		// On a slow link, the response can wait behind a large transfer. A switch would abort that transfer.
-		busy := status.Code(err) == codes.DeadlineExceeded && !leaderless && l.cfg.LastRead != nil && time.Since(l.cfg.LastRead()) < answerTime
+		// On a slow link, the response can be queued behind a large transfer. If the connection is still receiving data, stay with
+		// this coordinator, because a switch would abort the transfer.
+		timedOut := status.Code(err) == codes.DeadlineExceeded && !leaderless
+		busy := timedOut && l.cfg.LastRead != nil && time.Since(l.cfg.LastRead()) < answerTime
 		l.Learn(state)
-		if err == nil || busy && ctx.Err() == nil {
+		keepWaiting := busy && ctx.Err() == nil
+		if err == nil || keepWaiting {
 			continue
 		}
-		searching, cancel := context.WithTimeout(ctx, 2*answerTime) // the current coordinator may recover
-		replaced := status.Code(err) != codes.Unimplemented && l.Replace(searching, "")
+		if status.Code(err) == codes.Unimplemented {
+			return false
+		}
+		// Limit the search, because the current coordinator may recover.
+		searching, cancel := context.WithTimeout(ctx, 2*answerTime)
+		replaced := l.Replace(searching, "")
 		cancel()
-		if replaced || status.Code(err) == codes.Unimplemented || !wake.Sleep(ctx, retryPause) {
-			return replaced
+		if replaced {
+			return true
+		}
+		if !wake.Sleep(ctx, retryPause) {
+			return false
 		}
 	}
 }
@@ -201,13 +227,18 @@ func (r *reply) failure() error {
 	return fmt.Errorf("%s: %s", r.address, status.Convert(r.err).Message())
 }
 
-// search asks all coordinators but one, and returns the connection to the first that works. It also asks those that they name.
+// search queries all known coordinators except skip, and also those that their responses name. It returns the
+// connection to the first coordinator that works. If LeaderOnly is set, that must be a leader whose term differs from
+// oldTerm.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error) {
+	// resting has the addresses that must not be dialed before the given time.
 	resting := map[string]time.Time{}
 	l.mu.Lock()
 	standby := l.standby != nil
 	current := l.current
-	if len(l.standby) > 0 && l.standby[current] == nil { // its connection has broken, so ask the others first
+	// There are standby connections, but none to the current coordinator, so that connection has broken. Query the
+	// others first.
+	if len(l.standby) > 0 && l.standby[current] == nil {
 		resting[current] = time.Now().Add(answerTime)
 	}
 	l.mu.Unlock()
@@ -250,7 +281,10 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			continue
 		case r = <-replies:
 		}
-		works := r.state.GetTerm() != "" && (!l.cfg.LeaderOnly || r.state.GetLeads() && r.state.GetTerm() != oldTerm)
+		hasLeader := r.state.GetTerm() != ""
+		isNewLeader := r.state.GetLeads() && r.state.GetTerm() != oldTerm
+		acceptable := isNewLeader || !l.cfg.LeaderOnly
+		works := hasLeader && acceptable
 		switch {
 		case works, status.Code(r.err) == codes.Unimplemented:
 			conn := conns[r.address]
@@ -261,7 +295,8 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			l.mu.Unlock()
 			l.Learn(r.state)
 			return conn, nil
-		case r.err != nil && standby: // thousands of agents are searching, so don't let gRPC dial again and again
+		case r.err != nil && standby:
+			// In a large fleet, thousands of agents are searching. Close the connection, so that gRPC does not keep redialing it.
 			conns[r.address].Close()
 			delete(conns, r.address)
 			resting[r.address] = time.Now().Add(restTime)
@@ -271,10 +306,12 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			last = r.failure()
 		default:
 			delete(failed, r.address)
-			if r.state.GetTerm() != "" {
+			if hasLeader {
 				following[r.address] = true
 			}
-			if len(following) == len(conns) { // only the current one can be their leader
+			// If all coordinators that were queried follow a leader, that leader can only be the current coordinator.
+			// So query it without further delay.
+			if len(following) == len(conns) {
 				delete(resting, current)
 			}
 			last = fmt.Errorf("%s answers, but the leader does not", r.address)
@@ -284,10 +321,17 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 	return nil, status.Errorf(codes.Unavailable, "found no leader: %v", last)
 }
 
-// poll sends a coordinator's replies to a channel until ctx ends. In a large fleet, it also stops after an error. And it pauses
-// after each reply, because the leader's own reply usually ends the search first.
+// poll queries one coordinator repeatedly, and sends its replies to the channel until ctx ends.
+//
+// In a large fleet, poll limits the load on the coordinators in two ways. It stops after an error. It also pauses after
+// each reply, because the leader's own reply usually ends the search during that pause.
 func poll(ctx context.Context, address string, conn Conn, replies chan<- reply, largeFleet bool) {
-	for r, pause := (reply{address: address}), time.Duration(0); (!largeFleet || r.err == nil) && wake.Sleep(ctx, pause); {
+	r := reply{address: address}
+	var pause time.Duration
+	for {
+		if !wake.Sleep(ctx, pause) {
+			return
+		}
 		r.state, r.err = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: r.state})
 		pause = 0
 		if r.err != nil || largeFleet {
@@ -296,6 +340,9 @@ func poll(ctx context.Context, address string, conn Conn, replies chan<- reply, 
 		select {
 		case replies <- r:
 		case <-ctx.Done():
+		}
+		if largeFleet && r.err != nil {
+			return
 		}
 	}
 }

@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// standbyPerNode is what each node adds to the time over which agents spread their standby connections. A follower then gets about
-	// 80 TLS handshakes per second.
+	// standbyPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their
+	// standby connections. With this value, a follower gets about 80 TLS handshakes per second.
 	standbyPerNode = 12 * time.Millisecond
-	// minStandbyInterval is the least value of that time. It keeps the agents of a small fleet from waking often.
+	// minStandbyInterval is the lower bound of that interval. It keeps the agents of a small fleet from waking often.
 	minStandbyInterval = 10 * time.Second
 	// standbyTimeout is how long KeepStandby waits for one connection. A slower handshake continues in the background.
 	standbyTimeout = 5 * time.Second
 )
 
-// dialed is a connection of a Locator.
+// dialed is a connection that a Locator has made, with the facts that Release needs to keep it for standby.
 type dialed struct {
 	Conn
 	address string
@@ -30,9 +30,9 @@ type dialed struct {
 	drops int
 }
 
-// KeepStandby keeps a connection to each coordinator but the current one, so that a search needs no TLS handshake. The callback returns
-// the number of nodes, and the connections begin when that reaches LargeFleet. KeepStandby returns when ctx ends, and may run at the same
-// time as a search.
+// KeepStandby keeps a connection open to each coordinator except the current one, so that a search needs no TLS
+// handshake. The callback returns the number of nodes. KeepStandby makes connections only while that number is at least
+// LargeFleet. It returns when ctx ends, and may run at the same time as a search.
 func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 	defer func() {
 		l.mu.Lock()
@@ -40,7 +40,8 @@ func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 		l.closeStandbyLocked(nil)
 		l.standby = nil
 	}()
-	// Each agent has a fixed place in the interval. With a random sleep for each round, twice as many would come early as on average.
+	// Each agent picks one random offset and keeps it, so the agents stay spread evenly over the interval. If each
+	// round slept for a new random time, the rate of connections at the start would be twice the average.
 	offset := rand.N(time.Hour)
 	for {
 		interval := max(minStandbyInterval, time.Duration(nodes())*standbyPerNode)
@@ -57,7 +58,9 @@ func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 		}
 		l.mu.Unlock()
 		for _, address := range addresses {
-			if large && !first && address != l.Current() { // the sleep before the first round was not yet that of a large fleet
+			// Skip the first round in which the fleet is large. The sleep before it used the short interval of a small
+			// fleet, so the agents are not spread out yet.
+			if large && !first && address != l.Current() {
 				l.connectStandby(ctx, address)
 			}
 		}
@@ -99,10 +102,13 @@ func (l *Locator) connectStandby(ctx context.Context, address string) {
 		return
 	}
 	defer l.Release(conn)
-	if conn.GetState() != connectivity.Ready { // TCP keepalives test an established connection
+	// An established connection needs no call, because TCP keepalives test it.
+	if conn.GetState() != connectivity.Ready {
 		ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
 		defer cancel()
-		_, _ = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{}) // Release looks at the state
+		// The call only makes gRPC connect. Its result does not matter, because Release checks the state of the
+		// connection.
+		_, _ = musterv1.NewCoordinatorServiceClient(conn).GetLeader(ctx, &musterv1.GetLeaderRequest{})
 	}
 }
 
@@ -132,8 +138,11 @@ func (l *Locator) dial(address string) (Conn, error) {
 	return dialed{conn, address, drops}, nil
 }
 
-// Release keeps a connection from Connect for standby, or closes it. It also keeps one that is still in its handshake. Otherwise, a slow
-// coordinator would begin a handshake for each search, and finish none.
+// Release takes back a connection from Connect. It keeps the connection for standby if possible, and otherwise closes
+// it.
+//
+// A connection that is still in its handshake is kept too. Otherwise, each search would start a new handshake with a
+// slow coordinator, and none of them would finish.
 func (l *Locator) Release(conn Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -144,10 +153,13 @@ func (l *Locator) Release(conn Conn) {
 	}
 	l.standby[d.address] = conn
 	if conn.GetState() != connectivity.Ready {
-		go func() { // it ends with the handshake, or when the connection is closed
+		// This goroutine ends when the handshake is over, or when the connection is closed.
+		go func() {
 			conn.WaitForStateChange(context.Background(), connectivity.Connecting)
 			if !usable(conn) {
-				conn.Close() // gRPC would dial a dead coordinator again and again
+				// The handshake has failed. Close the connection, so that gRPC does not keep redialing a dead
+				// coordinator.
+				conn.Close()
 			}
 		}()
 	}

@@ -58,7 +58,9 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 		case err = <-results[i]:
 		case <-ctx.Done():
 			err = fmt.Errorf("no answer within %v", checkTimeout)
-			if len(results[i]) > 0 { // this check has finished, and only another check was too slow
+			// The select may choose the timeout although this check has finished. That happens if an earlier check was
+			// too slow.
+			if len(results[i]) > 0 {
 				err = <-results[i]
 			}
 		}

@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
 const (

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/url"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -64,7 +65,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 		}
 		endpoint = true
 		// Validate the endpoint here. If it were invalid, the exporters would send to localhost instead of failing.
-		if u, err := url.Parse(text); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+		u, err := url.Parse(text)
+		if err != nil || u.Host == "" || !slices.Contains([]string{"http", "https"}, u.Scheme) {
 			return "", fmt.Errorf("%s %q: want http://HOST:PORT or https://HOST:PORT", name, text)
 		}
 	}

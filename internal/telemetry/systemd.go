@@ -69,7 +69,9 @@ func SystemStopping(ctx context.Context, log *slog.Logger) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, systemctlTimeout)
 	defer cancel()
-	state, err := exec.CommandContext(ctx, "systemctl", "is-system-running").Output() // fails in every state except "running"
+	// systemctl exits with an error in every state except "running", so only the output shows whether the query has
+	// worked.
+	state, err := exec.CommandContext(ctx, "systemctl", "is-system-running").Output()
 	if len(state) == 0 {
 		log.Warn("cannot ask systemd whether the machine shuts down", "err", err)
 	}
@@ -95,7 +97,8 @@ func reportStatus(ctx context.Context, h *Health, send func(state string)) {
 			sent = status
 		}
 		if !wake.Sleep(ctx, wait) {
-			send("STATUS=not serving") // not STOPPING=1, because the server may restart within this process
+			// Don't send STOPPING=1, because the server may restart within this process.
+			send("STATUS=not serving")
 			return
 		}
 	}

@@ -3,6 +3,27 @@
 // Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves the metrics and the checks of
 // [Health]. If the standard OpenTelemetry environment variables are set, logs, metrics and traces are also exported by OTLP
 // (otlp.go, logs.go).
+//
+// # Export by OTLP
+//
+// Nothing is exported unless a variable requests it. An invalid variable makes the server exit. With only a warning,
+// the operator would discover the mistake when the traces are needed.
+//
+// The package uses the OTLP exporters directly. The library autoexport would save about 30 lines, but it added 16
+// modules and 1.9 MB, and does not validate the variables. No global provider is set, so that etcd's instruments stay
+// off.
+//
+// A failover becomes one trace after it has finished, built from the recorded times. Spans that stayed open during a
+// failover would be lost with the leader. Requests are not traced with otelgrpc, because that would slow down lease
+// renewals.
+//
+// # systemd
+//
+// Both units have Type=notify (systemd.go). The coordinator is sandboxed, except for ProcSubset= and PrivateNetwork=.
+// The agent is not, because its pods would inherit every restriction. The cgroups of pods are outside the agent's unit.
+// Inside it, cgroup v2 would need DelegateSubgroup= (systemd 254), and an agent that was started by hand would not find
+// them. The units were tried with systemd 252 and cgroup v1, including SIGKILL of the agent, a full disk and a network
+// cut.
 package telemetry
 
 import (

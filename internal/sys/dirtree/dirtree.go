@@ -31,7 +31,8 @@ func RemoveAll(dir string) error {
 const (
 	// maxDepth limits how deep DiskUsage descends, because each directory level needs an open file descriptor.
 	maxDepth = 256
-	// tooDeepBytes is the size that DiskUsage assumes for a deeper tree, so that depth can't hide files from a limit.
+	// tooDeepBytes is the size that DiskUsage reports for a tree deeper than maxDepth. It exceeds any limit, so a pod
+	// can't hide files from its disk limit in a very deep directory.
 	tooDeepBytes = 1 << 50
 	// readDirBatch is the number of directory entries to read at a time.
 	readDirBatch = 256
@@ -44,9 +45,11 @@ type Usage struct {
 	Subtrees map[string]int64
 }
 
-// DiskUsage measures the tree at dir. It counts hard links once, and skips unreadable directories and other file systems. A tree that is
-// more than 256 directories deep counts as 1 PiB. deleted has links in /proc to open files. DiskUsage adds those that are deleted and are
-// stored on dir's file system or on an overlayfs.
+// DiskUsage measures the tree at dir. It counts hard links once, and skips unreadable directories and other file
+// systems. A tree that is more than 256 directories deep counts as 1 PiB.
+//
+// A deleted file uses disk space for as long as it is open. So the argument deleted lists links in /proc to open files.
+// DiskUsage adds such a file if it is deleted, and is stored on dir's file system or on an overlayfs.
 func DiskUsage(ctx context.Context, dir string, deleted []string) (Usage, error) {
 	var st unix.Stat_t
 	root, err := os.OpenRoot(dir)
@@ -61,13 +64,20 @@ func DiskUsage(ctx context.Context, dir string, deleted []string) (Usage, error)
 	u.directory(ctx, root, "", 0)
 	for _, path := range deleted {
 		var f syscall.Stat_t
-		var on unix.Statfs_t
-		if syscall.Stat(path, &f) == nil && f.Nlink == 0 &&
-			(f.Dev == u.device || unix.Statfs(path, &on) == nil && on.Type == unix.OVERLAYFS_SUPER_MAGIC) {
+		if syscall.Stat(path, &f) != nil || f.Nlink != 0 {
+			continue
+		}
+		if f.Dev == u.device || isOnOverlay(path) {
 			u.add(&f)
 		}
 	}
 	return u.Usage, ctx.Err()
+}
+
+// isOnOverlay reports whether the file at path is on an overlayfs.
+func isOnOverlay(path string) bool {
+	var on unix.Statfs_t
+	return unix.Statfs(path, &on) == nil && on.Type == unix.OVERLAYFS_SUPER_MAGIC
 }
 
 // diskCounter sums the disk usage of a directory tree. It tolerates concurrent changes and does not follow symlinks.

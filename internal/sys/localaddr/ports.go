@@ -17,8 +17,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// announcement is the start of the name of the abstract Unix socket with which a muster server announces one of its ports. Like a
-// port, such a name belongs to a network namespace, and it disappears with its process.
+// announcement is the prefix of the names of abstract Unix sockets. A muster server opens one such socket for each of
+// its ports, to mark the port as muster's. Like a port, the name belongs to a network namespace, and disappears with
+// its process.
 const announcement = "@muster-port/"
 
 // Ports returns the ports of those addresses (HOST:PORT) that are on this machine. It skips port 0 and addresses that don't resolve.
@@ -39,14 +40,14 @@ func Ports(addresses ...string) (ports []int32) {
 	return ports
 }
 
-// Announce makes Listening report the ports as muster's, in all processes of this machine. For each port, it passes the function
-// that ends the announcement to onExit.
+// Announce marks the ports as muster's, so that Listening reports them in any process on this machine. For each port,
+// it calls onExit with a function that removes the mark.
 func Announce(ports []int32, onExit func(func())) error {
 	for _, port := range ports {
 		conn, err := net.ListenPacket("unixgram", fmt.Sprintf("%s%d/%d", announcement, port, os.Getpid()))
 		if err == nil {
 			onExit(func() { conn.Close() })
-		} else if !errors.Is(err, syscall.EADDRINUSE) { // otherwise the announcement exists already
+		} else if !errors.Is(err, syscall.EADDRINUSE) { // EADDRINUSE means that this process has already announced the port
 			return fmt.Errorf("announce port %d: %w", port, err)
 		}
 	}
@@ -62,7 +63,9 @@ func Listening() (ports spec.ReservedPorts, err error) {
 		var port int32
 		_, err := fmt.Sscanf(fields[1], "%X:%X", &ip, &port)
 		for word := range slices.Chunk(ip, 4) {
-			slices.Reverse(word) // amd64 and arm64 are little-endian
+			// The kernel prints the address as 32-bit words in the machine's byte order. amd64 and arm64 are
+			// little-endian.
+			slices.Reverse(word)
 		}
 		if err == nil && fields[3] == unconnected && !net.IP(ip).IsLoopback() {
 			ports.UDP = append(ports.UDP, port)
@@ -79,7 +82,8 @@ func Listening() (ports spec.ReservedPorts, err error) {
 	return ports, err
 }
 
-// tcpListeners uses sock_diag(7). Reading /proc/net/tcp takes milliseconds, because it walks the table of all connections.
+// tcpListeners returns the TCP ports that listen on addresses other than loopback. It uses sock_diag(7), because
+// reading /proc/net/tcp walks the table of all connections, which takes milliseconds.
 func tcpListeners() (ports []int32, err error) {
 	for family, size := range map[byte]int{syscall.AF_INET: net.IPv4len, syscall.AF_INET6: net.IPv6len} {
 		req := nl.NewNetlinkRequest(nl.SOCK_DIAG_BY_FAMILY, syscall.NLM_F_DUMP)
@@ -100,7 +104,9 @@ func tcpListeners() (ports []int32, err error) {
 
 // readRows passes the fields of each row of a socket table to f. See proc_net(5).
 func readRows(table string, f func(fields []string)) error {
-	text, err := os.ReadFile("/proc/thread-self/net/" + table) // the main thread may be in the namespace of a pod
+	// /proc/net shows the network namespace of the main thread, which may be that of a pod. So use the current
+	// thread's.
+	text, err := os.ReadFile("/proc/thread-self/net/" + table)
 	if errors.Is(err, fs.ErrNotExist) && table == "udp6" {
 		return nil // the kernel has no IPv6
 	}

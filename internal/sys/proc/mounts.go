@@ -15,7 +15,7 @@ type Mount struct {
 	Device, Type string
 	// Root is the mounted directory, relative to the root of its own file system. Point is the mount point.
 	Root, Point string
-	// Options are those of the file system, not of the mount. For cgroup v1, they include the controllers.
+	// Options are the options of the file system, not those of the mount. For cgroup v1, they include the controllers.
 	Options []string
 }
 

@@ -78,8 +78,11 @@ func parseStat(b string) (Stat, error) {
 	)
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
-		// During execve, the environment may wrongly appear empty. f[codeStart] reveals this case: it is 0 until execve completes.
-		s.HasEnviron = err == nil && bits&(exiting|kernelThread) == 0 && (f[envEnd] == "0" || f[codeStart] == "0" || f[envStart] != f[envEnd])
+		isLiveProgram := err == nil && bits&(exiting|kernelThread) == 0
+		// During execve, the environment may wrongly appear empty. In that time, the end of the environment or the start of the code is 0.
+		inExecve := f[envEnd] == "0" || f[codeStart] == "0"
+		mayHaveEnviron := inExecve || f[envStart] != f[envEnd]
+		s.HasEnviron = isLiveProgram && mayHaveEnviron
 	}
 	return s, nil
 }
