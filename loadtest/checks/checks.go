@@ -3,7 +3,6 @@
 package checks
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -43,7 +42,7 @@ import (
 // label marks the test's checks and simulated agents. Its value is random.
 const namespace, label = "loadtest", "muster.dev/loadtest"
 
-// maxIdle limits the measurement without checks, and maxCalls the API calls at a time.
+// maxIdle limits how long the cluster is measured without checks. maxCalls limits the concurrent API calls.
 const maxIdle, maxCalls = 20 * time.Second, 16
 
 // Config configures the test. The flags of "muster loadtest checks" explain its fields.
@@ -77,8 +76,8 @@ type Result struct {
 	Series []Sample `json:"-"`
 }
 
-// Figures describe the cluster during an interval. The targets count the attempts. RSS is the peak, and Writes the increase of the
-// store's revision.
+// Figures describe the cluster during an interval. Attempts is counted by the targets. RSS is the coordinator's peak
+// memory, and Writes is the increase of the store's revision.
 type Figures struct {
 	Seconds     float64 `json:"seconds"`
 	Attempts    float64 `json:"attempts_per_second"`
@@ -88,7 +87,8 @@ type Figures struct {
 	Writes      int64   `json:"store_writes"`
 }
 
-// since converts two results of test.totals.
+// since returns the figures of the interval from b to f. Both must be results of test.totals, which have counters
+// instead of rates.
 func (f Figures) since(b Figures) Figures {
 	s := f.Seconds - b.Seconds
 	return Figures{s, (f.Attempts - b.Attempts) / s, (f.Coordinator - b.Coordinator) / s, (f.Agents - b.Agents) / s, f.RSS,
@@ -115,7 +115,7 @@ type test struct {
 	// attempts counts the requests to all targets. The targets with a number below failing respond with an error.
 	attempts, failing atomic.Int64
 
-	// err ends the current phase and skips the others.
+	// err is the first failure. Once it is set, the current phase ends, and the later ones return at once.
 	err error
 
 	mu sync.Mutex
@@ -140,8 +140,11 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 			Period: c.Period.Seconds(), Down: map[string]float64{}},
 	}
 	about, err := t.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
-	coordinator, noMetrics := harness.CoordinatorMetrics(c.Cluster, about.GetAddresses())
-	if err := cmp.Or(err, noMetrics); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	coordinator, err := harness.CoordinatorMetrics(c.Cluster, about.GetAddresses())
+	if err != nil {
 		return nil, err
 	}
 	t.metrics = []*harness.Metrics{coordinator}
@@ -164,7 +167,10 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	}
 	t.result.Machine.LoadAfter = harness.LoadAverage()
 	if t.result.Loaded.Seconds == 0 {
-		return nil, cmp.Or(err, harness.ErrNoData)
+		if err == nil {
+			err = harness.ErrNoData
+		}
+		return nil, err
 	}
 	return &t.result, err
 }
@@ -207,10 +213,13 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	return t.err
 }
 
-// phase takes a sample every second, and returns the figures of the whole phase, or of its part before an error. If length is 0, the
-// phase lasts until the watcher has seen that many targets, and until the store of a temporary cluster is quiet.
+// phase takes a sample every second, and returns the figures of the whole phase. After an error, it returns the figures
+// up to that error.
+//
+// If length is 0, the phase has no fixed length. It then ends when the watcher has seen the given number of targets. In
+// a temporary cluster, it also waits for a sample without store writes.
 func (t *test) phase(ctx context.Context, name string, length time.Duration, targets int) (all Figures) {
-	patience := time.Minute + 2*t.Period + time.Duration(t.Targets)*10*time.Millisecond
+	timeLimit := time.Minute + 2*t.Period + time.Duration(t.Targets)*10*time.Millisecond
 	first := t.totals(ctx)
 	for last := first; t.err == nil; {
 		wake.Sleep(ctx, harness.SampleInterval)
@@ -231,25 +240,29 @@ func (t *test) phase(ctx context.Context, name string, length time.Duration, tar
 		}
 		t.result.Series = append(t.result.Series, s)
 		t.progress(s)
-		if s.Done >= 1 && (length > 0 || s.Writes == 0 || t.Dir == "") {
+		awaitsQuietStore := length == 0 && t.Dir != "" && s.Writes != 0
+		if s.Done >= 1 && !awaitsQuietStore {
 			break
-		} else if length == 0 && all.Seconds > patience.Seconds() {
-			t.err = fmt.Errorf("%s: not done after %v: all nodes must reach %s (--listen): %s", name, patience, t.Listen, problem)
+		}
+		if length == 0 && all.Seconds > timeLimit.Seconds() {
+			t.err = fmt.Errorf("%s: not done after %v: all nodes must reach %s (--listen): %s", name, timeLimit, t.Listen, problem)
 		}
 	}
 	return all
 }
 
-// totals returns the counters since an arbitrary start, in place of the rates.
+// totals returns Figures whose fields are counters since an arbitrary start, and not rates. Figures.since turns two of
+// them into rates.
 func (t *test) totals(ctx context.Context) Figures {
 	about, err := t.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	t.fail(err)
 	f := Figures{Seconds: time.Since(t.start).Seconds(), Attempts: float64(t.attempts.Load()), Writes: about.GetRevision()}
 	if t.Simulated {
 		f.Agents = harness.SelfCPUTime().Seconds()
 	}
 	for i, m := range t.metrics {
-		u, failed := m.Usage(ctx)
-		t.err = cmp.Or(t.err, err, failed)
+		u, err := m.Usage(ctx)
+		t.fail(err)
 		if i == 0 {
 			f.Coordinator = u.CPU.Seconds()
 			f.RSS = u.RSS
@@ -258,6 +271,13 @@ func (t *test) totals(ctx context.Context) Figures {
 		}
 	}
 	return f
+}
+
+// fail sets t.err to err, unless an earlier failure has set it.
+func (t *test) fail(err error) {
+	if t.err == nil {
+		t.err = err
+	}
 }
 
 // respond counts an attempt at a target, and returns its HTTP status.
@@ -269,7 +289,8 @@ func (t *test) respond(path string) int {
 	return http.StatusOK
 }
 
-// simulateAgents runs real outposts in this process. Their attempts open no connection, but are as large as those of HTTPS.
+// simulateAgents runs real outposts in this process. Their attempts open no connection, but report as many fields as a
+// real HTTPS attempt does.
 func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 	attempt := func(_ context.Context, target *check.Target) *check.Attempt {
 		const d = 9 * time.Millisecond
@@ -307,13 +328,15 @@ func (t *test) eachCheck(ctx context.Context, write func(ctx context.Context, na
 	})
 }
 
-// createCheck creates a check. In a running cluster it must cause no alert: it is paused, so Prometheus gets no probe_success. All targets
-// have the same host, so a node that can't reach it does not become suspect.
+// createCheck creates a check. In a running cluster, the check must cause no alert. So it is also paused, which keeps
+// the metric probe_success away from Prometheus. All targets have the same host, so a node that can't reach that host
+// does not become suspect.
 func (t *test) createCheck(ctx context.Context, name string, first int) error {
 	c := &check.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
 	c.Spec.Probe.Period = t.Period
 	if t.Dir == "" {
-		c.Spec.NoAlert, c.Annotations = true, map[string]string{spec.AnnotationPauseUntil: time.Now().AddDate(1, 0, 0).Format(time.RFC3339)}
+		c.Spec.NoAlert = true
+		c.Annotations = map[string]string{spec.AnnotationPauseUntil: time.Now().AddDate(1, 0, 0).Format(time.RFC3339)}
 	} else if t.Simulated {
 		c.Spec.From.NodeSelector = c.Labels
 	}
@@ -341,12 +364,14 @@ func (t *test) watch(ctx context.Context) error {
 		defer t.mu.Unlock()
 		g := m.GetTarget()
 		want := musterv1.CheckVerdict_CHECK_VERDICT_UP
-		t.problem = cmp.Or(g.GetMessage(), t.problem)
+		if message := g.GetMessage(); message != "" {
+			t.problem = message
+		}
 		if t.failing.Load() > 0 {
 			want = musterv1.CheckVerdict_CHECK_VERDICT_DOWN
 		}
-		if g.GetVerdict() == want {
-			t.seen[g.GetTarget()] = cmp.Or(t.seen[g.GetTarget()], time.Now())
+		if _, seen := t.seen[g.GetTarget()]; !seen && g.GetVerdict() == want {
+			t.seen[g.GetTarget()] = time.Now()
 		}
 	})
 }

@@ -29,8 +29,8 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/membership/simnode"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -41,7 +41,8 @@ type job struct {
 	ClientConfig string
 	// PIDs has the process of each running coordinator, by its name.
 	PIDs map[string]int
-	// Ports are the ports at which the parent process answers for the nodes' guards and gossip. If it is nil, the nodes do not gossip.
+	// Ports are the ports at which the parent process simulates the nodes' guards and gossip. If it is nil, the nodes
+	// do not gossip.
 	Ports *simnode.Ports
 	// Guard is HOST:PORT of a guard that all nodes share if Ports is nil. The cluster tests set it.
 	Guard string
@@ -49,7 +50,7 @@ type job struct {
 
 // parentMessage is a message to the process that runs the simulated agents. At most one field is set.
 type parentMessage struct {
-	// PIDs replaces job.PIDs. It is the response to each request.
+	// PIDs replaces job.PIDs. The parent sends it as the response to each request of the agents' process.
 	PIDs map[string]int `json:",omitempty"`
 	// Recovered means that the load test's main process has received all probe verdicts from the new coordinator.
 	Recovered bool `json:",omitempty"`
@@ -61,7 +62,8 @@ type agentsMessage struct {
 	Activity string `json:",omitempty"`
 	// External describes the user's own coordinator, which the test did not start.
 	External *ExternalCoordinator `json:",omitempty"`
-	// Failed is the error that has ended the test, if there is nothing to clean up.
+	// Failed is the error that has ended the test. It is sent only if the test has nothing to clean up in an external
+	// cluster.
 	Failed string       `json:",omitempty"`
 	Phase  *Phase       `json:",omitempty"`
 	Sample *Sample      `json:",omitempty"`
@@ -133,7 +135,8 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	defer cancel()
 	debug.SetGCPercent(ingestGCPercent)
-	if !j.IngestOnly { // with 5,000 agents, a collection delays renewals by a second, so only a lack of memory may start one
+	// With 5,000 agents, a garbage collection delays the renewals by a second. So collect only when memory runs short.
+	if !j.IngestOnly {
 		debug.SetMemoryLimit(harness.ThisMachine().MemoryBytes / 3)
 		debug.SetGCPercent(-1)
 	}
@@ -178,7 +181,8 @@ type fleet struct {
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
-	// toggling is locked from the test of changesStopped until the change is made.
+	// toggling is held while toggleVerdicts reads changesStopped and makes a change. So no change can follow after
+	// stopChanges has set changesStopped.
 	toggling sync.Mutex
 	send     func(agentsMessage) error
 	conn     *grpc.ClientConn
@@ -186,7 +190,7 @@ type fleet struct {
 	agents   []*simulatedAgent
 	// rack has the nodes that loseNodes kills.
 	rack rack
-	// welcome is the latest that an agent has received.
+	// welcome is the latest Welcome message that any agent has received.
 	welcome atomic.Pointer[session.Welcome]
 	// label is the value of simulatedLabel on this test's nodes and pods. It is random.
 	label string
@@ -207,7 +211,8 @@ type fleet struct {
 	churned ChurnResult
 	// killed is when the test killed the leader.
 	killed time.Time
-	// leaderCPU and lastCPU, which is keyed by PID, belong to leaderUsage.
+	// leaderCPU and lastCPU are the state of leaderUsage. leaderCPU is the total so far, and lastCPU has the previous
+	// reading of each process, by PID.
 	leaderCPU time.Duration
 	lastCPU   map[int]time.Duration
 
@@ -252,7 +257,8 @@ func (f *fleet) run(ctx context.Context) error {
 		if err := f.phase(ctx, "preparation", settleTimeout, f.prepare); err != nil {
 			return err
 		}
-		agents := f.agents // loseNodes changes the field
+		// Copy the slice for the goroutine below, because loseNodes changes f.agents.
+		agents := f.agents
 		g.Go(func() error { return f.toggleVerdicts(ctx) })
 		g.Go(func() error { return f.feed(ctx, agents) })
 		return f.runPhases(ctx)
@@ -272,13 +278,17 @@ func (f *fleet) dial() (err error) {
 	return err
 }
 
-// retry repeats a call that a takeover has interrupted. Several coordinators on one busy machine can have elections that the test has not
-// caused. The interrupted attempt may have created or deleted its object.
+// retry is an interceptor that repeats a call that a takeover has interrupted. Several coordinators on one busy machine
+// can have elections that the test has not caused. The interrupted call may already have created or deleted its object,
+// so AlreadyExists and NotFound count as success on a retry.
 func (f *fleet) retry(
 	ctx context.Context, name string, in, out any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
 ) error {
 	err := call(ctx, name, in, out, c, o...)
-	for f.job.Coordinators > 1 && status.Code(err) == codes.Unavailable && wake.Sleep(ctx, harness.SampleInterval) {
+	for f.job.Coordinators > 1 && status.Code(err) == codes.Unavailable {
+		if !wake.Sleep(ctx, harness.SampleInterval) {
+			break
+		}
 		if err = call(ctx, name, in, out, c, o...); status.Code(err) == codes.AlreadyExists || status.Code(err) == codes.NotFound {
 			return nil
 		}
@@ -348,7 +358,8 @@ func (f *fleet) join(ctx context.Context) error {
 	return f.taintNodes(ctx)
 }
 
-// joinGossip makes all nodes members of the gossip, if the parent process answers for them. It needs the key from an agent's session.
+// joinGossip makes all nodes gossip members, if the parent process simulates their gossip. Call it after the first
+// agent has connected, because the gossip key comes from that agent's session.
 func (f *fleet) joinGossip(ctx context.Context) error {
 	if f.job.Ports == nil {
 		return nil
@@ -360,10 +371,11 @@ func (f *fleet) joinGossip(ctx context.Context) error {
 	return f.ask(ctx, agentsMessage{JoinGossip: &simnode.Cluster{ID: w.ClusterID, Key: w.GossipKey, Seed: w.GossipSeeds[0]}})
 }
 
-// tokenUses is the number of agents that share a token, and so join one after another. maxConnecting agents connect at a time.
+// tokenUses is the number of agents that share one token. These agents join one after another. maxConnecting limits how
+// many agents open their sessions at the same time.
 const tokenUses, maxConnecting = 100, 48
 
-// joinBatch creates a token, and up to tokenUses of the agents.
+// joinBatch creates one token, and uses it to join up to tokenUses agents, starting at the index from.
 func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from int, tokenID *string) error {
 	to := min(len(agents), from+tokenUses)
 	var made *musterv1.CreateTokenResponse

@@ -59,20 +59,23 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return c.Run(ctx) })
 	g.Go(func() error {
-		for wake.Sleep(ctx, 20*time.Millisecond) {
+		for {
+			if !wake.Sleep(ctx, 20*time.Millisecond) {
+				return nil
+			}
 			if _, err := os.Stat(filepath.Join(dir, "client.yaml")); err == nil {
 				_, err := io.WriteString(out, "{}\n")
 				return err
 			}
 		}
-		return nil
 	})
 	if err := g.Wait(); err != nil {
 		fmt.Fprintln(log, err)
 		return err
 	}
 	err = errors.Join(os.RemoveAll(dir), os.Remove(log.Name()))
-	_ = os.Remove(filepath.Dir(dir)) // it works only for the last coordinator
+	// Remove the common parent directory. That succeeds only for the last coordinator, when the directory is empty.
+	_ = os.Remove(filepath.Dir(dir))
 	return err
 }
 
@@ -103,18 +106,18 @@ func (c *coordinators) start(ctx context.Context, j coordinatorJob) error {
 	}
 	c.children[j.Name] = child
 	c.pids[j.Name] = child.PID()
-	ctx, cancel := context.WithTimeout(ctx, phaseSlack)
+	ctx, cancel := context.WithTimeout(ctx, phaseGrace)
 	defer cancel()
 	defer context.AfterFunc(ctx, child.Kill)()
 	if child.Receive(&struct{}{}) != nil {
-		return fmt.Errorf("start coordinator %s within %v: %w", j.Name, phaseSlack, child.ExitError())
+		return fmt.Errorf("start coordinator %s within %v: %w", j.Name, phaseGrace, child.ExitError())
 	}
 	return nil
 }
 
 // addFollowers starts the other coordinators. They join after the pods are placed, because placing is much slower with them.
 func (c *coordinators) addFollowers(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, phaseSlack)
+	ctx, cancel := context.WithTimeout(ctx, phaseGrace)
 	defer cancel()
 	target, err := harness.LoadContext(c.clientConfig())
 	if err != nil {
@@ -125,7 +128,8 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 		return err
 	}
 	defer conn.Close()
-	var tokens []string // all come first, because an election can break the connection once a follower has joined
+	// Create all tokens before any follower starts. Once a follower has joined, an election can break the connection.
+	var tokens []string
 	for range c.test.cfg.Coordinators - 1 {
 		made, err := musterv1.NewClusterServiceClient(conn).CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR})
 		if err != nil {
@@ -149,11 +153,16 @@ const (
 	throttleStep = 5 * time.Millisecond
 )
 
-// throttle stops all coordinators whenever they together have used more than their share of the time. Unlike a cgroup, this needs no root.
+// throttle limits the coordinators together to a tenth of a core, for the given time. It sends SIGSTOP whenever they
+// have used more, and SIGCONT otherwise. Unlike a cgroup, this needs no root.
 func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
 	defer c.signal(syscall.SIGCONT)
 	before := c.cpu()
-	for began := time.Now(); time.Since(began) < length && wake.Sleep(ctx, throttleStep); {
+	began := time.Now()
+	for time.Since(began) < length {
+		if !wake.Sleep(ctx, throttleStep) {
+			return
+		}
 		if c.cpu()-before > time.Since(began)/throttleDivisor {
 			c.signal(syscall.SIGSTOP)
 		} else {
@@ -164,7 +173,7 @@ func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
 
 func (c *coordinators) cpu() (sum time.Duration) {
 	for _, pid := range c.pids {
-		u, _ := harness.ProcessUsage(pid) // a child exists until it is waited for
+		u, _ := harness.ProcessUsage(pid) // it can't fail, because a child process exists until this process has waited for it
 		sum += u.CPU
 	}
 	return sum
@@ -180,7 +189,7 @@ func (c *coordinators) signal(s syscall.Signal) {
 func (c *coordinators) stop() (err error) {
 	for name, child := range c.children {
 		child.Kill()
-		_ = child.Stop() // it only reports the signal
+		_ = child.Stop() // the error only says that the process was killed
 		err = errors.Join(err, os.RemoveAll(filepath.Join(c.dir, name)))
 	}
 	return err

@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -215,7 +215,10 @@ func (f *fleet) deleteNode(ctx context.Context, name string) error {
 		switch code := status.Code(err); {
 		case err == nil, code == codes.NotFound: // NotFound means that the node never registered
 			return nil
-		case code != codes.FailedPrecondition && code != codes.Aborted || !wake.Sleep(ctx, 50*time.Millisecond):
+		case code != codes.FailedPrecondition && code != codes.Aborted:
+			return fmt.Errorf("delete node %s: %w", name, err)
+		}
+		if !wake.Sleep(ctx, 50*time.Millisecond) {
 			return fmt.Errorf("delete node %s: %w", name, err)
 		}
 	}

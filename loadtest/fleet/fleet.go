@@ -2,7 +2,8 @@
 // how the coordinator handles churn and a restart.
 //
 // The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
-// phases and takes the measurements. The main process answers for the nodes' guards and gossip, so busy agents cannot delay that.
+// phases and takes the measurements. The main process simulates the nodes' guards and gossip, so busy agents cannot
+// delay their responses.
 package fleet
 
 import (
@@ -158,7 +159,8 @@ func New(cfg Config) (*Test, error) {
 // All child processes have exited when Run returns.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err error) {
 	o, err := t.run(ctx, progress)
-	if ctx.Err() != nil && t.cfg.External == nil { // the interruption has killed the child processes
+	// An interruption kills the child processes, and the errors that result from that are no failure.
+	if ctx.Err() != nil && t.cfg.External == nil {
 		err = nil
 	}
 	if len(o.runs) > 0 {
@@ -170,8 +172,8 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err
 	if err != nil && ctx.Err() == nil && o.dir != "" {
 		return r, fmt.Errorf("%w; the coordinators' logs are in %s", err, o.dir)
 	}
-	if r == nil {
-		err = cmp.Or(err, harness.ErrNoData)
+	if r == nil && err == nil {
+		err = harness.ErrNoData
 	}
 	return r, errors.Join(err, os.RemoveAll(o.dir))
 }
@@ -200,9 +202,14 @@ func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, er
 	j := job{Config: t.cfg}
 	o = &outcome{machine: harness.ThisMachine()}
 	done := func() bool {
-		return len(o.runs) >= cfg.Runs && (cfg.IngestOnly || o.churned != nil) && (!cfg.restarts() || o.restarted != nil)
+		awaitsChurn := !cfg.IngestOnly && o.churned == nil
+		awaitsRestart := cfg.restarts() && o.restarted == nil
+		return len(o.runs) >= cfg.Runs && !awaitsChurn && !awaitsRestart
 	}
-	defer func() { o.machine.LoadAfter, o.interrupted = harness.LoadAverage(), !done() }()
+	defer func() {
+		o.machine.LoadAfter = harness.LoadAverage()
+		o.interrupted = !done()
+	}()
 	c := &coordinators{test: t, children: map[string]*harness.Child{}, pids: map[string]int{}}
 	var nodes *simnode.Nodes // nil for an external coordinator
 	if cfg.External == nil {
@@ -322,8 +329,8 @@ func (o *outcome) phase(cfg *Config, warmUp bool) string {
 	return takeoverPhase
 }
 
-// restart follows the kill of the leader. If that was the only coordinator, restart starts a new one with the same data and address.
-// It returns API clients that measure how fast the cluster recovers.
+// restart is called after the agents' process has killed the leader. If that was the only coordinator, restart starts a
+// new one with the same data and address. It returns API clients that measure how fast the cluster recovers.
 func (t *Test) restart(ctx context.Context, c *coordinators, leader string) (*observers, error) {
 	killed := time.Now()
 	target, err := harness.LoadContext(c.clientConfig())

@@ -24,11 +24,12 @@ type simulatedLease struct {
 	// expiries counts how often expired has become true.
 	expired  bool
 	expiries int
-	// renewed is when the latest acknowledged renewal was sent. gap is its highest age at an acknowledgement, except at the one that
-	// ends an outage.
+	// renewed is the time at which the latest acknowledged renewal was sent. gap is the longest time from sending one
+	// renewal until the acknowledgement of the next. The first acknowledgement after markOutage does not count for gap.
 	renewed time.Time
 	gap     time.Duration
-	// outage is the time of markOutage. first is when a later renewal first counted, and synced is when a later full sync arrived.
+	// outage is the time of the last call of markOutage. first is when the first renewal that was sent after that call
+	// was acknowledged. synced is when a full sync arrived after that call.
 	outage, first, synced time.Time
 }
 
@@ -97,7 +98,8 @@ func (l *simulatedLease) takeExpiries() int {
 	return n
 }
 
-// takeGap returns and resets l.gap. It includes a gap that has not ended.
+// takeGap returns l.gap and resets it. If the last acknowledged renewal is older than l.gap, it returns that age
+// instead.
 func (l *simulatedLease) takeGap() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,7 +108,7 @@ func (l *simulatedLease) takeGap() time.Duration {
 	return gap
 }
 
-// markOutage makes back ignore all earlier renewals and syncs.
+// markOutage records the start of an outage. From now on, the method back ignores all earlier renewals and syncs.
 func (l *simulatedLease) markOutage() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

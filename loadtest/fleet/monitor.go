@@ -27,10 +27,11 @@ const (
 	maxLag = 600 * time.Millisecond
 	// pollInterval is how often the simulator measures its lag, and tests a condition that it waits for.
 	pollInterval = 100 * time.Millisecond
-	// pollPerAgent makes the tests of a large fleet rarer, because most of them visit all agents.
+	// pollPerAgent lengthens the poll interval for each agent, because most conditions are tested by visiting all
+	// agents.
 	pollPerAgent = 200 * time.Microsecond
-	// phaseSlack is how much longer than planned a phase may take.
-	phaseSlack = 2 * time.Minute
+	// phaseGrace is how much longer than planned a phase may take.
+	phaseGrace = 2 * time.Minute
 	// timePerObject is the planned time to add a node or a pod. It is several times what two cores need.
 	timePerObject = 20 * time.Millisecond
 	// maxCauses limits the keys of Harm.NodeCauses.
@@ -39,8 +40,9 @@ const (
 
 // monitor collects the figures of the current phase. It is safe for concurrent use.
 type monitor struct {
-	// excused has the UIDs of the pods that the test deletes, and the names of the nodes that it disconnects.
-	excused sync.Map
+	// The test deletes some pods and disconnects some nodes on purpose. disrupted has the UIDs of these pods and the
+	// names of these nodes, so that they are not counted as Harm.
+	disrupted sync.Map
 
 	mu    sync.Mutex
 	phase Phase
@@ -48,13 +50,13 @@ type monitor struct {
 	term, killed string
 }
 
-// phase runs one phase of the test, and sends its figures to the parent process, also after an error. The time limit is phaseSlack
+// phase runs one phase of the test, and sends its figures to the parent process, also after an error. The time limit is phaseGrace
 // more than the given length.
 func (f *fleet) phase(ctx context.Context, name string, length time.Duration, run func(context.Context) error) error {
 	f.progress("%s", name)
 	began := time.Now()
 	own, leader := ownCPU(), f.leaderUsage().CPU
-	limit := length + phaseSlack
+	limit := length + phaseGrace
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := run(ctx)
@@ -104,63 +106,75 @@ func (m *monitor) leader() string {
 	return name
 }
 
-// podLeft counts a pod that a healthy node had to give up, unless the test has deleted it.
+// podLeft counts a pod that was removed from a healthy node, unless the test itself has deleted the pod.
 func (m *monitor) podLeft(uid string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if _, excused := m.excused.Load(uid); !excused {
+	if _, planned := m.disrupted.Load(uid); !planned {
 		m.phase.MovedPods++
 	}
 }
 
-// measureLag measures how long a goroutine that is due waits for a CPU, until ctx ends.
+// measureLag measures how long a runnable goroutine waits for a CPU, until ctx ends.
 func (m *monitor) measureLag(ctx context.Context) error {
-	for last := time.Now(); wake.Sleep(ctx, pollInterval); last = time.Now() {
-		runtime.Gosched() // a timer puts its goroutine at the head of the queue
+	for {
+		last := time.Now()
+		if !wake.Sleep(ctx, pollInterval) {
+			return nil
+		}
+		// A timer puts its goroutine at the head of the run queue. Yield once, so that the wait in the queue is measured too.
+		runtime.Gosched()
 		m.mu.Lock()
 		m.phase.Lag = max(m.phase.Lag, msOf(time.Since(last)-pollInterval))
 		m.mu.Unlock()
 	}
-	return nil
 }
 
 // followTerms counts elections until ctx ends.
 func (m *monitor) followTerms(ctx context.Context, client musterv1.CoordinatorServiceClient) error {
 	var state *musterv1.GetLeaderResponse
-	for wake.Sleep(ctx, pollInterval) {
+	for {
+		if !wake.Sleep(ctx, pollInterval) {
+			return nil
+		}
 		state, _ = client.GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: state}) // an error is like an empty term
 		m.mu.Lock()
 		if term := state.GetTerm(); term != "" && term != m.term {
-			if m.term != m.killed { // both are empty before the first term
+			// Don't count the election that follows the test's kill. Don't count the first term either: before it, both
+			// fields are empty.
+			if m.term != m.killed {
 				m.phase.Elections++
 			}
 			m.term = term
 		}
 		m.mu.Unlock()
 	}
-	return nil
 }
 
-// watchNodes counts the verdicts of healthy nodes until ctx ends.
+// watchNodes counts how often a healthy node gets a verdict other than Ready, until ctx ends.
 func (m *monitor) watchNodes(ctx context.Context, client musterv1.NodeServiceClient) error {
 	last := map[string]*musterv1.NodeStatus{}
-	for wake.Sleep(ctx, pollInterval) {
+	for {
+		if !wake.Sleep(ctx, pollInterval) {
+			return nil
+		}
 		stream, err := client.WatchNodes(ctx, &musterv1.WatchNodesRequest{LabelSelector: simulatedLabel})
-		_ = harness.Follow(stream, err, func(r *musterv1.WatchNodesResponse) { // each takeover ends the watch
+		// Ignore the error and watch again, because each takeover ends the watch.
+		_ = harness.Follow(stream, err, func(r *musterv1.WatchNodesResponse) {
 			name, status := r.GetNode().GetMeta().GetName(), r.GetNode().GetStatus()
 			cause := flip(last[name], status)
 			last[name] = status
-			if _, excused := m.excused.Load(name); cause != "" && !excused {
+			if _, planned := m.disrupted.Load(name); cause != "" && !planned {
 				m.mu.Lock()
 				defer m.mu.Unlock()
 				m.phase.add(Harm{NodeFlips: 1, NodeCauses: map[string]int{cause: 1}})
 			}
 		})
 	}
-	return nil
 }
 
-// flip describes the verdict other than Ready that an update of a node shows or implies. It returns "" if there is none.
+// flip compares two statuses of a node. If the node is not Ready, or must have been not Ready between them, it returns
+// a description. Otherwise, it returns "".
 func flip(was, is *musterv1.NodeStatus) string {
 	const ready = musterv1.NodeVerdict_NODE_VERDICT_READY
 	switch {

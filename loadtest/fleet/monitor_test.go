@@ -32,7 +32,7 @@ func TestPodThatLeavesCountsOnceUnlessTheTestDeletedIt(t *testing.T) {
 	} {
 		for deleted, want := range map[string]int{"a": 0, "other": 1} {
 			var m monitor
-			m.excused.Store(deleted, true)
+			m.disrupted.Store(deleted, true)
 			p := &simulatedPods{statuses: map[string]spec.ReportedStatus{}, lease: newSimulatedLease(), left: m.podLeft}
 			for _, a := range append([]runner.Assignments{running, running}, history...) {
 				p.Assign(a)
@@ -84,6 +84,9 @@ func TestHarmInAnyPhaseFailsTheRunButAThrottleExcusesLeasesAndVerdicts(t *testin
 }
 
 func TestThrottledProcessGetsLittleCPUAndContinuesAfterwards(t *testing.T) {
+	if testing.Short() {
+		t.Skip("throttles a busy process for seconds")
+	}
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -30,11 +30,13 @@ const (
 	maxConcurrentReplaces = 16
 	// settleTimeout limits the wait for the cluster to reach a steady state.
 	settleTimeout = time.Minute
-	// settleQuiet is how many polls in a row must find no write before the cluster counts as steady. A duration could pass in a stall.
+	// settleQuiet is how many polls in a row must find no write before the cluster counts as steady. It counts polls
+	// and not time, because a stalled machine could let a fixed time pass without any writes.
 	settleQuiet = 3
 	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
 	backgroundWindow = 3 * time.Second
-	// minFeedInterval and maxFeedInterval limit the interval at which the agents get results. It is normally a tenth of the probe period.
+	// minFeedInterval and maxFeedInterval limit the interval at which the test generates probe results for the agents.
+	// It is normally a tenth of the probe period.
 	minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
 	// maxRecovery is the time after the throttle within which all agents must be back.
 	maxRecovery = time.Minute
@@ -95,17 +97,22 @@ func (f *fleet) feed(ctx context.Context, agents []*simulatedAgent) error {
 	for _, a := range agents {
 		a.attempts = r.Float64() * float64(f.job.Pods*f.job.Probes)
 	}
-	for last := time.Now(); wake.Sleep(ctx, min(max(f.job.Period/10, minFeedInterval), maxFeedInterval)); {
+	interval := min(max(f.job.Period/10, minFeedInterval), maxFeedInterval)
+	last := time.Now()
+	for {
+		if !wake.Sleep(ctx, interval) {
+			return nil
+		}
 		elapsed := time.Since(last)
 		last = last.Add(elapsed)
 		for _, a := range agents {
 			f.offered.Add(a.feed(elapsed.Seconds()/f.job.Period.Seconds(), f.changing[a]))
 		}
 	}
-	return nil
 }
 
-// warmUp also waits for the standby connections, which keeps their handshakes out of the measurements.
+// warmUp takes samples for the warm-up time. It then waits for the standby connections, so that their TLS handshakes
+// are not part of the measurements.
 func (f *fleet) warmUp(ctx context.Context) error {
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 		return err
@@ -151,7 +158,10 @@ func (f *fleet) pickChanging() {
 // The test measures how long each change takes to reach an API watch. A probe is therefore skipped until its previous change has arrived.
 func (f *fleet) toggleVerdicts(ctx context.Context) error {
 	failing := map[*simulatedAgent]bool{}
-	for n := 0; len(f.order) > 0 && wake.Sleep(ctx, changeInterval); n++ {
+	for n := 0; len(f.order) > 0; n++ {
+		if !wake.Sleep(ctx, changeInterval) {
+			break
+		}
 		a := f.order[n%len(f.order)]
 		verdict := spec.ResultFailure
 		if failing[a] {
@@ -169,14 +179,18 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 
 // stopChanges stops toggling probe verdicts and resets them to success. It then waits until the coordinator has stored them.
 func (f *fleet) stopChanges(ctx context.Context) error {
-	f.renewalGap() // the writes that follow an earlier gap end while the cluster settles
+	// Reset the longest renewal gap. An earlier gap may have caused writes, but those end while the cluster settles
+	// below.
+	f.renewalGap()
 	f.toggling.Lock()
 	f.changesStopped.Store(true)
 	f.toggling.Unlock()
 	for _, a := range f.order {
 		f.watcher.change(a, f.changing[a], spec.ResultSuccess)
 	}
-	if f.job.External != nil { // its status includes other probes and other writes, so it does not show when that is
+	// The status of an external cluster includes other probes and other writes, so it does not show when the verdicts
+	// are stored. Wait for a fixed time instead.
+	if f.job.External != nil {
 		wake.Sleep(ctx, 2*time.Second)
 	}
 	return f.settle(ctx)
@@ -264,7 +278,8 @@ func (f *fleet) settle(ctx context.Context) error {
 		f.watcher.mu.Lock()
 		synced := f.watcher.synced
 		f.watcher.mu.Unlock()
-		if synced && (f.job.External != nil || quiet >= settleQuiet) {
+		steady := f.job.External != nil || quiet >= settleQuiet
+		if synced && steady {
 			return nil
 		}
 		if !wake.Sleep(ctx, harness.SampleInterval) {
@@ -301,7 +316,7 @@ func (f *fleet) churn(ctx context.Context) error {
 		err = f.awaitRecovery(ctx)
 	}
 	for i := range out.Cuts {
-		f.monitor.excused.Delete(nodeName(i))
+		f.monitor.disrupted.Delete(nodeName(i))
 	}
 	return err
 }
@@ -321,8 +336,12 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 	}
 	var left, replaced atomic.Int64 // left is the number of original pods that have not been picked yet
 	left.Store(int64(all - f.rolloutPods()))
-	first := time.Now().Add(time.Second) // this round happens even if the measurement ends before it
-	for next := first; wake.Sleep(during, time.Until(next)) || next.Equal(first); next = next.Add(time.Second) {
+	first := time.Now().Add(time.Second)
+	for next := first; ; next = next.Add(time.Second) {
+		// The first round runs even if the measurement has already ended.
+		if !wake.Sleep(during, time.Until(next)) && !next.Equal(first) {
+			break
+		}
 		var g errgroup.Group
 		g.SetLimit(maxConcurrentReplaces)
 		for range min(int64(pods), left.Load()) {
@@ -345,7 +364,7 @@ func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) err
 		}
 		out.Replaced = int(replaced.Load())
 		for range cuts {
-			f.monitor.excused.Store(nodeName(out.Cuts%len(f.agents)), true)
+			f.monitor.disrupted.Store(nodeName(out.Cuts%len(f.agents)), true)
 			f.agents[out.Cuts%len(f.agents)].cut()
 			out.Cuts++
 		}
@@ -361,7 +380,7 @@ func (f *fleet) replace(ctx context.Context, old, fresh int, kept map[string]boo
 	if err != nil || kept[got.GetPod().GetMeta().GetUid()] {
 		return false, err
 	}
-	f.monitor.excused.Store(got.GetPod().GetMeta().GetUid(), true)
+	f.monitor.disrupted.Store(got.GetPod().GetMeta().GetUid(), true)
 	if _, err := f.pods.DeletePod(ctx,
 		&musterv1.DeletePodRequest{Namespace: testNamespace, Name: name, Grace: durationpb.New(0)}); err != nil {
 		return false, err
@@ -436,16 +455,22 @@ func (f *fleet) killLeader(ctx context.Context) error {
 
 // awaitVerdicts waits until the parent process has seen all verdicts, which it reports in f.updates. Failures can appear late, so it also
 // waits until the lease TTL and two probe periods have passed since the kill.
-func (f *fleet) awaitVerdicts(ctx context.Context) (err error) {
+func (f *fleet) awaitVerdicts(ctx context.Context) error {
 	earliest := f.killed.Add(max(2*f.job.Period, f.job.LeaseTTL+time.Second))
 	latest := time.Now().Add(settleTimeout)
-	for err == nil && (time.Now().Before(earliest) || len(f.updates) == 0 && time.Now().Before(latest)) {
-		_, err = f.sampleFor(ctx, harness.SampleInterval, false)
+	for {
+		now := time.Now()
+		awaitsParent := len(f.updates) == 0 && now.Before(latest)
+		if !now.Before(earliest) && !awaitsParent {
+			return nil
+		}
+		if _, err := f.sampleFor(ctx, harness.SampleInterval, false); err != nil {
+			return err
+		}
 	}
-	return err
 }
 
-// leasesAfterKill summarizes how long the agents needed for their return.
+// leasesAfterKill summarizes how long the agents needed to reconnect after the leader was killed.
 func (f *fleet) leasesAfterKill() *RestartResult {
 	r := &RestartResult{RenewalGap: msOf(f.renewalGap())}
 	for _, a := range f.agents {

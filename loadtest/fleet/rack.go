@@ -14,7 +14,7 @@ var errLost = errors.New("the node is lost")
 // rack is the group of nodes that die at once. It silences their sessions, and the parent process silences their guards and their gossip.
 // It is safe for concurrent use. The zero value has no nodes.
 type rack struct {
-	// nodes has the names. It does not change after the first agent has started.
+	// nodes has the names of the rack's nodes. It does not change after the first agent has started.
 	nodes map[string]bool
 	dead  atomic.Bool
 
@@ -58,7 +58,8 @@ func (d rackDialer) DialContext(ctx context.Context, network, address string) (n
 	return rackConn{Conn: socket, rack: d.rack, node: d.node}, nil
 }
 
-// rackConn is a connection that falls silent when the rack dies. It then stays open, because a machine without power closes nothing.
+// rackConn is a connection that stops sending and receiving when the rack dies. It then ignores Close, because a
+// machine that loses power does not close its connections.
 type rackConn struct {
 	net.Conn
 	rack *rack

@@ -1,7 +1,6 @@
 package fleet
 
 import (
-	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -65,7 +64,9 @@ func (o *observers) finish(acks *RestartResult) *RestartResult {
 func (o *observers) setServingAfter(after time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.result.ServingAfter = cmp.Or(o.result.ServingAfter, msOf(after))
+	if o.result.ServingAfter == 0 {
+		o.result.ServingAfter = msOf(after)
+	}
 }
 
 // recovered reports whether the probe watch has delivered the correct verdict of every probe at least once.
@@ -76,7 +77,8 @@ func (o *observers) recovered() bool {
 }
 
 func (o *observers) watchProbes(ctx context.Context) error {
-	opened := func() { o.result.Watches++ } // finish reads it after this goroutine has ended
+	// This needs no lock, because finish reads the field only after this goroutine has ended.
+	opened := func() { o.result.Watches++ }
 	return followProbes(ctx, o.target, opened, func(m *musterv1.WatchProbesResponse) {
 		verdict := m.GetProbe().GetVerdict()
 		switch m.GetType() {

@@ -119,14 +119,16 @@ type Resilience struct {
 	Restart *RestartResult `json:"restart"`
 	// Failures describes each requirement that the coordinator did not meet.
 	Failures []string `json:"failures"`
-	// Invalid means that the simulator was starved, so the run proves nothing about the coordinator. Failures has the reason.
+	// Invalid means that the simulator had too little CPU time, so the run says nothing about the coordinator. Failures
+	// has the details.
 	Invalid bool `json:"invalid"`
-	// Harm is the sum of all phases. Of the throttle and the recovery from it, only the moved pods count.
+	// Harm is the sum over all phases. During the throttle and the recovery from it, leases may expire and verdicts may
+	// change, so only moved pods count there.
 	Harm
 	Phases []Phase `json:"phases"`
 }
 
-// Harm counts what must not happen to healthy nodes.
+// Harm counts the events that must never happen to healthy nodes.
 type Harm struct {
 	// ExpiredLeases counts how often an agent would have stopped its fenced pods. That happens a second before the lease's TTL ends.
 	ExpiredLeases int `json:"expired_leases"`
@@ -203,7 +205,8 @@ type RestartResult struct {
 	LateAcks int `json:"late_acks"`
 	// Harm covers the time from the kill on.
 	Harm
-	// RenewalGap is like that of Resilience, for the time before the kill and after each agent's return. A long one explains NodeFlips.
+	// RenewalGap is like Resilience.RenewalGap. It covers the time before the kill and the time after each agent has
+	// reconnected, but not the outage between them. A long gap can explain NodeFlips.
 	RenewalGap float64 `json:"longest_renewal_gap_ms"`
 	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
 	LateVerdicts int `json:"late_verdicts"`
@@ -304,7 +307,9 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 	fail(r.ExpiredLeases, "leases of healthy nodes expired")
 	fail(r.MovedPods, "pods left healthy nodes")
 	if r.External == nil {
-		fail(r.NodeFlips, "node verdicts were not Ready") // an external cluster can't reach the simulated guards
+		// An external cluster can't reach the simulated guards, so this requirement applies only to the test's own
+		// coordinator.
+		fail(r.NodeFlips, "node verdicts were not Ready")
 		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
 		r.Coordinators = t.cfg.Coordinators
 		r.SilentLeader = t.cfg.SilentLeader
@@ -341,7 +346,8 @@ func (r *Resilience) addPhase(p Phase) {
 		p.Harm = Harm{MovedPods: p.MovedPods}
 	}
 	r.add(p.Harm)
-	if r.Restart != nil && (p.Name == takeoverPhase || p.Name == aftermathPhase) {
+	afterKill := p.Name == takeoverPhase || p.Name == aftermathPhase
+	if r.Restart != nil && afterKill {
 		r.Restart.add(p.Harm)
 	}
 }

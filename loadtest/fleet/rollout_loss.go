@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -84,7 +84,7 @@ func (f *fleet) rollOut(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("list pods: %w", err)
 		}
-		f.monitor.excused.Store(p.GetMeta().GetUid(), true)
+		f.monitor.disrupted.Store(p.GetMeta().GetUid(), true)
 	}
 	began := time.Now()
 	if err := f.deploy(ctx, "2"); err != nil {
@@ -110,7 +110,7 @@ func (f *fleet) loseNodes(ctx context.Context) error {
 	gone := f.agents[first:]
 	f.agents = f.agents[:first]
 	for _, a := range gone {
-		f.monitor.excused.Store(a.node, true)
+		f.monitor.disrupted.Store(a.node, true)
 		f.churned.MovedPods += a.pods.count()
 	}
 	began := time.Now()
@@ -124,7 +124,8 @@ func (f *fleet) loseNodes(ctx context.Context) error {
 	err := f.waitAssigned(ctx)
 	f.churned.Lost = len(gone)
 	f.churned.MoveTime = new(msOf(time.Since(began)))
-	f.rack.closeSockets() // a node with a session can't be deleted
+	// Close the dead nodes' connections now, because a node that still has a session can't be deleted.
+	f.rack.closeSockets()
 	for _, a := range gone {
 		if err == nil {
 			err = f.deleteNode(ctx, a.node)

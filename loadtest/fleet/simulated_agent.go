@@ -40,7 +40,8 @@ type simulatedAgent struct {
 	pods    *simulatedPods
 	lease   *simulatedLease
 	locator *locator.Locator
-	// attempts is the number of attempts that have become due, with a fraction. Only feed changes it.
+	// attempts is the number of attempts that have become due so far, including a fraction of the next one. Only feed
+	// changes it.
 	attempts float64
 
 	// stop cancels the session. It is nil until the agent is started.
@@ -65,7 +66,8 @@ func (a *simulatedAgent) start(ctx context.Context) {
 	}()
 }
 
-// connect starts the agent, and waits for its session. Real machines don't all join at the same moment either.
+// connect starts the agent, and waits until its session is up. The caller uses this to limit concurrent connections,
+// because real machines don't all join at the same moment either.
 func (a *simulatedAgent) connect(ctx context.Context) error {
 	a.start(ctx)
 	for {
@@ -158,7 +160,9 @@ func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator
 			return grpc.NewClient("passthrough:///"+to, options...)
 		}
 		var dialer net.Dialer
-		if strings.HasPrefix(to, "127.") { // with one source address, the kernel's search for a free port is slow
+		// Give each agent its own source address. With one address for all, the kernel's search for a free port is
+		// slow.
+		if strings.HasPrefix(to, "127.") {
 			dialer.LocalAddr = &net.TCPAddr{IP: simnode.Address(i).AsSlice()}
 		}
 		if node := nodeName(i); f.rack.nodes[node] {
@@ -220,8 +224,8 @@ func (f *fleet) newAgent(i int, creds *identity.Credentials) *simulatedAgent {
 	return a
 }
 
-// feed generates the successful attempts that are due in the given number of periods, and returns their number. The probes take turns,
-// and the one with the given ID is skipped.
+// feed generates the successful attempts that become due in the given number of probe periods, and returns their
+// number. It assigns the attempts to the probes in round-robin order, and skips the probe with the given ID.
 func (a *simulatedAgent) feed(periods float64, skip spec.ProbeID) (n int64) {
 	a.pods.mu.Lock()
 	defer a.pods.mu.Unlock()

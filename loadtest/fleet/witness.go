@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// simulatedWitness implements session.Witness. It sends nothing, but gives the answer of a real witness, after the same time.
+// simulatedWitness implements session.Witness. It sends no packets, but returns the same report as a real witness,
+// after the same delay.
 type simulatedWitness struct{ rack *rack }
 
 func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport {

@@ -2,7 +2,6 @@ package harness
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -149,7 +148,12 @@ func (p *Child) Finish(name string, err *error) {
 }
 
 // ExitError stops a child process that has failed, and returns the error that explains the failure. It never returns nil.
-func (p *Child) ExitError() error { return cmp.Or(p.Stop(), errors.New("no error was reported")) }
+func (p *Child) ExitError() error {
+	if err := p.Stop(); err != nil {
+		return err
+	}
+	return errors.New("no error was reported")
+}
 
 // ReadJob runs in a child process. It decodes the first line of input, which describes the child's job. The returned context is
 // canceled when the input is closed. The returned channel delivers the later lines. It buffers one line, and drops further lines

@@ -94,7 +94,10 @@ func (s *Metrics) Usage(ctx context.Context) (Usage, error) {
 		return u, fmt.Errorf("read the metrics: %s: %s", s.URL, resp.Status)
 	}
 	lines := bufio.NewScanner(resp.Body)
-	for lines.Scan() {
+	for {
+		if !lines.Scan() {
+			break
+		}
 		name, text, _ := strings.Cut(lines.Text(), " ")
 		value, err := strconv.ParseFloat(text, 64)
 		switch {

@@ -1,12 +1,11 @@
 // Package harness has what the load tests share: child processes, readings of the machine, statistics and report pages.
 //
-// The measured component and its load run in separate child processes, so that their CPU time and memory don't mix. Parent and
-// child exchange lines of JSON, and a child exits when its stdin is closed. In the packages of the tests, the package-level Run
-// functions are the children's entry points.
+// The measured component and its load run in separate child processes, so that their CPU time and memory don't mix.
+// Parent and child exchange lines of JSON, and a child exits when its stdin is closed. In the packages of the load
+// tests, functions such as RunEngine and RunAgents are the entry points of the children.
 package harness
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,11 +56,16 @@ func Parallel(ctx context.Context, limit, n int, do func(ctx context.Context, i 
 
 var errFinished = errors.New("finished")
 
-// During calls main, which may start background work in g. The context ends when main returns or any work fails. During waits for all
-// work, and returns the first error from before that.
+// During calls main, which may start background work in g. The context is canceled when main returns or any work fails.
+// During then waits for all work. It returns the error that has caused the cancellation, or nil if main has succeeded.
 func During(ctx context.Context, main func(ctx context.Context, g *errgroup.Group) error) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return cmp.Or(main(ctx, g), errFinished) })
+	g.Go(func() error {
+		if err := main(ctx, g); err != nil {
+			return err
+		}
+		return errFinished // an error makes the group cancel the background work
+	})
 	if err := g.Wait(); !errors.Is(err, errFinished) {
 		return err
 	}

@@ -270,7 +270,8 @@ func (e *engine) run(ctx context.Context) error {
 	from := rec.begin()
 	cpu := harness.SelfCPUTime()
 	whole := w.sampleUntil(ctx, from.Add(j.Duration), false)
-	// If attempts were due and none has ended, the engine or its targets are slow. The result must show that as a low rate.
+	// If attempts were due but none has ended, the engine or its targets are very slow. Extend the window until one
+	// attempt ends, so that the result shows a low rate instead of no data.
 	for whole && j.Duration >= j.Period && rec.empty() {
 		whole = w.sampleUntil(ctx, time.Now().Add(harness.MinPeriod), false)
 	}

@@ -1,5 +1,17 @@
 // Package probes implements "muster loadtest probes". It measures the throughput, cost and lag of the agent's prober, which is
 // called the engine here. The engine (RunEngine) and the servers that it probes (RunTargets) are separate child processes.
+//
+// The engine is the agent's real prober, with its history and metrics. A benchmark of the prober alone would measure a
+// configuration that no agent runs. The engine, the targets and the report run in three processes, so the CPU time and
+// memory belong to the engine alone. The targets count connections as a cross-check. The HTTP and TCP targets use raw
+// system calls, because net/http would be the bottleneck.
+//
+// The test keeps its own schedule: a probe is due once per period after its first attempt. Lag is measured from the end
+// of the prober's time slot, and an attempt that is a full period late counts as missed. The engine's own figure for
+// lag is not enough, because an overloaded engine shifts its schedule and so hides the delay (coordinated omission). A
+// closed loop runs 5,000 probes per CPU at the shortest period, which saturates the engine.
+//
+// Latencies go into histograms of a fixed size. Keeping all samples would add to the engine's measured memory.
 package probes
 
 import (
@@ -94,12 +106,17 @@ func (c *Config) check(engineCPUs int) error {
 	if c.Warmup < 0 {
 		c.Warmup = 2*time.Second + c.Period
 	}
-	switch err := cmp.Or(harness.CheckRange("targets", c.Targets, 1, MaxTargets), harness.CheckRange("runs", c.Runs, 1, harness.MaxRuns)); {
-	case err != nil:
+	if err := harness.CheckRange("targets", c.Targets, 1, MaxTargets); err != nil {
 		return err
+	}
+	if err := harness.CheckRange("runs", c.Runs, 1, harness.MaxRuns); err != nil {
+		return err
+	}
+	ownHTTPTargets := c.Kind == KindHTTP && !c.Address.IsValid()
+	switch {
 	case c.Slow < 0 || c.Failing < 0 || c.Slow+c.Failing > 100:
 		return fmt.Errorf("slow %d and failing %d: must be percentages that add up to at most 100", c.Slow, c.Failing)
-	case c.Slow+c.Failing > 0 && (c.Kind != KindHTTP || c.Address.IsValid()):
+	case c.Slow+c.Failing > 0 && !ownHTTPTargets:
 		return errors.New("slow and failing targets require kind http and no address")
 	case c.Body < 0 || c.Body > MaxBody:
 		return fmt.Errorf("body %d: must be 0 to %d bytes", c.Body, MaxBody)
@@ -210,13 +227,17 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (*Result, error
 			continue
 		}
 		// Discard a measurement in which no probe ran. Keep an interrupted measurement only if there is no complete measurement.
-		if r.Attempts > 0 && (r.Complete || len(runs) == 0) {
+		usable := r.Complete || len(runs) == 0
+		if r.Attempts > 0 && usable {
 			runs = append(runs, *r)
 			series = append(series, samples)
 		}
 	}
 	if len(runs) == 0 {
-		return nil, cmp.Or(failed, harness.ErrNoData)
+		if failed != nil {
+			return nil, failed
+		}
+		return nil, harness.ErrNoData
 	}
 	result.Machine.LoadAfter = harness.LoadAverage()
 	result.fill(t, runs, series, failed != nil || ctx.Err() != nil)

@@ -86,7 +86,8 @@ func (r *recorder) observe(id spec.ProbeID, a *spec.Attempt) {
 	if r.finished {
 		return
 	}
-	if r.period > 0 && i >= 0 && i < len(r.schedules) && (r.to == 0 || start < r.to) {
+	startedBeforeEnd := r.to == 0 || start < r.to
+	if r.period > 0 && i >= 0 && i < len(r.schedules) && startedBeforeEnd {
 		r.schedules[i].began(start, int64(a.Lag), r.period, r.addLagLocked)
 	}
 	if r.to != 0 && now >= r.to {
@@ -109,7 +110,10 @@ func (t *totals) add(a *spec.Attempt, failed bool) {
 }
 
 func (r *recorder) addLagLocked(l dueAttempt) {
-	within := func(at int64) bool { return r.from != 0 && at > r.from && (r.to == 0 || at <= r.to) }
+	within := func(at int64) bool {
+		beforeEnd := r.to == 0 || at <= r.to
+		return r.from != 0 && at > r.from && beforeEnd
+	}
 	harness.Record(r.recent.lag, l.lag)
 	if within(l.due) {
 		harness.Record(r.window.lag, l.lag)

@@ -33,7 +33,8 @@ func (r *Result) Table() [][]string {
 		how = fmt.Sprintf("%d %s probes, closed loop, %d in flight", r.Targets, r.Kind, r.InFlight)
 	}
 	// The response size is known only if the test started its own target servers. ConnectionsPerAttempt is set only in that case.
-	if r.Body > 0 && (r.Kind == KindHTTP || r.Kind == KindHTTPS) && r.ConnectionsPerAttempt != nil {
+	hasBody := r.Kind == KindHTTP || r.Kind == KindHTTPS
+	if r.Body > 0 && hasBody && r.ConnectionsPerAttempt != nil {
 		how += fmt.Sprintf(", %d-byte responses", r.Body)
 	}
 	add("test", how, "")

@@ -129,10 +129,13 @@ func (r *Result) fill(t *Test, runs []EngineRun, series [][]Sample, interrupted 
 	r.ClosedLoop = closed
 	r.EnginePeriod = max(cfg.Period, harness.MinPeriod).Seconds()
 	r.InFlight = prober.MaxInFlight
-	r.Saturated = r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod && (closed || slices.ContainsFunc(runs, func(r EngineRun) bool {
-		// The rate can also be low because few probes were due. Report saturation only if attempts were late or missed.
+	// The rate can also be low because few probes were due. So outside a closed loop, report saturation only if attempts were late or
+	// missed.
+	lowRate := r.ProbesPerSecond < 0.95*float64(r.Targets)/r.EnginePeriod
+	fellBehind := closed || slices.ContainsFunc(runs, func(r EngineRun) bool {
 		return r.Missed > 0 || prober.Late(time.Duration(r.Lag.P99*float64(time.Millisecond)), cfg.Period)
-	}))
+	})
+	r.Saturated = lowRate && fellBehind
 	r.Cores = cfg.Cores
 	r.EngineCPUs = t.engineCPUs
 	r.Interrupted = interrupted

@@ -31,7 +31,8 @@ func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	if early > int64(prober.SlotWidth(time.Duration(period))) {
 		return
 	}
-	if s.due == 0 || early > 0 { // the first attempt sets the schedule, and an attempt that is up to one slot early resets it
+	// The first attempt sets the schedule. An attempt that is at most one slot early resets it.
+	if s.due == 0 || early > 0 {
 		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round to hide small clock differences
 	}
 	for ; at-s.due >= period; s.due += period {

@@ -151,8 +151,9 @@ func serveHTTPS(ctx context.Context, l net.Listener, cert tls.Certificate, body 
 	return nil
 }
 
-// certificate creates a certificate for "localhost". With CAFile, it has an intermediate and a root, as those of public sites do.
-// Otherwise it is self-signed, because the probes of pods don't verify certificates.
+// certificate creates a certificate for "localhost". If CAFile is set, the certificate has a chain with an intermediate
+// and a root, like that of a public site. Otherwise it is self-signed, which is enough because the probes of pods don't
+// verify certificates.
 func (t Target) certificate() (cert tls.Certificate, err error) {
 	names := []string{"localhost"}
 	if t.CAFile != "" && t.Kind == KindHTTPS {
@@ -219,7 +220,11 @@ func RunTargets(ctx context.Context, targets []Target, in io.Reader, out io.Writ
 		}
 		go func() { // may run until the process exits, because a read of stdin can't be canceled
 			defer cancel()
-			for lines := bufio.NewScanner(in); lines.Scan(); {
+			lines := bufio.NewScanner(in)
+			for {
+				if !lines.Scan() {
+					return
+				}
 				if send(func(l *Listening) int64 { return l.connections.Load() }) != nil {
 					return
 				}

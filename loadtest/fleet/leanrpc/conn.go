@@ -39,16 +39,19 @@ const (
 
 // Conn is a client connection. It is safe for concurrent use.
 type Conn struct {
-	// alive ends when the connection breaks. connecting also ends when it is ready.
+	// The context alive ends when the connection breaks. The context connecting ends when the connection is ready or
+	// breaks. fail and ready cancel them.
 	alive, connecting context.Context
 	fail              context.CancelCauseFunc
 	ready             context.CancelFunc
-	// silence calls onSilence. awaited means that the server owes a handshake or the response to a ping.
+	// silence is a timer that calls onSilence when the server has sent nothing for some time. awaited is true while the
+	// client waits for the handshake or for the response to a ping.
 	silence *time.Timer
 	awaited atomic.Bool
 
 	mu sync.Mutex
-	// framer writes to out, which keeps its first error for flushLocked. encoder writes to header.
+	// framer writes frames to out. The callers ignore write errors, because out keeps its first error and flushLocked
+	// handles it. encoder writes encoded fields to header.
 	framer  *http2.Framer
 	out     *bufio.Writer
 	encoder *hpack.Encoder
@@ -59,11 +62,12 @@ type Conn struct {
 	window int
 }
 
-// computing is locked while a TLS handshake uses the CPU. Otherwise the handshakes of some agents would delay the renewals of the others,
-// which can't happen on real machines.
+// computing lets only one TLS handshake use the CPU at a time. All simulated agents share the CPUs, so many parallel
+// handshakes would delay the renewals of other agents. That can't happen with real agents on separate machines.
 var computing sync.Mutex
 
-// socket unlocks computing while its handshake waits for the server.
+// socket is the connection below TLS. During the handshake, it unlocks the mutex computing while it waits for the
+// server.
 type socket struct {
 	net.Conn
 	established bool
@@ -82,7 +86,8 @@ func handshake(conn net.Conn, conf *tls.Config) *tls.Conn {
 	defer computing.Unlock()
 	s := &socket{Conn: conn}
 	secure := tls.Client(s, conf)
-	_ = secure.Handshake() // each read and write returns the error again
+	// Ignore the error, because each later read and write returns it again.
+	_ = secure.Handshake()
 	s.established = true
 	return secure
 }
@@ -144,7 +149,8 @@ func (c *Conn) onSilence() {
 		c.fail(os.ErrDeadlineExceeded)
 		return
 	}
-	c.silence.Reset(pingTimeout) // before the lock, which a blocked sender may have
+	// Reset the timer before taking the lock, because a sender that is blocked in a write may be holding it.
+	c.silence.Reset(pingTimeout)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.streams) == 0 {
@@ -175,7 +181,8 @@ func (c *Conn) read(conn net.Conn) error {
 	_, _ = c.out.WriteString(http2.ClientPreface)
 	_ = c.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: math.MaxInt32})
 	_ = c.framer.WriteWindowUpdate(0, math.MaxInt32-defaultWindow)
-	c.flushLocked() // nothing else writes before the connection is ready
+	// The lock is not needed here, because nothing else writes before the connection is ready.
+	c.flushLocked()
 	for {
 		frame, err := c.framer.ReadFrame()
 		if err != nil {

@@ -2,7 +2,6 @@ package leanrpc
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/binary"
@@ -47,9 +46,10 @@ func (c *Conn) Invoke(ctx context.Context, method string, in, out any, _ ...grpc
 	if err != nil {
 		return err
 	}
-	_ = s.SendMsg(in) // RecvMsg has the reason
+	_ = s.SendMsg(in) // if it fails, RecvMsg returns the cause
 	err = s.RecvMsg(out)
-	<-s.Context().Done() // wait for the trailers, or else the caller's cancellation would reset the stream
+	// Wait for the trailers. If the caller canceled its context before they arrive, that would reset the stream.
+	<-s.Context().Done()
 	return err
 }
 
@@ -150,7 +150,11 @@ func (s *stream) handleLocked(frame http2.Frame) {
 		s.endLocked(status.Error(codes.Unavailable, f.ErrCode.String()))
 	case *http2.MetaHeadersFrame:
 		if f.StreamEnded() {
-			s.endLocked(cmp.Or(statusOf(f.Fields), io.EOF))
+			err := statusOf(f.Fields)
+			if err == nil {
+				err = io.EOF
+			}
+			s.endLocked(err)
 		}
 	}
 	s.changed.Broadcast()
@@ -163,14 +167,24 @@ func (s *stream) endLocked(err error) {
 	s.changed.Broadcast()
 }
 
-// statusOf returns the error in a call's trailers, or nil. A message without details stays percent-encoded.
+// statusOf returns the error in a call's trailers, or nil if the call has succeeded. It does not decode the
+// percent-encoding of grpc-message. If the trailers have details, the message comes from there and is exact.
 func statusOf(trailers []hpack.HeaderField) error {
 	values := map[string]string{}
 	for _, f := range trailers {
 		values[f.Name] = f.Value
 	}
-	code, errCode := strconv.ParseUint(values["grpc-status"], 10, 32)
-	details, errDetails := base64.RawStdEncoding.DecodeString(values["grpc-status-details-bin"])
+	code, err := strconv.ParseUint(values["grpc-status"], 10, 32)
+	if err != nil {
+		return err
+	}
+	details, err := base64.RawStdEncoding.DecodeString(values["grpc-status-details-bin"])
+	if err != nil {
+		return err
+	}
 	pb := status.New(codes.Code(code), values["grpc-message"]).Proto()
-	return cmp.Or(errCode, errDetails, proto.UnmarshalOptions{Merge: true}.Unmarshal(details, pb), status.ErrorProto(pb))
+	if err := (proto.UnmarshalOptions{Merge: true}).Unmarshal(details, pb); err != nil {
+		return err
+	}
+	return status.ErrorProto(pb)
 }

@@ -20,10 +20,15 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // Await polls a condition, and fails t if it is still false after a minute.
 func Await(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); !cond(); time.Sleep(10 * time.Millisecond) {
+	end := time.Now().Add(time.Minute)
+	for {
+		if cond() {
+			return
+		}
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s", what)
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 }
 
@@ -90,7 +95,8 @@ func CheckKilledParent(t *testing.T, dir string, args ...string) {
 func Processes(t *testing.T, parent int, text string) (pids []int) {
 	t.Helper()
 	for _, s := range proc.Stats() {
-		if !s.Dead() && (parent == 0 || s.PPID == parent) && strings.Contains(strings.Join(proc.Cmdline(s.PID), " ")+" ", text) {
+		parentMatches := parent == 0 || s.PPID == parent
+		if !s.Dead() && parentMatches && strings.Contains(strings.Join(proc.Cmdline(s.PID), " ")+" ", text) {
 			pids = append(pids, s.PID)
 		}
 	}
