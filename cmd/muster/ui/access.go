@@ -43,7 +43,8 @@ func (s *Server) Link() string {
 func (s *Server) address() netip.AddrPort { return s.listener.Addr().(*net.TCPAddr).AddrPort() }
 func (s *Server) port() string            { return strconv.Itoa(int(s.address().Port())) }
 
-// refusal returns the status and the text with which a request is refused, or 0. If the URL has the token, it sets the cookie.
+// refusal decides whether to refuse a request. If so, it returns the HTTP status and a text for the user. Otherwise,
+// the status is 0. If the URL has a valid token, refusal also stores the token in a cookie.
 func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why string) {
 	switch {
 	case !s.ownHost(r):
@@ -55,10 +56,14 @@ func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why 
 		return 0, ""
 	}
 	valid := func(token string) bool { return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1 }
-	name := "muster_" + s.port() // a browser sends its cookies to all ports of a host
+	// The cookie's name includes the port, because a browser sends its cookies to all ports of a host.
+	name := "muster_" + s.port()
 	if valid(r.URL.Query().Get("token")) {
-		secure := r.TLS != nil || s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
-		http.SetCookie(w, &http.Cookie{ // its path is the directory of the URL as the browser sees it
+		behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
+		secure := r.TLS != nil || behindHTTPS
+		// The cookie has no Path. The browser then uses the directory of the URL that it sees, which also works behind
+		// a proxy.
+		http.SetCookie(w, &http.Cookie{
 			Name: name, Value: s.cfg.Token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
 		})
 		return 0, ""
@@ -76,8 +81,9 @@ func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why 
 		"This browser then remembers the token, and the links in notifications work."
 }
 
-// ownHost reports whether a request names this server. Otherwise, a foreign site could point its name here and read the page.
-// A public page that listens on the network accepts every name, unless it has an external URL.
+// ownHost reports whether the Host header of a request is a name or address of this server. This prevents DNS
+// rebinding, in which a foreign site points its own name at this server and then reads the page. A public page that
+// listens on the network accepts every name, unless it has an external URL.
 func (s *Server) ownHost(r *http.Request) bool {
 	host := strings.TrimSuffix((&url.URL{Host: r.Host}).Hostname(), ".")
 	loopback := s.address().Addr().IsLoopback()
@@ -90,10 +96,10 @@ func (s *Server) ownHost(r *http.Request) bool {
 	listen, _, _ := net.SplitHostPort(s.cfg.Listen)
 	machine, _ := os.Hostname()
 	is := func(name string) bool { return name != "" && strings.EqualFold(host, name) }
-	if u := s.cfg.ExternalURL; u != nil && is(u.Hostname()) || u == nil && s.cfg.Public && !loopback {
-		return true
-	}
-	return is("localhost") || is(listen) || !loopback && is(machine)
+	isExternalName := s.cfg.ExternalURL != nil && is(s.cfg.ExternalURL.Hostname())
+	acceptsAnyName := s.cfg.ExternalURL == nil && s.cfg.Public && !loopback
+	isMachineName := !loopback && is(machine)
+	return isExternalName || acceptsAnyName || isMachineName || is("localhost") || is(listen)
 }
 
 var validToken = regexp.MustCompile(`^[A-Za-z0-9._~-]{16,256}$`)

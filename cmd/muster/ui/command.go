@@ -70,7 +70,10 @@ of the selected checks, and their public notices. The same is at status.json, an
 			return settings.Write(env.Stdout)
 		}
 		log, err := telemetry.NewLogger(env.Stderr, s.log)
-		if err := cmp.Or(err, s.check()); err != nil {
+		if err != nil {
+			return cli.Usage(err)
+		}
+		if err := s.check(); err != nil {
 			return cli.Usage(err)
 		}
 		return s.run(cmd.Context(), env, log)
@@ -98,7 +101,8 @@ func (s *flags) check() error {
 		return nil
 	}
 	u, err := url.Parse(s.externalURL)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.RawQuery+u.Fragment != "" {
+	isWebURL := err == nil && slices.Contains([]string{"http", "https"}, u.Scheme) && u.Hostname() != ""
+	if !isWebURL || u.User != nil || u.RawQuery+u.Fragment != "" {
 		return fmt.Errorf("--external-url %s: want a URL such as https://ops.example.com/muster/", s.externalURL)
 	}
 	s.ExternalURL = &url.URL{Scheme: u.Scheme, Host: u.Host, Path: strings.TrimSuffix(path.Clean("/"+u.Path), "/") + "/"}
@@ -148,7 +152,8 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	return server.Run(ctx)
 }
 
-// keepNames returns a cache of the host names in target, so that the page follows a takeover without DNS. It wraps target.Learned.
+// keepNames returns a DNS cache for the host names of target's coordinators. With it, the page can reach a new leader
+// even while DNS is down. keepNames wraps target.Learned, so that the cache also gets names that are learned later.
 func keepNames(target *clientconfig.Context, log *slog.Logger) *dnscache.Cache {
 	names := dnscache.Open("", log)
 	server := []string{target.Server}

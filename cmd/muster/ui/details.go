@@ -22,11 +22,12 @@ const (
 	refreshInterval = time.Second
 	// A view counts as open for openTime after a request. Its details are dropped after keepTime.
 	openTime, keepTime = 5 * time.Second, 2 * time.Minute
-	// maxViews limits the views whose details are kept, and so the calls that run at once.
+	// maxViews limits the number of views whose details are kept. That also limits the number of concurrent calls.
 	maxViews = 256
-	// detailTimeout limits the calls for one view. A request waits detailWait for them, and then gets the older details.
+	// detailTimeout limits the calls for one view. An HTTP request waits at most detailWait for these calls. If they
+	// take longer, it gets the previous details.
 	detailTimeout, detailWait = 5 * time.Second, 500 * time.Millisecond
-	// A view shows maxEvents events, and of a log at most logLines lines and maxLogBytes bytes.
+	// A view shows at most maxEvents events. From a log, it shows at most logLines lines and maxLogBytes bytes.
 	maxEvents, logLines, maxLogBytes = 20, 50, 32 << 10
 )
 
@@ -47,14 +48,15 @@ type details struct {
 	Log       string
 }
 
-// parts has a function for each field of details that a view needs. The functions run at the same time.
+// parts maps each field of details that a view needs to the function that reads it. The functions run concurrently.
 type parts map[string]func(context.Context, *client.Client, *details) error
 
-// detailCache shares details among all pages that show the same object. The open views take turns, so the coordinator gets the same
-// number of calls for one view as for many. Only a new view, or a change of an object's state, causes calls out of turn.
+// detailCache shares details among all pages that show the same object. With n open views, each is refreshed every n
+// refreshIntervals. So the coordinator gets the same rate of calls, however many views are open. Only a new view, or a
+// change of an object's state, causes additional calls.
 type detailCache struct {
 	client *client.Client
-	// work ends the calls, and running waits for them.
+	// work is the context of all calls, and running tracks their goroutines.
 	work    context.Context
 	running sync.WaitGroup
 
@@ -72,8 +74,9 @@ type cachedView struct {
 	busy bool
 }
 
-// get returns the details of a view. They are empty if its first calls are still running, or if too many views are open.
-// Without needs, it makes no calls. If all calls fail, the older details stay.
+// get returns the details of a view, and starts a refresh if one is due. The details are empty if the view's first
+// calls are still running, or if too many views are open. If needs is nil, get makes no calls. If all calls of a
+// refresh fail, the previous details are kept.
 func (c *detailCache) get(ctx context.Context, view, version string, needs parts) *details {
 	c.mu.Lock()
 	open := 0
@@ -82,7 +85,8 @@ func (c *detailCache) get(ctx context.Context, view, version string, needs parts
 			open++
 			return false
 		}
-		return !v.busy && (time.Since(v.lastUse) > keepTime || len(c.views) >= maxViews)
+		evictable := time.Since(v.lastUse) > keepTime || len(c.views) >= maxViews
+		return !v.busy && evictable
 	})
 	v := c.views[view]
 	if v == nil && len(c.views) >= maxViews {
@@ -148,7 +152,9 @@ func targetParts(t *target, since time.Duration) parts {
 			return err
 		},
 		"Record": func(ctx context.Context, c *client.Client, d *details) error {
-			now := time.Now() // the time after the response would count as measured
+			// Read the clock before the call. The record ends when the coordinator reads it, and any later time would
+			// wrongly count as measured.
+			now := time.Now()
 			r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: namespace, Name: name, Target: url})
 			if err != nil {
 				return err

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The overview shows at most maxGroups groups. They share pageRows rows, but each gets minGroupRows.
+// The overview shows at most maxGroups groups. It divides pageRows rows among them, but shows at least minGroupRows
+// rows of each.
 const maxGroups, minGroupRows = 24, 6
 
 // group has the rows whose checks have the same label "group".
@@ -26,8 +27,9 @@ type group[R hasRow] struct {
 
 func (r *row) group() string { return r.meta.GetLabels()[check.LabelGroup] }
 
-// groupTitle returns the name of a row's group. A label can't have spaces, so an annotation with the same key may spell it for people.
-// The annotation has no effect after the label has changed.
+// groupTitle returns the name of a row's group for display. A label can't have spaces, so an annotation with the same
+// key may have a readable spelling. The annotation is used only if it converts to the label's value, so it is ignored
+// once the label has changed.
 func (r *row) groupTitle() string {
 	if text := r.meta.GetAnnotations()[check.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
 		return excerpt.Truncate(text, spec.MaxDisplayName)
@@ -35,7 +37,8 @@ func (r *row) groupTitle() string {
 	return r.group()
 }
 
-// grouped splits a sorted list into groups. Groups with problems come first, and the rows without a group come last among their equals.
+// grouped splits a sorted list into groups. The groups are ordered by their worst level, and then by label. Within one
+// level, the rows without a group come last.
 func grouped[R hasRow](list []R) (groups []*group[R]) {
 	byLabel := map[string]*group[R]{}
 	for _, r := range list {

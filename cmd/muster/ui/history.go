@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// timeRange is a time that ends now. Name is its value in a URL.
+// timeRange is a period that ends now. Name is its value in a URL, and Text is its description on the page.
 type timeRange struct {
 	Name, Text string
 	Length     time.Duration
@@ -50,7 +50,7 @@ type outage struct {
 	Link string
 }
 
-// outagesSince returns the outages that reach into the time after from, newest first.
+// outagesSince returns the outages that are ongoing or ended after from, newest first.
 func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
 	for _, o := range s.outages {
 		if t := s.targets[key(o.GetNamespace(), o.GetCheck(), o.GetTarget())]; t != nil && endOf(o, s.Time).After(from) {
@@ -71,20 +71,21 @@ func endOf(o *musterv1.Outage, now time.Time) time.Time {
 
 // history is the past of a target, as its page shows it.
 type history struct {
-	// From is the start of the selected range, or of a younger target. Mean describes the time after it, and Peak is the highest
-	// mean of one interval. Both are nil if no attempt has passed.
+	// From is the start of the selected range, or the target's creation time if that is later. Mean is the mean
+	// duration of the attempts since From, and Peak is the highest mean of one interval. Both are nil if no attempt has
+	// passed.
 	From, PeakTime time.Time
 	Mean, Peak     *durationpb.Duration
 	// HasAttempts means that the plot is short enough to show single attempts.
 	HasAttempts bool
 	// Plot is the data for page.js, in JSON.
 	Plot string
-	// Outages and Changes have all that are stored, newest first.
+	// Outages and Changes have all stored outages and transitions, not only those in the range. The newest come first.
 	Outages []*outage
 	Changes []change
 }
 
-// tile has the uptime of a range, or nil if nothing was measured, and the time that was Down.
+// tile shows one time range. Uptime is nil if nothing was measured in it, and Down is how long the target was Down.
 type tile struct {
 	timeRange
 	Uptime *float64
@@ -104,13 +105,13 @@ func newTiles(pb *musterv1.TargetRecord, now time.Time) (tiles []tile, err error
 	return tiles, nil
 }
 
-// change is a transition, with the time until the next one. That time is zero for the current state.
+// change is a transition of the verdict. Lasted is the time until the next transition, or zero for the current verdict.
 type change struct {
 	*musterv1.CheckTransition
 	Lasted time.Duration
 }
 
-// plot has its times in Unix seconds, and its durations in milliseconds.
+// plot is the data of the latency plot. Its times are Unix seconds, and its durations are milliseconds.
 type plot struct {
 	From, To float64
 	// A point has the start and the end of its interval, the mean and the longest duration, and the share of failed attempts.
@@ -126,7 +127,8 @@ type plot struct {
 func unix(t time.Time) float64              { return float64(t.UnixMilli()) / 1000 }
 func millis(d *durationpb.Duration) float64 { return float64(d.AsDuration().Microseconds()) / 1000 }
 
-// newHistory returns nil until the target's record has been read.
+// newHistory converts the details of a target for its page. It returns nil if the target's record has not been read
+// yet.
 func newHistory(d *details, selected timeRange) (*history, error) {
 	if d.Record == nil {
 		return nil, nil

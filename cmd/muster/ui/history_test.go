@@ -116,12 +116,11 @@ func TestOutagesAreSelectedByRangeAndFilterAndSayWhatIsMissing(t *testing.T) {
 	})
 }
 
-func TestPageWorksWithALeaderWithoutOutagesAndNotices(t *testing.T) {
+func TestTargetPageShowsTheErrorOfAMissingPart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newCluster(1, "x")
-		f.unknown = []string{"ListOutages", "ListNotices", "GetCheckSeries"}
+		f.unknown = []string{"GetCheckSeries"}
 		s := f.start(t, Config{})
-		wantWords(t, s, "outages", "1 target is down", "older version", "!The data below is old")
-		wantWords(t, s, "target?name=n000&target=x", "Not available: unknown method")
+		wantWords(t, s, "target?name=n000&target=x", "Not available: unknown method", "!The data below is old")
 	})
 }

@@ -20,15 +20,17 @@ const (
 	// barDays is the number of UTC days in a bar. The coordinator keeps as many.
 	barDays = 90
 	day     = spec.Day
-	// minorOutage is the share of a day's measured time below which an outage is drawn as a warning.
+	// minorOutage separates warnings from failures in a bar. A day on which less than this share of the measured time
+	// was Down is drawn as a warning.
 	minorOutage = 0.01
-	// lanePeriods is the length of a lane, in periods. The coordinator keeps as many attempts of a node.
+	// A lane is a time axis with one mark for each attempt. lanePeriods is its length, in periods. The coordinator
+	// keeps the same number of attempts per node.
 	lanePeriods = 20
 	// markWidth is the width of a mark in a lane, in percent. The style sheet has the same value.
 	markWidth = 2
 )
 
-// mark is a rectangle in a bar or a lane. Its height shows its level too.
+// mark is a rectangle in a bar or a lane. Both its colour and its height show its level.
 type mark struct {
 	Level level
 	// X is its place in a lane, in percent.
@@ -42,7 +44,8 @@ type strip struct {
 	Label string
 }
 
-// HTML returns the marks of a bar. A page has thousands of them, and a template is several times slower.
+// HTML returns the marks of a bar as HTML. It builds the text directly, because a page has thousands of marks, and a
+// template would be several times slower.
 func (s strip) HTML() template.HTML {
 	var b strings.Builder
 	for _, m := range s.Marks {
@@ -66,7 +69,8 @@ func firstAdded(now time.Time, targets ...*musterv1.CheckTarget) time.Time {
 	return oldest
 }
 
-// barLength returns the number of days since the oldest target was added, from 1 to barDays. So a new cluster has no empty bars.
+// barLength returns the number of days to draw in a bar, from 1 to barDays. It counts from the day when the oldest
+// target was added, so the bars of a new cluster are not mostly empty.
 func barLength(now time.Time, targets ...*musterv1.CheckTarget) int {
 	return min(barDays, int(now.Sub(firstAdded(now, targets...).Truncate(day))/day)+1)
 }
@@ -98,7 +102,8 @@ func dayBar(now time.Time, days int, targets ...*musterv1.CheckTarget) (bar stri
 			if share < minorOutage {
 				m.Level = warning
 			}
-		} else if measured[i] < time.Millisecond { // the coordinator subtracts monotonic times, which differ a little
+		} else if measured[i] < time.Millisecond {
+			// Allow a small remainder. The coordinator computes the unmeasured time with the monotonic clock, which differs a little.
 			m.Level, m.Title = unknown, "not measured"
 		}
 		m.Title = start.Add(time.Duration(i)*day).UTC().Format("Jan 2: ") + m.Title
@@ -167,7 +172,8 @@ func nodeLane(d *details, node string, period *durationpb.Duration) strip {
 	})
 }
 
-// probeLane prefers the agent's attempts. The coordinator has only the last eight, and most without their output.
+// probeLane draws the attempts of one probe. It prefers the attempts that the agent has returned. The coordinator has
+// only the last eight, and most of those lack their output.
 func probeLane(d *details, p *musterv1.ProbeState) strip {
 	attempts := slices.DeleteFunc(slices.Clone(d.Attempts), func(a *musterv1.ProbeAttempt) bool {
 		return a.GetContainer() != p.GetContainer() || a.GetKind() != p.GetKind()
@@ -185,7 +191,8 @@ type segment struct {
 	X, Width float64
 }
 
-// stack draws the phases that were reached, in a bar whose whole width stands for at least scale.
+// stack draws the phases that took any time as segments of one bar. The full width of the bar stands for scale, or for
+// the sum of the phases if that is longer.
 func stack(phases []display.Phase, scale time.Duration) (segments []segment) {
 	var total time.Duration
 	for _, p := range phases {

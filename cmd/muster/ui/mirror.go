@@ -10,8 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -21,7 +19,8 @@ import (
 )
 
 const (
-	// contactInterval is the time between two calls that show whether the cluster answers, and who leads.
+	// contactInterval is the time between two calls of ListCoordinators. These calls show whether the cluster answers,
+	// and which coordinator leads.
 	contactInterval = 400 * time.Millisecond
 	// contactTimeout limits such a call. It is longer than an ordinary election.
 	contactTimeout = 3 * time.Second
@@ -29,7 +28,8 @@ const (
 	listTimeout = time.Minute
 	// buildInterval is the shortest time between two snapshots.
 	buildInterval = 100 * time.Millisecond
-	// maxExplained limits the problems with pods for which the mirror keeps a diagnosis. Each is renewed after diagnosisAge.
+	// The mirror keeps a diagnosis for at most maxExplained problems with pods. It requests each diagnosis again after
+	// diagnosisAge.
 	maxExplained, diagnosisAge = 50, 10 * time.Second
 	// The mirror keeps the newest maxOutages outages of the last outageAge.
 	maxOutages, outageAge = 2000, 30 * day
@@ -39,7 +39,10 @@ const (
 
 var errConnecting = errors.New("connecting")
 
-// mirror keeps a copy of the cluster's state, and publishes it as snapshots. Its calls don't depend on who looks at the page.
+// mirror keeps a copy of the cluster's state, and publishes it as snapshots. It makes the same calls however many pages
+// are open.
+//
+// The state comes from several sources. A source is a watch or a poll that runs in its own goroutine, and has a name.
 type mirror struct {
 	client  *client.Client
 	cfg     *Config
@@ -53,7 +56,8 @@ type mirror struct {
 	copied
 }
 
-// copied is the state of the cluster. Its messages are replaced, and never modified.
+// copied is the mirror's copy of the cluster's state. Snapshots share its messages, so these are replaced and never
+// modified.
 type copied struct {
 	checks       map[string]*musterv1.Check
 	targets      map[string]*musterv1.CheckTarget
@@ -69,12 +73,14 @@ type copied struct {
 	notices      []*musterv1.Notice
 	outages      outageList
 
-	// behind has the sources that are out of date, with the cause. contact is when all sources were last current, or zero.
+	// behind maps the name of each source that is out of date to the cause. contact is the last time at which all
+	// sources were up to date, or zero.
 	behind  map[string]error
 	contact time.Time
 }
 
-// alertList has the firing alerts. Its error does not make the other views stale, because an older leader lists no alerts.
+// alertList has the firing alerts. If they can't be listed, only the view of alerts shows the error. The other views do
+// not become stale.
 type alertList struct {
 	Alerts      []*musterv1.Alert
 	AlertsError error
@@ -87,7 +93,7 @@ type outageList struct {
 	Omitted []string
 }
 
-// diagnosis is the summary of "muster why" for a pod whose status was word.
+// diagnosis is the summary of "muster why" for a pod. It is valid only while the pod's status equals word.
 type diagnosis struct {
 	word, summary string
 	time          time.Time
@@ -143,7 +149,9 @@ func (m *mirror) run(ctx context.Context) {
 			loaded()
 		}
 		wake.Sleep(ctx, min(max(buildInterval, 5*time.Since(began)), 5*buildInterval))
-		wake.WaitAtMost(ctx, m.changed, 2*time.Second) // some states depend on the time
+		// Build a new snapshot at least every 2 s even without a change, because some states depend on the current
+		// time.
+		wake.WaitAtMost(ctx, m.changed, 2*time.Second)
 	}
 }
 
@@ -166,7 +174,9 @@ func (m *mirror) snapshot() *snapshot {
 	c.targets = maps.Clone(c.targets)
 	c.nodes = maps.Clone(c.nodes)
 	c.pods = maps.Clone(c.pods)
-	c.deployments, c.jobs, c.behind = maps.Clone(c.deployments), maps.Clone(c.jobs), maps.Clone(c.behind)
+	c.deployments = maps.Clone(c.deployments)
+	c.jobs = maps.Clone(c.jobs)
+	c.behind = maps.Clone(c.behind)
 	m.mu.Unlock()
 	return newSnapshot(&c, m.cfg.Public, time.Now())
 }
@@ -233,7 +243,8 @@ func follow[T proto.Message](
 
 // store keeps the response of a poll, if it differs from the last one.
 func store[T proto.Message](m *mirror, into *T, response T) {
-	if !proto.Equal(*into, response) { // only the caller writes this field
+	// Reading the field needs no lock, because only this goroutine writes it.
+	if !proto.Equal(*into, response) {
 		m.update(func() { *into = response })
 	}
 }
@@ -288,7 +299,7 @@ func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, erro
 	var list []*musterv1.Notice
 	req := &musterv1.ListNoticesRequest{Filter: &musterv1.NoticeFilter{Namespace: m.cfg.Namespace}}
 	for page, err := range client.Pages[*musterv1.Notice](ctx, m.client, req) {
-		if err != nil && status.Code(err) != codes.Unimplemented { // an older leader has no notices
+		if err != nil {
 			return 0, err
 		}
 		list = append(list, page.Objects...)
@@ -306,8 +317,6 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 	r, err := m.client.Checks.ListOutages(ctx, req)
 	list := outageList{r.GetOutages(), r.GetWarnings()}
 	switch {
-	case status.Code(err) == codes.Unimplemented:
-		list.Omitted = []string{"the leader runs an older version, which lists no outages"}
 	case err != nil:
 		return 0, err
 	case r.GetNextPageToken() != "":
@@ -320,7 +329,8 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 	return 3*time.Second + time.Duration(len(m.targets))*time.Millisecond, nil
 }
 
-// pollUptime renews what changes without an event of the watch: the latest attempts, the uptime and the daily counters.
+// pollUptime refreshes the fields of targets that change without an event of the watch: the latest attempts, the uptime
+// and the daily counters.
 func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -334,7 +344,10 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 			return 0, err
 		}
 		pause += 3 * time.Millisecond
-		m.update(func() { // an event of the watch may be newer than the list, and the next event must not be lost
+		// The list and the watch can be out of step. Use the listed target only if the watch has not changed it in the
+		// meantime, and if both show the same state. The list then can't overwrite a newer event, or run ahead of the
+		// next one.
+		m.update(func() {
 			if k := targetKey(listed); before[k] != nil && before[k] == m.targets[k] && sameState(before[k], listed) {
 				m.targets[k] = listed
 			}
@@ -343,16 +356,21 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 	return pause, nil
 }
 
-// sameState reports whether two versions of a target differ at most in what the watch does not report.
+// sameState reports whether two versions of a target agree in all fields whose changes the watch reports.
 func sameState(a, b *musterv1.CheckTarget) bool {
 	sameVote := func(x, y *musterv1.NodeVote) bool { return x.GetNode() == y.GetNode() && x.GetVote() == y.GetVote() }
 	return a.GetVerdict() == b.GetVerdict() && a.GetReason() == b.GetReason() && a.GetPaused() == b.GetPaused() &&
 		slices.EqualFunc(a.GetVotes(), b.GetVotes(), sameVote)
 }
 
-// diagnose asks why the pods in the first problems are not ready, one pod at a time.
+// diagnose requests the diagnoses of the pods in snapshot.unexplained, until ctx ends. Each round requests only one:
+// the one that is missing or oldest.
 func (m *mirror) diagnose(ctx context.Context) {
-	for known := map[string]diagnosis{}; wake.Sleep(ctx, 2*buildInterval); {
+	known := map[string]diagnosis{}
+	for {
+		if !wake.Sleep(ctx, 2*buildInterval) {
+			return
+		}
 		pods := m.current.Load().unexplained
 		next := map[string]diagnosis{}
 		if len(pods) == 0 {
@@ -369,9 +387,11 @@ func (m *mirror) diagnose(ctx context.Context) {
 			continue
 		}
 		call, cancel := context.WithTimeout(ctx, contactTimeout)
+		// After an error, the diagnosis is empty, and the page shows the message from the pod's status instead.
 		r, _ := m.client.Pods.GetPodDiagnosis(call, &musterv1.GetPodDiagnosisRequest{Namespace: meta.GetNamespace(), Name: meta.GetName()})
-		cancel() // after an error, the problem has the message of the pod's status
-		next[meta.GetUid()], known = diagnosis{p.State.Word, explanation(r.GetDiagnosis()), time.Now()}, next
+		cancel()
+		next[meta.GetUid()] = diagnosis{p.State.Word, explanation(r.GetDiagnosis()), time.Now()}
+		known = next
 		m.update(func() { m.diagnoses = next })
 	}
 }

@@ -12,18 +12,20 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// A page shows a notice from noticeLead before its start, and an Incident until incidentAge after its end. It shows at most maxNotices.
+// A page shows a notice from noticeLead before its start. It shows an Incident until incidentAge after its end. It
+// shows at most maxNotices notices.
 const noticeLead, incidentAge, maxNotices = 7 * day, 14 * day, 50
 
-// notice is a window of a Notice. The public JSON has its tagged fields.
+// notice is one time window of a Notice, as a page shows it. The fields with tags appear in the public JSON.
 type notice struct {
 	Type string `json:"type"`
-	// Phase is "Active", "Planned" or "Resolved". In that order, a page shows them.
+	// Phase is "Active", "Planned" or "Resolved". A page shows the phases in this order.
 	Phase   string    `json:"phase"`
 	Message string    `json:"message"`
 	Start   time.Time `json:"startTime"`
 	End     time.Time `json:"endTime,omitzero"`
-	// About names the checks on the public page, and the notice and its selector for the team.
+	// About says what the notice applies to. On the public page, it has the names of the checks. On the private page,
+	// it has the notice's name and its selector.
 	About []string `json:"checks"`
 	uid   string
 	// updated is when the phase began.

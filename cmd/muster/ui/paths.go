@@ -16,8 +16,9 @@ const (
 	maxStopLabel = 39
 )
 
-// pathPicture draws the paths of several nodes from top to bottom, like the graph of a Git history. Each stop has a row of its own,
-// so labels never overlap. Each node has a vertical track. A stop or a line that nodes share is on the track of the first of them.
+// pathPicture draws the paths of several nodes from top to bottom, like the graph of a Git history. Each stop has its
+// own row, so labels never overlap. Each node has a vertical track. If several nodes share a stop or a line, it is
+// drawn on the track of the first of these nodes.
 type pathPicture struct {
 	// Votes has the votes with a path.
 	Votes []*musterv1.NodeVote
@@ -26,11 +27,12 @@ type pathPicture struct {
 	LabelX, Width, Height int
 }
 
-// stopKey is equal for stops that paths may share.
+// stopKey identifies a stop. Two paths may share a stop only if their keys for it are equal.
 type stopKey struct {
 	// Class is a list of CSS classes.
 	Class, Label, Note string
-	// after is the previous stop, for a stop that is not known by an address.
+	// after is the previous stop on the path. It is set only for silent hops and loops, which have no address to tell
+	// them apart.
 	after *stop
 }
 
@@ -98,7 +100,8 @@ func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
 	return p
 }
 
-// add merges the path of a vote into the picture. It shares only stops below its previous one, so all lines lead downwards.
+// add merges the path of a vote into the picture. It reuses an existing stop only if that is below the path's previous
+// stop, so all lines lead downwards.
 func (p *pathPicture) add(vote *musterv1.NodeVote, track int) {
 	var previous, lastAnswer *stop
 	var own []*stop // the new stops since the last shared one
@@ -145,9 +148,11 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 		switch {
 		case address == "":
 			class = "silent"
-		case address == previous: // a router also answers the next TTL if it rejects the packet
+		case address == previous:
+			// A router that rejects the packet also answers for the next TTL. That is no loop.
 			continue
-		case path.GetReached() && address == path.GetAddress(): // it is the last stop
+		case path.GetReached() && address == path.GetAddress():
+			// The traced address is added below, as the last stop.
 			continue
 		case !seen[address]:
 			class = "router"
@@ -159,7 +164,8 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 			continue
 		}
 		if stops[len(stops)-1].Class != class {
-			stops, run = append(stops, stopKey{Class: class}), 0
+			stops = append(stops, stopKey{Class: class})
+			run = 0
 		}
 		run++
 		stops[len(stops)-1].Label = counted(run, "hop") + runWords[class]

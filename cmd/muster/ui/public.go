@@ -25,16 +25,18 @@ const (
 	jsonPath, feedPath = "status.json", "feed.atom"
 	// The public page lists publicOutages outages. Its JSON and its feed have up to feedOutages.
 	publicOutages, feedOutages = 10, 100
-	// youngDays is the age up to which the bars are finer than days.
+	// youngDays is the age of the oldest target up to which a mark in a bar stands for less than a day.
 	youngDays = 7
 	// maxLogo limits the file of a logo, in bytes.
 	maxLogo = 256 << 10
 )
 
-// publicLists is what the public page shows in addition to its notices. A template finds no target, node or reason in it.
+// publicLists is what the public page shows in addition to its notices. It exports no targets, nodes or reasons, so a
+// template can't reveal them by mistake.
 type publicLists struct {
 	Checks []*publicCheck
-	// Days is the length of the bars. In the first week they show the time since Young instead, which is otherwise zero.
+	// Days is the number of days in a bar. In the first week, a bar instead divides the time since Young into equal
+	// parts. After that week, Young is zero.
 	Days  int
 	Young time.Time
 	// PastOutages is sorted newest first. OutagesOmitted means that there were more.
@@ -53,7 +55,8 @@ type publicCheck struct {
 	outages []*publicOutage
 }
 
-// Bar draws the past of a public check. In the first week it has equal parts instead of days, or else a short outage would fill it.
+// Bar draws the history of a public check. In the first week, it divides the time into barDays equal parts. With one
+// mark per day, the bar would have so few marks that a short outage would colour most of it.
 func (s *snapshot) Bar(c *publicCheck) strip {
 	if s.Young.IsZero() {
 		return dayBar(s.Time, s.Days, c.targets...)
@@ -77,7 +80,8 @@ func (s *snapshot) Bar(c *publicCheck) strip {
 	return bar
 }
 
-// publicOutage is a time in which a check had a target that was Down. The public JSON has its tagged fields.
+// publicOutage is a period in which at least one target of a check was Down. The fields with tags appear in the public
+// JSON.
 type publicOutage struct {
 	Title      string        `json:"check"`
 	Name       string        `json:"name"`
@@ -111,7 +115,7 @@ func (s *snapshot) addPublic(c *copied) {
 	for _, ch := range checks {
 		h.add("service", len(checks), ch.State)
 	}
-	// An Incident may be about a fault that no check detects. The headline must not deny it.
+	// An Incident may be about a fault that no check detects. The headline must then not say that all services are up.
 	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == "Active" && n.Type == string(check.NoticeIncident) }) {
 		h.add("", 0, state{Level: warning, claim: "there is an incident"})
 	}
@@ -144,7 +148,8 @@ func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck 
 // selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is private.
 func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
 	n, err := wire.NoticeFromProto(pb)
-	if err != nil || !n.Spec.Public { // a newer coordinator may send a notice whose selector is not understood
+	// A newer coordinator may send a notice with a selector that this version can't convert. Such a notice is hidden.
+	if err != nil || !n.Spec.Public {
 		return nil
 	}
 	for _, c := range s.Checks {
@@ -156,8 +161,8 @@ func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
 	return titles
 }
 
-// mergeOutages gives the checks their outages, and returns those of all. Overlapping outages of a check become one, so that its targets
-// can't be counted. The argument and the result are sorted newest first.
+// mergeOutages stores each outage in its check, and returns the outages of all checks. It merges the overlapping
+// outages of one check, so that visitors can't count its targets. The argument and the result are sorted newest first.
 func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now time.Time) (list []*publicOutage) {
 	for _, o := range slices.Backward(all) {
 		c := checks[key(o.GetNamespace(), o.GetCheck(), "")]
@@ -167,11 +172,15 @@ func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now ti
 		start, end := o.GetStartTime().AsTime(), endOf(o, now)
 		if len(c.outages) == 0 || start.After(c.outages[len(c.outages)-1].end) {
 			next := &publicOutage{Title: c.Title, Start: plainTime(o.GetStartTime()), Name: c.name, start: start, end: start}
-			c.outages, list = append(c.outages, next), append(list, next)
+			c.outages = append(c.outages, next)
+			list = append(list, next)
 		}
 		merged := c.outages[len(c.outages)-1]
 		down := o.GetDuration().AsDuration()
-		room := end.Sub(merged.end) // two flapping targets were probably Down at the same times
+		// room is the most Down time that this outage may add to the merged one. The outage of a flapping target has
+		// several periods at unknown times. They were probably the same as those of the other targets, so only the time
+		// after merged.end counts.
+		room := end.Sub(merged.end)
 		if o.GetCount() <= 1 {
 			room = spec.Later(merged.end, end).Sub(merged.start) - merged.Duration
 		}
@@ -233,8 +242,8 @@ type feedLink struct {
 	Href string `xml:"href,attr"`
 }
 
-// publicFeed returns the notices and the outages, newest first. An entry keeps its ID when it ends, but a new text gets a new
-// one, so that subscribers see it. external may be nil.
+// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the notice or outage
+// ends. A notice with a changed message gets a new ID, so that feed readers show it again. external may be nil.
 func publicFeed(v *view, external *url.URL) *feed {
 	page := feedLink{cmp.Or(external, &url.URL{Path: "./"}).String()}
 	f := &feed{ID: "urn:muster:" + url.QueryEscape(v.Site), Title: v.Site, Author: v.Site, Updated: time.Unix(0, 0).UTC(), Link: page}

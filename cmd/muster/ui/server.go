@@ -3,7 +3,7 @@
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
 // (snapshot.go, state.go). A request renders a part of the latest snapshot (views.go, marks.go and the templates in assets). The view
 // of one object adds shared details (details.go, history.go). The public page has its own rows (public.go).
-// An open page asks for itself again twice a second, and merges what has changed.
+// An open page reloads its own HTML twice a second, and merges the changes into the document.
 //
 // This file serves HTTP, and access.go decides who gets a response. docs/page.md describes the page for users.
 package ui
@@ -139,7 +139,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// response is a finished body.
+// response is a rendered body with its headers. missing is true if the body says that an object does not exist.
 type response struct {
 	contentType, body, etag string
 	missing                 bool
@@ -150,7 +150,8 @@ func newResponse(contentType, body string) *response {
 	return &response{contentType: contentType + "; charset=utf-8", body: body, etag: fmt.Sprintf(`W/"%x"`, sum[:12])}
 }
 
-// ServeHTTP implements http.Handler. All links are relative and on one level, so the page works below any path.
+// ServeHTTP implements http.Handler. All links are relative, and all views are in one directory. So the page works
+// under any path prefix.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentPolicy)
@@ -184,7 +185,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		h.Set("Content-Type", resp.contentType)
 		h.Set("ETag", resp.etag)
-		if resp.missing && has == "" { // a poll gets 200, because the browser would log each 404 as an error
+		// A missing object gives 404 only on the first load. The page's polls send If-None-Match and get 200, because
+		// the browser would log each 404 as an error.
+		if resp.missing && has == "" {
 			w.WriteHeader(http.StatusNotFound)
 		}
 		_, _ = io.WriteString(w, resp.body) // fails only if the client has gone
@@ -201,12 +204,15 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.logo != nil, Details: &details{}}
 	query.Del("token") // the links of a view repeat its query
 	name, isBadge := strings.CutPrefix(path, "badge/")
+	isPublicView := path == "" || path == jsonPath || path == feedPath
+	isPrivateView := path == "" || slices.Contains(views, path)
 	switch {
 	case v.Public && isBadge:
 		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
 		if i := slices.IndexFunc(v.Checks, func(c *publicCheck) bool { return c.name == name }); svg && i >= 0 {
 			v.Object = v.Checks[i]
-		} else if svg && v.Contact.IsZero() { // the check may exist
+		} else if svg && v.Contact.IsZero() {
+			// The checks have not been read yet, so this one may exist. Serve a badge with an unknown status.
 			v.Object = &publicCheck{row: row{Title: "status"}}
 			path = "badge/"
 		} else {
@@ -214,11 +220,13 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 		}
 		v.Name = "badge"
 		query = nil
-	case v.Public && (path == "" || path == jsonPath || path == feedPath):
+	case v.Public && isPublicView:
 		v.Name = cmp.Or(path, "status")
-		page, _ := strconv.Atoi(query.Get("page")) // other values must not let strangers avoid the cache
+		// Reduce the query to a valid page number. The query is part of the cache key, so anonymous visitors could
+		// otherwise bypass the cache.
+		page, _ := strconv.Atoi(query.Get("page"))
 		query = url.Values{"page": {strconv.Itoa(min(max(page, 1), len(v.Checks)/pageRows+1))}}
-	case !v.Public && (path == "" || slices.Contains(views, path)):
+	case !v.Public && isPrivateView:
 		v.Name = cmp.Or(path, "overview")
 		v.selectObject(ctx, &s.details, query)
 	default:
@@ -242,9 +250,11 @@ func (s *Server) render(v *view) (*response, error) {
 	contentType := "text/html"
 	switch v.Name {
 	case jsonPath:
-		contentType, err = "application/json", json.NewEncoder(&body).Encode(publicJSON(v))
+		contentType = "application/json"
+		err = json.NewEncoder(&body).Encode(publicJSON(v))
 	case feedPath:
-		contentType, err = "application/atom+xml", xml.NewEncoder(&body).Encode(publicFeed(v, s.cfg.ExternalURL))
+		contentType = "application/atom+xml"
+		err = xml.NewEncoder(&body).Encode(publicFeed(v, s.cfg.ExternalURL))
 	case "badge":
 		contentType = "image/svg+xml"
 		fallthrough

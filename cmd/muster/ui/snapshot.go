@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// publicGrace is how long the public page hides a lost connection. Its visitors need not learn of a takeover.
+	// publicGrace is how long the public page hides a lost connection to the cluster. This keeps a short takeover
+	// invisible to its visitors.
 	publicGrace = 10 * time.Second
 	// maxRendered limits the responses that a snapshot keeps.
 	maxRendered = 128
@@ -63,7 +64,8 @@ type snapshot struct {
 // row has what all kinds of rows have in common.
 type row struct {
 	State state
-	// Title is a check's display name, or else the object's name, after its namespace unless that is "default".
+	// Title is a check's display name, or else the object's name. It has the namespace as a prefix, unless that is
+	// "default".
 	Title string
 	meta  *musterv1.ObjectMeta
 	// order sorts the rows of one level.
@@ -74,7 +76,8 @@ func newRow(meta *musterv1.ObjectMeta, s state) row {
 	return row{State: s, Title: title(meta.GetNamespace(), meta.GetName()), meta: meta}
 }
 
-// checkRow returns a row about a check. Its metadata is nil if the check's watch is behind.
+// checkRow returns a row about a check. meta may be nil, because the watch of targets can be ahead of the watch of
+// checks.
 func checkRow(namespace, name string, meta *musterv1.ObjectMeta, s state) row {
 	text := cmp.Or(strings.TrimSpace(meta.GetAnnotations()[spec.AnnotationDisplayName]), title(namespace, name))
 	return row{State: s, Title: text, meta: meta, order: strings.ToLower(text) + " "}
@@ -90,7 +93,7 @@ type (
 		*musterv1.Node
 		row
 		Bound []*pod
-		// Failing and Others are the targets that the node probes, by its vote.
+		// Failing has the targets for which this node votes Fail. Others has the remaining targets that it probes.
 		Failing, Others []nodeTarget
 	}
 	nodeTarget struct {
@@ -103,7 +106,7 @@ type (
 	}
 )
 
-// problem is one line of the overview. Objects with the same owner and the same trouble share one.
+// problem is one line of the overview. Objects that have the same owner and the same status share one line.
 type problem struct {
 	State state
 	// Kind and Title name the first object, and URL is set if that is a target.
@@ -179,7 +182,8 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	if err := c.behind[contactSource]; err != nil && !errors.Is(err, errConnecting) {
 		s.Stale, s.Unreachable = err, true
 	} else if len(c.behind) > 0 {
-		s.Stale = c.behind[slices.Min(slices.Collect(maps.Keys(c.behind)))] // always the same source, so that the text is stable
+		// Take the source with the first name, so that the text does not change from one snapshot to the next.
+		s.Stale = c.behind[slices.Min(slices.Collect(maps.Keys(c.behind)))]
 	}
 	if public {
 		if now.Sub(c.contact) < publicGrace {
@@ -191,7 +195,8 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
 		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
 		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), targetState(t))
-		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/")) // also for a display name
+		// Put the namespace in front of a display name too, but not twice.
+		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/"))
 		return &target{t, r, check.GetSpec()}
 	})
 	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
@@ -275,8 +280,10 @@ func (s *snapshot) addProblems(c *copied) {
 	if c.status != nil && !c.status.GetWritable() {
 		add(0, problem{Title: "Store", State: state{Level: failing, Word: "Read-only", claim: "the store is read-only"}})
 	}
+	// The API has the cluster's warnings only as text, so two kinds of them are recognized by their words.
 	for _, w := range c.status.GetWarnings() {
-		if w == display.NoReceiver { // it has a banner, and the headline stays about health
+		// This warning gets its own banner. It is not a problem of health, so it stays out of the headline.
+		if w == display.NoReceiver {
 			s.NoReceiver = true
 			continue
 		}
@@ -294,7 +301,9 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(c.coordinators.GetCoordinators()), problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes")})
 	}
 	for _, n := range s.Nodes {
-		if n.State.claim == claimBlocked { // the cluster's warnings have one line for all nodes with the same cause
+		// Count this node in the headline, but give it no line. The cluster's warnings already have one line for all
+		// nodes that are blocked for the same reason.
+		if n.State.claim == claimBlocked {
 			h.add("node", len(s.Nodes), n.State)
 			continue
 		}
@@ -335,7 +344,7 @@ func (s *snapshot) addProblems(c *copied) {
 	}
 }
 
-// problemsOf returns the start of a sorted list, up to the first row that is no problem.
+// problemsOf returns the rows that are problems. The list must be sorted, so that they come first.
 func problemsOf[R hasRow](list []R) []R {
 	if i := slices.IndexFunc(list, func(r R) bool { return !r.base().State.IsProblem() }); i >= 0 {
 		return list[:i]

@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// A new pod is not a problem while it is unready for readyTime, or while its containers are being created for startTime.
+// A new pod may be unready for readyTime, and its containers may take startTime to be created. Only after that does it
+// count as a problem.
 const readyTime, startTime = 10 * time.Second, 5 * time.Minute
 
 // restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing would look healthy most of the time.
@@ -29,9 +30,9 @@ type level int
 
 const (
 	ok      level = iota
-	neutral       // on its way in or out, such as a pod that starts
-	paused        // a maintenance on the public page
-	unknown       // this level and the next two are problems
+	neutral       // starting or finishing, such as a new pod
+	paused        // under maintenance; only the public page uses it
+	unknown       // this level and all higher ones count as problems
 	warning
 	failing
 )
@@ -43,7 +44,7 @@ func (l level) String() string {
 // state is what the page says about a target, a node, a pod or a coordinator.
 type state struct {
 	Level level
-	// Word is the status in the words of the command line, and Reason the evidence for it.
+	// Word is the status as the command line prints it. Reason is the evidence for that status.
 	Word, Reason string
 	// Until is the end of a pause.
 	Since, Until *timestamppb.Timestamp
@@ -190,10 +191,12 @@ func podState(p *musterv1.Pod, now time.Time) state {
 		Level: failing, Word: strings.TrimPrefix(display.PodStatus(p), "Pending,"), claim: "is not ready",
 		Since: cmp.Or(p.GetMeta().GetDeleteTime(), ready.GetTransitionTime(), p.GetMeta().GetCreateTime()),
 	}
+	// A pod that is stopping in time, or has succeeded, is no problem. The failed pod of a Job is none either, because
+	// failedJobs reports the Job itself.
 	switch age := now.Sub(s.Since.AsTime()); {
 	case s.Word == "Terminating" && age < startTime+p.GetMeta().GetDeleteGrace().AsDuration(),
 		status.GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED,
-		status.GetPhase() == musterv1.PodPhase_POD_PHASE_FAILED && p.GetMeta().GetOwner().GetKind() == spec.KindJob: // see failedJobs
+		status.GetPhase() == musterv1.PodPhase_POD_PHASE_FAILED && p.GetMeta().GetOwner().GetKind() == spec.KindJob:
 		return state{Level: neutral, Word: s.Word, Since: s.Since}
 	case s.Word == "Terminating":
 		s.Level, s.claim = warning, "is slow to stop"
@@ -201,7 +204,8 @@ func podState(p *musterv1.Pod, now time.Time) state {
 		s.Level, s.Word = ok, "Ready"
 	case strings.HasSuffix(s.Word, "CrashLoopBackOff"):
 		s.Since = nil // the time of the latest crash would make the problem look new
-	case s.Word == "Running", s.Word == "Completed": // the latter if only some containers have finished
+	case s.Word == "Running", s.Word == "Completed":
+		// The pod has not succeeded, so "Completed" means here that only some of its containers have finished.
 		s.Word = "NotReady"
 		if justStarted(p, now) {
 			s.Level, s.Word = neutral, "Starting"
@@ -250,7 +254,8 @@ func explanation(d *musterv1.PodDiagnosis) string {
 	switch d.GetKind() {
 	case musterv1.DiagnosisKind_DIAGNOSIS_KIND_HEALTHY, musterv1.DiagnosisKind_DIAGNOSIS_KIND_PENDING,
 		musterv1.DiagnosisKind_DIAGNOSIS_KIND_MOVED, musterv1.DiagnosisKind_DIAGNOSIS_KIND_NODE, musterv1.DiagnosisKind_DIAGNOSIS_KIND_DELETING:
-		evidence = nil // it would be about an earlier problem
+		// For these kinds of diagnosis, any attempt or exit belongs to an earlier problem.
+		evidence = nil
 	}
 	return strings.TrimSuffix(fmt.Sprintf("%s: %.300s", d.GetSummary(), strings.Join(evidence, "; ")), ": ")
 }
@@ -261,17 +266,22 @@ func isInitProgress(word string) bool {
 	return err == nil
 }
 
-// justStarted reports whether all unready containers are in the first seconds of their first run, or wait for a startup probe in it.
+// justStarted reports whether a pod is unready only because it is new. Each unready container must be in its first run.
+// It must also have run for less than readyTime, or still be waiting for its startup probe.
 func justStarted(p *musterv1.Pod, now time.Time) bool {
 	late := func(c *musterv1.ContainerStatus) bool {
 		age := now.Sub(c.GetState().GetRunning().GetStartedAt().AsTime())
-		return !c.GetReady() && (c.GetLast().GetTerminated() != nil || c.GetStarted() && age > readyTime || age > startTime)
+		crashed := c.GetLast().GetTerminated() != nil
+		slowToGetReady := c.GetStarted() && age > readyTime
+		overdue := crashed || slowToGetReady || age > startTime
+		return !c.GetReady() && overdue
 	}
 	return now.Sub(p.GetStatus().GetStartTime().AsTime()) < startTime && !slices.ContainsFunc(p.GetStatus().GetContainers(), late) &&
 		!slices.ContainsFunc(p.GetStatus().GetInitContainers(), func(c *musterv1.ContainerStatus) bool { return !finished(c) && late(c) })
 }
 
-// deploymentState reports what the pods of a Deployment don't show: a rollout that is stuck, and restarts that wait for a person.
+// deploymentState returns the problems of a Deployment that its pods don't show. These are a stuck rollout, and
+// deferred restarts that need an operator's decision.
 func deploymentState(d *musterv1.Deployment) state {
 	for _, c := range d.GetStatus().GetConditions() {
 		s := state{Level: warning, Word: c.GetType(), Reason: c.GetMessage(), Since: c.GetTransitionTime(), claim: "has deferred restarts"}

@@ -61,7 +61,7 @@ type fakeCluster struct {
 	responses map[string][]proto.Message // by method
 	calls     map[string]int
 	down      bool
-	// unknown has the methods that an older coordinator lacks.
+	// unknown has the methods that fail with the code Unimplemented.
 	unknown []string
 	// handlers replace methods, and watches has the latest call of each method.
 	handlers map[string]func(grpc.ServerStream)

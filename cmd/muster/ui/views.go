@@ -152,7 +152,8 @@ func (v *view) Top() state {
 	return state{Level: unknown, Word: "Reading the state of the cluster"}
 }
 
-// With returns a link to the same view with another value of one parameter, on its first page unless that is the parameter.
+// With returns a link to the same view with a new value for one query parameter. Changing any parameter other than
+// "page" leads back to the first page.
 func (v *view) With(name, value string) string {
 	query := maps.Clone(v.query)
 	query.Del("page")
@@ -181,8 +182,9 @@ func paged[T any](v *view, list []T, size int) []T {
 	return list[v.Pager.First-1 : v.Pager.Last]
 }
 
-// filtered returns the rows that contain every word of the filter, in any case. It searches names, states, labels and more.
-// A word such as "group=web" must match a whole word, so it does not find "group=webmail".
+// filtered returns the rows that contain every word of the filter, ignoring case. It searches a row's title, state and
+// labels, and the text that the callback returns. A word such as "group=web" must match a whole word, so it does not
+// find "group=webmail".
 func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 	words := strings.Fields(strings.ToLower(filter))
 	if len(words) == 0 {
@@ -259,7 +261,8 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 	id := key(namespace, name, query.Get("target"))
 	t := v.targets[id]
 	urls := v.checks[key(namespace, name, "")].GetSpec().GetTargets()
-	if t == nil && len(urls) == 1 { // the link of an alert outlives an edit of the URL
+	// The link in an alert may have a target's old URL. If the check has only one target, show that one.
+	if t == nil && len(urls) == 1 {
 		t = v.targets[key(namespace, name, urls[0])]
 	}
 	n := v.nodes[key("", name, "")]
@@ -312,7 +315,10 @@ func troubledContainer(p *pod) string {
 func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 	for _, v := range t.GetVotes() {
 		seen := v.GetCause().GetCertificateExpiry()
-		if v.GetVote() != musterv1.Vote_VOTE_MISSING && seen != nil && (expiry == nil || seen.AsTime().Before(expiry.AsTime())) {
+		if v.GetVote() == musterv1.Vote_VOTE_MISSING || seen == nil {
+			continue
+		}
+		if expiry == nil || seen.AsTime().Before(expiry.AsTime()) {
 			expiry = seen
 		}
 	}
