@@ -1,6 +1,6 @@
-// Package config fills a server's flags from four sources. In increasing precedence, they are the default, a YAML file
-// (--config-file), the environment (MUSTER_AGENT_DATA_DIR for the agent's --data-dir) and the command line. The files
-// FILE.d/*.yaml override FILE, in the order of their names.
+// Package config fills the flags of a long-running command (coordinator, agent, ui and discover) from four sources. In
+// increasing precedence, they are the default, a YAML file (--config-file), the environment (MUSTER_AGENT_DATA_DIR for
+// the agent's --data-dir) and the command line. The files FILE.d/*.yaml override FILE, in the order of their names.
 //
 // Each setting is declared once, as a flag. Unknown names in the file or in the environment are errors.
 package config
@@ -38,8 +38,9 @@ const (
 
 const secretAnnotation = "muster_secret"
 
-// serviceLink matches the ends of the variables that Kubernetes sets for each Service, such as one called muster-agent or
-// muster-agent-metrics. No flag may have such a name.
+// Kubernetes sets environment variables for each Service. For a Service called muster-agent or muster-agent-metrics,
+// their names have the same prefix as muster's settings. serviceLink matches the rest of such names, so that they can
+// be ignored. No flag may have a name that matches.
 var serviceLink = regexp.MustCompile(`(^|_)(SERVICE_HOST|SERVICE_PORT_\w+|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_ADDR)?)?)$`)
 
 // Settings tracks the flags of one command and the source of each value.

@@ -31,8 +31,9 @@ func coordinatorName(i int) string {
 
 var isCoordinator = regexp.MustCompile(`^coordinator(-\d)?$`).MatchString
 
-// startCoordinators starts all coordinators of an earlier run together, because none may serve before a quorum runs. In a new
-// directory, it starts the first coordinator. It waits until one listens, and returns its addresses and the admin's settings.
+// startCoordinators starts the first coordinator in a new directory. If the directory has coordinators from an earlier
+// run, it starts all of them together, because none can serve without a quorum. It waits until one listens, and returns
+// that one's addresses and the admin's client context.
 func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addresses, admin clientconfig.Context, err error) {
 	var names []string
 	for i := range d.cfg.Coordinators {
@@ -61,7 +62,8 @@ func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addr
 	return addresses, admin, err
 }
 
-// addCoordinators lets the missing coordinators join. It waits until all are reachable and have a vote, and returns their addresses.
+// addCoordinators starts the coordinators that are not part of the cluster yet, and makes them join. It waits until all
+// coordinators are reachable and are voting members, and returns their addresses.
 func (d *Cluster) addCoordinators(ctx context.Context, conn grpc.ClientConnInterface, join string) (addresses []string, err error) {
 	for i := range d.cfg.Coordinators {
 		name := coordinatorName(i)

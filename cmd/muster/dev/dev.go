@@ -86,7 +86,8 @@ type Cluster struct {
 	log io.Writer
 	// exited receives each server process after it has exited.
 	exited chan *child
-	// children starts with the coordinators. The agents follow.
+	// children has the processes of all servers: first the coordinators, then the agents. coordinators has only the
+	// former.
 	children, coordinators []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
@@ -130,7 +131,9 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 		return nil, err
 	}
 	cfg.Dir = abs
-	for i := cfg.Coordinators; i < maxCoordinators; i++ { // the store needs the coordinators of an earlier run for its quorum
+	// If the directory has more coordinators from an earlier run, start them too, because the store needs them for its
+	// quorum. The "| 1" rounds their number up to an odd one.
+	for i := cfg.Coordinators; i < maxCoordinators; i++ {
 		if exists(filepath.Join(abs, coordinatorName(i))) {
 			cfg.Coordinators = (i + 1) | 1
 		}
@@ -232,7 +235,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 		return fmt.Errorf("start the page: %w", err)
 	}
 	defer listener.Close()
-	// If the user has passed the flag too, that later value wins.
+	// Put these flags first. If the user has passed --external-url too, the user's value comes later, and so wins.
 	d.cfg.CoordinatorFlags = slices.Insert(d.cfg.CoordinatorFlags, 0, "--external-url=http://"+listener.Addr().String(),
 		"--planned-start="+time.Now().Format(time.RFC3339))
 	addresses, target, err := d.startCoordinators(ctx)
@@ -284,7 +287,8 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
-	// Print the cluster's warnings, such as the one about a forgotten --notify. "muster status" reports an error.
+	// Print the cluster's warnings, such as the one about a forgotten --notify. An error is ignored here: the user sees
+	// it with "muster status".
 	state, _ := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	for _, warning := range state.GetWarnings() {
 		d.logf("warning: %s", warning)
@@ -301,7 +305,8 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	return d.watch(ctx)
 }
 
-// newPage returns the page. The token stays the same for a directory, so an open page survives a restart of the cluster.
+// newPage returns the server of the web page. Its token is stored in the cluster's directory, so a page that is open in
+// a browser survives a restart of the cluster.
 func (d *Cluster) newPage(listener net.Listener, target clientconfig.Context) (_ *ui.Server, err error) {
 	cfg := ui.Config{Site: ContextName}
 	if cfg.Token, err = ui.LoadToken(filepath.Join(d.cfg.Dir, tokenFile)); err != nil {
@@ -583,7 +588,8 @@ func serverNames(dir string) ([]string, error) {
 	}
 	var servers []string
 	for _, e := range entries {
-		if e.IsDir() && (isCoordinator(e.Name()) || strings.HasPrefix(e.Name(), "node-")) {
+		isServer := isCoordinator(e.Name()) || strings.HasPrefix(e.Name(), "node-")
+		if e.IsDir() && isServer {
 			servers = append(servers, e.Name())
 		}
 	}

@@ -11,7 +11,8 @@ import (
 // maxLine limits the bytes that are buffered for an incomplete line.
 const maxLine = 64 << 10
 
-// maxTail limits the lines that explain a failed start. They are enough for an error and the warnings before it.
+// maxTail limits how many of a server's last log lines are shown if it fails to start. Ten are enough for an error and
+// the warnings before it.
 const maxTail = 10
 
 // prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can share an output.
@@ -19,7 +20,8 @@ type prefixWriter struct {
 	mu     *sync.Mutex // shared by all writers that use the same output
 	out    io.Writer
 	prefix string
-	// terminal also gets the warning about forgotten flags, unless it is nil.
+	// terminal is where the user sees output. It gets a copy of the coordinator's warning about forgotten flags. It may
+	// be nil.
 	terminal io.Writer
 
 	pendingMu sync.Mutex
@@ -55,6 +57,8 @@ func (p *prefixWriter) emit() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, _ = p.out.Write(line) // a closed log output must not stop the cluster
+	// The coordinator is another process, and only its log is available here. So the warning is found by its text,
+	// through a constant that both sides share.
 	if p.terminal != nil && bytes.Contains(line, []byte(coordinator.ForgottenFlags)) {
 		_, _ = p.terminal.Write(line)
 	}

@@ -44,7 +44,8 @@ func NewTemporary(cfg Config, hosts Hosts, log io.Writer) (*Temporary, error) {
 // Start starts the cluster, waits until all nodes are Ready, and returns an admin connection. The caller must call Stop, even
 // after an error. Stop closes the connection.
 func (t *Temporary) Start(ctx context.Context, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	t.drained.Go(func() { // ignore server exits, which a test may cause
+	// A load test may kill servers on purpose. Discard the notifications of their exits.
+	t.drained.Go(func() {
 		for range t.cluster.exited {
 		}
 	})

@@ -83,8 +83,8 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	return err
 }
 
-// runCluster implements the child process that runs a temporary cluster. It removes the cluster when its input is closed, and so even if
-// the parent is killed.
+// runCluster implements the child process that runs a temporary cluster. It removes the cluster when its input is
+// closed. That also happens if the parent is killed.
 func runCluster(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // keep running after the parent exits
 	var cfg dev.Config

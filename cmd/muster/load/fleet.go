@@ -110,7 +110,8 @@ func fleetProgress(cfg *fleet.Config, p fleet.Progress) string {
 		return p.Activity
 	}
 	text := ""
-	if s.WarmUp || s.Run > 0 { // the later phases of the fleet test have no known duration, and so no progress bar
+	// The later phases of the fleet test have no known duration, so they get no progress bar.
+	if s.WarmUp || s.Run > 0 {
 		text = Bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
 	}
 	text += fmt.Sprintf("run %d/%d  %s  %.0f results/s offered", p.Run, p.Runs, s.Phase, s.Offered/s.Seconds)

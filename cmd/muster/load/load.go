@@ -28,7 +28,8 @@ func Command(env cli.Env) *cobra.Command {
 		ChildCommand(o.Env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.Env})
 		}), ChildCommand(o.Env, "agents", func(ctx context.Context, in io.Reader, out io.Writer) error {
-			// Each renewal touches the memory of another agent. With small pages, the CPU would spend much of its time on their tables.
+			// Each renewal touches the memory of a different simulated agent. With small pages, the CPU would spend
+			// much of its time on page table lookups.
 			new(tuning.Heap).RequestHugePages(int(harness.ThisMachine().MemoryBytes / 6))
 			return fleet.RunAgents(ctx, in, out)
 		}))

@@ -41,7 +41,8 @@ func Measure[P, R any, PR result[R]](cmd *cobra.Command, o *Options, run func(co
 	if r == nil {
 		return nil, err
 	}
-	if o.report != "" { // write the report first, because printing to a closed stdout terminates the process
+	// Write the report before printing the result, because printing to a closed stdout terminates the process.
+	if o.report != "" {
 		var page bytes.Buffer
 		reportErr := r.Report(&page)
 		if reportErr == nil {
@@ -74,8 +75,12 @@ func redraw(w io.Writer, text string) {
 // checkWritable checks that a file can be written at path. An empty path is accepted. The check does not modify an existing file or
 // leave a new file behind. It skips special files, because opening and closing a pipe would send EOF to its reader.
 func checkWritable(path string) error {
+	if path == "" {
+		return nil
+	}
 	fi, err := os.Stat(path)
-	if path == "" || err == nil && !fi.Mode().IsRegular() && !fi.IsDir() {
+	isSpecialFile := err == nil && !fi.Mode().IsRegular() && !fi.IsDir()
+	if isSpecialFile {
 		return nil
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)

@@ -1,5 +1,6 @@
-// Package operator does the work on Kubernetes that an admin does elsewhere. "muster operator" keeps tokens and client configs in Secrets
-// (secrets.go), and keeps the outposts in step with the Nodes (outposts.go). start.go decides whether a coordinator creates or joins.
+// Package operator automates the admin's routine work when muster runs on Kubernetes. "muster operator" keeps valid
+// tokens and client configs in Secrets (secrets.go). It also updates and removes outposts when their Kubernetes Nodes
+// change (outposts.go). start.go decides whether a starting coordinator creates a cluster or joins one.
 package operator
 
 import (
@@ -21,24 +22,26 @@ import (
 )
 
 const (
-	// interval is the pause after a round. An outpost must be removed within 48 s after its end, or it raises NodeLost.
+	// interval is the pause between two rounds. When a Node is deleted, its outpost must be removed within 48 s after
+	// it stops. Otherwise, the alert NodeLost fires.
 	interval = 10 * time.Second
 	// retryPause is the pause while a coordinator or a Secret is not ready.
 	retryPause = 2 * time.Second
 )
 
-// operator has the flags and the clients.
+// operator has the flags, the API clients and the cached tokens of "muster operator".
 type operator struct {
 	name, coordinator, server string
-	// clients has the role for each client config.
+	// clients maps the name of each client config that the operator keeps to its role.
 	clients map[string]string
 
 	kube   *kube.Client
 	muster *object.Client
 	log    *slog.Logger
-	// created has the latest token for each Secret. Without it, a Secret that keeps no token would use up trust.MaxTokens.
+	// created has the latest token that was created for each Secret. If a Secret loses the token or can't be written,
+	// the same token is written again. Creating a new one in each round would soon reach trust.MaxTokens.
 	created map[string]string
-	// tokens has the tokens that were valid at the time listed.
+	// tokens caches the result of ListTokens, and listed is the time of that call.
 	tokens []*musterv1.Token
 	listed time.Time
 }
@@ -78,10 +81,15 @@ The Helm chart runs this command in each coordinator's pod, with an admin's clie
 	return cmd
 }
 
-// run works until ctx ends. Each round reads the client config again, because the coordinator renews it.
+// run repeats the operator's round until ctx ends. A round does nothing unless op.coordinator is the leader. Each round
+// reads the client config again, because the coordinator renews it.
 func (op *operator) run(ctx context.Context, o *command.Options) {
 	var repeats telemetry.Repeats
-	for pause := time.Duration(0); wake.Sleep(ctx, pause); {
+	var pause time.Duration
+	for {
+		if !wake.Sleep(ctx, pause) {
+			return
+		}
 		pause = retryPause
 		err := o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 			list, err := c.Coordinators.ListCoordinators(ctx, &musterv1.ListCoordinatorsRequest{})

@@ -38,7 +38,8 @@ func (n *node) leaving() bool {
 	return n.Metadata.DeletionTimestamp != "" || slices.Contains(n.Spec.Taints, taint{"ToBeDeletedByClusterAutoscaler"})
 }
 
-// followNodes updates the operator's outposts from their Nodes, and deletes the disconnected ones that have no Node.
+// followNodes updates the operator's outposts from their Nodes. It deletes an outpost that is disconnected and whose
+// Node is gone or leaving.
 func (op *operator) followNodes(ctx context.Context) error {
 	var outposts []*musterv1.Node
 	for n, err := range client.List[*musterv1.Node](ctx, op.muster, &musterv1.ListNodesRequest{LabelSelector: ownerLabel + "=" + op.name}) {
@@ -49,7 +50,8 @@ func (op *operator) followNodes(ctx context.Context) error {
 			outposts = append(outposts, n)
 		}
 	}
-	// The Nodes are listed second, so that the list has the Node of a new outpost.
+	// List the Nodes after the outposts. In the other order, a new outpost could be listed without its Node, and would
+	// be deleted.
 	nodes, err := kube.List[node](ctx, op.kube, kube.Nodes, "", "")
 	if err != nil {
 		return err
@@ -64,7 +66,8 @@ func (op *operator) followNodes(ctx context.Context) error {
 		var failed error
 		name := outpost.Meta.Name
 		switch n := staying[name]; {
-		case n == nil && !outpost.SessionUp: // a connected one would join again
+		case n == nil && !outpost.SessionUp:
+			// A connected outpost is not deleted, because it would just join again.
 			op.log.Info("removing an outpost whose Node was deleted", "node", name)
 			_, failed = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		case n != nil && n.copyTo(outpost):
@@ -75,13 +78,16 @@ func (op *operator) followNodes(ctx context.Context) error {
 	return err
 }
 
-// copyTo gives an outpost the zone of its Node, and turns off its alerts while the Node is cordoned. It reports whether that is a change.
+// copyTo gives an outpost the zone of its Node, and turns off its alerts while the Node is cordoned. It reports whether
+// it has changed the outpost.
 func (n *node) copyTo(outpost *musterv1.Node) bool {
 	before, meta := proto.Clone(outpost), outpost.Meta
 	if zone := n.Metadata.Labels[zoneLabel]; zone != "" {
 		meta.Labels[zoneLabel] = zone
 	}
-	// A cordon has no effect on an outpost. Here it marks the annotation as the operator's, so that an admin's stays.
+	// An admin may also set the annotation that turns off alerts, and the operator must not remove that one. So the
+	// operator sets Unschedulable together with its own annotation, as a marker. That field has no other effect on an
+	// outpost.
 	switch {
 	case n.Spec.Unschedulable && meta.Annotations[spec.AnnotationAlert] == "":
 		outpost.Unschedulable = true

@@ -27,8 +27,8 @@ const listInterval = 10 * time.Minute
 // secretData is the content of a Secret. In a patch, a nil value removes its key.
 type secretData = map[string][]byte
 
-// editSecret reads a Secret of the pod's namespace, and stores the keys that the callback returns. It fails if the Secret is missing,
-// or has changed since it was read.
+// editSecret reads a Secret in the pod's namespace, and passes its data to the callback. It then patches the Secret
+// with the keys that the callback returns. It fails if the Secret is missing, or has changed since it was read.
 func editSecret(ctx context.Context, api *kube.Client, name string, edit func(secretData) (secretData, error)) (err error) {
 	var secret struct {
 		Metadata struct {
@@ -45,8 +45,8 @@ func editSecret(ctx context.Context, api *kube.Client, name string, edit func(se
 	return api.Patch(ctx, kube.Secrets, name, secret)
 }
 
-// renewSecrets replaces the tokens and client configs that are missing, invalid or old. The previous ones stay valid, because pods
-// get a changed Secret late.
+// renewSecrets replaces the tokens and client configs that are missing, invalid or old. It does not revoke the previous
+// ones, because Kubernetes delivers a changed Secret to pods only after a delay.
 func (op *operator) renewSecrets(ctx context.Context) error {
 	err := errors.Join(
 		op.renewToken(ctx, "coordinator", &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR}),
@@ -87,16 +87,19 @@ func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1
 	})
 }
 
-// isFreshToken reports whether a token is in op.tokens, is from the current CA, and has half of its lifetime and of its uses left.
+// isFreshToken reports whether a token can stay in use. It must be in op.tokens and be from the current CA. More than
+// half of its lifetime and more than half of its uses must be left.
 func (op *operator) isFreshToken(text string) bool {
-	token, _ := identity.ParseToken(text) // after an error, it has no hash
-	ca, _ := op.muster.Target.ParseCA()   // the client has parsed it before
+	// If the text is not a token, CAHash is empty, and the comparison below fails.
+	token, _ := identity.ParseToken(text)
+	ca, _ := op.muster.Target.ParseCA() // it can't fail, because the client has parsed the same CA
 	return token.CAHash == identity.CAHash(ca) && slices.ContainsFunc(op.tokens, func(t *musterv1.Token) bool {
 		return t.GetId() == token.ID && t.GetUsesLeft() > trust.MaxUses/2 && time.Until(t.GetExpireTime().AsTime()) > trust.MaxTTL/2
 	})
 }
 
-// renewConfig keeps a client config. A viewer also gets a lasting token for "muster ui --token-file".
+// renewConfig keeps a fresh client config in the named Secret. For the role viewer, it also adds a random token for
+// "muster ui --token-file", which is never replaced.
 func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
 		changes := secretData{}
@@ -117,7 +120,8 @@ func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 // isFreshConfig reports whether a client config is from the current CA, has a third of its lifetime left, and works.
 func (op *operator) isFreshConfig(ctx context.Context, text []byte) bool {
 	var conf clientconfig.Config
-	_ = yaml.Unmarshal(text, &conf) // without a context, TLS fails
+	// If the text is invalid, conf has no context, and target.TLS fails below.
+	_ = yaml.Unmarshal(text, &conf)
 	target, _ := conf.Context("")
 	tlsConfig, err := target.TLS()
 	if err != nil || target.CA != op.muster.Target.CA || target.Server != op.server {

@@ -1,7 +1,6 @@
 package operator
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,12 +17,15 @@ import (
 
 // Start decides whether a coordinator of a StatefulSet creates a cluster or joins one.
 //
-// Only the first coordinator creates one, and only if nothing shows an earlier one: the Secret has no token, and each of the others has
-// confirmed that its data directory is empty. A coordinator confirms that with a key in the Secret. The first one removes these keys
-// when it starts, so that old ones don't count.
+// Only the first coordinator may create a cluster, and only if there is no sign of an earlier cluster. Two conditions
+// must hold: the Secret has no join token, and each other coordinator has confirmed that its data directory is empty.
+//
+// A coordinator confirms this by adding a key to the Secret. Keys from an earlier start may be out of date. So the
+// first coordinator removes all of them once, and then waits until the others have added theirs again.
 type Start struct {
 	DataDir, Secret string
-	// Address is HOST:PORT of this coordinator. All has those of all coordinators, in the same order on each.
+	// Address is HOST:PORT of this coordinator. All has the addresses of all coordinators, and must have the same order
+	// on each of them.
 	Address string
 	All     []string
 
@@ -50,7 +52,8 @@ func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logg
 	return ""
 }
 
-// decide returns the result of AwaitToken, or the reason to wait.
+// decide makes one attempt for AwaitToken. It returns the join token, or "" if this coordinator must create the
+// cluster. An error means that the coordinator must wait, and gives the reason.
 func (s *Start) decide(ctx context.Context, api *kube.Client) (token string, wait error) {
 	err := editSecret(ctx, api, s.Secret, func(data secretData) (secretData, error) {
 		token = string(data[tokenKey])
@@ -75,12 +78,19 @@ func (s *Start) decide(ctx context.Context, api *kube.Client) (token string, wai
 		}
 		return changes, nil
 	})
-	s.cleared = token == "" && (s.cleared || err == nil)
+	if token != "" {
+		s.cleared = false
+	} else if err == nil {
+		s.cleared = true
+	}
 	if token != "" && !slices.ContainsFunc(s.All, listens) {
 		wait = fmt.Errorf("the Secret %s has the token of a cluster, but none of its coordinators runs: "+
 			"if all claims are lost, restore them, or remove the token to create a new cluster", s.Secret)
 	}
-	return token, cmp.Or(err, wait)
+	if err != nil {
+		return token, err
+	}
+	return token, wait
 }
 
 // emptyKey returns the key with which a coordinator confirms that it has no cluster.

@@ -128,7 +128,8 @@ func (s *coordinatorFlags) probeHosts() ([]netip.Prefix, error) {
 	return hosts, nil
 }
 
-// awaitJoin sets the token if this coordinator must join, and otherwise removes the addresses to join.
+// awaitJoin waits until a coordinator on Kubernetes may start. If the coordinator must join a cluster, awaitJoin sets
+// s.token. Otherwise, it clears s.join.
 func (s *coordinatorFlags) awaitJoin(ctx context.Context, log *slog.Logger) error {
 	_, port, _ := net.SplitHostPort(s.listen)
 	start := operator.Start{DataDir: s.dataDir, Secret: s.kubernetesSecret, Address: net.JoinHostPort(s.advertise, port), All: s.join}

@@ -31,16 +31,16 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/membership"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
 const (
 	// checkTimeout limits each check.
 	checkTimeout = 20 * time.Second
-	// maxClockSkew is the largest accepted difference to the coordinator's clock. Certificates fail from about an hour on, but the
-	// times in logs and events mislead much earlier.
+	// maxClockSkew is the largest accepted difference from the coordinator's clock. Certificates fail only at a
+	// difference of about an hour, but a much smaller one already makes the times in logs and events misleading.
 	maxClockSkew = 5 * time.Minute
 	// minKernel is the oldest Linux that can run images, as MAJOR*1000+MINOR.
 	minKernel = 5_012
@@ -82,12 +82,14 @@ Each failed check prints its cause and a remedy, and the exit status is then 1. 
 	return cmd
 }
 
-// assumeRole makes "muster doctor" without --join check the servers that the machine has, or else those of "muster init".
+// assumeRole decides which servers "muster doctor" checks if --join is not given. On a machine that has joined, these
+// are the servers that it already has. On a new machine, they are the servers that "muster init" would start.
 func (m *machine) assumeRole() {
 	switch {
 	case m.join != "":
 	case m.joined(agent):
-		learned, _ := os.ReadFile(m.dataFile(agent, "coordinators")) // it is missing if there is only one
+		// The agent writes this file only if it has learned other addresses, so it may be missing.
+		learned, _ := os.ReadFile(m.dataFile(agent, "coordinators"))
 		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
 		m.known = strings.Fields(string(learned) + strings.ReplaceAll(given, ",", " "))
 		m.coordinator = m.coordinator || m.joined(coordinator)
@@ -107,10 +109,14 @@ func (m *machine) runsPods() bool {
 	return !m.outpost && !m.noAgent && !m.noPods && m.settings[agent]["no-pods"] != "true"
 }
 
-// report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have passed. With
-// m.podsOptional, a failed check that only pods need sets m.noPods instead.
+// report runs the checks that apply to the machine's servers, prints the failed ones, and reports whether all have
+// passed.
+//
+// If m.podsOptional is set, a check that only pods need may fail. report then prints a warning and sets m.noPods, and
+// the check does not count as failed.
 func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool {
-	const podChecks = 4 // they come first
+	// The first podChecks entries of the list below are needed only for pods.
+	const podChecks = 4
 	pods := m.runsPods()
 	ok := true
 	var remote time.Time // the coordinator's time, if it is known
@@ -137,7 +143,10 @@ func (m *machine) report(ctx context.Context, out io.Writer, verbose bool) bool 
 		}},
 		{"clock", true, func(context.Context) *problem { return checkClock(time.Now(), remote) }},
 	} {
-		if !c.applies || c.name == "images" && (!ok || m.noPods) { // it needs all that comes before it
+		// The check of images works only if all earlier checks have passed.
+		earlierFailed := !ok || m.noPods
+		cannotRun := c.name == "images" && earlierFailed
+		if !c.applies || cannotRun {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -193,7 +202,9 @@ func checkUserNamespaces(ctx context.Context) *problem {
 		return fails(`run "sysctl user.max_user_namespaces=65536", and add that to /etc/sysctl.d; in a container, allow nested namespaces`,
 			"the kernel refuses to create one: %v", errors.Unwrap(err))
 	}
-	_, _ = cmd.Process.Kill(), cmd.Wait() // only the start counts
+	// The test only needs to know that the process could start.
+	_ = cmd.Process.Kill()
+	_ = cmd.Wait()
 	return nil
 }
 
@@ -209,7 +220,7 @@ func (m *machine) checkImages(ctx context.Context) *problem {
 	return nil
 }
 
-// checkAddress catches a typo in --advertise.
+// checkAddress fails if --advertise is an IP address that this machine does not have, which is usually a typo.
 func (m *machine) checkAddress(context.Context) *problem {
 	host, _, _ := net.SplitHostPort(m.advertise) // it is empty without a port
 	if ip, err := netip.ParseAddr(cmp.Or(host, m.advertise)); err == nil && !ip.IsLoopback() {
@@ -246,7 +257,9 @@ func (l listener) port() int {
 }
 
 func (m *machine) checkPorts(ctx context.Context) *problem {
-	used, _ := localaddr.Listening() // without the list, muster's own ports count as taken
+	// Ports that muster's running servers use are fine. If the list can't be read, these ports are reported as taken
+	// too.
+	used, _ := localaddr.Listening()
 	for _, l := range m.listeners() {
 		if slices.Contains(used.Muster, int32(l.port())) {
 			continue
@@ -261,7 +274,8 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 			socket.Close()
 			continue
 		}
-		// The guard outlives the agent, which announces its port.
+		// The guard's port is announced by the agent, but the guard keeps running when the agent stops. So a port that
+		// is in use is also fine if a guard answers there.
 		if l.setting != "guard-listen" || membership.QueryGuard(ctx, l.address).State != membership.GuardAnswered {
 			return fails(fmt.Sprintf(`stop the program that "ss -tulnp sport = %d" shows, or change %s in %s`,
 				l.port(), l.setting, configFile(l.server)), "%v", err)
@@ -270,8 +284,9 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 	return nil
 }
 
-// checkCoordinator sets remote to the coordinator's time. It does not verify the coordinator's certificate, which a wrong clock would
-// prevent, and sends no secret.
+// checkCoordinator checks that a coordinator of the right cluster answers at the address, and sets *remote to its time.
+// It does not verify the coordinator's certificate, because that would fail if the local clock is wrong. This is safe,
+// because it sends no secret.
 func (m *machine) checkCoordinator(ctx context.Context, address string, remote *time.Time) *problem {
 	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
 		return fails("add the port, which is 7700 by default", "%q is not HOST:PORT", address)
@@ -286,7 +301,9 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	}}
 	resp := &musterv1.GetTimeResponse{}
 	err := locator.Join(ctx, address, cfg, musterv1.CoordinatorService_GetTime_FullMethodName, &musterv1.GetTimeRequest{}, resp)
-	if len(chains) == 0 || err != nil && status.Code(err) != codes.Unimplemented {
+	// A gRPC server that lacks the method is reachable. The checks below find out whether it is muster.
+	answered := err == nil || status.Code(err) == codes.Unimplemented
+	if len(chains) == 0 || !answered {
 		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way`,
 			"cannot reach %s: %s", address, cli.TransportCause(status.Convert(err).Message()))
 	}
@@ -304,7 +321,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	return m.checkCluster(address, chain[len(chain)-1])
 }
 
-// checkCluster fails if a server on this machine has joined another cluster than that of the CA. It would ignore the token.
+// checkCluster fails if a server on this machine has already joined a cluster other than the one with this CA. Such a
+// server would ignore the token, and stay in its old cluster.
 func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
 	var dirs []string
 	for _, server := range []string{agent, coordinator} {
@@ -320,7 +338,8 @@ func (m *machine) checkCluster(address string, ca *x509.Certificate) *problem {
 		"this machine belongs to another cluster than %s", address)
 }
 
-// checkClock compares the local time with the coordinator's. Without one, it can only tell that this program is from the future.
+// checkClock compares the local time with the coordinator's time, which is zero if it is unknown. It also fails if the
+// local time is more than a day before the modification time of this program's file.
 func checkClock(now, remote time.Time) *problem {
 	const remedy = `run an NTP client on every machine, for example with "timedatectl set-ntp true"`
 	if skew := now.Sub(remote).Round(time.Second); !remote.IsZero() && skew.Abs() > maxClockSkew {
@@ -335,7 +354,8 @@ func checkClock(now, remote time.Time) *problem {
 func (m *machine) checkFirewall(ctx context.Context) *problem {
 	var ports []port
 	for _, l := range m.listeners() {
-		if l.setting != "http-listen" && l.port() != 0 { // metrics are optional
+		// The HTTPS port may stay blocked, because metrics are optional.
+		if l.setting != "http-listen" && l.port() != 0 {
 			ports = append(ports, port{"tcp", l.port()})
 		}
 		if l.setting == "gossip-listen" && l.port() != 0 {
@@ -343,7 +363,8 @@ func (m *machine) checkFirewall(ctx context.Context) *problem {
 		}
 	}
 	for _, list := range [][]string{{"nft", "list", "ruleset"}, {"iptables-nft-save", "-t", "filter"}, {"iptables-legacy-save"}} {
-		program, _ := exec.LookPath(list[0]) // a machine with such rules has the program
+		// If the program is not installed, the machine has no rules of this kind. The output is then empty.
+		program, _ := exec.LookPath(list[0])
 		rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+list[0]), list[1:]...).Output()
 		if cause := blockedBy(string(rules), ports); cause != "" {
 			return fails("open the ports to the other machines, and allow forwarding for the pod network: "+

@@ -19,7 +19,8 @@ var (
 	namesPeers    = regexp.MustCompile(`\b(saddr|iifname|iif) |(^| )-[si] `)
 	namesProtocol = regexp.MustCompile(`\b(tcp|udp)\b`)
 	namesLoopback = regexp.MustCompile(`"lo"|-i lo |127\.0\.0\.|::1\b|fe80:|muster-|docker|icmp`)
-	// ownTable matches the tables of nftables that another reader handles: muster's, and those that iptables manages.
+	// ownTable matches the tables to skip in the output of nft. These are muster's own table, those for IPv6, and those
+	// that iptables manages, which are read from iptables-save instead.
 	ownTable = regexp.MustCompile(`^table (\S+ muster|ip6 |ip (filter|nat|raw|mangle) )`)
 )
 
@@ -32,8 +33,9 @@ func (p port) String() string { return fmt.Sprint("port ", p.number, "/", p.prot
 
 // blockedBy returns why a listing of firewall rules blocks one of the ports or the pod network, or "".
 //
-// It does not evaluate the rules, because it does not know the other machines' addresses. It trusts any rule that accepts a source or
-// an interface, so it rather misses a fault than reports a wrong one. The agent tests the pod network with real packets later.
+// It can't evaluate the rules exactly, because it does not know the other machines' addresses. It assumes that any rule
+// that accepts a source or an interface lets those machines in. So it may miss a fault, but should not report a false
+// one. The agent later tests the pod network with real packets.
 func blockedBy(rules string, ports []port) string {
 	var closed, noForwarding, openToPeers, forwardsPeers, inForward, skip bool
 	open := map[port]bool{}
@@ -45,13 +47,24 @@ func blockedBy(rules string, ports []port) string {
 		if skip {
 			continue
 		}
-		inForward = strings.Contains(line, "hook forward") || inForward && !strings.HasPrefix(line, "chain ")
-		closed, noForwarding = closed || dropsInput.MatchString(line), noForwarding || dropsForward.MatchString(line)
+		// A forward chain lasts from its hook until the next chain begins.
+		if strings.Contains(line, "hook forward") {
+			inForward = true
+		} else if strings.HasPrefix(line, "chain ") {
+			inForward = false
+		}
+		closed = closed || dropsInput.MatchString(line)
+		noForwarding = noForwarding || dropsForward.MatchString(line)
 		named := portsOfRule.FindStringSubmatch(line)
 		if named == nil {
 			peers := accepts.MatchString(line) && namesPeers.MatchString(line) && !namesLoopback.MatchString(line)
-			openToPeers = openToPeers || peers && !inForward && !strings.Contains(strings.ToLower(line), "forward")
-			forwardsPeers = forwardsPeers || inForward && (peers || strings.Contains(line, "jump ") || strings.Contains(line, "muster-"))
+			if peers && !inForward && !strings.Contains(strings.ToLower(line), "forward") {
+				openToPeers = true
+			}
+			mayAcceptPods := peers || strings.Contains(line, "jump ") || strings.Contains(line, "muster-")
+			if inForward && mayAcceptPods {
+				forwardsPeers = true
+			}
 			continue
 		}
 		for _, port := range ports {

@@ -69,7 +69,8 @@ type machine struct {
 	join, token                   string
 	coordinator, outpost, noAgent bool
 	node, advertise               string
-	// noPods is the agent's setting no-pods. podsOptional lets the checks of the machine turn it on.
+	// noPods is the agent's setting no-pods. If podsOptional is true, the method report sets noPods when the machine
+	// can't run pods, instead of failing.
 	noPods, podsOptional bool
 	// known has the coordinators of a machine that has joined. "muster doctor" uses it if join is empty.
 	known      []string
@@ -152,7 +153,8 @@ func (m *machine) load() (err error) {
 			return err
 		}
 	}
-	m.outpost = m.outpost || m.joined(agent) && m.settings[agent]["outpost"] == "true"
+	joinedAsOutpost := m.joined(agent) && m.settings[agent]["outpost"] == "true"
+	m.outpost = m.outpost || joinedAsOutpost
 	return nil
 }
 
@@ -195,7 +197,10 @@ func (m *machine) refuseSecondCluster() error {
 
 // setUp checks the machine and starts its servers.
 func (m *machine) setUp(ctx context.Context) error {
-	if err := cmp.Or(m.load(), needSystemd(ctx)); err != nil {
+	if err := m.load(); err != nil {
+		return err
+	}
+	if err := needSystemd(ctx); err != nil {
 		return err
 	}
 	host, _ := os.Hostname() // the check below rejects an empty name
@@ -206,7 +211,8 @@ func (m *machine) setUp(ctx context.Context) error {
 	if err := m.refuseSecondCluster(); err != nil {
 		return err
 	}
-	m.podsOptional = !m.joined(agent) // a node of a cluster may have pods
+	// A node that has joined before may have pods, so it must not be switched to no-pods automatically.
+	m.podsOptional = !m.joined(agent)
 	if !m.skipDoctor && !m.report(ctx, m.env.Stderr, false) {
 		return errors.New("nothing was changed: fix these problems, or pass --skip-doctor")
 	}
@@ -258,7 +264,8 @@ func systemctl(ctx context.Context, args ...string) error {
 	return nil
 }
 
-// startCoordinator leaves a running coordinator alone, because the quorum may need it.
+// startCoordinator starts and enables the coordinator. It does not restart one that is already running, because the
+// cluster may need it for its quorum.
 func (m *machine) startCoordinator(ctx context.Context) error {
 	if systemctl(ctx, "is-active", unit(coordinator)) == nil {
 		fmt.Fprintln(m.env.Stdout, "the coordinator was already running, and keeps its settings")
@@ -268,7 +275,8 @@ func (m *machine) startCoordinator(ctx context.Context) error {
 		return err
 	}
 	fmt.Fprintln(m.env.Stdout, "the coordinator is running")
-	// A link follows the file when the coordinator renews it. An existing config belongs to the user.
+	// Make the admin's client config the user's default. Use a symbolic link and not a copy, because the coordinator
+	// renews the file. If the user already has a config, Symlink fails and leaves it unchanged.
 	admin := m.dataFile(coordinator, "client.yaml")
 	own := m.env.DefaultConfigPath()
 	if own != "" && os.MkdirAll(filepath.Dir(own), 0o700) == nil {
@@ -330,10 +338,12 @@ func (m *machine) mergeSettings(server string, old []byte, settings map[string]a
 	if err := yaml.Unmarshal(old, &merged); err != nil {
 		return nil, err
 	}
-	if !m.joined(server) { // the old settings belong to data that is gone
+	// The server has no data, so any old settings belong to an installation that is gone.
+	if !m.joined(server) {
 		clear(merged)
 	}
-	delete(merged, "join") // a restored coordinator refuses to start with it
+	// Don't keep an old value of join, because a restored coordinator refuses to start with it.
+	delete(merged, "join")
 	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
 	maps.Copy(merged, settings)
 	return yaml.Marshal(merged)
@@ -356,7 +366,8 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 		if err == nil {
 			return
 		}
-		ctx := context.WithoutCancel(ctx) // also after Ctrl-C
+		// The rollback must also run after Ctrl-C.
+		ctx := context.WithoutCancel(ctx)
 		os.Remove(file)
 		if len(old) > 0 {
 			err = errors.Join(err, atomicfile.Write(file, old, 0o644))
@@ -365,25 +376,34 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 			err = errors.Join(err, systemctl(ctx, "disable", "--now", unit(server)))
 		}
 		log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=3", fmt.Sprint("--since=@", began.Unix()),
-			"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // without a journal, there is only err
+			"SYSLOG_IDENTIFIER=muster", "_SYSTEMD_UNIT="+unit(server)).Output() // if this fails, the user still sees err
 		fmt.Fprint(m.env.Stderr, string(log))
 	}()
 	header := fmt.Sprintf("# Written by \"muster init\" or \"muster join\". These settings override %s.\n", configFile(server))
 	if err := errors.Join(atomicfile.WriteDurable(file, append([]byte(header), text...), 0o644), os.Chmod(file, 0o644)); err != nil {
 		return err
 	}
-	if err := cmp.Or(writeToken(tokenFile, server, token), systemctl(ctx, "enable", unit(server))); err != nil {
+	if err := writeToken(tokenFile, server, token); err != nil {
+		return err
+	}
+	if err := systemctl(ctx, "enable", unit(server)); err != nil {
 		return err
 	}
 	starting, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
-	if systemctl(starting, "restart", unit(server)) != nil || server == agent && !awaitSession(starting) {
+	started := systemctl(starting, "restart", unit(server)) == nil
+	if started && server == agent {
+		started = awaitSession(starting)
+	}
+	if !started {
 		return fmt.Errorf(`the %s has not started or joined: "journalctl -u %s" has its whole log`, server, unit(server))
 	}
 	return nil
 }
 
-// awaitSession reports whether the agent gets a session before ctx ends. One that has joined before counts as started without that.
+// awaitSession reports whether the agent gets a session before ctx ends. The state of the unit is not enough: if the
+// agent has joined before, systemd counts it as started even without a session. systemd offers the agent's readiness
+// checks only as status text, so this function reads that text.
 func awaitSession(ctx context.Context) bool {
 	for {
 		text, _ := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property=StatusText", unit(agent)).Output()
@@ -427,14 +447,23 @@ The cluster treats the machine as dead, so run "muster drain" first.`,
 				if systemctl(ctx, "cat", unit(name)) != nil {
 					continue
 				}
-				// Disabling a template disables its instances, but only a pattern stops them.
+				// "discover@" is a template unit. Disabling a template disables all its instances, but stopping them
+				// needs the pattern "discover@*".
 				running := unit(strings.Replace(name, "@", "@*", 1))
-				if err := cmp.Or(systemctl(ctx, "disable", unit(name)), systemctl(ctx, "stop", running)); err != nil {
-					return err
+				// Stop the unit even if it could not be disabled.
+				disableErr := systemctl(ctx, "disable", unit(name))
+				stopErr := systemctl(ctx, "stop", running)
+				if disableErr != nil {
+					return disableErr
+				}
+				if stopErr != nil {
+					return stopErr
 				}
 			}
 			settings, err := readSettings(agent)
-			if err != nil { // a typo must not block the removal of the package
+			// Removing the package runs this command. A typo in the config file must not block that, so continue after
+			// an error.
+			if err != nil {
 				fmt.Fprintf(env.Stderr, "%v: assuming that the agent's data is in %s\n", err, settings["data-dir"])
 			}
 			if err := teardown.StopNode(ctx, settings["data-dir"], grace); err != nil {

@@ -45,7 +45,7 @@ type role int
 const (
 	roleNone role = iota
 	roleServer
-	roleDNS // before the guard, which reserves its address
+	roleDNS // the DNS server must die before the guard, because the guard reserves its address
 	roleGuard
 	rolePod // supervisors and container init processes
 	roleContainer
@@ -88,14 +88,16 @@ func (p Process) role(c dirSet) role {
 			break
 		}
 		next := c.contains(filepath.Clean(p.argv[i+1]))
+		isPodCommand := a == "pod" || a == "hold" || a == "init" || a == "exec"
+		isServerCommand := a == "agent" || a == "coordinator"
 		switch {
 		case i >= 1 && i <= 2 && next && a == "guard":
 			return roleGuard
 		case i == 1 && next && a == daemon.Subcommand:
 			return roleDNS
-		case i >= 1 && i <= 2 && next && (a == "pod" || a == "hold" || a == "init" || a == "exec"):
+		case i >= 1 && i <= 2 && next && isPodCommand:
 			return rolePod
-		case i == 1 && (a == "agent" || a == "coordinator"):
+		case i == 1 && isServerCommand:
 			for j, flag := range p.argv[2:] {
 				value, ok := strings.CutPrefix(flag, "--data-dir=")
 				if !ok && flag == "--data-dir" && j+3 < len(p.argv) {
@@ -118,8 +120,8 @@ func (p Process) inPod(c dirSet) bool {
 	for v := range strings.SplitSeq(env, "\x00") {
 		// If the container runs from an image, MUSTER_POD_DIR is a path inside the container. MUSTER_SANDBOX then has the host path.
 		name, path, _ := strings.Cut(v, "=")
-		if (name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX") &&
-			slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
+		namesPodDir := name == "MUSTER_POD_DIR" || name == "MUSTER_SANDBOX"
+		if namesPodDir && slices.ContainsFunc(c.roots, func(d string) bool { return strings.HasPrefix(path, d+"/") }) {
 			return true
 		}
 	}
@@ -169,7 +171,8 @@ func FindBelow(dir string, dataDirs []string) ([]Process, error) {
 // The optional arguments are data directories. A process that has locked one of these directories also counts as a server.
 func findProcesses(c dirSet, holders ...string) ([]Process, error) {
 	all := listProcesses()
-	if len(all) == 0 { // this process is always there
+	// The list can't really be empty, because it includes this process.
+	if len(all) == 0 {
 		return nil, errors.New("cannot list the processes in /proc")
 	}
 	holding := map[int]string{}
@@ -256,17 +259,24 @@ func Kill(ctx context.Context, find func() ([]Process, error)) (int, error) {
 	}
 }
 
-// awaitExit waits up to 2 s until all threads of the killed processes have exited. A dying process loses its command line, and can
-// become a zombie, while its last thread still has its locks and ports.
+// awaitExit waits up to 2 s until all threads of the killed processes have exited. This is needed because a dying
+// process disappears from the results of Find too early. It loses its command line, and can even become a zombie, while
+// its last thread still holds its locks and ports.
 func awaitExit(ctx context.Context, killed map[ID]bool) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	exited := func(id ID) bool {
 		s, err := proc.ReadStat(id.PID)
-		return err != nil || s.StartTime != id.start || s.Dead() && len(proc.Numbered(fmt.Sprintf("/proc/%d/task", id.PID))) <= 1
+		if err != nil || s.StartTime != id.start {
+			return true
+		}
+		return s.Dead() && len(proc.Numbered(fmt.Sprintf("/proc/%d/task", id.PID))) <= 1
 	}
 	for id := range killed {
-		for !exited(id) && wake.Sleep(ctx, 5*time.Millisecond) {
+		for {
+			if exited(id) || !wake.Sleep(ctx, 5*time.Millisecond) {
+				break
+			}
 		}
 	}
 }

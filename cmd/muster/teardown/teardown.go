@@ -1,5 +1,5 @@
-// Package teardown finds and ends the processes of servers on this machine, and removes what a node has left in the kernel. It knows
-// a server by its data directory, and so works without the server's help. It deletes no data.
+// Package teardown finds and ends the processes of servers on this machine, and removes what a node has left in the
+// kernel. It identifies a server by its data directory, so it needs no cooperation from the server. It deletes no data.
 package teardown
 
 import (
@@ -25,16 +25,19 @@ func StopNode(ctx context.Context, dataDir string, grace time.Duration) error {
 	find := func() ([]Process, error) { return Find(dataDir) }
 	found, err := find()
 	for _, p := range found {
-		if r := p.role(set); r != roleGuard && r != roleDNS { // the pods need both while they stop
+		// The guard and the DNS server keep running for now, because the pods need both while they stop.
+		if r := p.role(set); r != roleGuard && r != roleDNS {
 			err = errors.Join(err, p.Signal(syscall.SIGTERM))
 		}
 	}
 	isPod := func(p Process) bool { return p.role(set) == rolePod }
-	// A supervisor that has got SIGTERM exits with its last container.
-	for end := time.Now().Add(grace); err == nil && slices.ContainsFunc(found, isPod) && time.Now().Before(end); found, err = find() {
+	// After SIGTERM, a supervisor exits when its last container has exited. Wait for that until the grace period ends.
+	end := time.Now().Add(grace)
+	for err == nil && slices.ContainsFunc(found, isPod) && time.Now().Before(end) {
 		if !wake.Sleep(ctx, 100*time.Millisecond) {
 			return ctx.Err()
 		}
+		found, err = find()
 	}
 	if err == nil {
 		_, err = Kill(ctx, find)

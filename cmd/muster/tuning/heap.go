@@ -59,13 +59,16 @@ type Heap struct {
 	size uintptr
 	// adapting is true while adaptGCPercent runs after each garbage collection.
 	adapting bool
-	// pacing calls pace. It is nil during startup, and if GOGC is set.
+	// pacing is the timer that calls the method pace. It is nil during startup, and if GOGC is set.
 	pacing *time.Timer
 	pacer  pacer
 }
 
-// adaptGCPercent chooses GOGC during startup, and runs again after the next garbage collection. A collection costs time only for memory
-// that contains pointers. So a heap of many small objects gets startupGCPercent, and a heap of large values gets steadyGCPercent.
+// adaptGCPercent chooses GOGC during startup, and schedules itself to run again after the next garbage collection.
+//
+// A collection takes time only for memory that contains pointers. If the heap consists of many small objects,
+// collections are expensive, and it gets the high startupGCPercent. If it consists of large values, they are cheap, and
+// it gets the low steadyGCPercent.
 func (h *Heap) adaptGCPercent(struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -74,7 +77,8 @@ func (h *Heap) adaptGCPercent(struct{}) {
 	}
 	heap := []metrics.Sample{{Name: "/gc/scan/heap:bytes"}, {Name: "/gc/heap/live:bytes"}}
 	metrics.Read(heap)
-	percent := 2 * startupGCPercent * heap[0].Value.Uint64() / max(1, heap[1].Value.Uint64()) // the highest value from half the heap on
+	// Scale GOGC with the share of the heap that has pointers. It reaches startupGCPercent when that share is one half.
+	percent := 2 * startupGCPercent * heap[0].Value.Uint64() / max(1, heap[1].Value.Uint64())
 	debug.SetGCPercent(int(min(max(percent, steadyGCPercent), startupGCPercent)))
 	runtime.AddCleanup(new(*byte), h.adaptGCPercent, struct{}{})
 }

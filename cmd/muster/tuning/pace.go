@@ -10,35 +10,45 @@ import (
 const (
 	// paceInterval is how often a coordinator chooses GOGC after its startup.
 	paceInterval = 5 * time.Second
-	// leanGCPercent is the GOGC value of a large heap that grows or rests. Lower values save little more, and double the CPU time.
+	// leanGCPercent is the GOGC value for a large heap while it is growing or idle. A lower value would save little
+	// more memory, and double the CPU time.
 	leanGCPercent = 25
-	// minLeanHeap is the size of a large heap, in bytes. A smaller one would save too little.
+	// minLeanHeap is the smallest heap that gets leanGCPercent, in bytes. For a smaller heap, the saving is not worth
+	// the CPU time.
 	minLeanHeap = 64 << 20
-	// maxLeanGoroutines is the number of goroutines per CPU above which the heap is not kept lean. That is about 700 agents. With more,
-	// frequent collections delay the renewals.
+	// maxLeanGoroutines is the highest number of goroutines per CPU at which leanGCPercent is used. It corresponds to
+	// about 700 agents. With more agents, frequent collections would delay the lease renewals.
 	maxLeanGoroutines = 5000
 	// takeoverGCPercent is the GOGC value during a takeover. It usually postpones the next collection until all leases are renewed.
 	takeoverGCPercent = 100
-	// takeoverIntervals is how long agents may take to return to a new leader.
+	// takeoverIntervals is the length of a takeover, counted in paceIntervals. Within that time, the agents should have
+	// reconnected to the new leader.
 	takeoverIntervals = int(time.Minute / paceInterval)
 )
 
 // pacer chooses GOGC for a coordinator after its startup.
 //
-// At rest, there is so little garbage that a low value is cheap. During growth, a low value costs CPU time, but it saves memory for good:
-// Go never moves objects, so the gaps that garbage leaves between new records can't be returned to the kernel.
-// Any other load gets steadyGCPercent.
+// After each paceInterval, it puts the process into the first of these states that applies:
+//   - Takeover: BeginTakeover was called less than takeoverIntervals ago. GOGC is takeoverGCPercent.
+//   - Small or crowded: the heap is below minLeanHeap, or the goroutines exceed maxLeanGoroutines. GOGC is steadyGCPercent.
+//   - Resting: the process has allocated little. GOGC is leanGCPercent, which is cheap with so little garbage.
+//   - Growing: the process has allocated much, and the live heap is above its average. GOGC is leanGCPercent. That costs CPU time,
+//     but it saves memory permanently. Go never moves objects, so the gaps that garbage leaves between new records could never be
+//     returned to the kernel.
+//   - Busy: any other load. GOGC is steadyGCPercent.
 type pacer struct {
-	// allocated is the total of all allocations, and burst is the part since the last rest.
+	// allocated is the total of all allocations, in bytes. burst is the part that was allocated since the process was
+	// last resting.
 	allocated, burst uint64
 	// average is a moving average of the live heap.
 	average uint64
-	// takeover is the number of intervals that remain of a takeover.
+	// takeover is the number of intervals until the current takeover ends, or 0 if there is none.
 	takeover int
 }
 
-// observe takes the live heap and the total of all allocations in bytes, and the goroutines per CPU, once per paceInterval. It returns
-// GOGC, and whether a burst has ended whose memory is worth releasing.
+// observe must be called once per paceInterval. Its arguments are the bytes of the live heap, the bytes of all
+// allocations so far, and the goroutines per CPU. It returns the value for GOGC. release is true if a large burst of
+// allocations has just ended, so that it is worth returning free memory to the kernel.
 func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, release bool) {
 	recent := allocated - p.allocated
 	p.allocated = allocated
@@ -51,7 +61,9 @@ func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, re
 	}
 	resting := recent < live/16
 	growing := recent > live/4 && live > p.average+p.average/32
-	if live < minLeanHeap || goroutines > maxLeanGoroutines || !resting && !growing {
+	smallOrCrowded := live < minLeanHeap || goroutines > maxLeanGoroutines
+	busy := !resting && !growing
+	if smallOrCrowded || busy {
 		return steadyGCPercent, false
 	}
 	if resting {
@@ -67,7 +79,8 @@ func (h *Heap) pace() {
 	metrics.Read(heap)
 	h.mu.Lock()
 	percent, release := h.pacer.observe(heap[0].Value.Uint64(), heap[1].Value.Uint64(), runtime.NumGoroutine()/runtime.GOMAXPROCS(0))
-	if uint64(percent) != heap[2].Value.Uint64() { // each call stops the world
+	// Call SetGCPercent only for a change, because each call stops the world.
+	if uint64(percent) != heap[2].Value.Uint64() {
 		debug.SetGCPercent(percent)
 	}
 	h.pacing.Reset(paceInterval)
@@ -77,7 +90,8 @@ func (h *Heap) pace() {
 	}
 }
 
-// BeginTakeover favors speed while the agents return, although the heap grows.
+// BeginTakeover raises GOGC for a minute, while the agents reconnect to this new leader. The heap grows in that time,
+// but garbage collections delay the agents less.
 func (h *Heap) BeginTakeover() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
