@@ -332,11 +332,13 @@ func (c *Cluster) Try(args ...string) (string, error) { return c.run("", args...
 var interruptedByElection = regexp.MustCompile(`no quorum|not the leader|outcome unknown|another coordinator may have taken over`)
 
 func (c *Cluster) run(stdin string, args ...string) (string, error) {
-	for start := time.Now(); ; time.Sleep(200 * time.Millisecond) {
+	start := time.Now()
+	for {
 		out, err := c.runOnce(stdin, args...)
 		if err == nil || !c.repeatCommands || !interruptedByElection.MatchString(err.Error()) || time.Since(start) > time.Minute {
 			return out, err
 		}
+		time.Sleep(200 * time.Millisecond)
 	}
 }
 

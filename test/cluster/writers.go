@@ -76,7 +76,10 @@ func (w *Writers) Epochs() ([]int64, error) {
 	defer f.Close()
 	var epochs []int64
 	lines := bufio.NewScanner(f)
-	for n := 1; lines.Scan(); n++ {
+	for n := 1; ; n++ {
+		if !lines.Scan() {
+			break
+		}
 		e, err := strconv.ParseInt(strings.TrimSpace(lines.Text()), 10, 64)
 		if err != nil {
 			return nil, fmt.Errorf("line %d of the counter: %w", n, err)

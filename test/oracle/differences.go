@@ -55,7 +55,10 @@ var pathRewrites = []struct {
 // withKubernetesPath returns muster's error with the path that Kubernetes uses for it.
 func withKubernetesPath(f FieldError) FieldError {
 	for _, e := range pathRewrites {
-		if e.as == "$1.downwarAPI" && f.Kind != validation.Forbidden || strings.HasSuffix(e.as, "[0]$2") && f.Kind != validation.Duplicate {
+		// These two rewrites each apply to only one kind of error.
+		needsForbidden := e.as == "$1.downwarAPI" && f.Kind != validation.Forbidden
+		needsDuplicate := strings.HasSuffix(e.as, "[0]$2") && f.Kind != validation.Duplicate
+		if needsForbidden || needsDuplicate {
 			continue
 		}
 		f.Path = e.ours.ReplaceAllString(f.Path, e.as)
@@ -77,7 +80,8 @@ func isIntended(ours bool, f FieldError) bool {
 			continue
 		}
 		end, open := strings.CutPrefix(d.path, "*")
-		if path == d.path || open && strings.HasSuffix(path, end) {
+		matchesWildcard := open && strings.HasSuffix(path, end)
+		if path == d.path || matchesWildcard {
 			return true
 		}
 	}
@@ -105,8 +109,9 @@ func Compare(wanted, got []FieldError) (missed, extra []FieldError) {
 	}
 	skip := func(f FieldError) bool {
 		if at := owner.FindString(f.Path); at != "" && both(func(g FieldError) bool {
-			return g.Path == at && g.Kind == validation.Invalid ||
-				owner.FindString(g.Path) == at && g.Kind == validation.Forbidden && strings.Contains(g.text, "may not specify more")
+			invalidAsWhole := g.Path == at && g.Kind == validation.Invalid
+			hasTwoTypes := owner.FindString(g.Path) == at && g.Kind == validation.Forbidden && strings.Contains(g.text, "may not specify more")
+			return invalidAsWhole || hasTwoTypes
 		}) {
 			return true
 		}

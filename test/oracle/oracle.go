@@ -69,9 +69,15 @@ func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 }
 
 var kinds = map[field.ErrorType]validation.ErrorKind{
-	field.ErrorTypeRequired: validation.Required, field.ErrorTypeInvalid: validation.Invalid, field.ErrorTypeNotSupported: validation.NotSupported,
-	field.ErrorTypeForbidden: validation.Forbidden, field.ErrorTypeDuplicate: validation.Duplicate, field.ErrorTypeTooLong: validation.TooLong,
-	field.ErrorTypeTooMany: validation.TooMany, field.ErrorTypeTypeInvalid: validation.Invalid, field.ErrorTypeNotFound: validation.NotFound,
+	field.ErrorTypeRequired:     validation.Required,
+	field.ErrorTypeInvalid:      validation.Invalid,
+	field.ErrorTypeNotSupported: validation.NotSupported,
+	field.ErrorTypeForbidden:    validation.Forbidden,
+	field.ErrorTypeDuplicate:    validation.Duplicate,
+	field.ErrorTypeTooLong:      validation.TooLong,
+	field.ErrorTypeTooMany:      validation.TooMany,
+	field.ErrorTypeTypeInvalid:  validation.Invalid,
+	field.ErrorTypeNotFound:     validation.NotFound,
 }
 
 // Muster uses muster's code to decode a pod, apply its defaults and validate it.

@@ -59,7 +59,8 @@ var (
 
 func template(policies ...any) choices {
 	return choices{"metadata": choices{"labels": labels}, "spec": choices{
-		"restartPolicy": policies, "activeDeadlineSeconds": []any{nil, 5}, "containers": []any{[]any{map[string]any{"name": "a", "image": "a:1"}}},
+		"restartPolicy": policies, "activeDeadlineSeconds": []any{nil, 5},
+		"containers": []any{[]any{map[string]any{"name": "a", "image": "a:1"}}},
 	}}
 }
 
@@ -86,7 +87,9 @@ var workloads = []struct {
 	{manifest.DaemonSetForm, &appsv1.DaemonSet{}, &apps.DaemonSet{}, choices{
 		"selector": choices{"matchLabels": labels}, "template": template(nil, "Always", "Never"), "minReadySeconds": counts,
 		"revisionHistoryLimit": counts,
-		"updateStrategy":       choices{"type": []any{nil, "OnDelete", "x"}, "rollingUpdate": choices{"maxSurge": shares, "maxUnavailable": shares}},
+		"updateStrategy": choices{
+			"type": []any{nil, "OnDelete", "x"}, "rollingUpdate": choices{"maxSurge": shares, "maxUnavailable": shares},
+		},
 	}, func(o runtime.Object) field.ErrorList {
 		return appsvalidation.ValidateDaemonSet(o.(*apps.DaemonSet), options)
 	}},

@@ -85,7 +85,8 @@ func rootFS(dir string, created time.Time) (v1.Layer, error) {
 	w := tar.NewWriter(&archive)
 	var err error
 	add := func(name string, mode int64, owner int, data []byte) {
-		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: name, Mode: mode, Uid: owner, Gid: owner, Size: int64(len(data)), ModTime: created}))
+		header := &tar.Header{Name: name, Mode: mode, Uid: owner, Gid: owner, Size: int64(len(data)), ModTime: created}
+		err = errors.Join(err, w.WriteHeader(header))
 		_, _ = w.Write(data) // Close returns the error
 	}
 	read := func(name string) []byte {

@@ -31,7 +31,11 @@ func writeLicenses(out io.Writer, modules io.Reader) error {
 	var texts bytes.Buffer
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "MODULE\tVERSION\tLICENSE")
-	for lines := bufio.NewScanner(modules); lines.Scan(); {
+	lines := bufio.NewScanner(modules)
+	for {
+		if !lines.Scan() {
+			break
+		}
 		fields := strings.SplitN(lines.Text(), " ", 3)
 		if len(fields) < 3 {
 			continue // go list prints an empty line for a package of muster or Go

@@ -22,8 +22,8 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 

@@ -1,5 +1,14 @@
 // Package failover implements "make bench NAME=failover". It injects faults into a real local cluster, and measures how quickly
 // pods move. A child process runs the cluster (RunCluster), and each pod writes a journal that shows when it ran (RunWriter).
+//
+// The benchmark measures from outside. It does not use the coordinator's failover records, because those start at the
+// last sign of life and end with an agent's report. Instead, it records the time just before it injects the fault. The
+// journal of a pod instance shows its start, and any overlap with another instance. Affected pods write every 20 ms and
+// the others every 200 ms, so a shorter overlap can be missed. All times come from one monotonic clock.
+//
+// The child process removes the cluster when its standard input closes, so "kill -9" of the command leaves nothing
+// behind. A parent-death signal would not be enough: it would stop the agents, but pods are designed to outlive them.
+// The fault "cut" needs network namespaces, and therefore root.
 package failover
 
 import (

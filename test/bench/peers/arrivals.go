@@ -83,7 +83,11 @@ func runTimedTarget(ctx context.Context, in io.Reader, out io.Writer) error {
 	defer listener.Close()
 	a := &arrivals{targets: l.Targets, period: l.Period, latest: map[netip.Addr]time.Time{}}
 	go func() {
-		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
 			a.add(conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr(), time.Now())
 			go respondOK(conn)
 		}

@@ -287,7 +287,9 @@ func (p *comparison) addExporter(name, program, remedy string) error {
 // contendersOf returns the probers that take part in a load.
 func (p *comparison) contendersOf(l load) []contender {
 	return slices.DeleteFunc(slices.Clone(p.contenders), func(c contender) bool {
-		return c.name == kubeletName && l.ofChecks() || !isMuster(c.name) && l.testsSchedule()
+		lacksChecks := c.name == kubeletName && l.ofChecks()
+		onlyForMuster := !isMuster(c.name) && l.testsSchedule()
+		return lacksChecks || onlyForMuster
 	})
 }
 

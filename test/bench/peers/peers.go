@@ -1,5 +1,18 @@
 // Package peers compares muster's prober with the kubelet's prober and blackbox_exporter, and prints a table. Run it with
 // "make bench NAME=peers" or "make bench NAME=checks", which build the required programs.
+//
+// All probers run on the same machine, because published figures come from other machines. They run in turns, in short
+// windows. A ratio compares two windows of one round, so a drift in the machine's speed affects both. Running the
+// probers at the same time would make them share CPU caches, which hurts the cheapest prober most. CPU time comes from
+// the kernel, and the counts of attempts come from the targets.
+//
+// In case of doubt, the setup favours the peer. The kubelet has no API server, and the exporter is scraped without
+// compression. All probes are readiness probes, because a failed liveness probe would pause the kubelet's worker.
+//
+// The benchmark of checks measures a real outpost, so it includes all costs of an attempt and works with any build. A
+// stub replaces the coordinator, which would compete with the targets for their CPU.
+//
+// The benchmarks do not run in CI, because they need an idle machine for 20 minutes.
 package peers
 
 import (

@@ -178,7 +178,11 @@ func (s *scraper) run(ctx context.Context) {
 	}
 	interval := float64(s.job.Period) / float64(len(urls))
 	start := time.Now()
-	for next := 0; wake.Sleep(ctx, scrapeTick); {
+	next := 0
+	for {
+		if !wake.Sleep(ctx, scrapeTick) {
+			break
+		}
 		for due := int(float64(time.Since(start)) / interval); next < due; next++ {
 			select {
 			case work <- next % len(urls):

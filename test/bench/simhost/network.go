@@ -190,7 +190,8 @@ func (n *Net) waitForCarrier(h *host) error {
 		return err
 	}
 	defer in.Close()
-	for deadline := time.Now().Add(carrierTimeout); ; time.Sleep(time.Millisecond) {
+	deadline := time.Now().Add(carrierTimeout)
+	for {
 		eth0, err := in.LinkByName("eth0")
 		if err != nil {
 			return err
@@ -206,6 +207,7 @@ func (n *Net) waitForCarrier(h *host) error {
 		case time.Now().After(deadline):
 			return fmt.Errorf("after %v the link is %v in the host and %v at the bridge", carrierTimeout, a.OperState, b.OperState)
 		}
+		time.Sleep(time.Millisecond)
 	}
 }
 

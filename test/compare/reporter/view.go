@@ -195,7 +195,9 @@ func viewMounts() {
 	// A path that the kernel lacks counts as protected.
 	for path := range strings.FieldsSeq("/proc/acpi /proc/kcore /proc/keys /proc/latency_stats /proc/timer_list /proc/scsi /sys/firmware") {
 		entries, _ := os.ReadDir(path)
-		if info, err := os.Stat(path); len(entries) > 0 || err == nil && info.Mode().IsRegular() {
+		info, err := os.Stat(path)
+		isRegularFile := err == nil && info.Mode().IsRegular()
+		if len(entries) > 0 || isRegularFile {
 			say("not masked "+path, true)
 		}
 	}

@@ -77,7 +77,8 @@ func startContainerd(ctx context.Context, j job, daemonCgroup string) (driver, e
 		job: j, pid: cmd.Process.Pid, images: cri.NewImageServiceClient(conn), runtime: cri.NewRuntimeServiceClient(conn),
 		pods: map[string]*cri.PodSandboxConfig{},
 	}
-	for start := time.Now(); ; time.Sleep(pollInterval) {
+	start := time.Now()
+	for {
 		_, err := c.runtime.Status(ctx, &cri.StatusRequest{})
 		if err == nil {
 			return c, nil
@@ -86,6 +87,7 @@ func startContainerd(ctx context.Context, j job, daemonCgroup string) (driver, e
 			text, _ := os.ReadFile(log.Name())
 			return nil, fmt.Errorf("wait for containerd: %w\n%s", err, text)
 		}
+		time.Sleep(pollInterval)
 	}
 }
 
