@@ -68,6 +68,9 @@ func decodeStrictly[T any](t *testing.T, text string) (object T) {
 }
 
 func TestChartHasValidObjectsInEachMode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
 	t.Parallel()
 	const least = "coordinator.replicas=1,page.enabled=false,discovery.enabled=false"
 	for _, values := range []string{"image.tag=1", least, allValues, remoteValues} {
@@ -133,6 +136,9 @@ func TestChartInstallsOnlyAnOutpostForARemoteCluster(t *testing.T) {
 
 // Helm 4.2 reads a number in a file, and each one of "helm upgrade --reuse-values", as a float.
 func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
 	t.Parallel()
 	for _, flag := range []string{"--set", "--set-string", "--set-json"} {
 		if out, err := helm(t, "template", chartDir, flag, "image.tag=20260101"); err != nil || !strings.Contains(out, `"muster:20260101"`) {
@@ -143,6 +149,9 @@ func TestChartKeepsTheDigitsOfANumericTag(t *testing.T) {
 
 // Only a new container gets the current token. The kubelet delays a restart if the container has run for less than 10 minutes.
 func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
 	t.Parallel()
 	outposts := decodeStrictly[appsv1.DaemonSet](t, renderChart(t, "image.tag=1")["DaemonSet/muster-outpost"])
 	probe := outposts.Spec.Template.Spec.Containers[0].LivenessProbe
@@ -152,6 +161,9 @@ func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
 }
 
 func TestChartRefusesBadValues(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
 	t.Parallel()
 	for values, field := range map[string]string{
 		"coordinator.replicas=2":                          "replicas",
@@ -174,6 +186,9 @@ func TestChartRefusesBadValues(t *testing.T) {
 }
 
 func TestChartHasTheRulesForPrometheus(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
 	t.Parallel()
 	type groups struct {
 		Groups []struct{ Rules []map[string]any }

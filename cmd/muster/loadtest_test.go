@@ -32,4 +32,9 @@ func TestFailedCleanupIsReportedAfterInterrupt(t *testing.T) {
 	}
 }
 
-func TestLoadtestScript(t *testing.T) { testscript.Run(t, testscript.Params{Dir: "testdata"}) }
+func TestLoadtestScript(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs timed load tests")
+	}
+	testscript.Run(t, testscript.Params{Dir: "testdata"})
+}

@@ -83,6 +83,9 @@ func analyze(t *testing.T, args ...string) (string, error) {
 }
 
 func TestSystemdUnderstandsTheUnits(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs systemd-analyze for each unit")
+	}
 	for _, command := range units {
 		// systemd-analyze only warns about a misspelled setting, so check its output too.
 		if out, err := analyze(t, "verify", "--man=no", command); err != nil || strings.Contains(out, ".service:") {

@@ -73,6 +73,9 @@ func (m *member) hasAlive(others ...*member) bool {
 }
 
 func TestStartingAgentJoinsOnce(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	for name, before := range map[string]func(earlier *member){
 		"new":                   nil,
 		"after a graceful stop": func(earlier *member) { earlier.stop() },
@@ -116,6 +119,9 @@ func TestJoinSkipsDeadSeeds(t *testing.T) {
 // memberlist 0.7.0 queues a broadcast for each member that a join adds to the list (aliveNode in state.go). It sends the longest
 // messages first (limitedBroadcast.Less in queue.go), so a refutation can wait behind all of them.
 func TestJoinDoesNotRepeatTheListByGossip(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates 200 members")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(30 * time.Second) })
 		const size = 200
@@ -128,6 +134,9 @@ func TestJoinDoesNotRepeatTheListByGossip(t *testing.T) {
 }
 
 func TestTakeoverCausesNoJoinsOfAgents(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c, coordinators, agents := startThreeAndAgents(t, 8)
 		coordinators[0].crash()
@@ -142,8 +151,12 @@ func TestTakeoverCausesNoJoinsOfAgents(t *testing.T) {
 }
 
 func TestLeaderHasAgentAliveSoonAfterACut(t *testing.T) {
+	cuts := []time.Duration{15 * time.Second, 90 * time.Second, 105 * time.Second}
+	if testing.Short() {
+		cuts = cuts[:1]
+	}
 	for _, keepsSession := range []bool{false, true} {
-		for _, lasts := range []time.Duration{15 * time.Second, 90 * time.Second, 105 * time.Second} {
+		for _, lasts := range cuts {
 			t.Run(fmt.Sprintf("session=%t/%v", keepsSession, lasts), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					c, coordinators, agents := startThreeAndAgents(t, 3)
@@ -170,6 +183,9 @@ func (s *session) cutFor(c *cluster, agent *member, lasts time.Duration, keepsSe
 }
 
 func TestInvitedAgentBacksOff(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	for name, flaps := range map[string]bool{"lasting cut": false, "flapping link": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

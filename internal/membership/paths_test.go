@@ -203,6 +203,9 @@ func TestAgentsSuspectAMemberThatOnlyTheCoordinatorReaches(t *testing.T) {
 }
 
 func TestBlockedUDPRaisesNoSuspicion(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates minutes of gossip")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c, ms := startFive(t)
 		var wall firewall

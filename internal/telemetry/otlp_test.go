@@ -195,6 +195,9 @@ func TestErrorNamesTheInvalidVariable(t *testing.T) {
 }
 
 func TestUnresponsiveCollectorDoesNotBlockShutdown(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the timeout of three shutdowns")
+	}
 	hung, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
 	if err != nil {
 		t.Fatal(err)

@@ -80,6 +80,9 @@ func (s *externalFixture) checkClean(t *testing.T) {
 }
 
 func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -123,6 +126,9 @@ func TestMeasuresAndCleansUpExternalCoordinator(t *testing.T) {
 }
 
 func TestInterruptedTestCleansUpExternalCoordinator(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -145,6 +151,9 @@ func TestInterruptedTestCleansUpExternalCoordinator(t *testing.T) {
 }
 
 func TestFleetDoesNotRestartExternalCoordinator(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	s := startExternal(t)
 	cfg := ingestConfig()
@@ -191,6 +200,9 @@ func TestUnknownUsageIsNullAndExplained(t *testing.T) {
 }
 
 func TestUnreadableMetricsReturnError(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	s := startExternal(t)
 	status, err := s.tokens.GetStatus(t.Context(), &musterv1.GetStatusRequest{})
 	if err != nil {

@@ -112,6 +112,9 @@ func TestResultHasTheRatesOfTheAgentsAndOfTheCoordinator(t *testing.T) {
 }
 
 func TestCoordinatorIngestsOfferedResults(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	s := startExternal(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -143,6 +146,9 @@ func TestCoordinatorIngestsOfferedResults(t *testing.T) {
 }
 
 func TestIngestMeasuresEachRunAndCleansUp(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	cfg := ingestConfig()
 	cfg.TempDir = t.TempDir()
@@ -165,6 +171,9 @@ func TestIngestMeasuresEachRunAndCleansUp(t *testing.T) {
 }
 
 func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	cfg := ingestConfig()
 	cfg.Duration = time.Second
@@ -190,6 +199,9 @@ func TestInterruptedIngestReturnsCompletedRuns(t *testing.T) {
 }
 
 func TestChildrenExitWhenParentIsKilled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a real coordinator")
+	}
 	t.Parallel()
 	dir := t.TempDir()
 	harnesstest.CheckKilledParent(t, dir, "parent", dir)

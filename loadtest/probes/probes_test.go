@@ -121,6 +121,9 @@ func probeUntil(t *testing.T, cfg Config, n int64) *Result {
 func attempts(r *Result) float64 { return math.Round(r.ProbesPerSecond * r.Duration) }
 
 func TestEveryKindIsProbedAtItsRate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	for _, kind := range []string{KindHTTP, KindHTTPS, KindTCP, KindGRPC} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
@@ -146,6 +149,9 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 }
 
 func TestClosedLoopResult(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	t.Parallel()
 	cfg := config(KindTCP)
 	cfg.Period = 0
@@ -166,6 +172,9 @@ func TestClosedLoopResult(t *testing.T) {
 }
 
 func TestResultShowsSlowAndFailingTargets(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Slow = 100
@@ -248,6 +257,9 @@ func TestExecProbesRunInPodsAndCleanUp(t *testing.T) {
 }
 
 func TestInterruptedTestReturnsPartialResult(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	cfg := config(KindHTTP)
 	cfg.Runs = 3
 	if r := probeUntil(t, cfg, 50); !r.Interrupted || len(r.Runs) != 1 || r.Duration <= 0 {
@@ -259,6 +271,9 @@ func TestInterruptedTestReturnsPartialResult(t *testing.T) {
 }
 
 func TestFailureKeepsEarlierRuns(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	t.Parallel()
 	cfg := config(KindTCP)
 	cfg.Runs, cfg.Profile = 3, "/no/such/profile" // only the last run writes the profile
@@ -269,6 +284,9 @@ func TestFailureKeepsEarlierRuns(t *testing.T) {
 }
 
 func TestInterruptedWarmUpReturnsErrNoData(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Warmup = time.Hour
@@ -279,9 +297,12 @@ func TestInterruptedWarmUpReturnsErrNoData(t *testing.T) {
 }
 
 func TestChildrenExitWhenParentIsKilled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	dir := t.TempDir()
 	harnesstest.CheckKilledParent(t, dir, "parent", KindHTTP, dir)
-	if os.Geteuid() == 0 && !testing.Short() {
+	if os.Geteuid() == 0 {
 		harnesstest.CheckKilledParent(t, dir, "parent", KindExec, dir, containertest.BuildSupervisor(t))
 	}
 }
@@ -333,6 +354,9 @@ func TestChildFailureIncludesStderr(t *testing.T) {
 }
 
 func TestResultHasStableJSONKeys(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	t.Parallel()
 	open, cfg := probes(t, config(KindTCP)), config(KindTCP)
 	cfg.Period, cfg.Targets = 0, 10
@@ -345,6 +369,9 @@ func TestResultHasStableJSONKeys(t *testing.T) {
 }
 
 func TestReportIsSelfContained(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs a timed load test")
+	}
 	t.Parallel()
 	cfg := config(KindHTTP)
 	cfg.Runs = 2

@@ -361,6 +361,9 @@ func TestDevStartsAndStopsAllProcesses(t *testing.T) {
 }
 
 func TestContainersGetSIGTERMBeforeSIGKILL(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts and stops a cluster of processes")
+	}
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()
@@ -446,6 +449,9 @@ func TestFailedStartIsReportedAndCleanedUp(t *testing.T) {
 }
 
 func TestLogIsBoundedAndCleanupRemovesIt(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts and stops a cluster of processes")
+	}
 	c := newCluster(t, "noisy")
 	c.start()
 	c.untilReady()
@@ -465,6 +471,9 @@ func TestLogIsBoundedAndCleanupRemovesIt(t *testing.T) {
 }
 
 func TestStoppingDuringTheStartLeavesNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts and stops a cluster of processes")
+	}
 	for _, after := range []time.Duration{0, 20 * time.Millisecond, 60 * time.Millisecond, 150 * time.Millisecond} {
 		c := newCluster(t, "good")
 		c.start()
@@ -479,6 +488,9 @@ func TestStoppingDuringTheStartLeavesNothing(t *testing.T) {
 }
 
 func TestLeftoverProcessesAreKilled(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts and stops a cluster of processes")
+	}
 	c := newCluster(t, "good")
 	c.start()
 	c.untilReady()

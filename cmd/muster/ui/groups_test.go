@@ -31,6 +31,9 @@ func TestGroupsHaveTitlesAndCountsAndProblemsComeFirst(t *testing.T) {
 }
 
 func TestEveryTargetIsOnExactlyOnePageOfItsGroup(t *testing.T) {
+	if testing.Short() {
+		t.Skip("renders many views")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		f := newCluster(0, "x")
 		for i := range 250 {

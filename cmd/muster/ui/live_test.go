@@ -134,6 +134,9 @@ func TestDetailsAreReplacedUnlessAllTheirCallsFail(t *testing.T) {
 }
 
 func TestHangingCallsForDetailsAreLimitedAndDelayNoPage(t *testing.T) {
+	if testing.Short() {
+		t.Skip("renders many views")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		cache := newDetailCache(t)
 		var calls atomic.Int32
@@ -230,6 +233,9 @@ func TestPublicPageAsksOnlyForItsSelection(t *testing.T) {
 }
 
 func TestPageIsStaleWhileAnyOfItsSourcesFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates many polls")
+	}
 	for method := range strings.FieldsSeq("WatchPods WatchCheckTargets ListCheckTargets GetStatus ListFailovers ListCoordinators " +
 		"ListNotices ListOutages") {
 		synctest.Test(t, func(t *testing.T) {

@@ -85,6 +85,9 @@ func await(t *testing.T, what string, done func() bool) {
 }
 
 func TestCoordinatorThatJoinsThroughANodeLearnsAllMembers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for real members")
+	}
 	t.Parallel()
 	const count = 1500 // their list is too large for one exchange with a new member
 	first := startCoordinator(t, "first")
