@@ -56,7 +56,10 @@ linters:
           files:
             - "${base-path}/agent/pod/*.go"
             - "${base-path}/agent/probing/health/*.go"
+            - "${base-path}/coordinator/alert/delivery/*.go"
             - "${base-path}/coordinator/alert/rules/*.go"
+            - "${base-path}/coordinator/checks/paths/*.go"
+            - "${base-path}/coordinator/checks/push/*.go"
             - "${base-path}/coordinator/checks/series/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
@@ -83,6 +86,8 @@ linters:
             - github.com/musterhq/muster/internal/model/spec
             - github.com/musterhq/muster/internal/model/validation
             - github.com/musterhq/muster/internal/excerpt
+            - github.com/musterhq/muster/coordinator/checks/paths
+            - github.com/musterhq/muster/coordinator/checks/push
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/dustin/go-humanize/english
@@ -236,7 +241,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/rules|coordinator/checks/series|coordinator/checks/verdict|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.
