@@ -14,13 +14,10 @@
 //
 // # Old bindings
 //
-// Only a pod that was bound as "fenced" has a deadline on its node. A "fast" pod on a lost node can run indefinitely. If a
-// user
-// edited or recreated that pod as "fenced", it could run twice. So if an old instance may still run, the leader keeps its
-// binding
-// as bindings/NS/NAME@EPOCH. While that record exists, no pod of that name is bound as "fenced". The record is removed when
-// the
-// agent with the same data directory reports that the pod is gone, or when a user accepts the risk.
+// Only a pod that was bound as "fenced" has a deadline on its node. A "fast" pod on a lost node can run indefinitely. If a user edited or
+// recreated that pod as "fenced", it could run twice. So if an old instance may still run, the leader keeps its binding as
+// bindings/NS/NAME@EPOCH. While that record exists, no pod of that name is bound as "fenced". The record is removed when the agent with
+// the same data directory reports that the pod is gone, or when a user accepts the risk.
 //
 // Three alternatives were rejected:
 //   - Restarting a pod when its class changes. No other annotation restarts a pod, and most nodes are never lost.

@@ -29,26 +29,19 @@
 //
 // # Confirming a mass loss
 //
-// After a mass loss, pods move only if other nodes confirm it. The leader asks at most 15 witnesses per lost node, preferably
-// from
-// other zones, and half of them must confirm. The witnesses are drawn at random, which spreads the load. While failover is
-// frozen,
-// a new group is chosen every 10 s. By calculation, 334 lost nodes are then confirmed within about 11 s. This was not
-// measured.
+// After a mass loss, pods move only if other nodes confirm it. The leader asks at most 15 witnesses per lost node, preferably from other
+// zones, and half of them must confirm. The witnesses are drawn at random, which spreads the load. While failover is frozen, a new group
+// is chosen every 10 s. By calculation, 334 lost nodes are then confirmed within about 11 s. This was not measured.
 //
-// An earlier rule required half of all live nodes. A lost zone of 334 nodes then needed 111,000 responses, and failover
-// stayed
-// frozen for four minutes. The responses of different groups are not added up. Otherwise, a few nodes on the coordinator's
-// side of
-// a partition would be enough in the end.
+// An earlier rule required half of all live nodes. A lost zone of 334 nodes then needed 111,000 responses, and failover stayed frozen for
+// four minutes. The responses of different groups are not added up. Otherwise, a few nodes on the coordinator's side of a partition would
+// be enough in the end.
 //
 // # Flapping nodes
 //
-// A node that is lost three times in 10 minutes gets new pods only if no other node fits. This lasts 2 minutes, and doubles
-// up to
-// 30 minutes. The node is not excluded altogether: in a small, unstable cluster, every node would soon be excluded, and the
-// pods
-// would run nowhere.
+// A node that is lost three times in 10 minutes gets new pods only if no other node fits. This lasts 2 minutes, and doubles up to 30
+// minutes. The node is not excluded altogether: in a small, unstable cluster, every node would soon be excluded, and the pods would run
+// nowhere.
 //
 // # An isolated coordinator
 //

@@ -9,9 +9,8 @@
 //
 // # The order of preferences
 //
-// The filters (taints, required affinity and anti-affinity, DoNotSchedule) follow Kubernetes. The tests compare every
-// decision
-// with a naive second implementation. Among the nodes that pass, the preferences are compared in this order:
+// The filters (taints, required affinity and anti-affinity, DoNotSchedule) follow Kubernetes. The tests compare every decision with a
+// naive second implementation. Among the nodes that pass, the preferences are compared in this order:
 //
 //  1. The node is not a last choice, for example because it flaps.
 //  2. The fewest untolerated PreferNoSchedule taints.
@@ -19,31 +18,24 @@
 //  4. The best spread for ScheduleAnyway.
 //  5. muster's defaults: cached images, few pods of the same owner, and low load.
 //
-// Kubernetes adds up weighted scores instead. The defaults could then outweigh the user's preferences, and a choice would be
-// hard
-// to explain.
+// Kubernetes adds up weighted scores instead. The defaults could then outweigh the user's preferences, and a choice would be hard to
+// explain.
 //
-// A pod that is being moved does not count on its old node, or its own anti-affinity would repel it. Nodes that are not Ready
-// do
-// not count for topology spread. Otherwise a lost zone would remain the emptiest one, and DoNotSchedule would block the pods
-// that
-// fail over from it. A NoExecute taint does not delete a pod: the leader moves the pod, with the usual fence and a new epoch.
+// A pod that is being moved does not count on its old node, or its own anti-affinity would repel it. Nodes that are not Ready do not
+// count for topology spread. Otherwise a lost zone would remain the emptiest one, and DoNotSchedule would block the pods that fail over
+// from it. A NoExecute taint does not delete a pod: the leader moves the pod, with the usual fence and a new epoch.
 //
 // # spec.nodeName is one more filter
 //
 // In Kubernetes, spec.nodeName is the binding itself, and a pod that has it skips the scheduler. In muster, the binding is a
 // separate record, because pods move. So nodeName is only a request, and the scheduler rejects all other nodes.
 //
-// The named node must pass every filter, and a pod that does not fit waits with a reason. The kubelet would fail such a pod,
-// and a
-// Deployment would then create failed pods in a loop. A cordon and a NoSchedule taint apply too, unless the pod tolerates
-// them.
-// Otherwise a manifest could ignore what the node's owner has decided, and the replacement of a drained pod would return at
-// once.
+// The named node must pass every filter, and a pod that does not fit waits with a reason. The kubelet would fail such a pod, and a
+// Deployment would then create failed pods in a loop. A cordon and a NoSchedule taint apply too, unless the pod tolerates them. Otherwise
+// a manifest could ignore what the node's owner has decided, and the replacement of a drained pod would return at once.
 //
-// "muster get" still prints the binding as spec.nodeName, because scripts read it there. status.muster.chosenNode marks that
-// case,
-// so that applying the output again does not pin the pod.
+// "muster get" still prints the binding as spec.nodeName, because scripts read it there. status.muster.chosenNode marks that case, so
+// that applying the output again does not pin the pod.
 package placement
 
 import (

@@ -3,12 +3,10 @@
 //
 // # Revisions
 //
-// Each template of a Deployment is a record of its own, deployrevisions/NS/NAME@HASH. The leader stores it before it creates
-// the
-// template's first pod. The record also keeps the pods running if another version of muster hashes the template differently.
-// The
-// history is not part of the Deployment or its status, because every change of the status would then send eleven templates to
-// every watcher. Rollouts use Kubernetes' arithmetic, but no ReplicaSets.
+// Each template of a Deployment is a record of its own, deployrevisions/NS/NAME@HASH. The leader stores it before it creates the
+// template's first pod. The record also keeps the pods running if another version of muster hashes the template differently. The history
+// is not part of the Deployment or its status, because every change of the status would then send eleven templates to every watcher.
+// Rollouts use Kubernetes' arithmetic, but no ReplicaSets.
 //
 // "muster apply" keeps the time of the last "muster rollout restart" in the template, so applying a manifest again restarts nothing.
 package workload
