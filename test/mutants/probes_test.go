@@ -18,8 +18,8 @@ var probeAndFenceMutants = []mutant{
 	{"2.1", checkGo, `n := p.SuccessThreshold; kind != Readiness && n != 1 {`, `n := p.SuccessThreshold; kind == Liveness && n != 1 {`},
 	{"2.2", "internal/model/spec/default.go", `cmp.Or(p.FailureThreshold, DefaultFailureThreshold)`, `cmp.Or(p.FailureThreshold, 1)`},
 	{"2.3", checkGo, `} else if *g <= 0 {`, `} else if *g < 0 {`},
-	{"2.4", checkGo, `if *n > 1 {`, `if *n > 2 {`},
-	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\tc.Add(p", "if false {\n\t\t\t\tc.Add(p"},
+	{"2.4", checkGo, `if count > 1 {`, `if count > 2 {`},
+	{"2.6", checkGo, "if k.Probe(kind) != nil {\n\t\t\t\terrs.Add(p", "if false {\n\t\t\t\terrs.Add(p"},
 	// Probe handlers.
 	{"3.1.2", probeGo, `cmp.Or(host, q.Address)`, `cmp.Or(q.Address, host)`},
 	{"3.1.3", "internal/model/spec/probe.go", `if n < 1 || n > 65535 {`, `if n < 1 {`},

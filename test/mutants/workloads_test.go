@@ -15,7 +15,7 @@ var workloadMutants = []mutant{
 	// A StatefulSet does not know the node that has a pod's hostPath.
 	{"workloads", "coordinator/leader/workload/hostpath.go", `nodes[p.Name] = p.Node`, ``},
 	// Only a bare pod gets a warning about its hostPath.
-	{"workloads", "internal/model/spec/validate.go", `warnAboutHostData(c, kind, at, t)`, ``},
+	{"workloads", "internal/model/spec/validate.go", `return warnings`, `return nil`},
 	// Earlier data matters only while a claim has no node.
 	{"workloads", "coordinator/leader/claims/claims.go", `c.Volume == nil || c.Earlier.Node == ""`,
 		`c.Volume != nil || c.Earlier.Node == ""`},

@@ -105,45 +105,45 @@ func DefaultNotice(n *Notice) {
 
 // ValidateNotice validates a notice whose defaults have been applied.
 func ValidateNotice(n *Notice) []validation.FieldError {
-	c := &checker{}
 	s := &n.Spec
-	c.List = append(c.List, spec.ValidateMeta(&n.Meta)...)
-	c.List = append(c.List, spec.ValidateTimeAnnotation(&n.Meta, spec.AnnotationResumed)...)
-	c.OneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
-	c.List = append(c.List, spec.ValidateSelector("spec.selector", &s.Selector)...)
+	errs := spec.ValidateMeta(&n.Meta)
+	errs = append(errs, spec.ValidateTimeAnnotation(&n.Meta, spec.AnnotationResumed)...)
+	errs.OneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
+	errs = append(errs, spec.ValidateSelector("spec.selector", &s.Selector)...)
 	if s.Selector.Empty() {
-		c.Add("spec.selector", validation.Required, nil, "at least one label or expression")
+		errs.Add("spec.selector", validation.Required, nil, "at least one label or expression")
 	}
 	if len(s.Message) > 4<<10 {
-		c.Add("spec.message", validation.TooLong, nil, "at most 4096 bytes")
+		errs.Add("spec.message", validation.TooLong, nil, "at most 4096 bytes")
 	}
 	switch {
 	case s.Schedule != "":
-		validateNoticeSchedule(c, s)
+		errs = append(errs, validateNoticeSchedule(s)...)
+		if !errs.HasErrors() && s.neverCloses() {
+			errs.Warn("spec.duration", "each window lasts until the next one opens, so the notice never ends")
+		}
 	case s.Duration != 0 || s.TimeZone != "":
-		c.Add("spec.schedule", validation.Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
+		errs.Add("spec.schedule", validation.Required, nil, "spec.duration and spec.timeZone apply only to a schedule")
 	case s.EndTime.IsZero() && s.Type == NoticeMaintenance:
-		c.Add("spec.endTime", validation.Required, nil, "a Maintenance needs an end, or a schedule with a duration")
+		errs.Add("spec.endTime", validation.Required, nil, "a Maintenance needs an end, or a schedule with a duration")
 	case !s.EndTime.IsZero() && !s.EndTime.After(s.StartTime):
-		c.Add("spec.endTime", validation.Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
+		errs.Add("spec.endTime", validation.Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
 	}
-	return c.List
+	return errs
 }
 
-func validateNoticeSchedule(c *checker, s *NoticeSpec) {
-	schedule.Validate(&c.List, s.Schedule, s.TimeZone, "no window will open")
+func validateNoticeSchedule(s *NoticeSpec) validation.List {
+	errs := schedule.Validate(s.Schedule, s.TimeZone, "no window will open")
 	if strings.HasPrefix(s.Schedule, "@every") {
-		c.Add("spec.schedule", validation.Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
+		errs.Add("spec.schedule", validation.Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
 	}
 	if s.Duration < time.Minute || s.Duration > 168*time.Hour {
-		c.Add("spec.duration", validation.Invalid, s.Duration.String(), "must be 1m to 168h")
+		errs.Add("spec.duration", validation.Invalid, s.Duration.String(), "must be 1m to 168h")
 	}
 	if !s.StartTime.IsZero() || !s.EndTime.IsZero() {
-		c.Add("spec.schedule", validation.Forbidden, nil, "may not be set together with spec.startTime or spec.endTime")
+		errs.Add("spec.schedule", validation.Forbidden, nil, "may not be set together with spec.startTime or spec.endTime")
 	}
-	if _, errs := validation.SplitWarnings(c.List); len(errs) == 0 && s.neverCloses() {
-		c.Warn("spec.duration", "each window lasts until the next one opens, so the notice never ends")
-	}
+	return errs
 }
 
 // neverCloses reports whether the windows of a schedule have no gap. It looks at more than a month, which has all days and weekdays.

@@ -68,7 +68,7 @@ var httpProtocol = protocol{
 	schemes:     []scheme{{name: "http", port: 80}, {name: "https", port: 443, tls: true}},
 	allowsPath:  true,
 	hasSettings: func(p *Probe) bool { return p.HTTP != nil },
-	validate:    (*checker).http,
+	validate:    validateHTTP,
 	secretKeys:  func(p *Probe) []SecretKeyRef { return headerSecretKeys(p.HTTP.Headers) },
 }
 
@@ -129,117 +129,144 @@ func (a JSONAssertion) Compares() bool {
 	return operand != nil || len(a.In)+len(a.NotIn) > 0
 }
 
-func (c *checker) jsonAssertion(at string, a JSONAssertion) {
+func validateJSONAssertion(at string, a JSONAssertion) validation.List {
+	errs := validateLength(at+".path", a.Path, 256)
 	// With recursion or unions, the work could grow much faster than the size of the body.
 	isPlain := a.Path != "" && !strings.Contains(a.Path, "..") && !strings.ContainsAny(a.Path, "{},")
-	if c.text(at+".path", a.Path, 256) && !isPlain {
-		c.Add(at+".path", validation.Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
+	if len(errs) == 0 && !isPlain {
+		errs.Add(at+".path", validation.Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
 	}
 	if a.OfLength {
 		at += ".length"
 	}
-	eachItem(c, at+".in", a.In, c.shortText)
-	eachItem(c, at+".notIn", a.NotIn, c.shortText)
-	ifSet := func(field string, text *string, validate func(at, text string)) {
-		if text != nil {
-			validate(at+field, *text)
-		}
+	errs = append(errs, validateItems(at+".in", a.In, validateShortText)...)
+	errs = append(errs, validateItems(at+".notIn", a.NotIn, validateShortText)...)
+	if a.Equals != nil {
+		errs = append(errs, validateShortText(at+".equals", *a.Equals)...)
 	}
-	ifSet(".equals", a.Equals, c.shortText)
-	ifSet(".notEquals", a.NotEquals, c.shortText)
-	ifSet(".matches", a.Matches, c.requiredPattern)
-	ifSet(".notMatches", a.NotMatches, c.forbiddenPattern(*cmp.Or(a.Matches, new(string))))
+	if a.NotEquals != nil {
+		errs = append(errs, validateShortText(at+".notEquals", *a.NotEquals)...)
+	}
+	var required []string
+	if a.Matches != nil {
+		required = []string{*a.Matches}
+		errs = append(errs, validateRequiredPattern(at+".matches", *a.Matches)...)
+	}
+	if a.NotMatches != nil {
+		errs = append(errs, validateForbiddenPattern(at+".notMatches", *a.NotMatches, required)...)
+	}
+	return errs
 }
 
-func (c *checker) shortText(at, text string) { c.text(at, text, maxCheckText) }
+func validateShortText(at, text string) validation.List {
+	return validateLength(at, text, maxCheckText)
+}
 
-func (c *checker) http(at string, p *Probe) {
+func validateHTTP(at string, p *Probe) validation.List {
 	h := p.HTTP
-	c.OneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
-	c.text(at+".body", h.Body, maxCheckBody)
-	eachItem(c, at+".httpHeaders", h.Headers, func(at string, header Header) {
-		c.header(at, header)
-		if h.Version == "2" && slices.Contains([]string{"connection", "upgrade"}, strings.ToLower(header.Name)) {
-			c.Add(at+".name", validation.Forbidden, header.Name, "HTTP/2 does not have this header")
-		}
-	})
-	c.AtMost(at+".validStatusCodes", len(h.ValidStatusCodes), 500)
+	var errs validation.List
+	errs.OneOfIfSet(at+".method", h.Method, "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PROPFIND", "PUT")
+	errs = append(errs, validateLength(at+".body", h.Body, maxCheckBody)...)
+	if h.Version == "2" {
+		errs = append(errs, validateItems(at+".httpHeaders", h.Headers, validateHTTP2Header)...)
+	} else {
+		errs = append(errs, validateItems(at+".httpHeaders", h.Headers, validateHeader)...)
+	}
+	errs.AtMost(at+".validStatusCodes", len(h.ValidStatusCodes), 500)
 	if i := slices.IndexFunc(h.ValidStatusCodes, func(code int32) bool { return code < 100 || code > 599 }); i >= 0 {
-		c.Between(fmt.Sprintf("%s.validStatusCodes[%d]", at, i), int64(h.ValidStatusCodes[i]), 100, 599)
+		errs.Between(fmt.Sprintf("%s.validStatusCodes[%d]", at, i), int64(h.ValidStatusCodes[i]), 100, 599)
 	}
 	isFinal := func(code int32) bool { return code >= 200 || code == 101 }
 	switch codes := h.ValidStatusCodes; {
 	case len(codes) == 0:
 	case !slices.ContainsFunc(codes, isFinal):
-		c.Add(at+".validStatusCodes", validation.Invalid, nil, "an informational response is never the last one")
+		errs.Add(at+".validStatusCodes", validation.Invalid, nil, "an informational response is never the last one")
 	case h.NeedsBody() && !slices.ContainsFunc(codes, StatusHasBody):
-		c.Add(at+".validStatusCodes", validation.Invalid, nil, "these responses have no body for the assertions")
+		errs.Add(at+".validStatusCodes", validation.Invalid, nil, "these responses have no body for the assertions")
 	}
 	if h.Method == "HEAD" && h.NeedsBody() {
-		c.Add(at+".method", validation.Invalid, h.Method, "the response to HEAD has no body for the assertions")
+		errs.Add(at+".method", validation.Invalid, h.Method, "the response to HEAD has no body for the assertions")
 	}
-	c.OneOfIfSet(at+".version", h.Version, "1.1", "2")
-	c.httpAssertions(at, h)
+	errs.OneOfIfSet(at+".version", h.Version, "1.1", "2")
+	return append(errs, validateHTTPAssertions(at, h)...)
 }
 
-func (c *checker) httpAssertions(at string, h *HTTP) {
-	eachItem(c, at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, c.forbiddenPattern(h.FailIfBodyNotMatchesRegexp...))
-	eachItem(c, at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, c.requiredPattern)
-	eachItem(c, at+".json", h.JSON, c.jsonAssertion)
-	eachItem(c, at+".failIfHeaderMatches", h.FailIfHeaderMatches, func(at string, m HeaderMatch) {
-		c.headerMatch(at, m, !m.AllowMissing)
+func validateHTTP2Header(at string, header Header) validation.List {
+	errs := validateHeader(at, header)
+	if name := strings.ToLower(header.Name); name == "connection" || name == "upgrade" {
+		errs.Add(at+".name", validation.Forbidden, header.Name, "HTTP/2 does not have this header")
+	}
+	return errs
+}
+
+func validateHTTPAssertions(at string, h *HTTP) validation.List {
+	forbiddenBody := func(at, pattern string) validation.List {
+		return validateForbiddenPattern(at, pattern, h.FailIfBodyNotMatchesRegexp)
+	}
+	forbiddenHeader := func(at string, m HeaderMatch) validation.List {
+		errs := validateHeaderMatch(at, m, !m.AllowMissing)
 		if slices.Contains(h.FailIfHeaderNotMatches, m) {
-			c.Add(at, validation.Invalid, m.Regexp, "is also in failIfHeaderNotMatches")
+			errs.Add(at, validation.Invalid, m.Regexp, "is also in failIfHeaderNotMatches")
 		}
-	})
-	eachItem(c, at+".failIfHeaderNotMatches", h.FailIfHeaderNotMatches, func(at string, m HeaderMatch) {
-		c.headerMatch(at, m, m.AllowMissing)
-	})
-}
-
-// forbiddenPattern returns the validation of a pattern that must not match the text that the required ones match.
-func (c *checker) forbiddenPattern(required ...string) func(at, pattern string) {
-	return func(at, pattern string) {
-		c.pattern(at, pattern)
-		if alwaysMatches(pattern) || slices.Contains(required, pattern) {
-			c.Add(at, validation.Invalid, pattern, "always fails: it matches the empty text, or is also required")
-		}
+		return errs
 	}
+	requiredHeader := func(at string, m HeaderMatch) validation.List { return validateHeaderMatch(at, m, m.AllowMissing) }
+	return slices.Concat(
+		validateItems(at+".failIfBodyMatchesRegexp", h.FailIfBodyMatchesRegexp, forbiddenBody),
+		validateItems(at+".failIfBodyNotMatchesRegexp", h.FailIfBodyNotMatchesRegexp, validateRequiredPattern),
+		validateItems(at+".json", h.JSON, validateJSONAssertion),
+		validateItems(at+".failIfHeaderMatches", h.FailIfHeaderMatches, forbiddenHeader),
+		validateItems(at+".failIfHeaderNotMatches", h.FailIfHeaderNotMatches, requiredHeader),
+	)
 }
 
-func (c *checker) requiredPattern(at, pattern string) {
-	c.pattern(at, pattern)
+// validateForbiddenPattern validates a pattern that a text must not match. required has the patterns that the same text must match.
+func validateForbiddenPattern(at, pattern string, required []string) validation.List {
+	errs := validatePattern(at, pattern)
+	if alwaysMatches(pattern) || slices.Contains(required, pattern) {
+		errs.Add(at, validation.Invalid, pattern, "always fails: it matches the empty text, or is also required")
+	}
+	return errs
+}
+
+func validateRequiredPattern(at, pattern string) validation.List {
+	errs := validatePattern(at, pattern)
 	if pattern == "" {
-		c.Add(at, validation.Required, nil, "")
+		errs.Add(at, validation.Required, nil, "")
 	} else if alwaysMatches(pattern) { // files of other tools have ".*" for any body
-		c.Warn(at, "matches every text")
+		errs.Warn(at, "matches every text")
 	}
+	return errs
 }
 
-// headerMatch validates an assertion on a header. missingIsMatch means that a missing header has the same result as a match.
-func (c *checker) headerMatch(at string, m HeaderMatch, missingIsMatch bool) {
+// validateHeaderMatch validates an assertion on a header. missingIsMatch means that a missing header has the same result as a match.
+func validateHeaderMatch(at string, m HeaderMatch, missingIsMatch bool) validation.List {
+	var errs validation.List
 	if !responseHeaderName.MatchString(m.Header) {
-		c.Add(at+".header", validation.Invalid, m.Header, "must be the name of a header")
+		errs.Add(at+".header", validation.Invalid, m.Header, "must be the name of a header")
 	}
-	c.pattern(at+".regexp", m.Regexp)
+	errs = append(errs, validatePattern(at+".regexp", m.Regexp)...)
 	if missingIsMatch && alwaysMatches(m.Regexp) {
-		c.Add(at+".regexp", validation.Invalid, m.Regexp, "matches every value, so all responses get the same result. "+
+		errs.Add(at+".regexp", validation.Invalid, m.Regexp, "matches every value, so all responses get the same result. "+
 			"To forbid a header, use failIfHeaderMatches with allowMissing; to require one, use failIfHeaderNotMatches without it")
 	}
+	return errs
 }
 
 var responseHeaderName = regexp.MustCompile(`^[\w.-]{1,256}$`)
 
 func isPlainHTTP(url string) bool { return strings.HasPrefix(strings.ToLower(url), "http:") }
 
-// plainHTTP refuses the settings that an http:// target can't satisfy.
-func (c *checker) plainHTTP(h *HTTP) {
+// validatePlainHTTP refuses the settings that an http:// target can't satisfy.
+func validatePlainHTTP(h *HTTP) validation.List {
+	var errs validation.List
 	if h.Version == "2" {
-		c.Add("spec.http.version", validation.Invalid, h.Version, "needs https:// targets")
+		errs.Add("spec.http.version", validation.Invalid, h.Version, "needs https:// targets")
 	}
 	if h.FailIfNotSSL && h.NoRedirects {
-		c.Add("spec.http.failIfNotSSL", validation.Forbidden, nil, "an http:// target needs followRedirects to reach TLS")
+		errs.Add("spec.http.failIfNotSSL", validation.Forbidden, nil, "an http:// target needs followRedirects to reach TLS")
 	}
+	return errs
 }
 
 // WebSocket
@@ -249,7 +276,7 @@ var webSocketProtocol = protocol{
 	schemes:     []scheme{{name: "ws", port: 80}, {name: "wss", port: 443, tls: true}},
 	allowsPath:  true,
 	hasSettings: func(p *Probe) bool { return p.WebSocket != nil },
-	validate:    (*checker).webSocket,
+	validate:    validateWebSocket,
 	secretKeys:  func(p *Probe) []SecretKeyRef { return headerSecretKeys(p.WebSocket.Headers) },
 }
 
@@ -267,23 +294,31 @@ type WebSocketStep struct {
 	Send string
 }
 
-func (c *checker) webSocket(at string, p *Probe) {
-	eachItem(c, at+".httpHeaders", p.WebSocket.Headers, func(at string, header Header) {
-		switch strings.ToLower(header.Name) {
-		case "connection", "upgrade", "sec-websocket-key", "sec-websocket-version":
-			c.Add(at+".name", validation.Forbidden, header.Name, "muster sets this header")
-		case "sec-websocket-extensions":
-			c.Add(at+".name", validation.Forbidden, header.Name, "muster supports no extensions")
-		}
-		c.header(at, header)
-	})
-	eachItem(c, at+".queryResponse", p.WebSocket.QueryResponse, func(at string, step WebSocketStep) {
-		if step == (WebSocketStep{}) {
-			c.Add(at, validation.Required, nil, "expect or send")
-		}
-		c.pattern(at+".expect", step.Expect)
-		c.text(at+".send", step.Send, maxCheckText)
-	})
+func validateWebSocket(at string, p *Probe) validation.List {
+	return slices.Concat(
+		validateItems(at+".httpHeaders", p.WebSocket.Headers, validateWebSocketHeader),
+		validateItems(at+".queryResponse", p.WebSocket.QueryResponse, validateWebSocketStep),
+	)
+}
+
+func validateWebSocketHeader(at string, header Header) validation.List {
+	var errs validation.List
+	switch strings.ToLower(header.Name) {
+	case "connection", "upgrade", "sec-websocket-key", "sec-websocket-version":
+		errs.Add(at+".name", validation.Forbidden, header.Name, "muster sets this header")
+	case "sec-websocket-extensions":
+		errs.Add(at+".name", validation.Forbidden, header.Name, "muster supports no extensions")
+	}
+	return append(errs, validateHeader(at, header)...)
+}
+
+func validateWebSocketStep(at string, step WebSocketStep) validation.List {
+	var errs validation.List
+	if step == (WebSocketStep{}) {
+		errs.Add(at, validation.Required, nil, "expect or send")
+	}
+	errs = append(errs, validatePattern(at+".expect", step.Expect)...)
+	return append(errs, validateShortText(at+".send", step.Send)...)
 }
 
 // TCP
@@ -292,7 +327,7 @@ var tcpProtocol = protocol{
 	handler:     HandlerTCP,
 	schemes:     []scheme{{name: "tcp", port: portRequired}, {name: "tls", port: portRequired, tls: true}},
 	hasSettings: func(p *Probe) bool { return p.TCP != nil },
-	validate:    (*checker).tcp,
+	validate:    validateTCP,
 }
 
 // TCP is a dialogue with a tcp:// or tls:// target.
@@ -313,19 +348,23 @@ type QueryResponse struct {
 	NoNewline bool
 }
 
-func (c *checker) tcp(at string, p *Probe) {
-	eachItem(c, at+".queryResponse", p.TCP.QueryResponse, func(at string, step QueryResponse) {
-		if step == (QueryResponse{NoNewline: step.NoNewline}) {
-			c.Add(at, validation.Required, nil, "expect, send or starttls")
-		}
-		c.pattern(at+".expect", step.Expect)
-		c.text(at+".send", step.Send, maxCheckText)
-		c.hex(at+".expectHex", step.ExpectHex, step.Expect)
-		c.hex(at+".sendHex", step.SendHex, step.Send)
-		if endsWithNewline.MatchString(step.Expect) {
-			c.Add(at+".expect", validation.Invalid, step.Expect, "a pattern sees a line without its newline: end it with $")
-		}
-	})
+func validateTCP(at string, p *Probe) validation.List {
+	return validateItems(at+".queryResponse", p.TCP.QueryResponse, validateTCPStep)
+}
+
+func validateTCPStep(at string, step QueryResponse) validation.List {
+	var errs validation.List
+	if step == (QueryResponse{NoNewline: step.NoNewline}) {
+		errs.Add(at, validation.Required, nil, "expect, send or starttls")
+	}
+	errs = append(errs, validatePattern(at+".expect", step.Expect)...)
+	errs = append(errs, validateShortText(at+".send", step.Send)...)
+	errs = append(errs, validateHex(at+".expectHex", step.ExpectHex, step.Expect)...)
+	errs = append(errs, validateHex(at+".sendHex", step.SendHex, step.Send)...)
+	if endsWithNewline.MatchString(step.Expect) {
+		errs.Add(at+".expect", validation.Invalid, step.Expect, "a pattern sees a line without its newline: end it with $")
+	}
+	return errs
 }
 
 // endsWithNewline matches a pattern without alternatives that requires a newline at its end.
@@ -336,15 +375,19 @@ func DecodeHex(digits string) ([]byte, error) {
 	return hex.DecodeString(strings.Join(strings.Fields(digits), ""))
 }
 
-// hex validates the binary form of a field whose text form has the value text.
-func (c *checker) hex(at, digits, text string) {
-	switch decoded, err := DecodeHex(digits); {
-	case digits == "" || !c.text(at, digits, maxCheckText):
-	case text != "":
-		c.Add(at, validation.Forbidden, nil, "the step also has the text form: use two steps")
-	case err != nil || len(decoded) == 0:
-		c.Add(at, validation.Invalid, digits, "must be pairs of hexadecimal digits")
+// validateHex validates the binary form of a field whose text form has the value text.
+func validateHex(at, digits, text string) validation.List {
+	if errs := validateShortText(at, digits); digits == "" || len(errs) > 0 {
+		return errs
 	}
+	var errs validation.List
+	switch decoded, err := DecodeHex(digits); {
+	case text != "":
+		errs.Add(at, validation.Forbidden, nil, "the step also has the text form: use two steps")
+	case err != nil || len(decoded) == 0:
+		errs.Add(at, validation.Invalid, digits, "must be pairs of hexadecimal digits")
+	}
+	return errs
 }
 
 // gRPC
@@ -353,11 +396,15 @@ var grpcProtocol = protocol{
 	handler:     HandlerGRPC,
 	schemes:     []scheme{{name: "grpc", port: portRequired}, {name: "grpcs", port: portRequired, tls: true}},
 	hasSettings: func(p *Probe) bool { return p.GRPC != nil },
-	validate:    func(c *checker, at string, p *Probe) { c.text(at+".service", p.GRPC.Service, maxCheckText) },
+	validate:    validateGRPC,
 }
 
 // GRPC names the service whose health a grpc:// or grpcs:// target must report. Empty means the whole server.
 type GRPC struct{ Service string }
+
+func validateGRPC(at string, p *Probe) validation.List {
+	return validateShortText(at+".service", p.GRPC.Service)
+}
 
 // DNS
 
@@ -366,7 +413,7 @@ var dnsProtocol = protocol{
 	schemes:       []scheme{{name: "dns", port: 53}},
 	needsSettings: true,
 	hasSettings:   func(p *Probe) bool { return p.DNS != nil },
-	validate:      (*checker).query,
+	validate:      validateDNS,
 }
 
 // DNS is the query for a dns:// target.
@@ -401,15 +448,22 @@ func (d *DNS) WithDefaults() *DNS {
 	return &settings
 }
 
-func (c *checker) query(at string, p *Probe) {
+func validateDNS(at string, p *Probe) validation.List {
+	var errs validation.List
 	if name := p.DNS.QueryName; name != "." {
-		c.RequiredSyntax(at+".queryName", name, checkHost)
+		errs.RequiredSyntax(at+".queryName", name, checkHost)
 	}
-	c.OneOfIfSet(at+".queryType", p.DNS.QueryType, DNSQueryTypes...)
-	eachItem(c, at+".validRcodes", p.DNS.ValidRcodes, func(at, code string) { c.OneOf(at, code, DNSRcodes...) })
-	eachItem(c, at+".failIfNoneMatchesRegexp", p.DNS.FailIfNoneMatchesRegexp, c.pattern)
-	eachItem(c, at+".failIfMatchesRegexp", p.DNS.FailIfMatchesRegexp, c.pattern)
-	eachItem(c, at+".failIfNotMatchesRegexp", p.DNS.FailIfNotMatchesRegexp, c.pattern)
+	errs.OneOfIfSet(at+".queryType", p.DNS.QueryType, DNSQueryTypes...)
+	errs = append(errs, validateItems(at+".validRcodes", p.DNS.ValidRcodes, validateRcode)...)
+	errs = append(errs, validateItems(at+".failIfNoneMatchesRegexp", p.DNS.FailIfNoneMatchesRegexp, validatePattern)...)
+	errs = append(errs, validateItems(at+".failIfMatchesRegexp", p.DNS.FailIfMatchesRegexp, validatePattern)...)
+	return append(errs, validateItems(at+".failIfNotMatchesRegexp", p.DNS.FailIfNotMatchesRegexp, validatePattern)...)
+}
+
+func validateRcode(at, code string) validation.List {
+	var errs validation.List
+	errs.OneOf(at, code, DNSRcodes...)
+	return errs
 }
 
 // ICMP
@@ -419,7 +473,7 @@ var icmpProtocol = protocol{
 	schemes:         []scheme{{name: "icmp", port: noPort}},
 	nodeRequirement: "CAP_NET_RAW or the sysctl net.ipv4.ping_group_range",
 	hasSettings:     func(p *Probe) bool { return p.ICMP != nil },
-	validate:        (*checker).echo,
+	validate:        validateICMP,
 }
 
 // ICMP has the number of echo requests in an attempt at an icmp:// target. Zero means 1.
@@ -428,12 +482,14 @@ type ICMP struct{ Count int32 }
 // EchoInterval is the time between the echo requests of an attempt.
 const EchoInterval = 100 * time.Millisecond
 
-func (c *checker) echo(at string, p *Probe) {
+func validateICMP(at string, p *Probe) validation.List {
 	count := cmp.Or(p.ICMP.Count, 1)
-	c.Between(at+".count", int64(count), 1, 20)
+	var errs validation.List
+	errs.Between(at+".count", int64(count), 1, 20)
 	if time.Duration(count)*EchoInterval > p.Timeout {
-		c.Add(at+".count", validation.Invalid, count, "the requests are 100 ms apart, and must fit into timeoutSeconds")
+		errs.Add(at+".count", validation.Invalid, count, "the requests are 100 ms apart, and must fit into timeoutSeconds")
 	}
+	return errs
 }
 
 // Monitoring plugins
@@ -444,24 +500,27 @@ var execProtocol = protocol{
 	nodeRequirement: "the agent's --check-plugins",
 	needsSettings:   true,
 	hasSettings:     func(p *Probe) bool { return p.Exec != nil },
-	validate:        (*checker).plugin,
+	validate:        validateExec,
 }
 
-func (c *checker) plugin(at string, p *Probe) {
+func validateExec(at string, p *Probe) validation.List {
+	var errs validation.List
 	if command := p.Exec.Command; len(command) == 0 {
-		c.Add(at+".command", validation.Required, nil, "")
+		errs.Add(at+".command", validation.Required, nil, "")
 	} else if !validation.HasOnlyKeyCharacters(command[0]) || strings.Trim(command[0], ".") == "" {
-		c.Add(at+".command[0]", validation.Invalid, command[0], "must be the name of a file in the agent's --check-plugins, without a directory")
+		errs.Add(at+".command[0]", validation.Invalid, command[0],
+			"must be the name of a file in the agent's --check-plugins, without a directory")
 	}
-	eachItem(c, at+".command", p.Exec.Command, c.shortText)
+	errs = append(errs, validateItems(at+".command", p.Exec.Command, validateShortText)...)
 	const why = "a plugin chooses its addresses itself"
 	if p.IPFamily != "" {
-		c.Add("spec.ipFamily", validation.Forbidden, nil, why)
+		errs.Add("spec.ipFamily", validation.Forbidden, nil, why)
 	}
 	if p.Addresses != "" {
-		c.Add("spec.addresses", validation.Forbidden, nil, why)
+		errs.Add("spec.addresses", validation.Forbidden, nil, why)
 	}
 	if len(p.Nameservers) > 0 {
-		c.Add("spec.dnsConfig", validation.Forbidden, nil, why)
+		errs.Add("spec.dnsConfig", validation.Forbidden, nil, why)
 	}
+	return errs
 }

@@ -3,15 +3,11 @@ package check
 import (
 	"cmp"
 	"crypto/sha256"
-	"errors"
 	"maps"
 	"reflect"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
-
-	"github.com/robfig/cron/v3"
 
 	"github.com/musterhq/muster/internal/model/schedule"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -39,7 +35,7 @@ var pushProtocol = protocol{
 	schemes:       []scheme{{name: "push"}},
 	needsSettings: true,
 	hasSettings:   func(p *Probe) bool { return p.Push != nil },
-	validate:      (*checker).push,
+	validate:      validatePush,
 	secretKeys:    func(p *Probe) []SecretKeyRef { return []SecretKeyRef{{p.Push.SecretName, SecretKeyToken}} },
 }
 
@@ -96,9 +92,10 @@ func defaultPush(p *Probe) {
 	}
 }
 
-// withoutNodes validates the fields of a push check that are outside of spec.push.
-func (c *checker) withoutNodes(s *Spec) {
-	c.AtMost("spec.targets", len(s.Targets), 1)
+// validateNoNodeSettings validates the fields of a push check that are outside of spec.push.
+func validateNoNodeSettings(s *Spec) validation.List {
+	var errs validation.List
+	errs.AtMost("spec.targets", len(s.Targets), 1)
 	p := &s.Probe
 	unused := map[string]any{
 		"from": s.From, "timeoutSeconds": p.Timeout, "failureThreshold": p.FailureThreshold, "successThreshold": p.SuccessThreshold,
@@ -107,79 +104,46 @@ func (c *checker) withoutNodes(s *Spec) {
 	}
 	for _, field := range slices.Sorted(maps.Keys(unused)) {
 		if !reflect.ValueOf(unused[field]).IsZero() {
-			c.Add("spec."+field, validation.Forbidden, nil, "no node probes a push:// target")
+			errs.Add("spec."+field, validation.Forbidden, nil, "no node probes a push:// target")
 		}
 	}
+	return errs
 }
 
-func (c *checker) push(at string, p *Probe) {
+func validatePush(at string, p *Probe) validation.List {
 	push := p.Push
-	c.RequiredSyntax(at+".secretName", push.SecretName, validation.CheckSubdomain)
-	c.WholeSeconds(at+".graceSeconds", *push.Grace, time.Second, 7*spec.Day)
-	validZone := schedule.ValidateTimeZone(&c.List, at+".timeZone", push.TimeZone)
+	var errs validation.List
+	errs.RequiredSyntax(at+".secretName", push.SecretName, validation.CheckSubdomain)
+	errs.WholeSeconds(at+".graceSeconds", *push.Grace, time.Second, 7*spec.Day)
+	zoneErrs := schedule.ValidateTimeZone(at+".timeZone", push.TimeZone)
+	errs = append(errs, zoneErrs...)
 	if push.Schedule == "" {
-		c.WholeSeconds("spec.periodSeconds", p.Period, time.Second, MaxPushPeriod)
-		return
+		errs.WholeSeconds("spec.periodSeconds", p.Period, time.Second, MaxPushPeriod)
+		return errs
 	}
 	if p.Period != 0 {
-		c.Add("spec.periodSeconds", validation.Forbidden, nil, "a push check has either a period or a schedule")
+		errs.Add("spec.periodSeconds", validation.Forbidden, nil, "a push check has either a period or a schedule")
 	}
-	recent := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC) // it has today's changes of the clocks
-	switch _, err := push.parse(); {
+	// Validation does not read the clock. It searches from a fixed date, at which the zones had their present rules for summer time.
+	recent := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	switch _, err := schedule.ParseCrontab(push.Schedule); {
 	case err != nil:
-		c.Add(at+".schedule", validation.Invalid, push.Schedule, err.Error())
-	case validZone && !p.Timetable()(recent).Before(recent.Add(searchLimit)):
-		c.Add(at+".schedule", validation.Invalid, push.Schedule, "this time does not occur in five years, so no ping would be due")
+		errs.Add(at+".schedule", validation.Invalid, push.Schedule, err.Error())
+	case len(zoneErrs) == 0 && !p.Timetable()(recent).Before(recent.Add(schedule.SearchLimit)):
+		errs.Add(at+".schedule", validation.Invalid, push.Schedule, "this time does not occur in five years, so no ping would be due")
 	}
+	return errs
 }
-
-// parse reads the schedule as Debian's cron does. A schedule has two day fields: the day of the month and the weekday. If one of them
-// begins with a star, Debian's cron requires that a day matches both. Otherwise one match is enough. The library uses a different test: it
-// accepts a star anywhere in a list, and does not count "*/2". So parse sets the library's flag itself.
-func (p *Push) parse() (cron.Schedule, error) {
-	parsed, err := schedule.Parse(p.Schedule)
-	if err != nil {
-		return nil, err
-	}
-	fixed, isCron := parsed.(*cron.SpecSchedule)
-	if !isCron || strings.Contains(p.Schedule, "?") {
-		return nil, errors.New("cron knows neither @every nor ?: use a period, or *")
-	}
-	if fields := strings.Fields(p.Schedule); len(fields) == 5 {
-		// The library sets this bit in a field that has a star.
-		const star = 1 << 63
-		fixed.Dom &^= star
-		fixed.Dow &^= star
-		if fields[2][0] == '*' || fields[4][0] == '*' {
-			fixed.Dom |= star
-		}
-	}
-	return fixed, nil
-}
-
-// searchLimit is how far the library looks for the next time of a schedule.
-const searchLimit = 5 * 366 * spec.Day
 
 // Timetable returns a function for a valid push check. Given a ping at time t, the function returns when the next ping is due, which is at
 // most five years later. Daylight saving time can repeat or skip a local time. A repeated time is due only the first time, and a skipped
 // time is not due.
 func (p *Probe) Timetable() func(t time.Time) time.Time {
-	parsed, err := p.Push.parse()
+	crontab, err := schedule.ParseCrontab(p.Push.Schedule)
 	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)
-	// The check has a period instead of a schedule, or this machine does not know the time zone.
 	if err != nil || zoneErr != nil {
-		return func(t time.Time) time.Time { return t.Add(cmp.Or(p.Period, searchLimit)) }
+		// The check has a period instead of a schedule, or this machine lacks the time zone.
+		return func(t time.Time) time.Time { return t.Add(cmp.Or(p.Period, schedule.SearchLimit)) }
 	}
-	return func(t time.Time) time.Time {
-		t = t.Add(EarlyPing)
-		limit := t.Add(searchLimit)
-		for clock := parsed.Next(schedule.ReadClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = parsed.Next(clock) {
-			at := schedule.FirstReach(clock, zone)
-			skipped := !schedule.ReadClock(at, zone).Equal(clock)
-			if at.After(t) && !skipped {
-				return at
-			}
-		}
-		return limit
-	}
+	return func(t time.Time) time.Time { return crontab.Next(t.Add(EarlyPing), zone) }
 }

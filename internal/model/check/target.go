@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // protocol declares the targets and settings of one handler. The declarations are in checkprotocols.go.
@@ -30,8 +31,8 @@ type protocol struct {
 	needsSettings bool
 	// hasSettings reports whether a probe has the protocol's settings. The functions below are called only for such a probe.
 	hasSettings func(*Probe) bool
-	// validate reports the errors of the settings, whose path in a manifest is at.
-	validate func(c *checker, at string, p *Probe)
+	// validate returns the errors of the settings, whose path in a manifest is at.
+	validate func(at string, p *Probe) validation.List
 	// secretKeys returns the values of Secrets that the settings name. Nodes receive no others. It may be nil.
 	secretKeys func(*Probe) []SecretKeyRef
 }

@@ -16,13 +16,13 @@ func ValidateTemplate(check Check) []validation.FieldError {
 	}
 	check.Name = "template"
 	Default(&check)
-	c := &checker{slices.DeleteFunc(Validate(&check), func(e validation.FieldError) bool { return e.Path == "spec.targets" })}
+	errs := slices.DeleteFunc(Validate(&check), func(e validation.FieldError) bool { return e.Path == "spec.targets" })
 	for _, protocol := range protocols {
 		if protocol.hasSettings(&check.Spec.Probe) {
-			protocol.validate(c, "spec."+string(protocol.handler), &check.Spec.Probe)
+			errs = append(errs, protocol.validate("spec."+string(protocol.handler), &check.Spec.Probe)...)
 		}
 	}
-	return c.List
+	return errs
 }
 
 // KeepOnly removes the settings that the handler does not accept, so that one template serves all handlers.

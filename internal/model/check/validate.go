@@ -25,93 +25,100 @@ const (
 
 // Validate validates a check after defaulting. Package jsonassert validates the meaning of JSON assertions.
 func Validate(check *Check) []validation.FieldError {
-	c := &checker{}
 	s := &check.Spec
-	c.List = append(c.List, spec.ValidateMeta(&check.Meta)...)
-	c.List = append(c.List, spec.ValidateTimeAnnotation(&check.Meta, spec.AnnotationPauseUntil)...)
+	errs := spec.ValidateMeta(&check.Meta)
+	errs = append(errs, spec.ValidateTimeAnnotation(&check.Meta, spec.AnnotationPauseUntil)...)
 	if check.Handler() == HandlerPush {
-		c.withoutNodes(s)
+		errs = append(errs, validateNoNodeSettings(s)...)
 	} else {
-		c.timing(s)
-		c.Between("spec.from.nodes", int64(s.From.Nodes), 1, MaxNodes)
+		errs = append(errs, validateTiming(s)...)
+		errs.Between("spec.from.nodes", int64(s.From.Nodes), 1, MaxNodes)
 	}
-	c.WholeSeconds("spec.alertAfterSeconds", *s.AlertAfter, 0, 24*time.Hour)
-	c.Between("spec.from.quorum", int64(s.From.Quorum), 0, int64(max(1, s.From.Nodes)))
-	c.List = append(c.List, spec.ValidateLabels("spec.from.nodeSelector", s.From.NodeSelector)...)
+	errs.WholeSeconds("spec.alertAfterSeconds", *s.AlertAfter, 0, 24*time.Hour)
+	errs.Between("spec.from.quorum", int64(s.From.Quorum), 0, int64(max(1, s.From.Nodes)))
+	errs = append(errs, spec.ValidateLabels("spec.from.nodeSelector", s.From.NodeSelector)...)
 	if s.DependsOn != "" {
-		c.Syntax("spec.dependsOn", s.DependsOn, validation.CheckSubdomain)
+		errs.Syntax("spec.dependsOn", s.DependsOn, validation.CheckSubdomain)
 	}
-	c.AtMost("spec.receivers", len(s.Receivers), MaxReceivers)
+	errs.AtMost("spec.receivers", len(s.Receivers), MaxReceivers)
 	for i, name := range s.Receivers[:min(len(s.Receivers), MaxReceivers)] {
-		c.Syntax(fmt.Sprintf("spec.receivers[%d]", i), name, validation.CheckDNSLabel)
+		errs.Syntax(fmt.Sprintf("spec.receivers[%d]", i), name, validation.CheckDNSLabel)
 	}
-	c.addresses(&s.Probe)
-	if handler := c.targets(s.Targets, s.Probe.Period); handler != "" {
-		c.settings(handler, &s.Probe)
+	errs = append(errs, validateAddresses(&s.Probe)...)
+	handler, targetErrs := validateTargets(s.Targets, s.Probe.Period)
+	errs = append(errs, targetErrs...)
+	if handler != "" {
+		errs = append(errs, validateSettings(handler, &s.Probe)...)
 	}
 	if s.Probe.TLS != nil && s.Probe.TLS.CertificateOnly {
-		c.certificateOnly(s)
+		errs = append(errs, validateCertificateOnly(s)...)
 	}
 	if s.Probe.HTTP != nil && slices.ContainsFunc(s.Targets, isPlainHTTP) {
-		c.plainHTTP(s.Probe.HTTP)
+		errs = append(errs, validatePlainHTTP(s.Probe.HTTP)...)
 	}
-	return c.List
+	return errs
 }
 
-// checker collects the problems of a check or a notice.
-type checker struct{ validation.List }
-
-func (c *checker) timing(s *Spec) {
+func validateTiming(s *Spec) validation.List {
 	p := &s.Probe
-	c.WholeSeconds("spec.periodSeconds", p.Period, time.Second, 24*time.Hour)
+	var errs validation.List
+	errs.WholeSeconds("spec.periodSeconds", p.Period, time.Second, 24*time.Hour)
 	if p.Period > 0 && p.Timeout > p.Period {
-		c.Add("spec.timeoutSeconds", validation.Invalid, p.Timeout.Seconds(), "must not be longer than periodSeconds")
+		errs.Add("spec.timeoutSeconds", validation.Invalid, p.Timeout.Seconds(), "must not be longer than periodSeconds")
 	} else if p.Period > 0 {
-		c.WholeSeconds("spec.timeoutSeconds", p.Timeout, time.Second, time.Minute)
+		errs.WholeSeconds("spec.timeoutSeconds", p.Timeout, time.Second, time.Minute)
 	}
 	warnsTooLate := p.WarnAfter > 0 && p.WarnAfter >= p.Timeout
 	if p.WarnAfter < 0 || warnsTooLate {
-		c.Add("spec.warnAfter", validation.Invalid, p.WarnAfter, "must be positive and shorter than timeoutSeconds")
+		errs.Add("spec.warnAfter", validation.Invalid, p.WarnAfter, "must be positive and shorter than timeoutSeconds")
 	}
-	c.Between("spec.failureThreshold", int64(p.FailureThreshold), 1, 100)
-	c.Between("spec.successThreshold", int64(p.SuccessThreshold), 1, 100)
-	c.Between("spec.warnFailurePercent", int64(*cmp.Or(p.WarnFailurePercent, new(int32))), 0, 50)
-	c.Between("spec.certificateWarningDays", int64(*p.CertificateWarningDays), 0, 3650)
+	errs.Between("spec.failureThreshold", int64(p.FailureThreshold), 1, 100)
+	errs.Between("spec.successThreshold", int64(p.SuccessThreshold), 1, 100)
+	if p.WarnFailurePercent != nil {
+		errs.Between("spec.warnFailurePercent", int64(*p.WarnFailurePercent), 0, 50)
+	}
+	errs.Between("spec.certificateWarningDays", int64(*p.CertificateWarningDays), 0, 3650)
+	return errs
 }
 
-// addresses validates the settings that select the addresses of a name.
-func (c *checker) addresses(p *Probe) {
-	c.OneOfIfSet("spec.ipFamily", string(p.IPFamily), string(IPv4), string(IPv6))
+// validateAddresses validates the settings that select the addresses of a name.
+func validateAddresses(p *Probe) validation.List {
+	var errs validation.List
+	errs.OneOfIfSet("spec.ipFamily", string(p.IPFamily), string(IPv4), string(IPv6))
 	if p.IPFamilyFallback && p.IPFamily == "" {
-		c.Add("spec.ipFamilyFallback", validation.Forbidden, nil, "it needs ipFamily")
+		errs.Add("spec.ipFamilyFallback", validation.Forbidden, nil, "it needs ipFamily")
 	}
-	c.OneOfIfSet("spec.addresses", string(p.Addresses), string(AnyAddress), string(AllAddresses))
+	errs.OneOfIfSet("spec.addresses", string(p.Addresses), string(AnyAddress), string(AllAddresses))
 	const at = "spec.dnsConfig.nameservers"
-	c.AtMost(at, len(p.Nameservers), spec.MaxNameservers)
-	eachItem(c, at, p.Nameservers, func(at, text string) {
-		if server := ParseNameserver(text); server.Port() == 0 || server.Addr().Zone() != "" {
-			c.Add(at, validation.Invalid, text, "must be IP or IP:PORT, such as 192.0.2.53 or [2001:db8::53]:5353")
-		}
-	})
+	errs.AtMost(at, len(p.Nameservers), spec.MaxNameservers)
+	return append(errs, validateItems(at, p.Nameservers, validateNameserver)...)
 }
 
-// targets returns the handler of the first valid target, or "".
-func (c *checker) targets(urls []string, period time.Duration) (handler spec.CheckHandler) {
-	if len(urls) == 0 {
-		c.Add("spec.targets", validation.Required, nil, "")
+func validateNameserver(at, text string) validation.List {
+	var errs validation.List
+	if server := ParseNameserver(text); server.Port() == 0 || server.Addr().Zone() != "" {
+		errs.Add(at, validation.Invalid, text, "must be IP or IP:PORT, such as 192.0.2.53 or [2001:db8::53]:5353")
 	}
-	c.AtMost("spec.targets", len(urls), MaxTargets)
+	return errs
+}
+
+// validateTargets validates the URLs of a check. It also returns the handler of the first valid target, or "".
+func validateTargets(urls []string, period time.Duration) (handler spec.CheckHandler, errs validation.List) {
+	if len(urls) == 0 {
+		errs.Add("spec.targets", validation.Required, nil, "")
+	}
+	errs.AtMost("spec.targets", len(urls), MaxTargets)
 	seen := map[string]bool{}
 	warning := ""
 	for i, url := range urls[:min(len(urls), MaxTargets)] {
 		at := fmt.Sprintf("spec.targets[%d]", i)
 		switch t, err := ParseTarget(url); {
 		case err != nil:
-			c.Add(at, validation.Invalid, nil, err.Error())
+			errs.Add(at, validation.Invalid, nil, err.Error())
 		case seen[url]:
-			c.Add(at, validation.Duplicate, url, "")
+			errs.Add(at, validation.Duplicate, url, "")
 		case handler != "" && t.Handler != handler:
-			c.Add(at, validation.Invalid, url, fmt.Sprintf("must use the handler %s, like the targets before it: create another check", handler))
+			errs.Add(at, validation.Invalid, url, fmt.Sprintf("must use the handler %s, like the targets before it: create another check", handler))
 		default:
 			handler = t.Handler
 			seen[url] = true
@@ -121,62 +128,67 @@ func (c *checker) targets(urls []string, period time.Duration) (handler spec.Che
 		}
 	}
 	if warning != "" {
-		c.Warn("spec.targets", warning)
+		errs.Warn("spec.targets", warning)
 	}
-	return handler
+	return handler, errs
 }
 
-// settings validates the settings of the handler, and refuses those of other handlers.
-func (c *checker) settings(handler spec.CheckHandler, p *Probe) {
+// validateSettings validates the settings of the handler, and refuses those of other handlers.
+func validateSettings(handler spec.CheckHandler, p *Probe) validation.List {
+	var errs validation.List
 	for _, protocol := range protocols {
 		at := "spec." + string(protocol.handler)
 		isOwn := protocol.handler == handler
 		switch {
 		case isOwn && protocol.hasSettings(p):
-			protocol.validate(c, at, p)
+			errs = append(errs, protocol.validate(at, p)...)
 		case isOwn && protocol.needsSettings:
-			c.Add(at, validation.Required, nil, fmt.Sprintf("for %s:// targets", protocol.schemes[0].name))
+			errs.Add(at, validation.Required, nil, fmt.Sprintf("for %s:// targets", protocol.schemes[0].name))
 		case protocol.hasSettings(p):
-			c.Add(at, validation.Forbidden, nil, fmt.Sprintf("the targets use the handler %s", handler))
+			errs.Add(at, validation.Forbidden, nil, fmt.Sprintf("the targets use the handler %s", handler))
 		}
 	}
 	if p.TLS == nil {
-		return
+		return errs
 	}
 	if !UsesTLS(handler) {
-		c.Add("spec.tlsConfig", validation.Forbidden, nil, fmt.Sprintf("the handler %s does not use TLS", handler))
+		errs.Add("spec.tlsConfig", validation.Forbidden, nil, fmt.Sprintf("the handler %s does not use TLS", handler))
 	}
 	if p.TLS.SecretName != "" {
-		c.Syntax("spec.tlsConfig.secretName", p.TLS.SecretName, validation.CheckSubdomain)
+		errs.Syntax("spec.tlsConfig.secretName", p.TLS.SecretName, validation.CheckSubdomain)
 	}
 	if p.TLS.ServerName != "" {
-		c.Syntax("spec.tlsConfig.serverName", p.TLS.ServerName, checkHost)
+		errs.Syntax("spec.tlsConfig.serverName", p.TLS.ServerName, checkHost)
 	}
+	return errs
 }
 
-// certificateOnly requires a handshake with each target, and refuses the settings that apply after it.
-func (c *checker) certificateOnly(s *Spec) {
+// validateCertificateOnly requires a handshake with each target, and refuses the settings that apply after it.
+func validateCertificateOnly(s *Spec) validation.List {
 	const at = "spec.tlsConfig.certificateOnly"
 	p := &s.Probe
 	steps := cmp.Or(p.TCP, &TCP{}).QueryResponse
 	start := slices.IndexFunc(steps, func(step QueryResponse) bool { return step.StartTLS })
+	var errs validation.List
 	if p.HTTP != nil || p.WebSocket != nil || p.GRPC != nil || start < len(steps)-1 {
-		c.Add(at, validation.Forbidden, nil, "the attempt ends with the handshake: remove the settings for requests, responses and later steps")
+		errs.Add(at, validation.Forbidden, nil,
+			"the attempt ends with the handshake: remove the settings for requests, responses and later steps")
 	}
 	for _, url := range s.Targets {
 		if t, _ := ParseTarget(url); t.TLS == (start >= 0) {
-			c.Add(at, validation.Forbidden, nil, "each target needs either a scheme with TLS or a step with starttls")
-			return
+			errs.Add(at, validation.Forbidden, nil, "each target needs either a scheme with TLS or a step with starttls")
+			return errs
 		}
 	}
+	return errs
 }
 
-// text reports whether a text has at most limit bytes.
-func (c *checker) text(at, text string, limit int) bool {
+func validateLength(at, text string, limit int) validation.List {
+	var errs validation.List
 	if len(text) > limit {
-		c.Add(at, validation.TooLong, nil, fmt.Sprintf("at most %d bytes", limit))
+		errs.Add(at, validation.TooLong, nil, fmt.Sprintf("at most %d bytes", limit))
 	}
-	return len(text) <= limit
+	return errs
 }
 
 var (
@@ -186,18 +198,21 @@ var (
 	LooksAhead = regexp.MustCompile(`\$|\\[bBz]`)
 )
 
-func (c *checker) pattern(at, pattern string) {
-	if !c.text(at, pattern, maxCheckText) {
-		return
+func validatePattern(at, pattern string) validation.List {
+	if errs := validateShortText(at, pattern); len(errs) > 0 {
+		return errs
 	}
+	var errs validation.List
 	switch tree, err := syntax.Parse(pattern, syntax.Perl); {
 	case err != nil:
-		c.Add(at, validation.Invalid, pattern, err.Error())
+		errs.Add(at, validation.Invalid, pattern, err.Error())
 	case neverMatches(tree):
-		c.Add(at, validation.Invalid, pattern, `can never match: ^ and $ are the ends of the text, so write \$ for the sign, or (?m) for lines`)
+		errs.Add(at, validation.Invalid, pattern,
+			`can never match: ^ and $ are the ends of the text, so write \$ for the sign, or (?m) for lines`)
 	case byteEscapes.MatchString(pattern):
-		c.Add(at, validation.Invalid, pattern, `\xNN is a character, not a byte: write the character itself, or \x{NN}`)
+		errs.Add(at, validation.Invalid, pattern, `\xNN is a character, not a byte: write the character itself, or \x{NN}`)
 	}
+	return errs
 }
 
 // neverMatches reports whether a pattern needs a character directly before the start of the text, or after its end.
@@ -220,37 +235,42 @@ func alwaysMatches(pattern string) bool {
 	if len(pattern) > maxCheckText || LooksAhead.MatchString(pattern) {
 		return false
 	}
-	matches, _ := regexp.MatchString(pattern, "") // (*checker).pattern reports the error
+	matches, _ := regexp.MatchString(pattern, "") // validatePattern reports the error
 	return matches
 }
 
-// eachItem validates the length and the items of a list.
-func eachItem[T any](c *checker, at string, items []T, validate func(at string, item T)) {
-	c.AtMost(at, len(items), maxCheckItems)
+// validateItems validates the length and the items of a list. It does not examine the items beyond the limit.
+func validateItems[T any](at string, items []T, validate func(at string, item T) validation.List) validation.List {
+	var errs validation.List
+	errs.AtMost(at, len(items), maxCheckItems)
 	for i, item := range items[:min(len(items), maxCheckItems)] {
-		validate(fmt.Sprintf("%s[%d]", at, i), item)
+		errs = append(errs, validate(fmt.Sprintf("%s[%d]", at, i), item)...)
 	}
+	return errs
 }
 
-func (c *checker) header(at string, h Header) {
+func validateHeader(at string, h Header) validation.List {
+	var errs validation.List
 	switch name := strings.ToLower(h.Name); {
 	case !validation.IsHeaderName(name) || len(name) > 256:
-		c.Add(at+".name", validation.Invalid, h.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
+		errs.Add(at+".name", validation.Invalid, h.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
 	case name == "content-length" || name == "transfer-encoding":
-		c.Add(at+".name", validation.Forbidden, h.Name, "muster sets this header")
+		errs.Add(at+".name", validation.Forbidden, h.Name, "muster sets this header")
 	case name == "authorization" && h.Value != "":
-		c.Warn(at+".value", "viewers can read this value: use valueFrom.secretKeyRef")
+		errs.Warn(at+".value", "viewers can read this value: use valueFrom.secretKeyRef")
 	}
-	if c.text(at+".value", h.Value, maxCheckText) && !IsHeaderValue(h.Value) {
-		c.Add(at+".value", validation.Invalid, nil, "must not contain control characters")
+	errs = append(errs, validateShortText(at+".value", h.Value)...)
+	if len(h.Value) <= maxCheckText && !IsHeaderValue(h.Value) {
+		errs.Add(at+".value", validation.Invalid, nil, "must not contain control characters")
 	}
 	if h.Secret != nil {
 		if h.Value != "" {
-			c.Add(at+".valueFrom", validation.Invalid, nil, "may not be specified when `value` is not empty")
+			errs.Add(at+".valueFrom", validation.Invalid, nil, "may not be specified when `value` is not empty")
 		}
-		c.RequiredSyntax(at+".valueFrom.secretKeyRef.name", h.Secret.Name, validation.CheckSubdomain)
-		c.RequiredSyntax(at+".valueFrom.secretKeyRef.key", h.Secret.Key, spec.CheckConfigKey)
+		errs.RequiredSyntax(at+".valueFrom.secretKeyRef.name", h.Secret.Name, validation.CheckSubdomain)
+		errs.RequiredSyntax(at+".valueFrom.secretKeyRef.key", h.Secret.Key, spec.CheckConfigKey)
 	}
+	return errs
 }
 
 // IsHeaderValue reports whether s has no control characters other than tabs.

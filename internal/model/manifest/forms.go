@@ -132,29 +132,17 @@ func supportedKinds() string {
 
 // Each Form converts one type of internal/model/spec to and from a manifest.
 var (
-	PodForm = Register[corev1.Pod]("v1", mapPod, func(p *spec.Pod, opts spec.Options) []validation.FieldError {
-		return append(spec.DefaultPod(p), spec.ValidatePod(p, opts)...)
-	})
-	DeploymentForm = Register[appsv1.Deployment]("apps/v1", mapDeployment, func(d *spec.Deployment, opts spec.Options) []validation.FieldError {
-		return append(spec.DefaultDeployment(d), spec.ValidateDeployment(d, opts)...)
-	})
-	StatefulSetForm = Register[appsv1.StatefulSet]("apps/v1", mapStatefulSet, func(s *spec.StatefulSet, opts spec.Options) []validation.FieldError {
-		return append(spec.DefaultStatefulSet(s), spec.ValidateStatefulSet(s, opts)...)
-	})
-	DaemonSetForm = Register[appsv1.DaemonSet]("apps/v1", mapDaemonSet, func(o *spec.DaemonSet, opts spec.Options) []validation.FieldError {
-		return append(spec.DefaultDaemonSet(o), spec.ValidateDaemonSet(o, opts)...)
-	})
-	JobForm = Register[batchv1.Job]("batch/v1", mapJob, func(o *spec.Job, opts spec.Options) []validation.FieldError {
-		return append(spec.DefaultJob(o), spec.ValidateJob(o, opts)...)
-	})
-	CronJobForm = Register[batchv1.CronJob]("batch/v1", mapCronJob, func(o *spec.CronJob, opts spec.Options) []validation.FieldError {
-		return append(spec.DefaultCronJob(o), spec.ValidateCronJob(o, opts)...)
-	})
-	ClaimForm     = Register[corev1.PersistentVolumeClaim]("v1", mapClaim, withDefaults(spec.DefaultClaim, spec.ValidateClaim))
-	ServiceForm   = Register[corev1.Service]("v1", mapService, withDefaults(spec.DefaultService, spec.ValidateService))
-	ConfigMapForm = Register[corev1.ConfigMap]("v1", mapConfigMap, withDefaults(spec.DefaultConfigMap, spec.ValidateConfigMap))
-	SecretForm    = Register[corev1.Secret]("v1", mapSecret, withDefaults(spec.DefaultSecret, spec.ValidateSecret))
-	BudgetForm    = Register[policyv1.PodDisruptionBudget]("policy/v1", mapBudget,
+	PodForm         = Register[corev1.Pod]("v1", mapPod, withOptions(spec.DefaultPod, spec.ValidatePod))
+	DeploymentForm  = Register[appsv1.Deployment]("apps/v1", mapDeployment, withOptions(spec.DefaultDeployment, spec.ValidateDeployment))
+	StatefulSetForm = Register[appsv1.StatefulSet]("apps/v1", mapStatefulSet, withOptions(spec.DefaultStatefulSet, spec.ValidateStatefulSet))
+	DaemonSetForm   = Register[appsv1.DaemonSet]("apps/v1", mapDaemonSet, withOptions(spec.DefaultDaemonSet, spec.ValidateDaemonSet))
+	JobForm         = Register[batchv1.Job]("batch/v1", mapJob, withOptions(spec.DefaultJob, spec.ValidateJob))
+	CronJobForm     = Register[batchv1.CronJob]("batch/v1", mapCronJob, withOptions(spec.DefaultCronJob, spec.ValidateCronJob))
+	ClaimForm       = Register[corev1.PersistentVolumeClaim]("v1", mapClaim, withDefaults(spec.DefaultClaim, spec.ValidateClaim))
+	ServiceForm     = Register[corev1.Service]("v1", mapService, withDefaults(spec.DefaultService, spec.ValidateService))
+	ConfigMapForm   = Register[corev1.ConfigMap]("v1", mapConfigMap, withDefaults(spec.DefaultConfigMap, spec.ValidateConfigMap))
+	SecretForm      = Register[corev1.Secret]("v1", mapSecret, withDefaults(spec.DefaultSecret, spec.ValidateSecret))
+	BudgetForm      = Register[policyv1.PodDisruptionBudget]("policy/v1", mapBudget,
 		withDefaults(spec.DefaultPodDisruptionBudget, spec.ValidatePodDisruptionBudget))
 	ServiceAccountForm = Register[corev1.ServiceAccount]("v1", mapServiceAccount,
 		withDefaults(spec.DefaultServiceAccount, spec.ValidateServiceAccount))
@@ -162,6 +150,18 @@ var (
 	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []validation.FieldError { return nil })
 )
 
+// withOptions returns the Form.Check of a kind that contains a pod spec. Its defaulting can find errors, and its validation depends on
+// the coordinator's flags.
+func withOptions[T any](
+	setDefaults func(T) []validation.FieldError, validate func(T, spec.Options) []validation.FieldError,
+) func(T, spec.Options) []validation.FieldError {
+	return func(object T, opts spec.Options) []validation.FieldError {
+		errs := setDefaults(object)
+		return append(errs, validate(object, opts)...)
+	}
+}
+
+// withDefaults returns the Form.Check of a kind whose validation needs no options.
 func withDefaults[T any](setDefaults func(T), validate func(T) []validation.FieldError) func(T, spec.Options) []validation.FieldError {
 	return func(object T, _ spec.Options) []validation.FieldError {
 		setDefaults(object)

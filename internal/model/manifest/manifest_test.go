@@ -394,7 +394,9 @@ func TestNoFieldIsDroppedSilently(t *testing.T) {
 }
 
 // convertWithZeroLeaf converts an object whose tested field is zero. It calls fill first, so that the field's parent structs exist.
-func convertWithZeroLeaf(convert func(func(reflect.Value)) (any, []validation.FieldError), fill func(reflect.Value), root reflect.Type) any {
+func convertWithZeroLeaf(
+	convert func(func(reflect.Value)) (any, []validation.FieldError), fill func(reflect.Value), root reflect.Type,
+) any {
 	got, _ := convert(func(v reflect.Value) {
 		fill(v)
 		zeroLeaves(v)

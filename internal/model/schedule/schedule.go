@@ -1,4 +1,7 @@
 // Package schedule reads cron expressions, and finds their next time in a time zone.
+//
+// It has two dialects. Timetable follows Kubernetes, and serves CronJobs and notices. Crontab follows Debian's cron, and serves push
+// checks, whose jobs that cron runs.
 package schedule
 
 import (
@@ -22,7 +25,7 @@ const day = 24 * time.Hour
 //
 // A schedule with a fixed hour and minute is due when the clock first reaches or passes its time, so it runs once when the clocks change.
 func Timetable(expression, timeZone string) func(t time.Time) time.Time {
-	schedule, err := Parse(expression)
+	schedule, err := parse(expression)
 	zone, zoneErr := time.LoadLocation(timeZone)
 	if err != nil || zoneErr != nil {
 		return func(time.Time) time.Time { return time.Time{} }
@@ -34,8 +37,8 @@ func Timetable(expression, timeZone string) func(t time.Time) time.Time {
 		return func(t time.Time) time.Time { return nextReading(schedule, t.Add(time.Second).In(zone)) }
 	}
 	return func(t time.Time) time.Time {
-		for clock := schedule.Next(ReadClock(t, zone)); !clock.IsZero(); clock = schedule.Next(clock) {
-			if at := FirstReach(clock, zone); at.After(t) {
+		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero(); clock = schedule.Next(clock) {
+			if at := firstReach(clock, zone); at.After(t) {
 				return at.In(zone)
 			}
 		}
@@ -43,32 +46,35 @@ func Timetable(expression, timeZone string) func(t time.Time) time.Time {
 	}
 }
 
-// ReadClock returns what the clock of a zone shows at t. The reading is written as UTC, in which each one exists once.
-func ReadClock(t time.Time, zone *time.Location) time.Time {
+// readClock returns the date and time that a wall clock in the zone shows at t. It returns this reading as a time in UTC. UTC has no
+// summer time, so each reading exists there exactly once.
+func readClock(t time.Time, zone *time.Location) time.Time {
 	_, east := t.In(zone).Zone()
 	return t.UTC().Add(time.Duration(east) * time.Second)
 }
 
-// FirstReach returns when the clock of a zone first reaches or passes a reading.
-func FirstReach(clock time.Time, zone *time.Location) time.Time {
-	offset := func(t time.Time) time.Duration { return ReadClock(t, zone).Sub(t) }
+// firstReach returns the first time at which a wall clock in the zone shows the given result of readClock, or a later one.
+func firstReach(clock time.Time, zone *time.Location) time.Time {
+	offset := func(t time.Time) time.Duration { return readClock(t, zone).Sub(t) }
 	at := clock.Add(-max(offset(clock.Add(-day)), offset(clock.Add(day))))
-	for ReadClock(at, zone).Before(clock) {
+	for readClock(at, zone).Before(clock) {
 		at = at.Add(time.Minute)
 	}
 	return at
 }
 
 // nextReading returns the first time, from the second of t on, at which the clock of t's zone matches the schedule. It searches each
-// period between two changes of the clock on its own, because the library errs after a change that is not by one hour.
+// period between two changes of the clock on its own, because the library is wrong after a change that is not by one hour.
 func nextReading(schedule cron.Schedule, t time.Time) time.Time {
 	for {
 		next := schedule.Next(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
 		_, change := t.ZoneBounds()
-		if !change.IsZero() && !change.After(t) { // ZoneBounds does this on the last day of a leap year
+		// On the last day of a leap year, ZoneBounds can return an end that is not after t. Step forward, so that the loop ends.
+		if !change.IsZero() && !change.After(t) {
 			change = t.Add(time.Hour)
 		}
-		if change.IsZero() || next.Before(change) { // also if next is zero
+		// If the schedule has no next time, next is zero. That is before any change, so the search ends too.
+		if change.IsZero() || next.Before(change) {
 			return next.In(t.Location())
 		}
 		t = change
@@ -98,7 +104,7 @@ func replaceWeekdaySeven(schedule string) string {
 		first := slices.Index(names, cmp.Or(match[1], "7")) % 8
 		step, _ := strconv.Atoi(cmp.Or(match[2], "1"))
 		if first < 0 || step == 0 {
-			continue // the parser refuses it
+			continue // Leave the invalid part as it is, so that the parser reports it.
 		}
 		parts[i] = names[first%7]
 		for day := first + step; day <= 7; day += step {
@@ -109,14 +115,15 @@ func replaceWeekdaySeven(schedule string) string {
 	return strings.Join(fields, " ")
 }
 
-// Parse uses the same library as Kubernetes.
-func Parse(expression string) (cron.Schedule, error) {
+// parse reads an expression with the same library as Kubernetes. In addition, it accepts the weekday 7.
+func parse(expression string) (cron.Schedule, error) {
 	if strings.Contains(expression, "TZ") {
 		return nil, errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
 	}
 	schedule, err := cron.ParseStandard(replaceWeekdaySeven(expression))
 	if every, ok := schedule.(cron.ConstantDelaySchedule); ok && every.Delay < time.Minute {
-		return nil, errors.New("must not run more often than once a minute") // a Job is named after its minute
+		// The name of a Job contains the minute at which it is due, so two Jobs in one minute would have the same name.
+		return nil, errors.New("must not run more often than once a minute")
 	}
 	if f, ok := schedule.(*cron.SpecSchedule); ok && min(f.Minute, f.Hour, f.Dom, f.Month, f.Dow) == 0 {
 		return nil, errors.New("a field has no value")
@@ -124,23 +131,28 @@ func Parse(expression string) (cron.Schedule, error) {
 	return schedule, err
 }
 
-// Validate validates a schedule and its time zone. never is the consequence of a date that does not exist.
-func Validate(c *validation.List, expression, timeZone, never string) {
-	if schedule, err := Parse(expression); expression == "" {
-		c.Add("spec.schedule", validation.Required, nil, "")
-	} else if err != nil {
-		c.Add("spec.schedule", validation.Invalid, expression, err.Error())
-	} else if schedule.Next(time.Unix(0, 0).UTC()).IsZero() {
-		c.Warn("spec.schedule", "this date does not exist, so "+never)
+// Validate validates the fields spec.schedule and spec.timeZone of an object that uses Timetable.
+//
+// A schedule for a date that does not exist, such as 30 February, is valid and gets a warning. consequence ends that warning, as in
+// "no Job will run".
+func Validate(expression, timeZone, consequence string) validation.List {
+	var errs validation.List
+	switch schedule, err := parse(expression); {
+	case expression == "":
+		errs.Add("spec.schedule", validation.Required, nil, "")
+	case err != nil:
+		errs.Add("spec.schedule", validation.Invalid, expression, err.Error())
+	case schedule.Next(time.Unix(0, 0).UTC()).IsZero():
+		errs.Warn("spec.schedule", "this date does not exist, so "+consequence)
 	}
-	ValidateTimeZone(c, "spec.timeZone", timeZone)
+	return append(errs, ValidateTimeZone("spec.timeZone", timeZone)...)
 }
 
-// ValidateTimeZone reports whether a name is in the tz database. If not, it records an error.
-func ValidateTimeZone(c *validation.List, at, name string) (valid bool) {
+// ValidateTimeZone requires that the field with the path at has a name from the tz database. The empty name means UTC.
+func ValidateTimeZone(at, name string) validation.List {
+	var errs validation.List
 	if _, err := time.LoadLocation(name); err != nil || strings.EqualFold(name, "Local") {
-		c.Add(at, validation.Invalid, name, `must be a name from the tz database, such as "Europe/Berlin"`)
-		return false
+		errs.Add(at, validation.Invalid, name, `must be a name from the tz database, such as "Europe/Berlin"`)
 	}
-	return true
+	return errs
 }

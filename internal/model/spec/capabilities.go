@@ -52,14 +52,16 @@ func EffectiveCapabilities(add, drop []string) CapabilitySet {
 	return (set | CapabilitiesOf(named(add))) &^ CapabilitiesOf(named(drop))
 }
 
-func (c *checker) capabilities(at string, names []string) {
-	c.AtMost(at, len(names), 2*len(capabilityNames))
+func validateCapabilities(at string, names []string) validation.List {
+	var errs validation.List
+	errs.AtMost(at, len(names), 2*len(capabilityNames))
 	for i, name := range names {
 		if name != allCapabilities && !slices.Contains(capabilityNames, name) {
-			c.Add(fmt.Sprintf("%s[%d]", at, i), validation.NotSupported, name,
+			errs.Add(fmt.Sprintf("%s[%d]", at, i), validation.NotSupported, name,
 				`must be "ALL" or the name of a capability without CAP_, such as "`+strings.Join(capabilityNames[10:14], `", "`)+`"`)
 		}
 	}
+	return errs
 }
 
 // Names returns the names of the capabilities in s, without the CAP_ prefix.

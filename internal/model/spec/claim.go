@@ -142,44 +142,45 @@ func defaultClaimSpec(s *PersistentVolumeClaimSpec) {
 
 // ValidateClaim validates a claim after defaulting.
 func ValidateClaim(claim *PersistentVolumeClaim) []validation.FieldError {
-	c := &checker{}
-	c.meta(&claim.Meta, true)
-	c.claimSpec("spec", &claim.Spec)
-	return c.List
+	errs := ValidateMeta(&claim.Meta)
+	return append(errs, validateClaimSpec("spec", &claim.Spec)...)
 }
 
-func (c *checker) claimSpec(at string, s *PersistentVolumeClaimSpec) {
-	c.OneOf(at+".storageClassName", s.StorageClassName, StorageLocal, StorageShared)
+func validateClaimSpec(at string, s *PersistentVolumeClaimSpec) validation.List {
+	var errs validation.List
+	errs.OneOf(at+".storageClassName", s.StorageClassName, StorageLocal, StorageShared)
 	modes := slices.Compact(slices.Sorted(slices.Values(s.AccessModes)))
 	switch {
 	case len(modes) == 0:
-		c.Add(at+".accessModes", validation.Required, nil, "at least 1 access mode is required")
+		errs.Add(at+".accessModes", validation.Required, nil, "at least 1 access mode is required")
 	case len(modes) > 1 && slices.Contains(modes, ReadWriteOncePod):
-		c.Add(at+".accessModes", validation.Forbidden, nil, "may not use ReadWriteOncePod with other access modes")
+		errs.Add(at+".accessModes", validation.Forbidden, nil, "may not use ReadWriteOncePod with other access modes")
 	}
 	for _, mode := range modes {
-		c.OneOf(at+".accessModes", string(mode), string(ReadOnlyMany), string(ReadWriteMany), string(ReadWriteOnce), string(ReadWriteOncePod))
+		errs.OneOf(at+".accessModes", string(mode), string(ReadOnlyMany), string(ReadWriteMany), string(ReadWriteOnce), string(ReadWriteOncePod))
 	}
 	if s.ManyNodes() && s.StorageClassName == StorageLocal {
-		c.Add(at+".accessModes", validation.Forbidden, nil, `the storage class "local" is on one node: use ReadWriteOnce, or the class "shared"`)
+		errs.Add(at+".accessModes", validation.Forbidden, nil,
+			`the storage class "local" is on one node: use ReadWriteOnce, or the class "shared"`)
 	}
 	if s.StorageBytes == 0 {
-		c.Add(at+".resources[storage]", validation.Required, nil, "")
+		errs.Add(at+".resources[storage]", validation.Required, nil, "")
 	} else if s.StorageBytes < 0 || s.StorageBytes > MaxStorageBytes {
-		c.Add(at+".resources[storage]", validation.Invalid, s.StorageBytes, "must be greater than zero, and at most 1Pi")
+		errs.Add(at+".resources[storage]", validation.Invalid, s.StorageBytes, "must be greater than zero, and at most 1Pi")
 	}
+	return errs
 }
 
 // ValidateClaimUpdate allows only a larger size. Its errors are not marked as Immutable, or "apply --replace" would delete the data.
 func ValidateClaimUpdate(old, claim *PersistentVolumeClaim) []validation.FieldError {
-	c := &checker{}
+	var errs validation.List
 	if !slices.Equal(old.Spec.AccessModes, claim.Spec.AccessModes) || old.Spec.StorageClassName != claim.Spec.StorageClassName {
-		c.Add("spec", validation.Forbidden, nil, "spec is immutable after creation except resources.requests")
+		errs.Add("spec", validation.Forbidden, nil, "spec is immutable after creation except resources.requests")
 	}
 	if claim.Spec.StorageBytes < old.Spec.StorageBytes {
-		c.Add("spec.resources.requests.storage", validation.Forbidden, nil, "field can not be less than previous value")
+		errs.Add("spec.resources.requests.storage", validation.Forbidden, nil, "field can not be less than previous value")
 	}
-	return c.List
+	return errs
 }
 
 // Quantity formats a number of bytes in the shortest exact form of a Kubernetes quantity, such as "8Gi" or "10G".

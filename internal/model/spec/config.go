@@ -85,28 +85,24 @@ func DefaultSecret(s *Secret) {
 
 // ValidateConfigMap validates a ConfigMap after defaulting.
 func ValidateConfigMap(m *ConfigMap) []validation.FieldError {
-	c := &checker{}
-	c.meta(&m.Meta, true)
-	size := 0
+	errs := ValidateMeta(&m.Meta)
 	for _, k := range slices.Sorted(maps.Keys(m.Data)) {
-		c.configKey("data", k)
-		size += len(k) + len(m.Data[k])
+		errs.Syntax("data["+k+"]", k, CheckConfigKey)
 		if _, twice := m.Binary[k]; twice {
-			c.Add("binaryData["+k+"]", validation.Invalid, k, "duplicate of key present in data")
+			errs.Add("binaryData["+k+"]", validation.Invalid, k, "duplicate of key present in data")
 		}
 	}
-	size += c.configValues("binaryData", m.Binary)
-	c.configSize(size)
-	return c.List
+	errs = append(errs, validateConfigKeys("binaryData", m.Binary)...)
+	return append(errs, validateConfigSize(configBytes(m.Data)+configBytes(m.Binary))...)
 }
 
 // ValidateSecret validates a Secret after defaulting.
 func ValidateSecret(s *Secret) []validation.FieldError {
-	c := &checker{}
-	c.meta(&s.Meta, true)
-	c.configSize(c.configValues("data", s.Data))
+	errs := ValidateMeta(&s.Meta)
+	errs = append(errs, validateConfigKeys("data", s.Data)...)
+	errs = append(errs, validateConfigSize(configBytes(s.Data))...)
 	if len(s.Type) > 253 {
-		c.Add("type", validation.TooLong, len(s.Type), "at most 253 characters")
+		errs.Add("type", validation.TooLong, len(s.Type), "at most 253 characters")
 	}
 	for kind, keys := range map[string][]string{
 		"kubernetes.io/dockerconfigjson": {".dockerconfigjson"}, "kubernetes.io/dockercfg": {".dockercfg"},
@@ -114,36 +110,41 @@ func ValidateSecret(s *Secret) []validation.FieldError {
 	} {
 		for _, k := range keys {
 			if _, has := s.Data[k]; s.Type == kind && !has {
-				c.Add("data["+k+"]", validation.Required, nil, "")
+				errs.Add("data["+k+"]", validation.Required, nil, "")
 			}
 		}
 	}
 	for _, format := range []string{"dockerconfigjson", "dockercfg"} {
 		data, has := s.Data["."+format]
 		if has && s.Type == "kubernetes.io/"+format && json.Unmarshal(data, new(map[string]json.RawMessage)) != nil {
-			c.Add("data[."+format+"]", validation.Invalid, nil, "must be a JSON object")
+			errs.Add("data[."+format+"]", validation.Invalid, nil, "must be a JSON object")
 		}
 	}
-	return c.List
+	return errs
 }
 
-// configValues validates the keys of a map and returns the total size of its keys and values.
-func (c *checker) configValues(at string, values map[string][]byte) (size int) {
+func validateConfigKeys(at string, values map[string][]byte) validation.List {
+	var errs validation.List
 	for _, k := range slices.Sorted(maps.Keys(values)) {
-		c.configKey(at, k)
-		size += len(k) + len(values[k])
+		errs.Syntax(at+"["+k+"]", k, CheckConfigKey)
+	}
+	return errs
+}
+
+// configBytes returns the total size of the keys and values.
+func configBytes[V string | []byte](values map[string]V) (size int) {
+	for k, v := range values {
+		size += len(k) + len(v)
 	}
 	return size
 }
 
-func (c *checker) configSize(size int) {
+func validateConfigSize(size int) validation.List {
+	var errs validation.List
 	if size > maxConfigBytes {
-		c.Add("", validation.TooLong, size, fmt.Sprintf("at most %d bytes of keys and values", maxConfigBytes))
+		errs.Add("", validation.TooLong, size, fmt.Sprintf("at most %d bytes of keys and values", maxConfigBytes))
 	}
-}
-
-func (c *checker) configKey(at, key string) {
-	c.Syntax(at+"["+key+"]", key, CheckConfigKey)
+	return errs
 }
 
 // CheckConfigKey returns the reason why s is not a valid key of a ConfigMap or Secret, or "" if it is valid.
@@ -168,7 +169,9 @@ func ValidateConfigMapUpdate(old, m *ConfigMap) []validation.FieldError {
 func ValidateSecretUpdate(old, s *Secret) []validation.FieldError {
 	found := immutable(old.Immutable, s.Immutable, sameBytes(old.Data, s.Data))
 	if old.Type != s.Type {
-		found = append(found, validation.FieldError{Path: "type", Kind: validation.Invalid, Value: s.Type, Message: "field is immutable", Immutable: true})
+		found = append(found, validation.FieldError{
+			Path: "type", Kind: validation.Invalid, Value: s.Type, Message: "field is immutable", Immutable: true,
+		})
 	}
 	return found
 }
@@ -334,48 +337,56 @@ func refName(kind string) string {
 	return "configMap"
 }
 
-func (c *checker) envFrom(at string, e *EnvFrom) {
+func validateEnvFrom(at string, e *EnvFrom) validation.List {
+	var errs validation.List
 	if why := validation.CheckEnvName(e.Prefix); e.Prefix != "" && why != "" {
-		c.Add(at+".prefix", validation.Invalid, e.Prefix, why)
+		errs.Add(at+".prefix", validation.Invalid, e.Prefix, why)
 	}
 	switch e.Kind {
 	case KindConfigMap, KindSecret:
-		c.RequiredSyntax(at+"."+refName(e.Kind)+"Ref.name", e.Name, validation.CheckSubdomain)
+		errs.RequiredSyntax(at+"."+refName(e.Kind)+"Ref.name", e.Name, validation.CheckSubdomain)
 	default:
-		c.Add(at, validation.Invalid, nil, "must specify one of: `configMapRef` or `secretRef`")
+		errs.Add(at, validation.Invalid, nil, "must specify one of: `configMapRef` or `secretRef`")
 	}
+	return errs
 }
 
-func (c *checker) keyRef(at string, r *KeyRef) {
+func validateKeyRef(at string, r *KeyRef) validation.List {
+	var errs validation.List
 	switch r.Kind {
 	case KindConfigMap, KindSecret:
 	default:
-		c.Add(at, validation.Invalid, r.Kind, "must refer to a ConfigMap or a Secret")
-		return
+		errs.Add(at, validation.Invalid, r.Kind, "must refer to a ConfigMap or a Secret")
+		return errs
 	}
 	at += "." + refName(r.Kind) + "KeyRef"
-	c.Syntax(at+".name", r.Name, validation.CheckSubdomain)
-	c.RequiredSyntax(at+".key", r.Key, CheckConfigKey)
+	errs.Syntax(at+".name", r.Name, validation.CheckSubdomain)
+	errs.RequiredSyntax(at+".key", r.Key, CheckConfigKey)
+	return errs
 }
 
-// resourceRef validates a resourceFieldRef. The container name is optional in an environment variable, but required in a volume.
-func (c *checker) resourceRef(at string, r *ResourceRef, inContainer bool) {
+// validateResourceRef validates a resourceFieldRef. The container name is optional in an environment variable, but required in a volume.
+func validateResourceRef(at string, r *ResourceRef, inContainer bool) validation.List {
 	at += ".resourceFieldRef"
 	var validDivisors []int64
 	if list, resource, ok := strings.Cut(r.Resource, "."); ok && (list == "limits" || list == "requests") {
 		validDivisors = divisors[resource]
 	}
+	var errs validation.List
 	switch {
 	case r.Container == "" && !inContainer:
-		c.Add(at+".containerName", validation.Required, nil, "")
+		errs.Add(at+".containerName", validation.Required, nil, "")
 	case r.Resource == "":
-		c.Add(at+".resource", validation.Required, nil, "")
+		errs.Add(at+".resource", validation.Required, nil, "")
 	case validDivisors == nil:
-		c.Add(at+".resource", validation.NotSupported, r.Resource, `must be "limits." or "requests.", followed by cpu, memory or ephemeral-storage`)
+		errs.Add(at+".resource", validation.NotSupported, r.Resource,
+			`must be "limits." or "requests.", followed by cpu, memory or ephemeral-storage`)
 	}
 	if validDivisors != nil && r.DivisorMilli != 0 && !slices.Contains(validDivisors, r.DivisorMilli) {
-		c.Add(at+".divisor", validation.Invalid, r.Resource, "the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory and storage")
+		errs.Add(at+".divisor", validation.Invalid, r.Resource,
+			"the divisor is 1m or 1 for cpu, and 1, 1k, 1M … 1P, 1Ki, 1Mi … 1Pi for memory and storage")
 	}
+	return errs
 }
 
 // divisors lists the valid values of ResourceRef.DivisorMilli for each resource.
@@ -387,26 +398,28 @@ var divisors = func() map[string][]int64 {
 	return map[string][]int64{"cpu": {1, 1000}, "memory": memory, "ephemeral-storage": memory}
 }()
 
-func (c *checker) mode(at string, mode int32) {
+func validateFileMode(at string, mode int32) validation.List {
+	var errs validation.List
 	if mode < 0 || mode > 0o777 {
-		c.Add(at, validation.Invalid, mode, "must be a number between 0 and 0777 (octal), both inclusive")
+		errs.Add(at, validation.Invalid, mode, "must be a number between 0 and 0777 (octal), both inclusive")
 	}
+	return errs
 }
 
-func (c *checker) files(at string, f *Files) {
+func validateFiles(at string, f *Files) validation.List {
 	at += "." + f.Kind
-	c.mode(at+".defaultMode", f.DefaultMode)
+	errs := validateFileMode(at+".defaultMode", f.DefaultMode)
 	switch f.Kind {
 	case FilesProjected:
-		c.AtMost(at+".sources", len(f.Sources), maxFileSources)
+		errs.AtMost(at+".sources", len(f.Sources), maxFileSources)
 	case FilesConfigMap, FilesSecret, FilesDownwardAPI:
 		if len(f.Sources) != 1 || f.Sources[0].Kind != f.Kind {
-			c.Add(at, validation.Invalid, nil, "must have exactly one source, of the same kind as the volume")
-			return
+			errs.Add(at, validation.Invalid, nil, "must have exactly one source, of the same kind as the volume")
+			return errs
 		}
 	default:
-		c.Add(at, validation.Invalid, f.Kind, "unknown volume kind")
-		return
+		errs.Add(at, validation.Invalid, f.Kind, "unknown volume kind")
+		return errs
 	}
 	paths := map[string]bool{}
 	for i := range f.Sources {
@@ -415,60 +428,63 @@ func (c *checker) files(at string, f *Files) {
 		if f.Kind == FilesProjected {
 			at = fmt.Sprintf("%s.sources[%d].%s", at, i, s.Kind)
 		}
-		c.fileSource(at, f.Kind, s, paths)
+		errs = append(errs, validateFileSource(at, f.Kind, s, paths)...)
 	}
+	return errs
 }
 
-func (c *checker) fileSource(at, kind string, s *FileSource, paths map[string]bool) {
+func validateFileSource(at, kind string, s *FileSource, paths map[string]bool) validation.List {
+	var errs validation.List
 	switch s.Kind {
 	case FilesSecret:
 		name := ".name"
 		if kind == FilesSecret {
 			name = ".secretName"
 		}
-		c.RequiredSyntax(at+name, s.Name, validation.CheckSubdomain)
+		errs.RequiredSyntax(at+name, s.Name, validation.CheckSubdomain)
 	case FilesConfigMap:
-		c.RequiredSyntax(at+".name", s.Name, validation.CheckSubdomain)
+		errs.RequiredSyntax(at+".name", s.Name, validation.CheckSubdomain)
 	case FilesDownwardAPI:
 	default:
-		c.Add(at, validation.Invalid, s.Kind, "unknown source kind")
-		return
+		errs.Add(at, validation.Invalid, s.Kind, "unknown source kind")
+		return errs
 	}
-	c.AtMost(at+".items", len(s.Items), maxFileItems)
+	errs.AtMost(at+".items", len(s.Items), maxFileItems)
 	for i := range s.Items {
 		item := &s.Items[i]
 		at := fmt.Sprintf("%s.items[%d]", at, i)
 		switch {
 		case item.Path == "":
-			c.Add(at+".path", validation.Required, nil, "")
+			errs.Add(at+".path", validation.Required, nil, "")
 		case path.IsAbs(item.Path):
-			c.Add(at+".path", validation.Invalid, item.Path, "must be a relative path")
+			errs.Add(at+".path", validation.Invalid, item.Path, "must be a relative path")
 		case slices.Contains(strings.Split(item.Path, "/"), ".."):
-			c.Add(at+".path", validation.Invalid, item.Path, "must not contain '..'")
+			errs.Add(at+".path", validation.Invalid, item.Path, "must not contain '..'")
 		case strings.HasPrefix(item.Path, ".."):
-			c.Add(at+".path", validation.Invalid, item.Path, "must not start with '..'")
+			errs.Add(at+".path", validation.Invalid, item.Path, "must not start with '..'")
 		case paths[path.Clean(item.Path)]:
-			c.Add(at+".path", validation.Invalid, item.Path, "conflicting duplicate paths")
+			errs.Add(at+".path", validation.Invalid, item.Path, "conflicting duplicate paths")
 		}
 		paths[path.Clean(item.Path)] = true
 		if item.Mode != nil {
-			c.mode(at+".mode", *item.Mode)
+			errs = append(errs, validateFileMode(at+".mode", *item.Mode)...)
 		}
 		if s.Kind != FilesDownwardAPI {
-			c.RequiredSyntax(at+".key", item.Key, CheckConfigKey)
+			errs.RequiredSyntax(at+".key", item.Key, CheckConfigKey)
 			continue
 		}
 		switch {
 		case item.FieldPath != "" && item.Resource != nil:
-			c.Add(at, validation.Invalid, nil, "fieldRef and resourceFieldRef can not be specified simultaneously")
+			errs.Add(at, validation.Invalid, nil, "fieldRef and resourceFieldRef can not be specified simultaneously")
 		case item.Resource != nil:
-			c.resourceRef(at, item.Resource, false)
+			errs = append(errs, validateResourceRef(at, item.Resource, false)...)
 		case item.FieldPath == "":
-			c.Add(at, validation.Required, nil, "one of fieldRef and resourceFieldRef is required")
+			errs.Add(at, validation.Required, nil, "one of fieldRef and resourceFieldRef is required")
 		default:
-			c.fieldPath(at+".fieldRef", item.FieldPath, []string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels",
-				"metadata.annotations"},
-				[]string{"spec.nodeName", "spec.serviceAccountName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"})
+			supported := []string{"metadata.name", "metadata.namespace", "metadata.uid", "metadata.labels", "metadata.annotations"}
+			onlyInEnv := []string{"spec.nodeName", "spec.serviceAccountName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"}
+			errs = append(errs, validateFieldPath(at+".fieldRef", item.FieldPath, supported, onlyInEnv)...)
 		}
 	}
+	return errs
 }

@@ -112,35 +112,39 @@ func DefaultCronJob(j *CronJob) []validation.FieldError {
 
 // ValidateCronJob validates a CronJob after defaulting.
 func ValidateCronJob(j *CronJob, opts Options) []validation.FieldError {
-	c := jobChecker{&checker{opts: opts}}
 	s := &j.Spec
-	c.meta(&j.Meta, true)
+	errs := ValidateMeta(&j.Meta)
 	if len(j.Name) > maxCronJobName {
-		c.Add("metadata.name", validation.Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
+		errs.Add("metadata.name", validation.Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
 	}
-	c.jobSpec("spec.jobTemplate.spec", &j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)
-	c.labels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)
-	c.annotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)
-	schedule.Validate(&c.List, s.Schedule, s.TimeZone, "no Job will run")
-	c.OneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
+	if len(errs) == 0 {
+		// The name of a Job ends in the minute at which it is due, which has eight digits.
+		errs = append(errs, validateIndexedHostName(&j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)...)
+	}
+	errs = append(errs, validateJobSpec("spec.jobTemplate.spec", &j.Meta, &s.JobTemplate.Spec, opts)...)
+	errs = append(errs, warnAboutHostData(KindJob, "spec.jobTemplate.spec.template", j.Template(), errs)...)
+	errs = append(errs, ValidateLabels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)...)
+	errs = append(errs, validateAnnotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)...)
+	errs = append(errs, schedule.Validate(s.Schedule, s.TimeZone, "no Job will run")...)
+	errs.OneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
 		string(AllowConcurrent), string(ForbidConcurrent), string(ReplaceConcurrent))
-	c.optionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)
-	c.optionalCount("spec.successfulJobsHistoryLimit", s.SuccessfulJobsHistoryLimit)
-	c.optionalCount("spec.failedJobsHistoryLimit", s.FailedJobsHistoryLimit)
+	errs = append(errs, validateOptionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)...)
+	errs = append(errs, validateOptionalCount("spec.successfulJobsHistoryLimit", s.SuccessfulJobsHistoryLimit)...)
+	errs = append(errs, validateOptionalCount("spec.failedJobsHistoryLimit", s.FailedJobsHistoryLimit)...)
 	if isZero(s.StartingDeadline) {
-		c.Warn("spec.startingDeadlineSeconds", "with 0, each run is too late, so no Job will run")
+		errs.Warn("spec.startingDeadlineSeconds", "with 0, each run is too late, so no Job will run")
 	}
 	job := &s.JobTemplate.Spec
 	if isZero(job.ActiveDeadline) {
-		c.Warn("spec.jobTemplate.spec.activeDeadlineSeconds", "with 0, each Job fails before it starts a pod")
+		errs.Warn("spec.jobTemplate.spec.activeDeadlineSeconds", "with 0, each Job fails before it starts a pod")
 	}
 	if isZero(job.Parallelism) {
-		c.Warn("spec.jobTemplate.spec.parallelism", "with 0, no Job will start a pod")
+		errs.Warn("spec.jobTemplate.spec.parallelism", "with 0, no Job will start a pod")
 	}
 	if job.Suspend {
-		c.Warn("spec.jobTemplate.spec.suspend", "each Job is created suspended, and starts no pod. To pause the schedule, use spec.suspend")
+		errs.Warn("spec.jobTemplate.spec.suspend", "each Job is created suspended, and starts no pod. To pause the schedule, use spec.suspend")
 	}
-	return c.List
+	return errs
 }
 
 func isZero[T int32 | time.Duration](n *T) bool { return n != nil && *n == 0 }

@@ -77,23 +77,22 @@ func DefaultDaemonSet(d *DaemonSet) []validation.FieldError {
 // ValidateDaemonSet validates a DaemonSet after defaulting.
 func ValidateDaemonSet(d *DaemonSet, opts Options) []validation.FieldError {
 	const at = "spec.updateStrategy.rollingUpdate"
-	c := &checker{opts: opts}
 	s := &d.Spec.UpdateStrategy
-	c.meta(&d.Meta, true)
-	c.noRestartLimit("metadata.annotations", d.Annotations)
+	errs := ValidateMeta(&d.Meta)
+	errs = append(errs, validateNoRestartLimit("metadata.annotations", d.Annotations)...)
 	if s.Type == RollingUpdate {
-		c.intOrPercent(at+".maxUnavailable", s.MaxUnavailable, true)
-		c.intOrPercent(at+".maxSurge", s.MaxSurge, true)
+		errs = append(errs, validateIntOrPercent(at+".maxUnavailable", s.MaxUnavailable, true)...)
+		errs = append(errs, validateIntOrPercent(at+".maxSurge", s.MaxSurge, true)...)
 		if s.MaxUnavailable.Value == 0 && s.MaxSurge.Value == 0 {
-			c.Add(at+".maxUnavailable", validation.Required, nil, "cannot be 0 when maxSurge is 0")
+			errs.Add(at+".maxUnavailable", validation.Required, nil, "cannot be 0 when maxSurge is 0")
 		} else if s.MaxUnavailable.Value != 0 && s.MaxSurge.Value != 0 {
-			c.Add(at+".maxSurge", validation.Invalid, s.MaxSurge.String(), "may not be set when maxUnavailable is non-zero")
+			errs.Add(at+".maxSurge", validation.Invalid, s.MaxSurge.String(), "may not be set when maxUnavailable is non-zero")
 		}
 	}
-	c.OneOf("spec.updateStrategy", string(s.Type), string(RollingUpdate), string(OnDelete))
-	c.minReadyAndHistory("spec", d.Spec.MinReady, d.Spec.RevisionHistoryLimit)
-	c.workload(KindDaemonSet, &d.Meta, 0, &d.Spec.Selector, &d.Spec.Template)
-	return c.List
+	errs.OneOf("spec.updateStrategy", string(s.Type), string(RollingUpdate), string(OnDelete))
+	errs = append(errs, validateMinReadyAndHistory("spec", d.Spec.MinReady, d.Spec.RevisionHistoryLimit)...)
+	errs = append(errs, validateWorkload(KindDaemonSet, &d.Meta, 0, &d.Spec.Selector, &d.Spec.Template, opts)...)
+	return append(errs, warnAboutHostData(KindDaemonSet, "spec.template", &d.Spec.Template, errs)...)
 }
 
 // ValidateDaemonSetUpdate rejects a change to the selector of an existing DaemonSet.

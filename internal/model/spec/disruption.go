@@ -59,22 +59,21 @@ func DefaultPodDisruptionBudget(b *PodDisruptionBudget) {
 // ValidatePodDisruptionBudget validates a budget whose defaults have been applied. Either minAvailable or maxUnavailable must be
 // set. This differs from Kubernetes, which accepts a budget without these fields and then blocks every eviction.
 func ValidatePodDisruptionBudget(b *PodDisruptionBudget) []validation.FieldError {
-	c := &checker{}
-	c.meta(&b.Meta, true)
+	errs := ValidateMeta(&b.Meta)
 	minAvailable, maxUnavailable := b.Spec.MinAvailable, b.Spec.MaxUnavailable
 	switch {
 	case minAvailable != nil && maxUnavailable != nil:
-		c.Add("spec", validation.Invalid, nil, "minAvailable and maxUnavailable cannot be both set")
+		errs.Add("spec", validation.Invalid, nil, "minAvailable and maxUnavailable cannot be both set")
 	case minAvailable == nil && maxUnavailable == nil:
-		c.Add("spec.minAvailable", validation.Required, nil, "minAvailable or maxUnavailable")
+		errs.Add("spec.minAvailable", validation.Required, nil, "minAvailable or maxUnavailable")
 	}
-	c.intOrPercent("spec.minAvailable", minAvailable, true)
-	c.intOrPercent("spec.maxUnavailable", maxUnavailable, true)
+	errs = append(errs, validateIntOrPercent("spec.minAvailable", minAvailable, true)...)
+	errs = append(errs, validateIntOrPercent("spec.maxUnavailable", maxUnavailable, true)...)
 	if s := b.Spec.Selector; s != nil {
-		c.selector("spec.selector", s)
+		errs = append(errs, ValidateSelector("spec.selector", s)...)
 	}
 	if p := b.Spec.UnhealthyPodPolicy; p != IfHealthyBudget && p != AlwaysAllow {
-		c.Add("spec.unhealthyPodEvictionPolicy", validation.NotSupported, string(p), `supported values: "AlwaysAllow", "IfHealthyBudget"`)
+		errs.Add("spec.unhealthyPodEvictionPolicy", validation.NotSupported, string(p), `supported values: "AlwaysAllow", "IfHealthyBudget"`)
 	}
-	return c.List
+	return errs
 }

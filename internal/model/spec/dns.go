@@ -30,64 +30,68 @@ func isPlainIP(s string) bool {
 	return err == nil && ip.Zone() == "" && !ip.Is4In6()
 }
 
-func (c *checker) hosts(at string, s *PodSpec) {
+func validateHosts(at string, s *PodSpec) validation.List {
+	var errs validation.List
 	if s.Subdomain != "" {
-		c.Syntax(at+".subdomain", s.Subdomain, validation.CheckDNSLabel)
+		errs.Syntax(at+".subdomain", s.Subdomain, validation.CheckDNSLabel)
 	}
-	c.AtMost(at+".hostAliases", len(s.HostAliases), maxHostAliases)
+	errs.AtMost(at+".hostAliases", len(s.HostAliases), maxHostAliases)
 	for i, a := range s.HostAliases {
 		at := fmt.Sprintf("%s.hostAliases[%d]", at, i)
 		if !isPlainIP(a.IP) {
-			c.Add(at+".ip", validation.Invalid, a.IP, "must be a valid IP address")
+			errs.Add(at+".ip", validation.Invalid, a.IP, "must be a valid IP address")
 		}
 		for j, name := range a.Hostnames {
-			c.Syntax(fmt.Sprintf("%s.hostnames[%d]", at, j), name, validation.CheckSubdomain)
+			errs.Syntax(fmt.Sprintf("%s.hostnames[%d]", at, j), name, validation.CheckSubdomain)
 		}
 	}
+	return errs
 }
 
-func (c *checker) dns(at string, s *PodSpec) {
-	c.hosts(at, s)
+func validateDNS(at string, s *PodSpec) validation.List {
+	errs := validateHosts(at, s)
 	switch s.DNSPolicy {
 	case "", DNSClusterFirst, DNSClusterFirstWithHostNet, DNSDefault:
 	case DNSNone:
 		if s.DNS == nil || len(s.DNS.Nameservers) == 0 {
-			c.Add(at+".dnsConfig.nameservers", validation.Required, nil, `must provide at least one DNS nameserver when dnsPolicy is "None"`)
+			errs.Add(at+".dnsConfig.nameservers", validation.Required, nil, `must provide at least one DNS nameserver when dnsPolicy is "None"`)
 		}
 	default:
-		c.Add(at+".dnsPolicy", validation.NotSupported, s.DNSPolicy, `supported values: "ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"`)
+		errs.Add(at+".dnsPolicy", validation.NotSupported, s.DNSPolicy,
+			`supported values: "ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"`)
 	}
 	if s.DNS == nil {
-		return
+		return errs
 	}
 	at += ".dnsConfig"
-	c.AtMost(at+".nameservers", len(s.DNS.Nameservers), MaxNameservers)
+	errs.AtMost(at+".nameservers", len(s.DNS.Nameservers), MaxNameservers)
 	for i, n := range s.DNS.Nameservers {
 		if !isPlainIP(n) {
-			c.Add(fmt.Sprintf("%s.nameservers[%d]", at, i), validation.Invalid, n, "must be a valid IP address")
+			errs.Add(fmt.Sprintf("%s.nameservers[%d]", at, i), validation.Invalid, n, "must be a valid IP address")
 		}
 	}
-	c.AtMost(at+".searches", len(s.DNS.Searches), MaxSearches)
+	errs.AtMost(at+".searches", len(s.DNS.Searches), MaxSearches)
 	if n := len(strings.Join(s.DNS.Searches, " ")); n > MaxSearchBytes {
-		c.Add(at+".searches", validation.Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
+		errs.Add(at+".searches", validation.Invalid, n, fmt.Sprintf("must not have more than %d characters, including spaces", MaxSearchBytes))
 	}
 	for i, n := range s.DNS.Searches {
 		// Kubernetes allows underscores inside a label, and one at its start.
 		plain := strings.NewReplacer("._", ".", "_", "-").Replace("." + strings.TrimSuffix(n, "."))[1:]
 		if why := validation.CheckSubdomain(plain); n != "." && why != "" {
-			c.Add(fmt.Sprintf("%s.searches[%d]", at, i), validation.Invalid, n, why)
+			errs.Add(fmt.Sprintf("%s.searches[%d]", at, i), validation.Invalid, n, why)
 		}
 	}
-	c.AtMost(at+".options", len(s.DNS.Options), maxDNSOptions)
+	errs.AtMost(at+".options", len(s.DNS.Options), maxDNSOptions)
 	for i, o := range s.DNS.Options {
 		at := fmt.Sprintf("%s.options[%d]", at, i)
 		if o.Name == "" {
-			c.Add(at, validation.Required, nil, "must not be empty")
+			errs.Add(at, validation.Required, nil, "must not be empty")
 		}
 		if strings.ContainsAny(o.Name+o.Value, " \t\n\r\x00") || len(o.Name)+len(o.Value) > 255 {
-			c.Add(at, validation.Invalid, o.Name, "must be at most 255 characters and contain no whitespace")
+			errs.Add(at, validation.Invalid, o.Name, "must be at most 255 characters and contain no whitespace")
 		}
 	}
+	return errs
 }
 
 // The values of PodSpec.DNSPolicy, as in Kubernetes.

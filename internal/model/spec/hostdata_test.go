@@ -27,11 +27,11 @@ func TestAWorkloadThatCanLeaveItsHostPathGetsAWarning(t *testing.T) {
 			}}
 			tt.change(template)
 			defaultTemplate("template", template)
-			c := &checker{}
-			c.template(kind, "template", &Meta{}, template)
-			warnings, errs := validation.SplitWarnings(c.List)
+			found := validateTemplate(kind, "template", &Meta{}, template, Options{})
+			found = append(found, warnAboutHostData(kind, "template", template, found)...)
+			warnings, errs := validation.SplitWarnings(found)
 			if want := tt.warns && kind != KindDaemonSet; len(errs) > 0 || strings.Contains(fmt.Sprint(warnings), "/srv/db") != want {
-				t.Errorf("%s, %s: got %v", kind, name, c.List)
+				t.Errorf("%s, %s: got %v", kind, name, found)
 			}
 		}
 	}
@@ -44,5 +44,34 @@ func TestALargerClaimTemplateIsRefusedWithTheWayToMoreSpace(t *testing.T) {
 	errs := ValidateStatefulSetUpdate(sized(1), sized(2))
 	if len(errs) != 1 || !strings.Contains(errs[0].Detail(), "storage of each claim") || strings.Contains(errs[0].Detail(), "delete") {
 		t.Errorf("got %v", errs)
+	}
+}
+
+func TestEachWorkloadWarnsAboutHostDataUnlessItHasErrors(t *testing.T) {
+	labels := map[string]string{"app": "db"}
+	selector := Selector{Labels: labels}
+	template := func(policy RestartPolicy) PodTemplate {
+		return PodTemplate{Labels: labels, Spec: PodSpec{
+			RestartPolicy: policy,
+			Volumes:       []Volume{{Name: "v", HostPath: "/srv/db"}},
+			Containers:    []Container{{Name: "c", Image: "db", Mounts: []Mount{{Volume: "v", Path: "/data"}}}},
+		}}
+	}
+	for name, wantWarning := range map[string]bool{"db": true, "not a name": false} {
+		meta := Meta{Name: name}
+		d := &Deployment{Meta: meta, Spec: DeploymentSpec{Selector: selector, Template: template(RestartAlways)}}
+		s := &StatefulSet{Meta: meta, Spec: StatefulSetSpec{Selector: selector, Template: template(RestartAlways)}}
+		j := &Job{Meta: meta, Spec: JobSpec{Template: template(RestartNever)}}
+		c := &CronJob{Meta: meta, Spec: CronJobSpec{Schedule: "@daily", JobTemplate: JobTemplate{Spec: j.Spec}}}
+		for kind, found := range map[string][]validation.FieldError{
+			KindDeployment:  append(DefaultDeployment(d), ValidateDeployment(d, Options{})...),
+			KindStatefulSet: append(DefaultStatefulSet(s), ValidateStatefulSet(s, Options{})...),
+			KindJob:         append(DefaultJob(j), ValidateJob(j, Options{})...),
+			KindCronJob:     append(DefaultCronJob(c), ValidateCronJob(c, Options{})...),
+		} {
+			if strings.Contains(fmt.Sprint(found), "/srv/db") != wantWarning {
+				t.Errorf("%s %q: got %v", kind, name, found)
+			}
+		}
 	}
 }

@@ -102,26 +102,31 @@ func (c *Container) clearDefaults() {
 	}
 }
 
-func (c *checker) image(at string, k *Container) {
+func validateImage(at string, k *Container) validation.List {
+	var errs validation.List
 	if strings.TrimSpace(k.Image) != k.Image {
-		c.Add(at+".image", validation.Invalid, k.Image, "must not have leading or trailing whitespace")
+		errs.Add(at+".image", validation.Invalid, k.Image, "must not have leading or trailing whitespace")
 	}
 	if len(k.Command) == 0 && k.Image == "" {
-		c.Add(at+".command", validation.Required, nil, "")
+		errs.Add(at+".command", validation.Required, nil, "")
 	}
 	if !slices.Contains([]PullPolicy{PullAlways, PullIfNotPresent, PullNever}, k.PullPolicy()) {
-		c.Add(at+".imagePullPolicy", validation.NotSupported, string(k.ImagePullPolicy), `supported values: "Always", "IfNotPresent", "Never"`)
+		errs.Add(at+".imagePullPolicy", validation.NotSupported, string(k.ImagePullPolicy), `supported values: "Always", "IfNotPresent", "Never"`)
 	}
+	return errs
 }
 
-func (c *checker) termination(at string, k *Container) {
+func validateTermination(at string, k *Container) validation.List {
+	var errs validation.List
 	if k.StopSignal != "" && signals[k.StopSignal] == 0 {
-		c.Add(at+".lifecycle.stopSignal", validation.NotSupported, k.StopSignal, `must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`)
+		errs.Add(at+".lifecycle.stopSignal", validation.NotSupported, k.StopSignal,
+			`must be the name of a signal, such as "SIGQUIT" or "SIGRTMIN+3"`)
 	}
 	if p := k.TerminationMessagePath; p != "" && (path.Join("/", p) == "/" || strings.ContainsRune(p, 0)) {
-		c.Add(at+".terminationMessagePath", validation.Invalid, p, "must be the path of a file")
+		errs.Add(at+".terminationMessagePath", validation.Invalid, p, "must be the path of a file")
 	}
-	c.OneOfIfSet(at+".terminationMessagePolicy", k.TerminationMessagePolicy, TerminationMessageFile, TerminationMessageFallbackToLogs)
+	errs.OneOfIfSet(at+".terminationMessagePolicy", k.TerminationMessagePolicy, TerminationMessageFile, TerminationMessageFallbackToLogs)
+	return errs
 }
 
 // NormalizeImage returns the full form of an image reference by Docker's rules: "nginx" becomes "docker.io/library/nginx:latest".

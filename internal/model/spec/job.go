@@ -123,53 +123,68 @@ func DefaultJob(j *Job) []validation.FieldError {
 
 // ValidateJob validates a Job after defaulting.
 func ValidateJob(j *Job, opts Options) []validation.FieldError {
-	c := jobChecker{&checker{opts: opts}}
-	c.meta(&j.Meta, true)
-	if why := validation.CheckLabelValue(j.Name); len(c.List) == 0 && why != "" {
-		c.Add("metadata.name", validation.Invalid, j.Name, "it is the value of the pods' label "+LabelJobName+": "+why)
+	errs := ValidateMeta(&j.Meta)
+	if why := validation.CheckLabelValue(j.Name); len(errs) == 0 && why != "" {
+		errs.Add("metadata.name", validation.Invalid, j.Name, "it is the value of the pods' label "+LabelJobName+": "+why)
 	}
-	c.jobSpec("spec", &j.Meta, j.Name, &j.Spec)
-	return c.List
+	if len(errs) == 0 {
+		errs = append(errs, validateIndexedHostName(&j.Meta, j.Name, &j.Spec)...)
+	}
+	errs = append(errs, validateJobSpec("spec", &j.Meta, &j.Spec, opts)...)
+	return append(errs, warnAboutHostData(KindJob, "spec.template", j.Template(), errs)...)
 }
 
-// jobChecker validates the parts of Jobs and CronJobs.
-type jobChecker struct{ *checker }
+// validateIndexedHostName validates the longest host name of an indexed Job's pods, which is the Job's name with the last index.
+// m is the metadata of the Job or its CronJob.
+func validateIndexedHostName(m *Meta, jobName string, s *JobSpec) validation.List {
+	if !s.Indexed || s.Completions == nil || *s.Completions <= 0 || *s.Completions > maxIndexes {
+		return nil
+	}
+	host := fmt.Sprint(jobName, "-", *s.Completions-1)
+	var errs validation.List
+	if why := validation.CheckDNSLabel(host); why != "" {
+		errs.Add("metadata.name", validation.Invalid, m.Name, "the pod's host name "+host+" is invalid: "+why)
+	}
+	return errs
+}
 
-// jobSpec validates the spec of a Job with the given name. m is the metadata of the Job or its CronJob.
-func (c jobChecker) jobSpec(at string, m *Meta, name string, s *JobSpec) {
+// validateJobSpec validates the spec of a Job. m is the metadata of the Job or its CronJob.
+func validateJobSpec(at string, m *Meta, s *JobSpec, opts Options) validation.List {
+	var errs validation.List
 	if s.Indexed && s.Completions == nil {
-		c.Add(at+".completions", validation.Required, nil, "when completion mode is Indexed")
+		errs.Add(at+".completions", validation.Required, nil, "when completion mode is Indexed")
 	} else if s.Indexed && *s.Completions > maxIndexes {
-		c.Add(at+".completions", validation.Invalid, *s.Completions, fmt.Sprintf("must be at most %d when completion mode is Indexed", maxIndexes))
-	} else if s.Indexed && *s.Completions > 0 && len(c.List) == 0 {
-		if host := fmt.Sprint(name, "-", *s.Completions-1); validation.CheckDNSLabel(host) != "" {
-			c.Add("metadata.name", validation.Invalid, m.Name, "the pod's host name "+host+" is invalid: "+validation.CheckDNSLabel(host))
-		}
+		errs.Add(at+".completions", validation.Invalid, *s.Completions,
+			fmt.Sprintf("must be at most %d when completion mode is Indexed", maxIndexes))
 	}
-	c.noRestartLimit("metadata.annotations", m.Annotations)
+	errs = append(errs, validateNoRestartLimit("metadata.annotations", m.Annotations)...)
 	if s.Parallelism != nil {
-		c.podCount(at+".parallelism", *s.Parallelism)
+		errs = append(errs, validatePodCount(at+".parallelism", *s.Parallelism)...)
 	}
-	c.optionalCount(at+".completions", s.Completions)
-	c.optionalCount(at+".backoffLimit", s.BackoffLimit)
-	c.optionalSeconds(at+".activeDeadlineSeconds", s.ActiveDeadline)
-	c.optionalSeconds(at+".ttlSecondsAfterFinished", s.TTLAfterFinished)
+	errs = append(errs, validateOptionalCount(at+".completions", s.Completions)...)
+	errs = append(errs, validateOptionalCount(at+".backoffLimit", s.BackoffLimit)...)
+	errs = append(errs, validateOptionalSeconds(at+".activeDeadlineSeconds", s.ActiveDeadline)...)
+	errs = append(errs, validateOptionalSeconds(at+".ttlSecondsAfterFinished", s.TTLAfterFinished)...)
 	if s.Template.Spec.RestartPolicy == RestartAlways {
-		c.Add(at+".template.spec.restartPolicy", validation.Required, nil, `valid values: "OnFailure", "Never"`)
+		errs.Add(at+".template.spec.restartPolicy", validation.Required, nil, `valid values: "OnFailure", "Never"`)
 	}
-	c.template(KindJob, at+".template", m, &s.Template)
+	return append(errs, validateTemplate(KindJob, at+".template", m, &s.Template, opts)...)
 }
 
-func (c jobChecker) optionalCount(at string, n *int32) {
+func validateOptionalCount(at string, n *int32) validation.List {
+	var errs validation.List
 	if n != nil {
-		c.NonNegative(at, int64(*n))
+		errs.NonNegative(at, int64(*n))
 	}
+	return errs
 }
 
-func (c jobChecker) optionalSeconds(at string, d *time.Duration) {
+func validateOptionalSeconds(at string, d *time.Duration) validation.List {
+	var errs validation.List
 	if d != nil && (*d < 0 || *d > math.MaxInt32*time.Second) {
-		c.Add(at, validation.Invalid, seconds(*d), fmt.Sprint("must be between 0 and ", math.MaxInt32))
+		errs.Add(at, validation.Invalid, seconds(*d), fmt.Sprint("must be between 0 and ", math.MaxInt32))
 	}
+	return errs
 }
 
 // ValidateJobUpdate rejects changes to the immutable fields of an existing Job.

@@ -263,74 +263,77 @@ const (
 
 var taintEffects = []string{"NoSchedule", "PreferNoSchedule", "NoExecute"}
 
-// placementChecker validates taints, tolerations, affinity and spread constraints.
-type placementChecker struct{ *checker }
-
-func (c placementChecker) taints(at string, taints []Taint) {
-	c.AtMost(at, len(taints), maxTaints)
+func validateTaints(at string, taints []Taint) validation.List {
+	var errs validation.List
+	errs.AtMost(at, len(taints), maxTaints)
 	seen := map[Taint]bool{}
 	for i, t := range taints {
 		p := fmt.Sprintf("%s[%d]", at, i)
-		c.Syntax(p+".key", t.Key, validation.CheckLabelKey)
-		c.Syntax(p+".value", t.Value, validation.CheckLabelValue)
+		errs.Syntax(p+".key", t.Key, validation.CheckLabelKey)
+		errs.Syntax(p+".value", t.Value, validation.CheckLabelValue)
 		if t.Effect == "" {
-			c.Add(p+".effect", validation.Required, nil, "")
+			errs.Add(p+".effect", validation.Required, nil, "")
 		} else {
-			c.OneOf(p+".effect", string(t.Effect), taintEffects...)
+			errs.OneOf(p+".effect", string(t.Effect), taintEffects...)
 		}
 		same := Taint{Key: t.Key, Effect: t.Effect}
 		if seen[same] {
-			c.Add(p, validation.Duplicate, t.String(), "taints must be unique by key and effect pair")
+			errs.Add(p, validation.Duplicate, t.String(), "taints must be unique by key and effect pair")
 		}
 		seen[same] = true
 	}
+	return errs
 }
 
-// placement validates a pod's tolerations, affinity and spread constraints.
-func (c placementChecker) placement(at string, s *PodSpec) {
-	c.AtMost(at+".tolerations", len(s.Tolerations), maxTolerations)
+// validatePlacement validates a pod's tolerations, affinity and spread constraints.
+func validatePlacement(at string, s *PodSpec) validation.List {
+	var errs validation.List
+	errs.AtMost(at+".tolerations", len(s.Tolerations), maxTolerations)
 	for i := range s.Tolerations {
-		c.toleration(fmt.Sprintf("%s.tolerations[%d]", at, i), &s.Tolerations[i])
+		errs = append(errs, validateToleration(fmt.Sprintf("%s.tolerations[%d]", at, i), &s.Tolerations[i])...)
 	}
-	c.nodeAffinity(at+".affinity.nodeAffinity", &s.Affinity.Node)
-	c.podAffinity(at+".affinity.podAffinity", &s.Affinity.Pod)
-	c.podAffinity(at+".affinity.podAntiAffinity", &s.Affinity.PodAnti)
-	c.AtMost(at+".topologySpreadConstraints", len(s.TopologySpreadConstraints), maxSpread)
+	errs = append(errs, validateNodeAffinity(at+".affinity.nodeAffinity", &s.Affinity.Node)...)
+	errs = append(errs, validatePodAffinity(at+".affinity.podAffinity", &s.Affinity.Pod)...)
+	errs = append(errs, validatePodAffinity(at+".affinity.podAntiAffinity", &s.Affinity.PodAnti)...)
+	errs.AtMost(at+".topologySpreadConstraints", len(s.TopologySpreadConstraints), maxSpread)
 	for i := range s.TopologySpreadConstraints {
 		p := fmt.Sprintf("%s.topologySpreadConstraints[%d]", at, i)
 		k := &s.TopologySpreadConstraints[i]
-		c.spread(p, k)
+		errs = append(errs, validateSpread(p, k)...)
 		for j := range s.TopologySpreadConstraints[i+1:] {
 			if later := &s.TopologySpreadConstraints[i+1+j]; later.TopologyKey == k.TopologyKey && later.WhenUnsatisfiable == k.WhenUnsatisfiable {
-				c.Add(p+".{topologyKey, whenUnsatisfiable}", validation.Duplicate, fmt.Sprintf("{%s, %s}", k.TopologyKey, k.WhenUnsatisfiable), "")
+				errs.Add(p+".{topologyKey, whenUnsatisfiable}", validation.Duplicate, fmt.Sprintf("{%s, %s}", k.TopologyKey, k.WhenUnsatisfiable), "")
 			}
 		}
 	}
+	return errs
 }
 
-func (c placementChecker) toleration(at string, t *Toleration) {
+func validateToleration(at string, t *Toleration) validation.List {
+	var errs validation.List
 	if t.Key != "" {
-		c.Syntax(at+".key", t.Key, validation.CheckLabelKey)
+		errs.Syntax(at+".key", t.Key, validation.CheckLabelKey)
 	} else if t.Operator != TolerationExists {
-		c.Add(at+".operator", validation.Invalid, string(t.Operator),
+		errs.Add(at+".operator", validation.Invalid, string(t.Operator),
 			"operator must be Exists when `key` is empty, which means \"match all values and all keys\"")
 	}
 	if t.Seconds != nil && t.Effect != NoExecute {
-		c.Add(at+".effect", validation.Invalid, string(t.Effect), "effect must be 'NoExecute' when `tolerationSeconds` is set")
+		errs.Add(at+".effect", validation.Invalid, string(t.Effect), "effect must be 'NoExecute' when `tolerationSeconds` is set")
 	}
 	switch t.Operator {
 	case TolerationEqual:
-		c.Syntax(at+".operator", t.Value, validation.CheckLabelValue)
+		errs.Syntax(at+".operator", t.Value, validation.CheckLabelValue)
 	case TolerationExists:
 		if t.Value != "" {
-			c.Add(at+".operator", validation.Invalid, t.Value, "value must be empty when `operator` is 'Exists'")
+			errs.Add(at+".operator", validation.Invalid, t.Value, "value must be empty when `operator` is 'Exists'")
 		}
 	default:
-		c.Add(at+".operator", validation.NotSupported, string(t.Operator), `supported values: "Equal", "Exists"`)
+		errs.Add(at+".operator", validation.NotSupported, string(t.Operator), `supported values: "Equal", "Exists"`)
 	}
 	if t.Effect != "" {
-		c.OneOf(at+".effect", string(t.Effect), taintEffects...)
+		errs.OneOf(at+".effect", string(t.Effect), taintEffects...)
 	}
+	return errs
 }
 
 const (
@@ -338,162 +341,177 @@ const (
 	preferred = ".preferredDuringSchedulingIgnoredDuringExecution"
 )
 
-func (c placementChecker) nodeAffinity(at string, a *NodeAffinity) {
+func validateNodeAffinity(at string, a *NodeAffinity) validation.List {
+	var errs validation.List
 	if a.Required != nil {
 		p := at + required + ".nodeSelectorTerms"
 		if len(a.Required.Terms) == 0 {
-			c.Add(p, validation.Required, nil, "must have at least one node selector term")
+			errs.Add(p, validation.Required, nil, "must have at least one node selector term")
 		}
-		c.AtMost(p, len(a.Required.Terms), maxTerms)
+		errs.AtMost(p, len(a.Required.Terms), maxTerms)
 		for i := range a.Required.Terms {
-			c.nodeTerm(fmt.Sprintf("%s[%d]", p, i), &a.Required.Terms[i])
+			errs = append(errs, validateNodeTerm(fmt.Sprintf("%s[%d]", p, i), &a.Required.Terms[i])...)
 		}
 	}
-	c.AtMost(at+preferred, len(a.Preferred), maxTerms)
+	errs.AtMost(at+preferred, len(a.Preferred), maxTerms)
 	for i := range a.Preferred {
 		p := fmt.Sprintf("%s%s[%d]", at, preferred, i)
-		c.weight(p, a.Preferred[i].Weight)
-		c.nodeTerm(p+".preference", &a.Preferred[i].Term)
+		errs = append(errs, validateWeight(p, a.Preferred[i].Weight)...)
+		errs = append(errs, validateNodeTerm(p+".preference", &a.Preferred[i].Term)...)
 	}
+	return errs
 }
 
-func (c placementChecker) weight(at string, weight int32) {
+func validateWeight(at string, weight int32) validation.List {
+	var errs validation.List
 	if weight < 1 || weight > 100 {
-		c.Add(at+".weight", validation.Invalid, weight, "must be in the range 1-100")
+		errs.Add(at+".weight", validation.Invalid, weight, "must be in the range 1-100")
 	}
+	return errs
 }
 
-func (c placementChecker) nodeTerm(at string, t *NodeTerm) {
-	c.AtMost(at+".matchExpressions", len(t.Labels), maxRequirements)
+func validateNodeTerm(at string, t *NodeTerm) validation.List {
+	var errs validation.List
+	errs.AtMost(at+".matchExpressions", len(t.Labels), maxRequirements)
 	for i := range t.Labels {
 		r := &t.Labels[i]
 		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
-		c.AtMost(p+".values", len(r.Values), maxValues)
+		errs.AtMost(p+".values", len(r.Values), maxValues)
 		switch r.Operator {
 		case NodeIn, NodeNotIn:
 			if len(r.Values) == 0 {
-				c.Add(p+".values", validation.Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
+				errs.Add(p+".values", validation.Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
 			}
 		case NodeExists, NodeDoesNotExist:
 			if len(r.Values) > 0 {
-				c.Add(p+".values", validation.Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+				errs.Add(p+".values", validation.Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
 			}
 		case NodeGt, NodeLt:
 			if len(r.Values) != 1 {
-				c.Add(p+".values", validation.Required, nil, "must be specified single value when `operator` is 'Lt' or 'Gt'")
+				errs.Add(p+".values", validation.Required, nil, "must be specified single value when `operator` is 'Lt' or 'Gt'")
 			} else if _, err := strconv.ParseInt(r.Values[0], 10, 64); err != nil {
-				c.Add(p+".values[0]", validation.Invalid, r.Values[0], "for 'Gt', 'Lt' operators, the value must be an integer")
+				errs.Add(p+".values[0]", validation.Invalid, r.Values[0], "for 'Gt', 'Lt' operators, the value must be an integer")
 			}
 		default:
-			c.Add(p+".operator", validation.Invalid, string(r.Operator), "not a valid selector operator")
+			errs.Add(p+".operator", validation.Invalid, string(r.Operator), "not a valid selector operator")
 		}
-		c.Syntax(p+".key", r.Key, validation.CheckLabelKey)
+		errs.Syntax(p+".key", r.Key, validation.CheckLabelKey)
 		if r.Operator == NodeIn || r.Operator == NodeNotIn {
-			c.values(p+".values", r.Values, validation.CheckLabelValue)
+			errs = append(errs, validateValues(p+".values", r.Values, validation.CheckLabelValue)...)
 		}
 	}
-	c.AtMost(at+".matchFields", len(t.Fields), maxRequirements)
+	errs.AtMost(at+".matchFields", len(t.Fields), maxRequirements)
 	for i := range t.Fields {
 		r := &t.Fields[i]
 		p := fmt.Sprintf("%s.matchFields[%d]", at, i)
 		switch r.Operator {
 		case NodeIn, NodeNotIn:
 			if len(r.Values) != 1 {
-				c.Add(p+".values", validation.Required, nil, "must be only one value when `operator` is 'In' or 'NotIn' for node field selector")
+				errs.Add(p+".values", validation.Required, nil, "must be only one value when `operator` is 'In' or 'NotIn' for node field selector")
 			}
 		default:
-			c.Add(p+".operator", validation.Invalid, string(r.Operator), "not a valid selector operator")
+			errs.Add(p+".operator", validation.Invalid, string(r.Operator), "not a valid selector operator")
 		}
 		if r.Key != FieldNodeName {
-			c.Add(p+".key", validation.Invalid, r.Key, "not a valid field selector key")
+			errs.Add(p+".key", validation.Invalid, r.Key, "not a valid field selector key")
 		} else {
-			c.values(p+".values", r.Values, validation.CheckSubdomain)
+			errs = append(errs, validateValues(p+".values", r.Values, validation.CheckSubdomain)...)
 		}
 	}
+	return errs
 }
 
-func (c placementChecker) values(at string, values []string, check func(string) string) {
+func validateValues(at string, values []string, check func(string) string) validation.List {
+	var errs validation.List
 	for i, v := range values {
-		c.Syntax(fmt.Sprintf("%s[%d]", at, i), v, check)
+		errs.Syntax(fmt.Sprintf("%s[%d]", at, i), v, check)
 	}
+	return errs
 }
 
-func (c placementChecker) podAffinity(at string, a *PodAffinity) {
-	c.AtMost(at+required, len(a.Required), maxTerms)
+func validatePodAffinity(at string, a *PodAffinity) validation.List {
+	var errs validation.List
+	errs.AtMost(at+required, len(a.Required), maxTerms)
 	for i := range a.Required {
-		c.podTerm(fmt.Sprintf("%s%s[%d]", at, required, i), &a.Required[i])
+		errs = append(errs, validatePodTerm(fmt.Sprintf("%s%s[%d]", at, required, i), &a.Required[i])...)
 	}
-	c.AtMost(at+preferred, len(a.Preferred), maxTerms)
+	errs.AtMost(at+preferred, len(a.Preferred), maxTerms)
 	for i := range a.Preferred {
 		p := fmt.Sprintf("%s%s[%d]", at, preferred, i)
-		c.weight(p, a.Preferred[i].Weight)
-		c.podTerm(p+".podAffinityTerm", &a.Preferred[i].Term)
+		errs = append(errs, validateWeight(p, a.Preferred[i].Weight)...)
+		errs = append(errs, validatePodTerm(p+".podAffinityTerm", &a.Preferred[i].Term)...)
 	}
+	return errs
 }
 
-func (c placementChecker) podTerm(at string, t *PodTerm) {
-	c.optionalSelector(at+".labelSelector", t.Selector)
-	c.AtMost(at+".namespaces", len(t.Namespaces), maxValues)
-	c.values(at+".namespaces", t.Namespaces, validation.CheckDNSLabel)
+func validatePodTerm(at string, t *PodTerm) validation.List {
+	errs := validateOptionalSelector(at+".labelSelector", t.Selector)
+	errs.AtMost(at+".namespaces", len(t.Namespaces), maxValues)
+	errs = append(errs, validateValues(at+".namespaces", t.Namespaces, validation.CheckDNSLabel)...)
 	if t.TopologyKey == "" {
-		c.Add(at+".topologyKey", validation.Required, nil, "can not be empty")
+		errs.Add(at+".topologyKey", validation.Required, nil, "can not be empty")
 	}
-	c.Syntax(at+".topologyKey", t.TopologyKey, validation.CheckLabelKey)
+	errs.Syntax(at+".topologyKey", t.TopologyKey, validation.CheckLabelKey)
+	return errs
 }
 
-func (c placementChecker) optionalSelector(at string, s *Selector) {
+func validateOptionalSelector(at string, s *Selector) validation.List {
 	if s == nil {
-		return
+		return nil
 	}
-	c.AtMost(at+".matchLabels", len(s.Labels), maxRequirements)
-	c.AtMost(at+".matchExpressions", len(s.Expressions), maxRequirements)
+	var errs validation.List
+	errs.AtMost(at+".matchLabels", len(s.Labels), maxRequirements)
+	errs.AtMost(at+".matchExpressions", len(s.Expressions), maxRequirements)
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d].values", at, i)
-		c.AtMost(p, len(e.Values), maxValues)
-		c.values(p, e.Values, validation.CheckLabelValue)
+		errs.AtMost(p, len(e.Values), maxValues)
+		errs = append(errs, validateValues(p, e.Values, validation.CheckLabelValue)...)
 	}
-	c.selector(at, s)
+	return append(errs, ValidateSelector(at, s)...)
 }
 
-func (c placementChecker) spread(at string, k *SpreadConstraint) {
+func validateSpread(at string, k *SpreadConstraint) validation.List {
+	var errs validation.List
 	if k.MaxSkew <= 0 {
-		c.Add(at+".maxSkew", validation.Invalid, k.MaxSkew, "must be greater than zero")
+		errs.Add(at+".maxSkew", validation.Invalid, k.MaxSkew, "must be greater than zero")
 	}
 	if k.TopologyKey == "" {
-		c.Add(at+".topologyKey", validation.Required, nil, "can not be empty")
+		errs.Add(at+".topologyKey", validation.Required, nil, "can not be empty")
 	}
-	c.OneOf(at+".whenUnsatisfiable", string(k.WhenUnsatisfiable), "DoNotSchedule", "ScheduleAnyway")
-	c.optionalSelector(at+".labelSelector", k.Selector)
+	errs.OneOf(at+".whenUnsatisfiable", string(k.WhenUnsatisfiable), "DoNotSchedule", "ScheduleAnyway")
+	errs = append(errs, validateOptionalSelector(at+".labelSelector", k.Selector)...)
 	if n := k.MinDomains; n != nil {
 		if *n <= 0 {
-			c.Add(at+".minDomains", validation.Invalid, *n, "must be greater than zero")
+			errs.Add(at+".minDomains", validation.Invalid, *n, "must be greater than zero")
 		}
 		if k.WhenUnsatisfiable != DoNotSchedule {
-			c.Add(at+".minDomains", validation.Invalid, *n,
+			errs.Add(at+".minDomains", validation.Invalid, *n,
 				fmt.Sprintf("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not %s", k.WhenUnsatisfiable))
 		}
 	}
-	c.OneOfIfSet(at+".nodeAffinityPolicy", string(k.NodeAffinityPolicy), string(PolicyHonor), string(PolicyIgnore))
-	c.OneOfIfSet(at+".nodeTaintsPolicy", string(k.NodeTaintsPolicy), string(PolicyHonor), string(PolicyIgnore))
-	c.matchLabelKeys(at, k)
+	errs.OneOfIfSet(at+".nodeAffinityPolicy", string(k.NodeAffinityPolicy), string(PolicyHonor), string(PolicyIgnore))
+	errs.OneOfIfSet(at+".nodeTaintsPolicy", string(k.NodeTaintsPolicy), string(PolicyHonor), string(PolicyIgnore))
+	return append(errs, validateMatchLabelKeys(at, k)...)
 }
 
-func (c placementChecker) matchLabelKeys(at string, k *SpreadConstraint) {
+func validateMatchLabelKeys(at string, k *SpreadConstraint) validation.List {
 	p := at + ".matchLabelKeys"
+	var errs validation.List
 	if len(k.MatchLabelKeys) > 0 && k.Selector == nil {
-		c.Add(p, validation.Forbidden, nil, "must not be specified when labelSelector is not set")
-		return
+		errs.Add(p, validation.Forbidden, nil, "must not be specified when labelSelector is not set")
+		return errs
 	}
-	c.AtMost(p, len(k.MatchLabelKeys), maxRequirements)
+	errs.AtMost(p, len(k.MatchLabelKeys), maxRequirements)
 	for i, key := range k.MatchLabelKeys {
 		p := fmt.Sprintf("%s[%d]", p, i)
-		c.Syntax(p, key, validation.CheckLabelKey)
+		errs.Syntax(p, key, validation.CheckLabelKey)
 		_, inLabels := k.Selector.Labels[key]
 		if inLabels || slices.ContainsFunc(k.Selector.Expressions, func(e SelectorExpression) bool { return e.Key == key }) {
-			c.Add(p, validation.Invalid, key, "exists in both matchLabelKeys and labelSelector")
+			errs.Add(p, validation.Invalid, key, "exists in both matchLabelKeys and labelSelector")
 		}
 		if slices.Contains(k.MatchLabelKeys[:i], key) {
-			c.Add(p, validation.Duplicate, key, "")
+			errs.Add(p, validation.Duplicate, key, "")
 		}
 	}
+	return errs
 }

@@ -126,17 +126,22 @@ type RestartReport struct {
 	Live bool
 }
 
-func (c *checker) restartLimit(at string, annotations map[string]string) {
+func validateRestartLimit(at string, annotations map[string]string) validation.List {
+	var errs validation.List
 	if v, ok := annotations[AnnotationRestartLimit]; ok {
 		if _, err := ParseRestartLimit(v); err != nil {
-			c.Add(at+"["+AnnotationRestartLimit+"]", validation.Invalid, v, err.Error())
+			errs.Add(at+"["+AnnotationRestartLimit+"]", validation.Invalid, v, err.Error())
 		}
 	}
+	return errs
 }
 
-// noRestartLimit rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
-func (c *checker) noRestartLimit(at string, annotations map[string]string) {
+// validateNoRestartLimit rejects AnnotationRestartLimit on pods and templates, where it would have no effect.
+func validateNoRestartLimit(at string, annotations map[string]string) validation.List {
+	var errs validation.List
 	if _, ok := annotations[AnnotationRestartLimit]; ok {
-		c.Add(at+"["+AnnotationRestartLimit+"]", validation.Forbidden, nil, "has no effect here; set it in the Deployment's metadata.annotations")
+		errs.Add(at+"["+AnnotationRestartLimit+"]", validation.Forbidden, nil,
+			"has no effect here; set it in the Deployment's metadata.annotations")
 	}
+	return errs
 }

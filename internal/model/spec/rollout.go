@@ -136,49 +136,55 @@ func defaultRollout(s *DeploymentSpec) {
 	s.ProgressDeadline = cmp.Or(s.ProgressDeadline, DefaultProgressDeadline)
 }
 
-// rollout validates a Deployment's strategy, history limit and timing fields.
-func (c *checker) rollout(at string, s *DeploymentSpec) {
+// validateRollout validates a Deployment's strategy, history limit and timing fields.
+func validateRollout(at string, s *DeploymentSpec) validation.List {
 	r := at + ".strategy.rollingUpdate"
+	var errs validation.List
 	switch s.Strategy.Type {
 	case Recreate:
 		if s.Strategy.MaxSurge != nil || s.Strategy.MaxUnavailable != nil {
-			c.Add(r, validation.Forbidden, nil, "may not be specified when strategy `type` is 'Recreate'")
+			errs.Add(r, validation.Forbidden, nil, "may not be specified when strategy `type` is 'Recreate'")
 		}
 	case RollingUpdate:
-		c.intOrPercent(r+".maxUnavailable", s.Strategy.MaxUnavailable, true)
-		c.intOrPercent(r+".maxSurge", s.Strategy.MaxSurge, false)
+		errs = append(errs, validateIntOrPercent(r+".maxUnavailable", s.Strategy.MaxUnavailable, true)...)
+		errs = append(errs, validateIntOrPercent(r+".maxSurge", s.Strategy.MaxSurge, false)...)
 		maxSurge, maxUnavailable := s.Strategy.MaxSurge, s.Strategy.MaxUnavailable
 		if maxSurge != nil && maxUnavailable != nil && maxSurge.Value == 0 && maxUnavailable.Value == 0 {
-			c.Add(r+".maxUnavailable", validation.Invalid, maxUnavailable.String(), "may not be 0 when `maxSurge` is 0")
+			errs.Add(r+".maxUnavailable", validation.Invalid, maxUnavailable.String(), "may not be 0 when `maxSurge` is 0")
 		}
 	default:
-		c.Add(at+".strategy.type", validation.NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
+		errs.Add(at+".strategy.type", validation.NotSupported, string(s.Strategy.Type), `supported values: "Recreate", "RollingUpdate"`)
 	}
-	c.minReadyAndHistory(at, s.MinReady, s.RevisionHistoryLimit)
+	errs = append(errs, validateMinReadyAndHistory(at, s.MinReady, s.RevisionHistoryLimit)...)
 	if s.ProgressDeadline < 0 || s.ProgressDeadline > math.MaxInt32*time.Second {
-		c.Add(at+".progressDeadlineSeconds", validation.Invalid, seconds(s.ProgressDeadline), "must be greater than or equal to 0")
+		errs.Add(at+".progressDeadlineSeconds", validation.Invalid, seconds(s.ProgressDeadline), "must be greater than or equal to 0")
 	} else if s.ProgressDeadline <= s.MinReady {
-		c.Add(at+".progressDeadlineSeconds", validation.Invalid, seconds(s.ProgressDeadline), "must be greater than minReadySeconds")
+		errs.Add(at+".progressDeadlineSeconds", validation.Invalid, seconds(s.ProgressDeadline), "must be greater than minReadySeconds")
 	}
+	return errs
 }
 
-// minReadyAndHistory validates a workload's minReadySeconds and revisionHistoryLimit.
-func (c *checker) minReadyAndHistory(at string, minReady time.Duration, limit *int32) {
+// validateMinReadyAndHistory validates a workload's minReadySeconds and revisionHistoryLimit.
+func validateMinReadyAndHistory(at string, minReady time.Duration, limit *int32) validation.List {
+	var errs validation.List
 	if minReady < 0 || minReady > math.MaxInt32*time.Second {
-		c.Add(at+".minReadySeconds", validation.Invalid, seconds(minReady), "must be greater than or equal to 0")
+		errs.Add(at+".minReadySeconds", validation.Invalid, seconds(minReady), "must be greater than or equal to 0")
 	}
 	if limit != nil && (*limit < 0 || *limit > maxRevisions) {
-		c.Add(at+".revisionHistoryLimit", validation.Invalid, *limit, fmt.Sprintf("must be between 0 and %d", maxRevisions))
+		errs.Add(at+".revisionHistoryLimit", validation.Invalid, *limit, fmt.Sprintf("must be between 0 and %d", maxRevisions))
 	}
+	return errs
 }
 
-// intOrPercent validates an optional number or percentage. If max100 is set, a percentage must not exceed 100.
-func (c *checker) intOrPercent(at string, v *IntOrPercent, max100 bool) {
+// validateIntOrPercent validates an optional number or percentage. If max100 is set, a percentage must not exceed 100.
+func validateIntOrPercent(at string, v *IntOrPercent, max100 bool) validation.List {
+	var errs validation.List
 	switch {
 	case v == nil:
 	case v.Value < 0:
-		c.Add(at, validation.Invalid, v.String(), "must be greater than or equal to 0")
+		errs.Add(at, validation.Invalid, v.String(), "must be greater than or equal to 0")
 	case max100 && v.Percent && v.Value > 100:
-		c.Add(at, validation.Invalid, v.String(), "must not be greater than 100%")
+		errs.Add(at, validation.Invalid, v.String(), "must not be greater than 100%")
 	}
+	return errs
 }

@@ -11,28 +11,31 @@ import (
 // maxGroups limits the supplemental groups of a pod.
 const maxGroups = 64
 
-func (c *checker) podSecurity(at string, s *PodSecurity) {
-	c.id(at+".runAsUser", s.RunAsUser)
-	c.id(at+".runAsGroup", s.RunAsGroup)
-	c.id(at+".fsGroup", s.FSGroup)
-	c.seccomp(at+".seccompProfile", s.Seccomp)
-	c.AtMost(at+".supplementalGroups", len(s.SupplementalGroups), maxGroups)
+func validatePodSecurity(at string, s *PodSecurity) validation.List {
+	errs := validateID(at+".runAsUser", s.RunAsUser)
+	errs = append(errs, validateID(at+".runAsGroup", s.RunAsGroup)...)
+	errs = append(errs, validateID(at+".fsGroup", s.FSGroup)...)
+	errs = append(errs, validateSeccomp(at+".seccompProfile", s.Seccomp)...)
+	errs.AtMost(at+".supplementalGroups", len(s.SupplementalGroups), maxGroups)
 	for i := range s.SupplementalGroups {
-		c.id(fmt.Sprintf("%s.supplementalGroups[%d]", at, i), &s.SupplementalGroups[i])
+		errs = append(errs, validateID(fmt.Sprintf("%s.supplementalGroups[%d]", at, i), &s.SupplementalGroups[i])...)
 	}
+	return errs
 }
 
-// hostUsers rejects the node's other namespaces in a pod that requests its own user namespace. It also rejects host programs,
+// validateHostUsers rejects the node's other namespaces in a pod that requests its own user namespace. It also rejects host programs,
 // which need the node's users for the node's files.
-func (c *checker) hostUsers(at string, s *PodSpec) {
+func validateHostUsers(at string, s *PodSpec) validation.List {
+	var errs validation.List
 	for i, shared := range []bool{s.HostNetwork, s.HostPID, s.HostIPC} {
 		if shared && s.OwnUsers() {
-			c.Add(at+[]string{".hostNetwork", ".hostPID", ".hostIPC"}[i], validation.Forbidden, nil, "when `hostUsers` is false")
+			errs.Add(at+[]string{".hostNetwork", ".hostPID", ".hostIPC"}[i], validation.Forbidden, nil, "when `hostUsers` is false")
 		}
 	}
 	if s.OwnUsers() && slices.ContainsFunc(s.AllContainers(), func(k *Container) bool { return k.Image == "" }) {
-		c.Add(at+".hostUsers", validation.Forbidden, nil, "may be false only if every container has an image")
+		errs.Add(at+".hostUsers", validation.Forbidden, nil, "may be false only if every container has an image")
 	}
+	return errs
 }
 
 // OwnUsers reports whether the pod sets hostUsers to false.
@@ -41,12 +44,12 @@ func (s *PodSpec) OwnUsers() bool { return s.HostUsers != nil && !*s.HostUsers }
 // NodeUsers reports whether the pod sets hostUsers to true.
 func (s *PodSpec) NodeUsers() bool { return s.HostUsers != nil && *s.HostUsers }
 
-func (c *checker) containerSecurity(at string, s *ContainerSecurity) {
-	c.id(at+".runAsUser", s.RunAsUser)
-	c.id(at+".runAsGroup", s.RunAsGroup)
-	c.capabilities(at+".capabilities.add", s.AddCapabilities)
-	c.capabilities(at+".capabilities.drop", s.DropCapabilities)
-	c.seccomp(at+".seccompProfile", s.Seccomp)
+func validateContainerSecurity(at string, s *ContainerSecurity) validation.List {
+	errs := validateID(at+".runAsUser", s.RunAsUser)
+	errs = append(errs, validateID(at+".runAsGroup", s.RunAsGroup)...)
+	errs = append(errs, validateCapabilities(at+".capabilities.add", s.AddCapabilities)...)
+	errs = append(errs, validateCapabilities(at+".capabilities.drop", s.DropCapabilities)...)
+	return append(errs, validateSeccomp(at+".seccompProfile", s.Seccomp)...)
 }
 
 // Types of a seccomp profile.
@@ -55,14 +58,18 @@ const (
 	SeccompUnconfined     = "Unconfined"
 )
 
-// seccomp validates the type of a seccomp profile. Localhost profiles are not supported.
-func (c *checker) seccomp(at, name string) {
-	c.OneOfIfSet(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
+// validateSeccomp validates the type of a seccomp profile. Localhost profiles are not supported.
+func validateSeccomp(at, name string) validation.List {
+	var errs validation.List
+	errs.OneOfIfSet(at+".type", name, SeccompRuntimeDefault, SeccompUnconfined)
+	return errs
 }
 
-// id validates an optional user or group ID.
-func (c *checker) id(at string, id *int64) {
+// validateID validates an optional user or group ID.
+func validateID(at string, id *int64) validation.List {
+	var errs validation.List
 	if id != nil && (*id < 0 || *id > math.MaxInt32) {
-		c.Add(at, validation.Invalid, *id, fmt.Sprintf("must be between 0 and %d, inclusive", math.MaxInt32))
+		errs.Add(at, validation.Invalid, *id, fmt.Sprintf("must be between 0 and %d, inclusive", math.MaxInt32))
 	}
+	return errs
 }

@@ -154,21 +154,20 @@ func DefaultService(s *Service) {
 
 // ValidateService validates a Service after defaulting.
 func ValidateService(s *Service) []validation.FieldError {
-	c := &checker{}
-	c.meta(&s.Meta, true)
+	errs := ValidateMeta(&s.Meta)
 	if why := validation.CheckDNSLabel(s.Name); s.Name != "" && why != "" {
-		c.Add("metadata.name", validation.Invalid, s.Name, why)
+		errs.Add("metadata.name", validation.Invalid, s.Name, why)
 	} else if s.Name != "" && s.Name[0] >= '0' && s.Name[0] <= '9' {
-		c.Add("metadata.name", validation.Invalid, s.Name, "the name of a Service must start with a letter, as it is a name in DNS")
+		errs.Add("metadata.name", validation.Invalid, s.Name, "the name of a Service must start with a letter, as it is a name in DNS")
 	}
-	c.labels("spec.selector", s.Spec.Selector)
-	c.serviceType(&s.Spec)
-	c.serviceCheck(s)
-	c.serviceTraffic(&s.Spec)
+	errs = append(errs, ValidateLabels("spec.selector", s.Spec.Selector)...)
+	errs = append(errs, validateServiceType(&s.Spec)...)
+	errs = append(errs, validateServiceCheck(s)...)
+	errs = append(errs, validateServiceTraffic(&s.Spec)...)
 	if len(s.Spec.Ports) == 0 && s.Spec.NeedsAddress() {
-		c.Add("spec.ports", validation.Required, nil, "")
+		errs.Add("spec.ports", validation.Required, nil, "")
 	}
-	c.AtMost("spec.ports", len(s.Spec.Ports), maxPorts)
+	errs.AtMost("spec.ports", len(s.Spec.Ports), maxPorts)
 	type number struct {
 		protocol string
 		port     int32
@@ -179,83 +178,90 @@ func ValidateService(s *Service) []validation.FieldError {
 	for i, p := range s.Spec.Ports {
 		at := fmt.Sprintf("spec.ports[%d]", i)
 		if p.Name != "" || len(s.Spec.Ports) > 1 {
-			c.name(at+".name", p.Name, names)
+			errs = append(errs, validateUniqueName(at+".name", p.Name, names)...)
 		}
-		c.portRef(at+".port", PortRef{Number: p.Port})
-		c.protocol(at+".protocol", p.Protocol)
-		c.portRef(at+".targetPort", p.Target)
+		errs = append(errs, validatePortRef(at+".port", PortRef{Number: p.Port})...)
+		errs = append(errs, validateProtocol(at+".protocol", p.Protocol)...)
+		errs = append(errs, validatePortRef(at+".targetPort", p.Target)...)
 		if n := (number{p.Protocol, p.Port}); numbers[n] {
-			c.Add(at, validation.Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.Port), "")
+			errs.Add(at, validation.Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.Port), "")
 		} else {
 			numbers[n] = true
 		}
 		switch n := (number{p.Protocol, p.NodePort}); {
 		case p.NodePort == 0:
 		case !s.Spec.HasNodePorts():
-			c.Add(at+".nodePort", validation.Forbidden, nil, "may not be used when `type` is '"+s.Spec.Type+"'")
+			errs.Add(at+".nodePort", validation.Forbidden, nil, "may not be used when `type` is '"+s.Spec.Type+"'")
 		case p.NodePort < MinNodePort || p.NodePort > MaxNodePort:
-			c.Add(at+".nodePort", validation.Invalid, p.NodePort, fmt.Sprintf("must be between %d and %d, inclusive", MinNodePort, MaxNodePort))
+			errs.Add(at+".nodePort", validation.Invalid, p.NodePort, fmt.Sprintf("must be between %d and %d, inclusive", MinNodePort, MaxNodePort))
 		case nodePorts[n]:
-			c.Add(at+".nodePort", validation.Duplicate, p.NodePort, "")
+			errs.Add(at+".nodePort", validation.Duplicate, p.NodePort, "")
 		default:
 			nodePorts[n] = true
 		}
 		// Only the pods know the number of a named port, and it usually equals the Service's port.
 		if s.Spec.ClusterIP == ClusterIPNone && p.Target.Name == "" && p.Target.Number != p.Port {
-			c.Warn(at+".targetPort",
+			errs.Warn(at+".targetPort",
 				fmt.Sprintf("clients have to dial port %d: a headless Service does not translate port %d", p.Target.Number, p.Port))
 		}
 	}
-	return c.List
+	return errs
 }
 
-func (c *checker) serviceCheck(s *Service) {
+func validateServiceCheck(s *Service) validation.List {
 	const at = "metadata.annotations[" + AnnotationCheck + "]"
 	check, ok := s.Annotations[AnnotationCheck]
 	if !ok {
-		return
+		return nil
 	}
-	c.RequiredSyntax(at, check, validation.CheckSubdomain)
+	var errs validation.List
+	errs.RequiredSyntax(at, check, validation.CheckSubdomain)
 	if len(s.Spec.Selector) > 0 || s.Spec.Type == ServiceExternalName {
-		c.Add(at, validation.Forbidden, nil, "the Service must have neither a selector nor the type ExternalName")
+		errs.Add(at, validation.Forbidden, nil, "the Service must have neither a selector nor the type ExternalName")
 	}
 	if i := slices.IndexFunc(s.Spec.Ports, func(p ServicePort) bool { return p.Target.Name != "" }); i >= 0 {
-		c.Add(fmt.Sprintf("spec.ports[%d].targetPort", i), validation.Invalid, s.Spec.Ports[i].Target.Name, "must be a number for the targets of a check")
+		errs.Add(fmt.Sprintf("spec.ports[%d].targetPort", i), validation.Invalid, s.Spec.Ports[i].Target.Name,
+			"must be a number for the targets of a check")
 	}
+	return errs
 }
 
-func (c *checker) serviceType(s *ServiceSpec) {
-	c.OneOfIfSet("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
+func validateServiceType(s *ServiceSpec) validation.List {
+	var errs validation.List
+	errs.OneOfIfSet("spec.type", s.Type, ServiceClusterIP, ServiceExternalName, ServiceLoadBalancer, ServiceNodePort)
 	switch {
 	case s.ClusterIP == "":
 	case s.Type == ServiceExternalName:
-		c.Add("spec.clusterIP", validation.Forbidden, nil, "may not be set for ExternalName services")
+		errs.Add("spec.clusterIP", validation.Forbidden, nil, "may not be set for ExternalName services")
 	case s.ClusterIP == ClusterIPNone && s.HasNodePorts():
-		c.Add("spec.clusterIP", validation.Invalid, s.ClusterIP, "may not be set to 'None' for "+s.Type+" services")
+		errs.Add("spec.clusterIP", validation.Invalid, s.ClusterIP, "may not be set to 'None' for "+s.Type+" services")
 	case s.ClusterIP != ClusterIPNone && !s.Address().Is4():
-		c.Add("spec.clusterIP", validation.Invalid, s.ClusterIP, `must be empty, "None" or an IPv4 address`)
+		errs.Add("spec.clusterIP", validation.Invalid, s.ClusterIP, `must be empty, "None" or an IPv4 address`)
 	}
 	switch why := validation.CheckSubdomain(strings.TrimSuffix(s.ExternalName, ".")); {
 	case s.Type == ServiceLoadBalancer:
-		c.Warn("spec.type", "LoadBalancer is treated as NodePort: point your own load balancer at the node ports")
+		errs.Warn("spec.type", "LoadBalancer is treated as NodePort: point your own load balancer at the node ports")
 	case s.Type != ServiceExternalName:
 	case s.ExternalName == "":
-		c.Add("spec.externalName", validation.Required, nil, "")
+		errs.Add("spec.externalName", validation.Required, nil, "")
 	case why != "":
-		c.Add("spec.externalName", validation.Invalid, s.ExternalName, why)
+		errs.Add("spec.externalName", validation.Invalid, s.ExternalName, why)
 	}
+	return errs
 }
 
-func (c *checker) serviceTraffic(s *ServiceSpec) {
-	c.OneOfIfSet("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
+func validateServiceTraffic(s *ServiceSpec) validation.List {
+	var errs validation.List
+	errs.OneOfIfSet("spec.sessionAffinity", s.Affinity, AffinityClientIP, AffinityNone)
 	if n := s.AffinitySeconds; n < 0 || n > maxAffinitySeconds {
-		c.Add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", validation.Invalid, n, "must be between 1 and 86400, inclusive")
+		errs.Add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", validation.Invalid, n, "must be between 1 and 86400, inclusive")
 	}
-	c.OneOfIfSet("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
-	c.OneOfIfSet("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
+	errs.OneOfIfSet("spec.internalTrafficPolicy", s.InternalPolicy, TrafficCluster, TrafficLocal)
+	errs.OneOfIfSet("spec.externalTrafficPolicy", s.ExternalPolicy, TrafficCluster, TrafficLocal)
 	if s.ExternalPolicy == TrafficLocal && !s.HasNodePorts() {
-		c.Add("spec.externalTrafficPolicy", validation.Invalid, s.ExternalPolicy, "may only be set for NodePort and LoadBalancer services")
+		errs.Add("spec.externalTrafficPolicy", validation.Invalid, s.ExternalPolicy, "may only be set for NodePort and LoadBalancer services")
 	}
+	return errs
 }
 
 // InheritAllocations prepares the update of a Service. If the new version s omits the cluster IP or a node port, the value is
@@ -264,7 +270,9 @@ func InheritAllocations(old, s *Service) []validation.FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
 		if s.Spec.ClusterIP != old.Spec.ClusterIP || s.Spec.HasNodePorts() && !s.Spec.NeedsAddress() {
-			return []validation.FieldError{{Path: "spec.clusterIP", Kind: validation.Invalid, Value: s.Spec.ClusterIP, Message: "field is immutable", Immutable: true}}
+			return []validation.FieldError{{
+				Path: "spec.clusterIP", Kind: validation.Invalid, Value: s.Spec.ClusterIP, Message: "field is immutable", Immutable: true,
+			}}
 		}
 	}
 	for _, was := range old.Spec.Ports {
@@ -280,25 +288,24 @@ func InheritAllocations(old, s *Service) []validation.FieldError {
 // ValidateEndpoints validates an Endpoints object that a user wrote. paths(i) must return the manifest's field paths for the
 // address and the ports of e.Endpoints[i].
 func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) []validation.FieldError {
-	c := &checker{}
-	c.meta(&e.Meta, true)
-	c.AtMost("subsets", len(e.Endpoints), maxEndpoints)
+	errs := ValidateMeta(&e.Meta)
+	errs.AtMost("subsets", len(e.Endpoints), maxEndpoints)
 	previous := ""
 	for i, x := range e.Endpoints[:min(len(e.Endpoints), maxEndpoints)] {
 		at, ports := paths(i)
-		c.Syntax(at+".ip", x.IP, CheckEndpointIP)
+		errs.Syntax(at+".ip", x.IP, CheckEndpointIP)
 		if why := validation.CheckDNSLabel(x.Hostname); x.Hostname != "" && why != "" {
-			c.Add(at+".hostname", validation.Invalid, x.Hostname, why)
+			errs.Add(at+".hostname", validation.Invalid, x.Hostname, why)
 		}
 		if why := validation.CheckSubdomain(x.Node); x.Node != "" && why != "" {
-			c.Add(at+".nodeName", validation.Invalid, x.Node, why)
+			errs.Add(at+".nodeName", validation.Invalid, x.Node, why)
 		}
 		if ports != previous { // check the ports once per EndpointSubset, because its addresses share them
-			c.endpointPorts(ports, x.Ports)
+			errs = append(errs, validateEndpointPorts(ports, x.Ports)...)
 		}
 		previous = ports
 	}
-	return c.List
+	return errs
 }
 
 // CheckEndpointIP returns why a Service must not route to an address, or "".
@@ -320,27 +327,31 @@ func (s *ServiceSpec) Accepts(host netip.Addr) bool {
 	return CheckEndpointIP(host.String()) == "" || host.Is4() && host.IsLoopback() && (s.Address().IsLoopback() || !s.NeedsAddress())
 }
 
-func (c *checker) endpointPorts(at string, ports []EndpointPort) {
-	c.AtMost(at, len(ports), maxPorts)
+func validateEndpointPorts(at string, ports []EndpointPort) validation.List {
+	var errs validation.List
+	errs.AtMost(at, len(ports), maxPorts)
 	names := map[string]bool{}
 	for i, p := range ports {
 		at := fmt.Sprintf("%s[%d]", at, i)
 		if p.Name != "" || len(ports) > 1 {
-			c.name(at+".name", p.Name, names)
+			errs = append(errs, validateUniqueName(at+".name", p.Name, names)...)
 		}
-		c.portRef(at+".port", PortRef{Number: p.Port})
-		c.protocol(at+".protocol", p.Protocol)
+		errs = append(errs, validatePortRef(at+".port", PortRef{Number: p.Port})...)
+		errs = append(errs, validateProtocol(at+".protocol", p.Protocol)...)
 	}
+	return errs
 }
 
-func (c *checker) protocol(at, protocol string) {
+func validateProtocol(at, protocol string) validation.List {
+	var errs validation.List
 	switch protocol {
 	case "TCP", "UDP":
 	case "SCTP":
-		c.Add(at, validation.NotBuilt, protocol, "")
+		errs.Add(at, validation.NotBuilt, protocol, "")
 	default:
-		c.Add(at, validation.NotSupported, protocol, `supported values: "TCP", "UDP"`)
+		errs.Add(at, validation.NotSupported, protocol, `supported values: "TCP", "UDP"`)
 	}
+	return errs
 }
 
 // PortOf returns the number of the pod's port that p targets. It returns false if the target is a name that the pod does not declare.

@@ -21,9 +21,8 @@ func DefaultServiceAccount(a *ServiceAccount) { a.Namespace = cmp.Or(a.Namespace
 
 // ValidateServiceAccount validates an account after defaulting. It always warns that pods get no API access.
 func ValidateServiceAccount(a *ServiceAccount) []validation.FieldError {
-	c := &checker{}
-	c.meta(&a.Meta, true)
-	c.AtMost("imagePullSecrets", len(a.ImagePullSecrets), maxPullSecrets)
-	c.Warn("kind", "ServiceAccount has no effect except for its imagePullSecrets: pods get no token and no access to a Kubernetes API")
-	return c.List
+	errs := ValidateMeta(&a.Meta)
+	errs.AtMost("imagePullSecrets", len(a.ImagePullSecrets), maxPullSecrets)
+	errs.Warn("kind", "ServiceAccount has no effect except for its imagePullSecrets: pods get no token and no access to a Kubernetes API")
+	return errs
 }

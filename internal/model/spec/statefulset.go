@@ -140,54 +140,56 @@ func DefaultStatefulSet(set *StatefulSet) []validation.FieldError {
 
 // ValidateStatefulSet validates a StatefulSet after defaulting.
 func ValidateStatefulSet(set *StatefulSet, opts Options) []validation.FieldError {
-	c := &checker{opts: opts}
 	s := &set.Spec
-	c.meta(&set.Meta, true)
-	c.noRestartLimit("metadata.annotations", set.Annotations)
+	errs := ValidateMeta(&set.Meta)
+	errs = append(errs, validateNoRestartLimit("metadata.annotations", set.Annotations)...)
 	// Kubernetes accepts a longer name, and then fails to create the pods.
-	if last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1); len(c.List) == 0 && validation.CheckDNSLabel(last) != "" {
-		c.Add("metadata.name", validation.Invalid, set.Name, "the pod's host name "+last+" is invalid: "+validation.CheckDNSLabel(last))
+	last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1)
+	if len(errs) == 0 && validation.CheckDNSLabel(last) != "" {
+		errs.Add("metadata.name", validation.Invalid, set.Name, "the pod's host name "+last+" is invalid: "+validation.CheckDNSLabel(last))
 	}
 	if s.ServiceName != "" {
-		c.Syntax("spec.serviceName", s.ServiceName, validation.CheckDNSLabel)
+		errs.Syntax("spec.serviceName", s.ServiceName, validation.CheckDNSLabel)
 	}
-	c.OneOf("spec.podManagementPolicy", string(s.PodManagementPolicy), string(OrderedReady), string(Parallel))
-	c.updateStrategy("spec.updateStrategy", &s.UpdateStrategy)
-	c.minReadyAndHistory("spec", s.MinReady, s.RevisionHistoryLimit)
+	errs.OneOf("spec.podManagementPolicy", string(s.PodManagementPolicy), string(OrderedReady), string(Parallel))
+	errs = append(errs, validateUpdateStrategy("spec.updateStrategy", &s.UpdateStrategy)...)
+	errs = append(errs, validateMinReadyAndHistory("spec", s.MinReady, s.RevisionHistoryLimit)...)
 	if s.OrdinalsStart < 0 || s.OrdinalsStart > math.MaxInt32-maxReplicas {
-		c.Add("spec.ordinals.start", validation.Invalid, s.OrdinalsStart, fmt.Sprint("must be between 0 and ", math.MaxInt32-maxReplicas))
+		errs.Add("spec.ordinals.start", validation.Invalid, s.OrdinalsStart, fmt.Sprint("must be between 0 and ", math.MaxInt32-maxReplicas))
 	}
 	names := map[string]bool{}
 	for i := range s.VolumeClaimTemplates {
 		at := fmt.Sprintf("spec.volumeClaimTemplates[%d]", i)
 		t := &s.VolumeClaimTemplates[i]
-		c.name(at+".metadata.name", t.Name, names)
-		c.labels(at+".metadata.labels", t.Labels)
-		c.annotations(at+".metadata.annotations", t.Annotations)
-		c.claimSpec(at+".spec", &t.Spec)
+		errs = append(errs, validateUniqueName(at+".metadata.name", t.Name, names)...)
+		errs = append(errs, ValidateLabels(at+".metadata.labels", t.Labels)...)
+		errs = append(errs, validateAnnotations(at+".metadata.annotations", t.Annotations)...)
+		errs = append(errs, validateClaimSpec(at+".spec", &t.Spec)...)
 	}
 	if claims := int(s.Replicas) * len(s.VolumeClaimTemplates); claims > maxReplicas {
-		c.Add("spec.volumeClaimTemplates", validation.TooMany, claims, fmt.Sprintf("at most %d claims for all replicas together", maxReplicas))
+		errs.Add("spec.volumeClaimTemplates", validation.TooMany, claims, fmt.Sprintf("at most %d claims for all replicas together", maxReplicas))
 	}
 	template := s.Template
-	c.AtMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes)
+	errs.AtMost("spec.volumeClaimTemplates", len(s.VolumeClaimTemplates), maxVolumes)
 	if len(s.VolumeClaimTemplates) <= maxVolumes {
 		template.Spec.Volumes = s.Volumes("pod", template.Spec.Volumes)
 	}
-	c.workload(KindStatefulSet, &set.Meta, s.Replicas, &s.Selector, &template)
-	return c.List
+	errs = append(errs, validateWorkload(KindStatefulSet, &set.Meta, s.Replicas, &s.Selector, &template, opts)...)
+	return append(errs, warnAboutHostData(KindStatefulSet, "spec.template", &template, errs)...)
 }
 
-func (c *checker) updateStrategy(at string, s *UpdateStrategy) {
-	c.OneOf(at+".type", string(s.Type), string(OnDelete), string(RollingUpdate))
+func validateUpdateStrategy(at string, s *UpdateStrategy) validation.List {
+	var errs validation.List
+	errs.OneOf(at+".type", string(s.Type), string(OnDelete), string(RollingUpdate))
 	if s.Type == OnDelete && (s.Partition != 0 || s.MaxUnavailable != nil) {
-		c.Add(at+".rollingUpdate", validation.Invalid, nil, "only allowed for updateStrategy 'RollingUpdate'")
+		errs.Add(at+".rollingUpdate", validation.Invalid, nil, "only allowed for updateStrategy 'RollingUpdate'")
 	}
-	c.NonNegative(at+".rollingUpdate.partition", int64(s.Partition))
-	c.intOrPercent(at+".rollingUpdate.maxUnavailable", s.MaxUnavailable, true)
+	errs.NonNegative(at+".rollingUpdate.partition", int64(s.Partition))
+	errs = append(errs, validateIntOrPercent(at+".rollingUpdate.maxUnavailable", s.MaxUnavailable, true)...)
 	if s.MaxUnavailable != nil && s.MaxUnavailable.Value == 0 {
-		c.Add(at+".rollingUpdate.maxUnavailable", validation.Invalid, s.MaxUnavailable.String(), "cannot be 0")
+		errs.Add(at+".rollingUpdate.maxUnavailable", validation.Invalid, s.MaxUnavailable.String(), "cannot be 0")
 	}
+	return errs
 }
 
 // ValidateStatefulSetUpdate rejects changes to the immutable fields of an existing StatefulSet.
@@ -200,7 +202,7 @@ func ValidateStatefulSetUpdate(old, set *StatefulSet) []validation.FieldError {
 	}
 	claims := immutableField("spec.volumeClaimTemplates", slices.EqualFunc(was.VolumeClaimTemplates, is.VolumeClaimTemplates, sameClaim))
 	if claims != nil {
-		claims[0].Message += `; for more space, raise spec.resources.requests.storage of each claim ("muster get pvc NAME -o yaml", then ` +
+		claims[0].Remedy = `for more space, raise spec.resources.requests.storage of each claim ("muster get pvc NAME -o yaml", then ` +
 			"apply it). Applying the StatefulSet with --replace restarts its pods, and changes only the claims that it creates later"
 	}
 	return slices.Concat(

@@ -37,29 +37,31 @@ func (s Sysctl) OfNetwork() bool { return strings.HasPrefix(s.Dotted(), "net.") 
 
 var sysctlName = regexp.MustCompile(`^[a-z0-9]([-_a-z0-9]*[a-z0-9])?([./][a-z0-9]([-_a-z0-9]*[a-z0-9])?)*$`)
 
-func (c *checker) sysctls(at string, pod *PodSpec) {
+func validateSysctls(at string, pod *PodSpec) validation.List {
 	seen := map[string]bool{}
+	var errs validation.List
 	for i, s := range pod.Security.Sysctls {
 		item := fmt.Sprintf("%s[%d]", at, i)
 		switch {
 		case s.Name == "":
-			c.Add(item+".name", validation.Required, nil, "")
+			errs.Add(item+".name", validation.Required, nil, "")
 		case len(s.Name) > 253 || !sysctlName.MatchString(s.Name):
-			c.Add(item+".name", validation.Invalid, s.Name, "must have at most 253 characters and match regex "+sysctlName.String())
+			errs.Add(item+".name", validation.Invalid, s.Name, "must have at most 253 characters and match regex "+sysctlName.String())
 		case seen[s.Dotted()]:
-			c.Add(item+".name", validation.Duplicate, s.Name, "")
+			errs.Add(item+".name", validation.Duplicate, s.Name, "")
 		case !s.Safe():
-			c.Add(item+".name", validation.NotSupported, s.Name, "only the safe sysctls are supported: "+strings.Join(safeSysctls, ", "))
+			errs.Add(item+".name", validation.NotSupported, s.Name, "only the safe sysctls are supported: "+strings.Join(safeSysctls, ", "))
 		}
 		seen[s.Dotted()] = true
 		switch {
 		case pod.HostNetwork && s.OfNetwork():
-			c.Add(item+".name", validation.Invalid, s.Name, "may not be specified when 'hostNetwork' is true")
+			errs.Add(item+".name", validation.Invalid, s.Name, "may not be specified when 'hostNetwork' is true")
 		case pod.HostIPC && s.Safe() && !s.OfNetwork():
-			c.Add(item+".name", validation.Invalid, s.Name, "may not be specified when 'hostIPC' is true")
+			errs.Add(item+".name", validation.Invalid, s.Name, "may not be specified when 'hostIPC' is true")
 		}
 		if len(s.Value) > maxSysctlValue {
-			c.Add(item+".value", validation.TooLong, nil, fmt.Sprintf("may not be more than %d bytes", maxSysctlValue))
+			errs.Add(item+".value", validation.TooLong, nil, fmt.Sprintf("may not be more than %d bytes", maxSysctlValue))
 		}
 	}
+	return errs
 }

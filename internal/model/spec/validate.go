@@ -14,6 +14,9 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
+// Each function validateX validates one part of an object, and returns the errors and warnings in the order of its rules. The parameter
+// "at" is the Kubernetes field path of that part.
+
 // Options contains the validation settings that come from the coordinator's flags.
 type Options struct {
 	// AllowProbeHosts lists the networks that probes may target in addition to the pod's address and loopback.
@@ -42,104 +45,103 @@ const (
 // DeadlineRange is the message about an activeDeadlineSeconds that is out of range.
 const DeadlineRange = "must be between 1 and 2147483647, inclusive"
 
-// checker collects field errors. Each method validates one part of an object. The parameter "at" is that part's Kubernetes field path.
-type checker struct {
-	opts Options
-	validation.List
-}
-
 // ValidatePod validates a pod after defaulting.
 func ValidatePod(p *Pod, opts Options) []validation.FieldError {
-	c := &checker{opts: opts}
-	c.meta(&p.Meta, true)
-	c.failover("metadata.annotations", p.Annotations)
+	errs := ValidateMeta(&p.Meta)
+	errs = append(errs, validateFailoverClass("metadata.annotations", p.Annotations)...)
 	if p.Owner == nil {
-		c.noRestartLimit("metadata.annotations", p.Annotations)
+		errs = append(errs, validateNoRestartLimit("metadata.annotations", p.Annotations)...)
 	}
-	c.podSpec("spec", p.Spec)
-	if _, bad := validation.SplitWarnings(c.List); len(bad) > 0 {
-		return c.List // the failover class depends on the volumes and mounts, which may be invalid or too many
+	errs = append(errs, validatePodSpec("spec", p.Spec, opts)...)
+	// The warnings below depend on the volumes and mounts. After an error, these may be invalid or too many.
+	if errs.HasErrors() {
+		return errs
 	}
 	if paths := p.Spec.WritableHostPaths(); len(p.LocalData()) > 0 && p.Annotations[AnnotationFailover] == "" {
-		c.Warn("spec.volumes", "the pod writes to the hostPath "+strings.Join(paths, ", ")+", so its failover class is stay: it waits "+
+		errs.Warn("spec.volumes", "the pod writes to the hostPath "+strings.Join(paths, ", ")+", so its failover class is stay: it waits "+
 			"if its node is lost. Confirm this with the annotation \""+AnnotationFailover+": stay\", or use \"fenced\" if all nodes share the data")
 	}
 	if p.Spec.HostPID && p.FailoverClass() == Fenced {
-		c.Warn("spec.hostPID", "the fence is best-effort: when the node's lease expires, "+
+		errs.Warn("spec.hostPID", "the fence is best-effort: when the node's lease expires, "+
 			"the kernel kills the containers' main processes, but detached processes are killed slightly later")
 	}
-	return c.List
+	return errs
 }
 
 // ValidateDeployment validates a Deployment after defaulting.
 func ValidateDeployment(d *Deployment, opts Options) []validation.FieldError {
-	c := &checker{opts: opts}
-	c.meta(&d.Meta, true)
-	c.restartLimit("metadata.annotations", d.Annotations)
-	c.rollout("spec", &d.Spec)
-	c.workload(KindDeployment, &d.Meta, d.Spec.Replicas, &d.Spec.Selector, &d.Spec.Template)
-	return c.List
+	errs := ValidateMeta(&d.Meta)
+	errs = append(errs, validateRestartLimit("metadata.annotations", d.Annotations)...)
+	errs = append(errs, validateRollout("spec", &d.Spec)...)
+	errs = append(errs, validateWorkload(KindDeployment, &d.Meta, d.Spec.Replicas, &d.Spec.Selector, &d.Spec.Template, opts)...)
+	return append(errs, warnAboutHostData(KindDeployment, "spec.template", &d.Spec.Template, errs)...)
 }
 
-// workload validates the fields that all workloads with long-running pods have.
-func (c *checker) workload(kind string, m *Meta, replicas int32, selector *Selector, t *PodTemplate) {
-	c.podCount("spec.replicas", replicas)
-	c.selector("spec.selector", selector)
+// validateWorkload validates the fields that all workloads with long-running pods have.
+func validateWorkload(kind string, m *Meta, replicas int32, selector *Selector, t *PodTemplate, opts Options) validation.List {
+	errs := validatePodCount("spec.replicas", replicas)
+	errs = append(errs, ValidateSelector("spec.selector", selector)...)
 	if selector.Empty() {
-		c.Add("spec.selector", validation.Required, nil, "")
+		errs.Add("spec.selector", validation.Required, nil, "")
 	} else if !selector.Matches(t.Labels) {
-		c.Add("spec.template.metadata.labels", validation.Invalid, nil, "`selector` does not match template `labels`")
+		errs.Add("spec.template.metadata.labels", validation.Invalid, nil, "`selector` does not match template `labels`")
 	}
-	c.OneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
+	errs.OneOf("spec.template.spec.restartPolicy", string(t.Spec.RestartPolicy), string(RestartAlways))
 	if t.Spec.ActiveDeadline != 0 {
-		c.Add("spec.template.spec.activeDeadlineSeconds", validation.Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
+		errs.Add("spec.template.spec.activeDeadlineSeconds", validation.Forbidden, nil, "activeDeadlineSeconds in a "+kind+" is not supported")
 	}
-	c.template(kind, "spec.template", m, t)
+	return append(errs, validateTemplate(kind, "spec.template", m, t, opts)...)
 }
 
-func (c *checker) podCount(at string, n int32) {
-	c.NonNegative(at, int64(n))
+func validatePodCount(at string, n int32) validation.List {
+	var errs validation.List
+	errs.NonNegative(at, int64(n))
 	if n > maxReplicas {
-		c.Add(at, validation.Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
+		errs.Add(at, validation.Invalid, n, fmt.Sprintf("must be at most %d", maxReplicas))
 	}
+	return errs
 }
 
-// template validates the pod template of the workload with the metadata m.
-func (c *checker) template(kind, at string, m *Meta, t *PodTemplate) {
+// validateTemplate validates the pod template of the workload with the metadata m.
+func validateTemplate(kind, at string, m *Meta, t *PodTemplate, opts Options) validation.List {
+	var errs validation.List
 	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
 		if m.Annotations[key] != "" && m.Annotations[key] != t.Annotations[key] {
-			c.Warn("metadata.annotations["+key+"]", "has no effect here; set it in "+at+".metadata.annotations")
+			errs.Warn("metadata.annotations["+key+"]", "has no effect here; set it in "+at+".metadata.annotations")
 		}
 	}
-	c.labels(at+".metadata.labels", t.Labels)
-	c.annotations(at+".metadata.annotations", t.Annotations)
-	c.failover(at+".metadata.annotations", t.Annotations)
-	c.noRestartLimit(at+".metadata.annotations", t.Annotations)
-	c.podSpec(at+".spec", &t.Spec)
-	warnAboutHostData(c, kind, at, t)
+	errs = append(errs, ValidateLabels(at+".metadata.labels", t.Labels)...)
+	errs = append(errs, validateAnnotations(at+".metadata.annotations", t.Annotations)...)
+	errs = append(errs, validateFailoverClass(at+".metadata.annotations", t.Annotations)...)
+	errs = append(errs, validateNoRestartLimit(at+".metadata.annotations", t.Annotations)...)
+	return append(errs, validatePodSpec(at+".spec", &t.Spec, opts)...)
 }
 
 // warnAboutHostData warns if a workload's next pod may start on another node than the one with its data.
-func warnAboutHostData(c *checker, kind, at string, t *PodTemplate) {
-	_, bad := validation.SplitWarnings(c.List) // the volumes and mounts may be invalid or too many
+//
+// earlier has the problems that were found so far. If one of them is an error, the volumes and mounts may be invalid or too many, so
+// the function does not examine them.
+func warnAboutHostData(kind, at string, t *PodTemplate, earlier validation.List) validation.List {
 	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])
-	if len(bad) > 0 || pinned || class == Fenced || class == Fast {
-		return
+	if earlier.HasErrors() || pinned || class == Fenced || class == Fast {
+		return nil
 	}
+	var warnings validation.List
 	if paths := t.Spec.WritableHostPaths(); len(paths) > 0 {
-		c.Warn(at+".spec.volumes", "the pods write to the hostPath "+strings.Join(paths, ", ")+", and a later pod may start on another node "+
-			`without that data. Use a volume claim or nodeName. If all nodes share the data or it does not matter, set the annotation "`+
+		warnings.Warn(at+".spec.volumes", "the pods write to the hostPath "+strings.Join(paths, ", ")+
+			", and a later pod may start on another node without that data. Use a volume claim or nodeName. "+
+			`If all nodes share the data or it does not matter, set the annotation "`+
 			AnnotationFailover+": "+string(ownerRules[kind].Class)+`" in the template`)
 	}
+	return warnings
 }
 
 // ValidateNode validates a node's metadata and taints.
 func ValidateNode(n *Node) []validation.FieldError {
-	c := &checker{}
-	c.meta(&n.Meta, false)
-	placementChecker{c}.taints("spec.taints", n.Taints)
-	return c.List
+	errs := validateObjectName(n.Name)
+	errs = append(errs, validateOptionalMeta(&n.Meta)...)
+	return append(errs, validateTaints("spec.taints", n.Taints)...)
 }
 
 // ValidateDeploymentUpdate rejects a change to the selector of an existing Deployment.
@@ -160,50 +162,43 @@ func immutableField(path string, unchanged bool) []validation.FieldError {
 }
 
 // ValidateMeta validates the metadata of an object in a namespace.
-func ValidateMeta(m *Meta) []validation.FieldError {
-	c := &checker{}
-	c.meta(m, true)
-	return c.List
+func ValidateMeta(m *Meta) validation.List {
+	errs := validateObjectName(m.Name)
+	errs.Syntax("metadata.namespace", m.Namespace, validation.CheckDNSLabel)
+	return append(errs, validateOptionalMeta(m)...)
+}
+
+func validateObjectName(name string) validation.List {
+	var errs validation.List
+	if name == "" {
+		errs.Add("metadata.name", validation.Required, nil, "name or generateName is required")
+	} else {
+		errs.Syntax("metadata.name", name, validation.CheckSubdomain)
+	}
+	return errs
+}
+
+// validateOptionalMeta validates all metadata except the name and the namespace.
+func validateOptionalMeta(m *Meta) validation.List {
+	var errs validation.List
+	if m.GenerateName != "" && validation.CheckSubdomain(m.GenerateName+"x") != "" {
+		errs.Add("metadata.generateName", validation.Invalid, m.GenerateName, validation.CheckSubdomain(m.GenerateName+"x"))
+	}
+	if size := len(strings.Join(m.Quantities, " ")); size > maxAnnotations {
+		errs.Add("metadata.quantities", validation.TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
+	}
+	errs = append(errs, ValidateLabels("metadata.labels", m.Labels)...)
+	return append(errs, validateAnnotations("metadata.annotations", m.Annotations)...)
 }
 
 // ValidateLabels validates the labels in the field with the path at.
-func ValidateLabels(at string, labels map[string]string) []validation.FieldError {
-	c := &checker{}
-	c.labels(at, labels)
-	return c.List
-}
-
-// ValidateSelector validates the label selector in the field with the path at.
-func ValidateSelector(at string, s *Selector) []validation.FieldError {
-	c := &checker{}
-	c.selector(at, s)
-	return c.List
-}
-
-func (c *checker) meta(m *Meta, namespaced bool) {
-	if m.Name == "" {
-		c.Add("metadata.name", validation.Required, nil, "name or generateName is required")
-	} else if why := validation.CheckSubdomain(m.Name); why != "" {
-		c.Add("metadata.name", validation.Invalid, m.Name, why)
-	}
-	if namespaced {
-		c.Syntax("metadata.namespace", m.Namespace, validation.CheckDNSLabel)
-	}
-	if m.GenerateName != "" && validation.CheckSubdomain(m.GenerateName+"x") != "" {
-		c.Add("metadata.generateName", validation.Invalid, m.GenerateName, validation.CheckSubdomain(m.GenerateName+"x"))
-	}
-	if size := len(strings.Join(m.Quantities, " ")); size > maxAnnotations {
-		c.Add("metadata.quantities", validation.TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
-	}
-	c.labels("metadata.labels", m.Labels)
-	c.annotations("metadata.annotations", m.Annotations)
-}
-
-func (c *checker) labels(at string, labels map[string]string) {
+func ValidateLabels(at string, labels map[string]string) validation.List {
+	var errs validation.List
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
-		c.Syntax(at, k, validation.CheckLabelKey)
-		c.Syntax(at, labels[k], validation.CheckLabelValue)
+		errs.Syntax(at, k, validation.CheckLabelKey)
+		errs.Syntax(at, labels[k], validation.CheckLabelValue)
 	}
+	return errs
 }
 
 // knownAnnotations has the annotations that muster reads or writes.
@@ -231,217 +226,230 @@ func ValidateTimeAnnotation(m *Meta, key string) (errs validation.List) {
 	return errs
 }
 
-func (c *checker) annotations(at string, annotations map[string]string) {
+func validateAnnotations(at string, annotations map[string]string) validation.List {
 	size := 0
+	var errs validation.List
 	for _, k := range slices.Sorted(maps.Keys(annotations)) {
 		size += len(k) + len(annotations[k])
 		if why := validation.CheckLabelKey(strings.ToLower(k)); why != "" {
-			c.Add(at, validation.Invalid, k, why)
+			errs.Add(at, validation.Invalid, k, why)
 		} else if meantForMuster.MatchString(k) && !slices.Contains(knownAnnotations, k) {
-			c.Warn(at+"["+k+"]", "has no effect, because muster knows only "+strings.Join(knownAnnotations, ", "))
+			errs.Warn(at+"["+k+"]", "has no effect, because muster knows only "+strings.Join(knownAnnotations, ", "))
 		}
 	}
 	if v, ok := annotations[AnnotationAlert]; ok {
-		c.OneOf(at+"["+AnnotationAlert+"]", v, "true", "false")
+		errs.OneOf(at+"["+AnnotationAlert+"]", v, "true", "false")
 	}
 	if len(annotations[AnnotationDisplayName]) > MaxDisplayName {
-		c.Add(at+"["+AnnotationDisplayName+"]", validation.TooLong, nil, fmt.Sprintf("at most %d bytes", MaxDisplayName))
+		errs.Add(at+"["+AnnotationDisplayName+"]", validation.TooLong, nil, fmt.Sprintf("at most %d bytes", MaxDisplayName))
 	}
 	if size > maxAnnotations {
-		c.Add(at, validation.TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
+		errs.Add(at, validation.TooLong, size, fmt.Sprintf("at most %d bytes", maxAnnotations))
 	}
+	return errs
 }
 
-func (c *checker) failover(at string, annotations map[string]string) {
+func validateFailoverClass(at string, annotations map[string]string) validation.List {
+	var errs validation.List
 	if v, ok := annotations[AnnotationFailover]; ok {
-		c.OneOf(at+"["+AnnotationFailover+"]", v, string(Fast), string(Fenced), string(Stay))
+		errs.OneOf(at+"["+AnnotationFailover+"]", v, string(Fast), string(Fenced), string(Stay))
 	}
+	return errs
 }
 
-func (c *checker) selector(at string, s *Selector) {
-	c.labels(at+".matchLabels", s.Labels)
+// ValidateSelector validates the label selector in the field with the path at.
+func ValidateSelector(at string, s *Selector) validation.List {
+	errs := ValidateLabels(at+".matchLabels", s.Labels)
 	for i, e := range s.Expressions {
 		p := fmt.Sprintf("%s.matchExpressions[%d]", at, i)
-		c.Syntax(p+".key", e.Key, validation.CheckLabelKey)
+		errs.Syntax(p+".key", e.Key, validation.CheckLabelKey)
 		switch e.Operator {
 		case In, NotIn:
 			if len(e.Values) == 0 {
-				c.Add(p+".values", validation.Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
+				errs.Add(p+".values", validation.Required, nil, "must be specified when `operator` is 'In' or 'NotIn'")
 			}
 		case Exists, DoesNotExist:
 			if len(e.Values) > 0 {
-				c.Add(p+".values", validation.Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+				errs.Add(p+".values", validation.Forbidden, nil, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
 			}
 		default:
-			c.Add(p+".operator", validation.Invalid, string(e.Operator), "not a valid selector operator")
+			errs.Add(p+".operator", validation.Invalid, string(e.Operator), "not a valid selector operator")
 		}
 	}
+	return errs
 }
 
-func (c *checker) podSpec(at string, s *PodSpec) {
-	c.OneOf(at+".restartPolicy", string(s.RestartPolicy), "Always", "OnFailure", "Never")
+func validatePodSpec(at string, s *PodSpec, opts Options) validation.List {
+	var errs validation.List
+	errs.OneOf(at+".restartPolicy", string(s.RestartPolicy), "Always", "OnFailure", "Never")
 	if s.TerminationGrace < 0 {
-		c.Add(at+".terminationGracePeriodSeconds", validation.Invalid, int64(s.TerminationGrace/time.Second), "must be greater than or equal to 0")
+		errs.Add(at+".terminationGracePeriodSeconds", validation.Invalid, int64(s.TerminationGrace/time.Second),
+			"must be greater than or equal to 0")
 	}
 	if s.ShareProcessNamespace && s.HostPID {
-		c.Add(at+".shareProcessNamespace", validation.Invalid, true, "must not be set together with hostPID")
+		errs.Add(at+".shareProcessNamespace", validation.Invalid, true, "must not be set together with hostPID")
 	}
 	if d := s.ActiveDeadline; d != 0 && (d < time.Second || d > math.MaxInt32*time.Second) {
-		c.Add(at+".activeDeadlineSeconds", validation.Invalid, seconds(d), DeadlineRange)
+		errs.Add(at+".activeDeadlineSeconds", validation.Invalid, seconds(d), DeadlineRange)
 	}
 	if s.NodeName != "" {
-		c.Syntax(at+".nodeName", s.NodeName, validation.CheckNodeName)
+		errs.Syntax(at+".nodeName", s.NodeName, validation.CheckNodeName)
 	}
-	c.hostUsers(at, s)
-	c.sysctls(at+".securityContext.sysctls", s)
-	c.labels(at+".nodeSelector", s.NodeSelector)
-	placementChecker{c}.placement(at, s)
+	errs = append(errs, validateHostUsers(at, s)...)
+	errs = append(errs, validateSysctls(at+".securityContext.sysctls", s)...)
+	errs = append(errs, ValidateLabels(at+".nodeSelector", s.NodeSelector)...)
+	errs = append(errs, validatePlacement(at, s)...)
 	if s.Hostname != "" {
-		c.Syntax(at+".hostname", s.Hostname, validation.CheckDNSLabel)
+		errs.Syntax(at+".hostname", s.Hostname, validation.CheckDNSLabel)
 	}
 	if s.HostnameOverride != "" {
-		c.Syntax(at+".hostnameOverride", s.HostnameOverride, validation.CheckSubdomain)
+		errs.Syntax(at+".hostnameOverride", s.HostnameOverride, validation.CheckSubdomain)
 		if len(s.HostnameOverride) > 64 { // HOST_NAME_MAX on Linux
-			c.Add(at+".hostnameOverride", validation.TooLong, nil, "may not be more than 64 bytes")
+			errs.Add(at+".hostnameOverride", validation.TooLong, nil, "may not be more than 64 bytes")
 		}
 		if s.HostNetwork || s.SetHostnameAsFQDN {
-			c.Add(at+".hostnameOverride", validation.Forbidden, nil, "may not be specified when hostNetwork or setHostnameAsFQDN is true")
+			errs.Add(at+".hostnameOverride", validation.Forbidden, nil, "may not be specified when hostNetwork or setHostnameAsFQDN is true")
 		}
 	}
 	for i, g := range s.ReadinessGates {
 		if why := validation.CheckLabelKey(strings.ToLower(g)); why != "" {
-			c.Add(fmt.Sprintf("%s.readinessGates[%d].conditionType", at, i), validation.Invalid, g, why)
+			errs.Add(fmt.Sprintf("%s.readinessGates[%d].conditionType", at, i), validation.Invalid, g, why)
 		}
 	}
 	if len(s.ReadinessGates) > 0 {
-		c.Warn(at+".readinessGates", "custom pod conditions cannot be set yet, so the pod will never be Ready")
+		errs.Warn(at+".readinessGates", "custom pod conditions cannot be set yet, so the pod will never be Ready")
 	}
-	c.podSecurity(at+".securityContext", &s.Security)
+	errs = append(errs, validatePodSecurity(at+".securityContext", &s.Security)...)
 	volumes := map[string]bool{}
-	c.AtMost(at+".volumes", len(s.Volumes), maxVolumes)
+	errs.AtMost(at+".volumes", len(s.Volumes), maxVolumes)
 	for i := range s.Volumes {
-		c.volume(fmt.Sprintf("%s.volumes[%d]", at, i), &s.Volumes[i], volumes)
+		errs = append(errs, validateVolume(fmt.Sprintf("%s.volumes[%d]", at, i), &s.Volumes[i], volumes)...)
 	}
 	if len(s.Containers) == 0 {
-		c.Add(at+".containers", validation.Required, nil, "")
+		errs.Add(at+".containers", validation.Required, nil, "")
 	}
-	c.AtMost(at+".containers", len(s.Containers), MaxContainers)
+	errs.AtMost(at+".containers", len(s.Containers), MaxContainers)
 	if len(s.Containers) <= MaxContainers {
-		c.AtMost(at+".initContainers", len(s.InitContainers), MaxContainers-len(s.Containers))
+		errs.AtMost(at+".initContainers", len(s.InitContainers), MaxContainers-len(s.Containers))
 	}
 	names := map[string]bool{}
 	for i := range s.Containers {
 		p := fmt.Sprintf("%s.containers[%d]", at, i)
-		c.name(p+".name", s.Containers[i].Name, names)
-		c.container(p, &s.Containers[i], volumes)
-		c.restart(p, &s.Containers[i])
-		probeChecker{c}.probesAndHooks(p, &s.Containers[i], s.TerminationGrace)
+		errs = append(errs, validateUniqueName(p+".name", s.Containers[i].Name, names)...)
+		errs = append(errs, validateContainer(p, &s.Containers[i], volumes)...)
+		errs = append(errs, validateRestartRules(p, &s.Containers[i])...)
+		errs = append(errs, validateProbesAndHooks(p, &s.Containers[i], s.TerminationGrace, opts)...)
 	}
 	for i := range s.InitContainers {
 		k := &s.InitContainers[i]
 		p := fmt.Sprintf("%s.initContainers[%d]", at, i)
-		c.name(p+".name", k.Name, names)
-		c.container(p, k, volumes)
+		errs = append(errs, validateUniqueName(p+".name", k.Name, names)...)
+		errs = append(errs, validateContainer(p, k, volumes)...)
 		if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
-			c.Add(p+".restartPolicy", validation.Required, nil, "must specify restartPolicy when restart rules are used")
+			errs.Add(p+".restartPolicy", validation.Required, nil, "must specify restartPolicy when restart rules are used")
 		} else {
-			c.restart(p, k)
+			errs = append(errs, validateRestartRules(p, k)...)
 		}
 		if k.Sidecar() {
-			probeChecker{c}.probesAndHooks(p, k, s.TerminationGrace)
+			errs = append(errs, validateProbesAndHooks(p, k, s.TerminationGrace, opts)...)
 			continue
 		}
 		// Of the init containers, only sidecars may have probes and hooks. Reject them here without checking their content.
 		for _, kind := range ProbeKinds {
 			if k.Probe(kind) != nil {
-				c.Add(p+"."+kind.String()+"Probe", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
+				errs.Add(p+"."+kind.String()+"Probe", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
 			}
 		}
 		if k.PostStart != nil || k.PreStop != nil || k.StopSignal != "" {
-			c.Add(p+".lifecycle", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
+			errs.Add(p+".lifecycle", validation.Forbidden, nil, "may not be set for init containers without restartPolicy=Always")
 		}
 	}
-	c.hostPorts(at, s)
-	c.dns(at, s)
-	c.AtMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
-	c.Syntax(at+".serviceAccountName", s.ServiceAccount(), validation.CheckSubdomain)
+	errs = append(errs, validateHostPorts(at, s)...)
+	errs = append(errs, validateDNS(at, s)...)
+	errs.AtMost(at+".imagePullSecrets", len(s.ImagePullSecrets), maxPullSecrets)
+	errs.Syntax(at+".serviceAccountName", s.ServiceAccount(), validation.CheckSubdomain)
+	return errs
 }
 
-// name checks that a name is a DNS-1123 label and is not yet in the given set. It then adds the name to the set.
-func (c *checker) name(at, name string, seen map[string]bool) {
+// validateUniqueName checks that a name is a DNS-1123 label and is not yet in the given set. It then adds the name to the set.
+func validateUniqueName(at, name string, seen map[string]bool) validation.List {
+	var errs validation.List
 	switch why := validation.CheckDNSLabel(name); {
 	case name == "":
-		c.Add(at, validation.Required, nil, "")
+		errs.Add(at, validation.Required, nil, "")
 	case why != "":
-		c.Add(at, validation.Invalid, name, why)
+		errs.Add(at, validation.Invalid, name, why)
 	case seen[name]:
-		c.Add(at, validation.Duplicate, name, "")
+		errs.Add(at, validation.Duplicate, name, "")
 	}
 	seen[name] = true
+	return errs
 }
 
-func (c *checker) volume(at string, v *Volume, seen map[string]bool) {
-	c.name(at+".name", v.Name, seen)
+func validateVolume(at string, v *Volume, seen map[string]bool) validation.List {
+	errs := validateUniqueName(at+".name", v.Name, seen)
 	switch {
 	case v.Claim != nil:
 		if v.HostPath != "" || v.EmptyDir != nil || v.Files != nil {
-			c.Add(at+".persistentVolumeClaim", validation.Forbidden, nil, "may not specify more than 1 volume type")
+			errs.Add(at+".persistentVolumeClaim", validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
-		c.RequiredSyntax(at+".persistentVolumeClaim.claimName", v.Claim.ClaimName, validation.CheckSubdomain)
+		errs.RequiredSyntax(at+".persistentVolumeClaim.claimName", v.Claim.ClaimName, validation.CheckSubdomain)
 	case v.Files != nil:
 		if v.HostPath != "" || v.EmptyDir != nil {
-			c.Add(at+"."+v.Files.Kind, validation.Forbidden, nil, "may not specify more than 1 volume type")
+			errs.Add(at+"."+v.Files.Kind, validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
-		c.files(at, v.Files)
+		errs = append(errs, validateFiles(at, v.Files)...)
 	case v.EmptyDir != nil:
 		if v.HostPath != "" {
-			c.Add(at+".hostPath", validation.Forbidden, nil, "may not specify more than 1 volume type")
+			errs.Add(at+".hostPath", validation.Forbidden, nil, "may not specify more than 1 volume type")
 		}
-		c.NonNegative(at+".emptyDir.sizeLimit", v.EmptyDir.SizeLimit)
+		errs.NonNegative(at+".emptyDir.sizeLimit", v.EmptyDir.SizeLimit)
 	case v.HostPath == "":
-		c.Add(at+".hostPath.path", validation.Required, nil, "")
+		errs.Add(at+".hostPath.path", validation.Required, nil, "")
 	case !path.IsAbs(v.HostPath):
-		c.Add(at+".hostPath.path", validation.Invalid, v.HostPath, "must be an absolute path")
+		errs.Add(at+".hostPath.path", validation.Invalid, v.HostPath, "must be an absolute path")
 	case slices.Contains(strings.Split(v.HostPath, "/"), ".."):
-		c.Add(at+".hostPath.path", validation.Invalid, v.HostPath, "must not contain '..'")
+		errs.Add(at+".hostPath.path", validation.Invalid, v.HostPath, "must not contain '..'")
 	}
 	if v.HostPath == "" {
-		return
+		return errs
 	}
-	c.OneOf(at+".hostPath.type", v.HostPathType,
+	errs.OneOf(at+".hostPath.type", v.HostPathType,
 		"", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket", "CharDevice", "BlockDevice")
+	return errs
 }
 
-func (c *checker) container(at string, k *Container, volumes map[string]bool) {
-	c.image(at, k)
-	c.termination(at, k)
+func validateContainer(at string, k *Container, volumes map[string]bool) validation.List {
+	errs := validateImage(at, k)
+	errs = append(errs, validateTermination(at, k)...)
 	if k.WorkingDir != "" && !path.IsAbs(k.WorkingDir) {
-		c.Add(at+".workingDir", validation.Invalid, k.WorkingDir, "must be an absolute path")
+		errs.Add(at+".workingDir", validation.Invalid, k.WorkingDir, "must be an absolute path")
 	}
-	c.AtMost(at+".envFrom", len(k.EnvFrom), maxEnvFrom)
+	errs.AtMost(at+".envFrom", len(k.EnvFrom), maxEnvFrom)
 	for i := range k.EnvFrom {
-		c.envFrom(fmt.Sprintf("%s.envFrom[%d]", at, i), &k.EnvFrom[i])
+		errs = append(errs, validateEnvFrom(fmt.Sprintf("%s.envFrom[%d]", at, i), &k.EnvFrom[i])...)
 	}
-	c.AtMost(at+".env", len(k.Env), maxEnv)
+	errs.AtMost(at+".env", len(k.Env), maxEnv)
 	for i, e := range k.Env {
-		c.env(fmt.Sprintf("%s.env[%d]", at, i), &e)
+		errs = append(errs, validateEnv(fmt.Sprintf("%s.env[%d]", at, i), &e)...)
 	}
-	c.AtMost(at+".ports", len(k.Ports), maxPorts)
+	errs.AtMost(at+".ports", len(k.Ports), maxPorts)
 	ports := map[string]bool{}
 	for i := range k.Ports {
-		c.port(fmt.Sprintf("%s.ports[%d]", at, i), &k.Ports[i], ports)
+		errs = append(errs, validatePort(fmt.Sprintf("%s.ports[%d]", at, i), &k.Ports[i], ports)...)
 	}
-	c.resources(at+".resources", &k.Resources)
-	c.AtMost(at+".volumeMounts", len(k.Mounts), maxMounts)
+	errs = append(errs, validateResources(at+".resources", &k.Resources)...)
+	errs.AtMost(at+".volumeMounts", len(k.Mounts), maxMounts)
 	paths := map[string]bool{}
 	for i := range k.Mounts {
-		c.mount(fmt.Sprintf("%s.volumeMounts[%d]", at, i), &k.Mounts[i], volumes, paths)
+		errs = append(errs, validateMount(fmt.Sprintf("%s.volumeMounts[%d]", at, i), &k.Mounts[i], volumes, paths)...)
 	}
-	c.containerSecurity(at+".securityContext", &k.Security)
+	return append(errs, validateContainerSecurity(at+".securityContext", &k.Security)...)
 }
 
-func (c *checker) env(at string, e *EnvVar) {
-	c.RequiredSyntax(at+".name", e.Name, validation.CheckEnvName)
+func validateEnv(at string, e *EnvVar) validation.List {
+	var errs validation.List
+	errs.RequiredSyntax(at+".name", e.Name, validation.CheckEnvName)
 	sources := 0
 	for _, set := range []bool{e.FieldPath != "", e.Key != nil, e.Resource != nil} {
 		if set {
@@ -450,72 +458,81 @@ func (c *checker) env(at string, e *EnvVar) {
 	}
 	switch {
 	case sources == 0:
-		return
+		return errs
 	case sources > 1:
-		c.Add(at+".valueFrom", validation.Invalid, "", "may not have more than one field specified at a time")
+		errs.Add(at+".valueFrom", validation.Invalid, "", "may not have more than one field specified at a time")
 	case e.Value != "":
-		c.Add(at+".valueFrom", validation.Invalid, "", "may not be specified when `value` is not empty")
+		errs.Add(at+".valueFrom", validation.Invalid, "", "may not be specified when `value` is not empty")
 	}
 	if e.Key != nil {
-		c.keyRef(at+".valueFrom", e.Key)
+		errs = append(errs, validateKeyRef(at+".valueFrom", e.Key)...)
 	}
 	if e.Resource != nil {
-		c.resourceRef(at+".valueFrom", e.Resource, true)
+		errs = append(errs, validateResourceRef(at+".valueFrom", e.Resource, true)...)
 	}
 	if e.FieldPath != "" {
-		c.fieldPath(at+".valueFrom.fieldRef", e.FieldPath, []string{"metadata.name", "metadata.namespace", "metadata.uid",
-			"spec.nodeName", "spec.serviceAccountName", "status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs"},
-			[]string{"metadata.labels", "metadata.annotations"})
+		supported := []string{
+			"metadata.name", "metadata.namespace", "metadata.uid", "spec.nodeName", "spec.serviceAccountName",
+			"status.podIP", "status.podIPs", "status.hostIP", "status.hostIPs",
+		}
+		onlyInVolumes := []string{"metadata.labels", "metadata.annotations"}
+		errs = append(errs, validateFieldPath(at+".valueFrom.fieldRef", e.FieldPath, supported, onlyInVolumes)...)
 	}
+	return errs
 }
 
-// fieldPath validates the downward API path p. A valid path is listed in "supported", or selects a single label or annotation.
+// validateFieldPath validates the downward API path p. A valid path is listed in "supported", or selects a single label or annotation.
 // For a path that is listed in "others", the error is NotSupported instead of Invalid.
-func (c *checker) fieldPath(at, p string, supported, others []string) {
+func validateFieldPath(at, p string, supported, others []string) validation.List {
 	if slices.Contains(supported, p) {
-		return
+		return nil
 	}
+	var errs validation.List
 	for _, prefix := range []string{"metadata.labels['", "metadata.annotations['"} {
 		key, ok := strings.CutPrefix(p, prefix)
 		if key, ok2 := strings.CutSuffix(key, "']"); ok && ok2 {
 			if prefix == "metadata.annotations['" {
 				key = strings.ToLower(key)
 			}
-			c.Syntax(at, key, validation.CheckLabelKey)
-			return
+			errs.Syntax(at, key, validation.CheckLabelKey)
+			return errs
 		}
 	}
 	kind := validation.Invalid
 	if slices.Contains(others, p) {
 		kind = validation.NotSupported
 	}
-	c.Add(at+".fieldPath", kind, p,
+	errs.Add(at+".fieldPath", kind, p,
 		`supported values: "`+strings.Join(supported, `", "`)+`", "metadata.labels['KEY']", "metadata.annotations['KEY']"`)
+	return errs
 }
 
-func (c *checker) port(at string, p *Port, names map[string]bool) {
+func validatePort(at string, p *Port, names map[string]bool) validation.List {
+	var errs validation.List
 	if p.Name != "" {
 		if why := validation.CheckPortName(p.Name); why != "" {
-			c.Add(at+".name", validation.Invalid, p.Name, why)
+			errs.Add(at+".name", validation.Invalid, p.Name, why)
 		} else if names[p.Name] {
-			c.Add(at+".name", validation.Duplicate, p.Name, "")
+			errs.Add(at+".name", validation.Duplicate, p.Name, "")
 		}
 		names[p.Name] = true
 	}
 	if p.Number == 0 {
-		c.Add(at+".containerPort", validation.Required, nil, "")
+		errs.Add(at+".containerPort", validation.Required, nil, "")
 	} else if p.Number < 1 || p.Number > 65535 {
-		c.Add(at+".containerPort", validation.Invalid, p.Number, "must be between 1 and 65535, inclusive")
+		errs.Add(at+".containerPort", validation.Invalid, p.Number, "must be between 1 and 65535, inclusive")
 	}
-	c.protocol(at+".protocol", p.Protocol)
+	errs = append(errs, validateProtocol(at+".protocol", p.Protocol)...)
 	if p.HostPort != 0 && (p.HostPort < 1 || p.HostPort > 65535) {
-		c.Add(at+".hostPort", validation.Invalid, p.HostPort, "must be between 1 and 65535, inclusive")
+		errs.Add(at+".hostPort", validation.Invalid, p.HostPort, "must be between 1 and 65535, inclusive")
 	}
+	return errs
 }
 
-// hostPorts checks a pod's host ports for conflicts. As in Kubernetes, each init container is checked separately.
-func (c *checker) hostPorts(at string, s *PodSpec) {
+// validateHostPorts checks a pod's host ports for conflicts. As in Kubernetes, each init container is checked separately.
+func validateHostPorts(at string, s *PodSpec) validation.List {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
+	var errs validation.List
 	s.eachContainer(at, func(path string, k *Container) {
 		used := regular
 		isInit := strings.HasPrefix(path, at+".initContainers")
@@ -529,88 +546,94 @@ func (c *checker) hostPorts(at string, s *PodSpec) {
 			}
 			port := HostPort{Protocol: p.Protocol, Number: p.HostPort}
 			if used[port] {
-				c.Add(path+".hostPort", validation.Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.HostPort), "")
+				errs.Add(path+".hostPort", validation.Duplicate, fmt.Sprintf("%s/%d", p.Protocol, p.HostPort), "")
 			}
 			used[port] = true
 			all[port] = true
 			if s.HostNetwork && !isInit && p.HostPort != p.Number {
-				c.Add(path+".hostPort", validation.Invalid, p.HostPort, "must match `containerPort` when `hostNetwork` is true")
+				errs.Add(path+".hostPort", validation.Invalid, p.HostPort, "must match `containerPort` when `hostNetwork` is true")
 			}
 		}
 	})
 	if len(all) > maxHostPorts {
-		c.Add(at+".containers", validation.TooLong, len(all), fmt.Sprintf("at most %d host ports per pod", maxHostPorts))
+		errs.Add(at+".containers", validation.TooLong, len(all), fmt.Sprintf("at most %d host ports per pod", maxHostPorts))
 	}
+	return errs
 }
 
-func (c *checker) resources(at string, r *Resources) {
-	c.NonNegative(at+".limits[ephemeral-storage]", r.EphemeralStorageLimit)
+func validateResources(at string, r *Resources) validation.List {
+	var errs validation.List
+	errs.NonNegative(at+".limits[ephemeral-storage]", r.EphemeralStorageLimit)
 	for _, x := range []struct {
 		name           string
 		request, limit int64
 	}{{"cpu", r.Requests.MilliCPU, r.Limits.MilliCPU}, {"memory", r.Requests.MemoryBytes, r.Limits.MemoryBytes}} {
-		c.NonNegative(at+".requests["+x.name+"]", x.request)
-		c.NonNegative(at+".limits["+x.name+"]", x.limit)
+		errs.NonNegative(at+".requests["+x.name+"]", x.request)
+		errs.NonNegative(at+".limits["+x.name+"]", x.limit)
 		if x.limit > 0 && x.request > x.limit {
-			c.Add(at+".requests", validation.Invalid, x.request, "must be less than or equal to "+x.name+" limit")
+			errs.Add(at+".requests", validation.Invalid, x.request, "must be less than or equal to "+x.name+" limit")
 		}
 	}
+	return errs
 }
 
-func (c *checker) mount(at string, m *Mount, volumes map[string]bool, paths map[string]bool) {
+func validateMount(at string, m *Mount, volumes map[string]bool, paths map[string]bool) validation.List {
+	var errs validation.List
 	switch {
 	case m.Volume == "":
-		c.Add(at+".name", validation.Required, nil, "")
+		errs.Add(at+".name", validation.Required, nil, "")
 		fallthrough
 	case !volumes[m.Volume]:
-		c.Add(at+".name", validation.NotFound, m.Volume, "")
+		errs.Add(at+".name", validation.NotFound, m.Volume, "")
 	}
 	if paths[m.Path] {
-		c.Add(at+".mountPath", validation.Invalid, m.Path, "must be unique")
+		errs.Add(at+".mountPath", validation.Invalid, m.Path, "must be unique")
 	}
 	switch {
 	case m.Path == "":
-		c.Add(at+".mountPath", validation.Required, nil, "")
+		errs.Add(at+".mountPath", validation.Required, nil, "")
 	case path.Clean(m.Path) == "/":
-		c.Add(at+".mountPath", validation.Invalid, m.Path, "must be below /")
+		errs.Add(at+".mountPath", validation.Invalid, m.Path, "must be below /")
 	}
 	paths[m.Path] = true
 	switch {
 	case path.IsAbs(m.SubPath):
-		c.Add(at+".subPath", validation.Invalid, m.SubPath, "must be a relative path")
+		errs.Add(at+".subPath", validation.Invalid, m.SubPath, "must be a relative path")
 	case slices.Contains(strings.Split(m.SubPath, "/"), ".."):
-		c.Add(at+".subPath", validation.Invalid, m.SubPath, "must not contain '..'")
+		errs.Add(at+".subPath", validation.Invalid, m.SubPath, "must not contain '..'")
 	}
+	return errs
 }
 
-func (c *checker) restart(at string, k *Container) {
-	c.OneOfIfSet(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
+func validateRestartRules(at string, k *Container) validation.List {
+	var errs validation.List
+	errs.OneOfIfSet(at+".restartPolicy", string(k.RestartPolicy), string(RestartAlways), string(RestartOnFailure), string(RestartNever))
 	if len(k.RestartRules) > 0 && k.RestartPolicy == "" {
-		c.Add(at+".restartPolicy", validation.Required, nil, "must specify restartPolicy when restart rules are used")
+		errs.Add(at+".restartPolicy", validation.Required, nil, "must specify restartPolicy when restart rules are used")
 	}
-	c.AtMost(at+".restartPolicyRules", len(k.RestartRules), maxRestartRules)
+	errs.AtMost(at+".restartPolicyRules", len(k.RestartRules), maxRestartRules)
 	for i, r := range k.RestartRules {
 		p := fmt.Sprintf("%s.restartPolicyRules[%d]", at, i)
-		c.OneOf(p+".action", r.Action, "Restart", "RestartAllContainers")
-		c.AtMost(p+".exitCodes.values", len(r.ExitCodes), maxExitCodes)
+		errs.OneOf(p+".action", r.Action, "Restart", "RestartAllContainers")
+		errs.AtMost(p+".exitCodes.values", len(r.ExitCodes), maxExitCodes)
 	}
+	return errs
 }
 
-// probeChecker validates probes and lifecycle hooks, which share their handlers.
-type probeChecker struct{ *checker }
-
-func (c probeChecker) probesAndHooks(at string, k *Container, grace time.Duration) {
+func validateProbesAndHooks(at string, k *Container, grace time.Duration, opts Options) validation.List {
+	var errs validation.List
 	for _, kind := range ProbeKinds {
 		if p := k.Probe(kind); p != nil {
-			c.probe(at+"."+kind.String()+"Probe", kind, p)
+			errs = append(errs, validateProbe(at+"."+kind.String()+"Probe", kind, p, opts)...)
 		}
 	}
-	c.hooks(at+".lifecycle", k, grace)
+	errs = append(errs, validateHook(at+".lifecycle.postStart", k.PostStart, grace, opts)...)
+	return append(errs, validateHook(at+".lifecycle.preStop", k.PreStop, grace, opts)...)
 }
 
-// probe enforces rules 2.1 to 2.4 of docs/probes.md.
-func (c probeChecker) probe(at string, kind ProbeKind, p *Probe) {
-	c.handler(at, &p.Handler)
+// validateProbe enforces rules 2.1 to 2.4 of docs/probes.md.
+func validateProbe(at string, kind ProbeKind, p *Probe, opts Options) validation.List {
+	errs := validateHandler(at, &p.Handler, opts)
 	for _, x := range []struct {
 		name  string
 		value time.Duration
@@ -618,27 +641,28 @@ func (c probeChecker) probe(at string, kind ProbeKind, p *Probe) {
 	}{{"initialDelaySeconds", p.InitialDelay, 0}, {"timeoutSeconds", p.Timeout, minTimeout}, {"periodSeconds", p.Period, minPeriod}} {
 		switch {
 		case x.value < 0:
-			c.Add(at+"."+x.name, validation.Invalid, seconds(x.value), "must be greater than or equal to 0")
+			errs.Add(at+"."+x.name, validation.Invalid, seconds(x.value), "must be greater than or equal to 0")
 		case x.value < x.least:
-			c.Add(at+"."+x.name, validation.Invalid, x.value.String(), "must be at least "+x.least.String())
+			errs.Add(at+"."+x.name, validation.Invalid, x.value.String(), "must be at least "+x.least.String())
 		}
 	}
 	if n := p.SuccessThreshold; n < 0 {
-		c.Add(at+".successThreshold", validation.Invalid, n, "must be greater than or equal to 0")
+		errs.Add(at+".successThreshold", validation.Invalid, n, "must be greater than or equal to 0")
 	}
 	if n := p.SuccessThreshold; kind != Readiness && n != 1 {
-		c.Add(at+".successThreshold", validation.Invalid, n, "must be 1")
+		errs.Add(at+".successThreshold", validation.Invalid, n, "must be 1")
 	}
 	if n := p.FailureThreshold; n < 0 {
-		c.Add(at+".failureThreshold", validation.Invalid, n, "must be greater than or equal to 0")
+		errs.Add(at+".failureThreshold", validation.Invalid, n, "must be greater than or equal to 0")
 	}
 	if g := p.TerminationGrace; g != nil {
 		if kind == Readiness {
-			c.Add(at+".terminationGracePeriodSeconds", validation.Invalid, seconds(*g), "must not be set for readinessProbes")
+			errs.Add(at+".terminationGracePeriodSeconds", validation.Invalid, seconds(*g), "must not be set for readinessProbes")
 		} else if *g <= 0 {
-			c.Add(at+".terminationGracePeriodSeconds", validation.Invalid, seconds(*g), "must be greater than 0")
+			errs.Add(at+".terminationGracePeriodSeconds", validation.Invalid, seconds(*g), "must be greater than 0")
 		}
 	}
+	return errs
 }
 
 func seconds(d time.Duration) any {
@@ -648,116 +672,130 @@ func seconds(d time.Duration) any {
 	return d.String()
 }
 
-// hooks validates a container's lifecycle hooks. grace is the pod's termination grace period.
-func (c probeChecker) hooks(at string, k *Container, grace time.Duration) {
-	for _, x := range []struct {
-		name string
-		hook *Hook
-	}{{"postStart", k.PostStart}, {"preStop", k.PreStop}} {
-		h := x.hook
-		p := at + "." + x.name
-		if h == nil {
-			continue
-		}
-		n := 0
-		next := c.handlerCounter(p, &n)
-		if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
-			c.Add(p+".exec.command", validation.Required, nil, "")
-		}
-		if h.HTTP != nil && next("httpGet") {
-			c.httpAction(p+".httpGet", h.HTTP)
-		}
-		if a := h.Sleep; a != nil && next("sleep") && (a.Duration < 0 || a.Duration > grace) {
-			c.Add(p+".sleep", validation.Invalid, seconds(a.Duration),
+// validateHook validates an optional lifecycle hook. grace is the pod's termination grace period.
+func validateHook(at string, h *Hook, grace time.Duration, opts Options) validation.List {
+	if h == nil {
+		return nil
+	}
+	var errs validation.List
+	switch {
+	case h.Exec != nil:
+		errs = append(errs, validateExecAction(at+".exec", h.Exec)...)
+	case h.HTTP != nil:
+		errs = append(errs, validateHTTPAction(at+".httpGet", h.HTTP, opts)...)
+	case h.Sleep != nil:
+		if d := h.Sleep.Duration; d < 0 || d > grace {
+			errs.Add(at+".sleep", validation.Invalid, seconds(d),
 				fmt.Sprintf("must be non-negative and less than terminationGracePeriodSeconds (%v)", seconds(grace)))
 		}
-		if n == 0 {
-			c.Add(p, validation.Required, nil, "must specify a handler type")
-		}
 	}
+	fields := []handlerField{{"exec", h.Exec != nil}, {"httpGet", h.HTTP != nil}, {"sleep", h.Sleep != nil}}
+	return append(errs, validateOneHandler(at, fields)...)
 }
 
-// handlerCounter returns a function that counts the handlers of a probe or hook in *n. Call that function for each handler that
-// is set. The first call returns true. Later calls record an error and return false, because only one handler is allowed.
-func (c probeChecker) handlerCounter(at string, n *int) func(name string) bool {
-	return func(name string) bool {
-		*n++
-		if *n > 1 {
-			c.Add(at+"."+name, validation.Forbidden, nil, "may not specify more than 1 handler type")
-		}
-		return *n == 1
-	}
+// handlerField is one of the fields that select the handler of a probe or hook.
+type handlerField struct {
+	name  string
+	isSet bool
 }
 
-func (c probeChecker) httpAction(at string, a *HTTPAction) {
-	c.portRef(at+".port", a.Port)
-	c.host(at+".host", a.Host)
+// validateOneHandler requires that exactly one of the fields is set. It rejects each field after the first one that is set.
+func validateOneHandler(at string, fields []handlerField) validation.List {
+	count := 0
+	var errs validation.List
+	for _, field := range fields {
+		if !field.isSet {
+			continue
+		}
+		count++
+		if count > 1 {
+			errs.Add(at+"."+field.name, validation.Forbidden, nil, "may not specify more than 1 handler type")
+		}
+	}
+	if count == 0 {
+		errs.Add(at, validation.Required, nil, "must specify a handler type")
+	}
+	return errs
+}
+
+func validateExecAction(at string, a *ExecAction) validation.List {
+	var errs validation.List
+	if len(a.Command) == 0 {
+		errs.Add(at+".command", validation.Required, nil, "")
+	}
+	return errs
+}
+
+func validateHTTPAction(at string, a *HTTPAction, opts Options) validation.List {
+	errs := validatePortRef(at+".port", a.Port)
+	errs = append(errs, validateProbeHost(at+".host", a.Host, opts)...)
 	if a.Path == "" {
-		c.Add(at+".path", validation.Required, nil, "")
+		errs.Add(at+".path", validation.Required, nil, "")
 	}
-	c.OneOf(at+".scheme", a.Scheme, "HTTP", "HTTPS")
+	errs.OneOf(at+".scheme", a.Scheme, "HTTP", "HTTPS")
 	switch {
 	case a.Protocol == "":
 	case a.Protocol != ProtocolHTTP2:
-		c.Add(at+".protocol", validation.NotSupported, a.Protocol, `supported values: "HTTP1", "HTTP2"`)
+		errs.Add(at+".protocol", validation.NotSupported, a.Protocol, `supported values: "HTTP1", "HTTP2"`)
 	case a.Scheme != "HTTP":
-		c.Add(at+".protocol", validation.Invalid, a.Protocol, "is only supported with HTTP (H2C)")
+		errs.Add(at+".protocol", validation.Invalid, a.Protocol, "is only supported with HTTP (H2C)")
 	case a.Host != "":
-		c.Add(at+".host", validation.Invalid, a.Host, "must be empty when `protocol` is \"HTTP2\"")
+		errs.Add(at+".host", validation.Invalid, a.Host, "must be empty when `protocol` is \"HTTP2\"")
 	}
-	c.AtMost(at+".httpHeaders", len(a.Headers), maxHeaders)
+	errs.AtMost(at+".httpHeaders", len(a.Headers), maxHeaders)
 	for _, header := range a.Headers {
 		if !validation.IsHeaderName(header.Name) {
-			c.Add(at+".httpHeaders", validation.Invalid, header.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
+			errs.Add(at+".httpHeaders", validation.Invalid, header.Name, "a valid HTTP header must consist of alphanumeric characters or '-'")
 		}
 	}
+	return errs
 }
 
-func (c probeChecker) handler(at string, h *Handler) {
-	n := 0
-	next := c.handlerCounter(at, &n)
-	if h.Exec != nil && next("exec") && len(h.Exec.Command) == 0 {
-		c.Add(at+".exec.command", validation.Required, nil, "")
-	}
-	if h.HTTP != nil && next("httpGet") {
-		c.httpAction(at+".httpGet", h.HTTP)
-	}
-	if a := h.TCP; a != nil && next("tcpSocket") {
-		c.portRef(at+".tcpSocket.port", a.Port)
-		c.host(at+".tcpSocket.host", a.Host)
-	}
-	if a := h.GRPC; a != nil && next("grpc") {
-		if a.Port < 1 || a.Port > 65535 {
-			c.Add(at+".grpc.port", validation.Invalid, a.Port, "must be between 1 and 65535, inclusive")
-		}
-		if a.Mode != "" && a.Mode != ModeTLS {
-			c.Add(at+".grpc.mode", validation.NotSupported, a.Mode, `supported values: "Plaintext", "TLS"`)
+// validateHandler validates the handler of a probe. If several are set, it validates the first one and rejects the others.
+func validateHandler(at string, h *Handler, opts Options) validation.List {
+	var errs validation.List
+	switch {
+	case h.Exec != nil:
+		errs = append(errs, validateExecAction(at+".exec", h.Exec)...)
+	case h.HTTP != nil:
+		errs = append(errs, validateHTTPAction(at+".httpGet", h.HTTP, opts)...)
+	case h.TCP != nil:
+		errs = append(errs, validatePortRef(at+".tcpSocket.port", h.TCP.Port)...)
+		errs = append(errs, validateProbeHost(at+".tcpSocket.host", h.TCP.Host, opts)...)
+	case h.GRPC != nil:
+		errs = append(errs, validatePortRef(at+".grpc.port", PortRef{Number: h.GRPC.Port})...)
+		if mode := h.GRPC.Mode; mode != "" && mode != ModeTLS {
+			errs.Add(at+".grpc.mode", validation.NotSupported, mode, `supported values: "Plaintext", "TLS"`)
 		}
 	}
-	if n == 0 {
-		c.Add(at, validation.Required, nil, "must specify a handler type")
-	}
+	fields := []handlerField{{"exec", h.Exec != nil}, {"httpGet", h.HTTP != nil}, {"tcpSocket", h.TCP != nil}, {"grpc", h.GRPC != nil}}
+	return append(errs, validateOneHandler(at, fields)...)
 }
 
-func (c *checker) portRef(at string, p PortRef) {
+func validatePortRef(at string, p PortRef) validation.List {
+	var errs validation.List
 	if p.Name == "" {
 		if p.Number < 1 || p.Number > 65535 {
-			c.Add(at, validation.Invalid, p.Number, "must be between 1 and 65535, inclusive")
+			errs.Add(at, validation.Invalid, p.Number, "must be between 1 and 65535, inclusive")
 		}
 	} else if why := validation.CheckPortName(p.Name); why != "" {
-		c.Add(at, validation.Invalid, p.Name, why)
+		errs.Add(at, validation.Invalid, p.Name, why)
 	}
+	return errs
 }
 
-// host restricts the targets of probes and hooks, so that a pod cannot use the agent to send requests to arbitrary hosts.
-func (c probeChecker) host(at, host string) {
+// validateProbeHost restricts the targets of probes and hooks, so that a pod cannot use the agent to send requests to arbitrary hosts.
+func validateProbeHost(at, host string, opts Options) validation.List {
 	if host == "" || host == "localhost" {
-		return
+		return nil
 	}
 	addr, err := netip.ParseAddr(host)
 	contains := func(p netip.Prefix) bool { return p.Contains(addr) }
-	if err == nil && (addr.IsLoopback() || slices.ContainsFunc(c.opts.AllowProbeHosts, contains)) {
-		return
+	if err == nil && (addr.IsLoopback() || slices.ContainsFunc(opts.AllowProbeHosts, contains)) {
+		return nil
 	}
-	c.Add(at, validation.Forbidden, host, "must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host")
+	var errs validation.List
+	errs.Add(at, validation.Forbidden, host,
+		"must be the pod's own address or loopback; allow other hosts with the coordinator's --allow-probe-host")
+	return errs
 }

@@ -643,7 +643,9 @@ func TestANodeHasNoNamespace(t *testing.T) {
 }
 
 func TestSplitWarningsSeparatesWarningsFromErrors(t *testing.T) {
-	warnings, errs := validation.SplitWarnings([]validation.FieldError{{Path: "a", Kind: validation.Required}, {Path: "b", Message: "mind", Warning: true}})
+	warnings, errs := validation.SplitWarnings([]validation.FieldError{
+		{Path: "a", Kind: validation.Required}, {Path: "b", Message: "mind", Warning: true},
+	})
 	if len(warnings) != 1 || warnings[0] != "b: mind" || len(errs) != 1 || errs[0].Path != "a" {
 		t.Errorf("%v, %v", warnings, errs)
 	}

@@ -6,22 +6,23 @@ import (
 
 const alphanumericEnds = ", and must start and end with an alphanumeric character"
 
-func lowerOrDigit(c byte) bool { return c >= 'a' && c <= 'z' || c >= '0' && c <= '9' }
+func lowerOrDigit(c byte) bool { return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9') }
 
-func alphanumeric(c byte) bool { return lowerOrDigit(c) || c >= 'A' && c <= 'Z' }
+func alphanumeric(c byte) bool { return lowerOrDigit(c) || (c >= 'A' && c <= 'Z') }
 
 // CheckDNSLabel returns the reason why s is not a DNS-1123 label, or "" if it is valid.
 func CheckDNSLabel(s string) string {
 	if len(s) > 63 {
 		return "must be no more than 63 characters"
 	}
-	if !IsDNSLabel(s) {
+	if !isDNSLabel(s) {
 		return "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-'" + alphanumericEnds
 	}
 	return ""
 }
 
-func IsDNSLabel(s string) bool {
+// isDNSLabel reports whether s has the characters of a DNS-1123 label. It does not limit the length.
+func isDNSLabel(s string) bool {
 	if s == "" || !lowerOrDigit(s[0]) || !lowerOrDigit(s[len(s)-1]) {
 		return false
 	}
@@ -39,7 +40,7 @@ func CheckSubdomain(s string) string {
 		return "must be no more than 253 characters"
 	}
 	for part := range strings.SplitSeq(s, ".") {
-		if !IsDNSLabel(part) {
+		if !isDNSLabel(part) {
 			return "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.'" + alphanumericEnds
 		}
 	}
@@ -87,14 +88,16 @@ func CheckLabelValue(s string) string {
 	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 }
 
-// CheckPortName returns the reason why s is not a valid port name (rule 2.4), or "" if it is valid.
+// CheckPortName returns the reason why s is not a valid port name (rule 2.4 of docs/probes.md), or "" if it is valid.
 func CheckPortName(s string) string {
 	letter := false
 	for i := range len(s) {
 		if !lowerOrDigit(s[i]) && s[i] != '-' {
 			return "must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)"
 		}
-		letter = letter || s[i] >= 'a' && s[i] <= 'z'
+		if s[i] >= 'a' && s[i] <= 'z' {
+			letter = true
+		}
 	}
 	switch {
 	case len(s) > 15:
@@ -119,6 +122,7 @@ func CheckEnvName(s string) string {
 	return ""
 }
 
+// IsHeaderName reports whether s is valid as the name of an HTTP header. As in Kubernetes, only letters, digits and '-' are allowed.
 func IsHeaderName(s string) bool {
 	for i := range len(s) {
 		if !alphanumeric(s[i]) && s[i] != '-' {

@@ -1,8 +1,9 @@
 // Package validation has the errors about the fields of an object, and the rules that all kinds share, such as the syntax of names.
-// Paths and messages are those of Kubernetes. The rules of each kind are beside its type, in the packages spec and check.
+// Paths and messages are those of Kubernetes. The rules of each kind are with its type, in the packages spec and check.
 package validation
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,6 +37,8 @@ type FieldError struct {
 	Warning bool
 	// Immutable means that an update changes a field that can't change. A new object could have the value.
 	Immutable bool
+	// Remedy tells the user how to make a change that Immutable forbids. If it is empty, Detail advises to replace the object.
+	Remedy string
 }
 
 // ReasonImmutable is the reason of an error about an immutable field.
@@ -69,8 +72,8 @@ func (f *FieldError) Detail() string {
 	if f.Message != "" {
 		words += ": " + f.Message
 	}
-	if hasRemedy := strings.Contains(f.Message, "--replace"); f.Immutable && !hasRemedy {
-		words += "; delete it first, or apply with --replace"
+	if f.Immutable {
+		words += "; " + cmp.Or(f.Remedy, "delete it first, or apply with --replace")
 	}
 	return words
 }
@@ -97,6 +100,11 @@ func SplitWarnings(all []FieldError) (warnings []string, errs []FieldError) {
 
 // List collects the problems of one object. In its methods, "at" and "path" are the Kubernetes path of a field.
 type List []FieldError
+
+// HasErrors reports whether the list has an entry that is not a warning.
+func (l *List) HasErrors() bool {
+	return slices.ContainsFunc(*l, func(f FieldError) bool { return !f.Warning })
+}
 
 // Add records an error. A nil value is left out of the message.
 func (l *List) Add(path string, kind ErrorKind, value any, message string) {
@@ -145,7 +153,7 @@ func (l *List) NonNegative(at string, n int64) {
 	}
 }
 
-// AtMost rejects a list whose length n exceeds the limit.
+// AtMost records an error if n, the length of a list, exceeds the limit.
 func (l *List) AtMost(path string, n, limit int) {
 	if n > limit {
 		l.Add(path, TooMany, n, fmt.Sprintf("at most %d", limit))
