@@ -27,13 +27,14 @@ const (
 // LabelGroup is the label by which the page groups checks.
 const LabelGroup = "group"
 
-// Spec is the desired state of a Check. The API's message of the same name has the defaults and bounds.
+// Spec is the desired state of a Check. The API message CheckSpec documents the defaults and the valid ranges.
 type Spec struct {
 	// Targets are URLs; see ParseTarget. All have the same handler.
 	Targets []string
 	Probe   Probe
 	From    From
-	// DependsOn names a check of the same namespace. While all its targets are Down, this check's failing targets are Unknown.
+	// DependsOn names another check in the same namespace. While all targets of that check are Down, the failing targets of this check get
+	// the verdict Unknown instead of Down.
 	DependsOn string
 	// NoAlert turns off the check's notifications.
 	NoAlert bool
@@ -64,7 +65,8 @@ const (
 // From selects the nodes that probe a target.
 type From struct {
 	Nodes int32
-	// Quorum is the number of failing votes that make a target Down. Zero means a majority that spans two zones.
+	// Quorum is the number of failing votes that make a target Down. Zero selects the default: a majority of the nodes must fail, and these
+	// nodes must be in at least two zones if a second zone can vote.
 	Quorum       int32
 	NodeSelector map[string]string
 	// SecretsOnOutposts allows outposts to receive a check that uses a Secret.
@@ -77,9 +79,10 @@ type TLS struct {
 	SecretName         string
 	ServerName         string
 	InsecureSkipVerify bool
-	// AllowLegacy allows TLS 1.0, TLS 1.1 and old ciphers. If it is nil, only checks without a Secret use them, with a warning.
+	// AllowLegacy allows TLS 1.0, TLS 1.1 and old ciphers. If it is nil, a check that uses a Secret refuses them. Any other check accepts
+	// them, and passes with a warning.
 	AllowLegacy *bool
-	// CertificateOnly ends an attempt when the server's certificate is judged.
+	// CertificateOnly ends each attempt as soon as the server's certificate has been verified. The attempt sends no request.
 	CertificateOnly bool
 }
 
@@ -158,7 +161,8 @@ const maxRoutingLabels = 16
 // notInRoutingLabel matches what Prometheus and Alertmanager refuse in the name of a label.
 var notInRoutingLabel = regexp.MustCompile(`^[0-9]|\W`)
 
-// RoutingLabels returns a new map with the check's labels for alerts and metrics. If two keys get the same name, the later one wins.
+// RoutingLabels returns the check's labels in the form that alerts and metrics use, in a new map. Characters that Prometheus does not allow
+// in a name become underscores. If two keys then have the same name, the key that sorts last wins.
 func (c *Check) RoutingLabels() map[string]string {
 	labels := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
@@ -185,10 +189,12 @@ func (c *Check) WhyNoNode() string {
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.
 func (c *Check) PausedUntil() time.Time { return c.AnnotatedTime(spec.AnnotationPauseUntil) }
 
-// annotationPausedBy exists only in the results of WithPause. It is not a valid key, so users can't set it.
+// annotationPausedBy is the annotation in which WithPause stores the name of a notice. The key contains a space, so validation rejects it,
+// and users can't set it.
 const annotationPausedBy = "paused by"
 
-// WithPause returns a copy of the check with another end of its pause. notice names the cause, or is empty. The copy must not be stored.
+// WithPause returns a copy of the check that is paused until the given time. notice is the name of the Notice that causes the pause, or
+// empty. Use the copy only in memory, and never store it.
 func (c *Check) WithPause(until time.Time, notice string) *Check {
 	paused := *c
 	paused.Annotations = map[string]string{annotationPausedBy: notice}
@@ -201,4 +207,11 @@ func (c *Check) WithPause(until time.Time, notice string) *Check {
 func (c *Check) PausedBy() string { return c.Annotations[annotationPausedBy] }
 
 // Handler returns the handler of the check's targets, or "" if it has none.
-func (c *Check) Handler() spec.CheckHandler { return HandlerOf(cmp.Or(c.Spec.Targets...)) }
+func (c *Check) Handler() spec.CheckHandler {
+	for _, target := range c.Spec.Targets {
+		if target != "" {
+			return HandlerOf(target)
+		}
+	}
+	return ""
+}

@@ -16,7 +16,8 @@ import (
 // This file declares the protocols of checks. Each has a section with its schemes, settings, defaults, validation and Secret keys.
 // docs/extending.md shows how to add one.
 
-// Probe is what a node needs to probe a target. A change of it discards the votes. At most one of the handlers' settings is set.
+// Probe contains the settings that a node needs to probe a target. When they change, the coordinator discards the existing votes. At most
+// one of the fields for a handler, such as HTTP or TCP, is set.
 type Probe struct {
 	Period, Timeout                    time.Duration
 	FailureThreshold, SuccessThreshold int32
@@ -25,10 +26,11 @@ type Probe struct {
 	// CertificateWarningDays makes an attempt pass with a warning if a certificate expires sooner. Zero turns that off. It is nil
 	// only before defaulting.
 	CertificateWarningDays *int32
-	// WarnFailurePercent is the share of failures at which a target is flaky. nil means 10, and zero turns that off.
+	// WarnFailurePercent is the percentage of failed attempts at which a target counts as flaky and gets a warning. nil means 10. Zero
+	// turns the warning off.
 	WarnFailurePercent *int32
 	IPFamily           IPFamily
-	// IPFamilyFallback allows the other family for a name without an address of IPFamily.
+	// IPFamilyFallback applies if a name has no address of IPFamily. If it is true, the attempt then uses an address of the other family.
 	IPFamilyFallback bool
 	Addresses        Addresses
 	// Nameservers replaces the node's resolver unless it is empty. Each is IP or IP:PORT.
@@ -56,7 +58,7 @@ const (
 	HandlerExec      spec.CheckHandler = "exec"
 )
 
-// protocols is in the order of help texts and errors.
+// protocols lists all protocols. Help texts and error messages name them in this order.
 var protocols = []*protocol{
 	&httpProtocol, &webSocketProtocol, &tcpProtocol, &grpcProtocol, &dnsProtocol, &icmpProtocol, &execProtocol, &pushProtocol,
 }
@@ -72,7 +74,7 @@ var httpProtocol = protocol{
 	secretKeys:  func(p *Probe) []SecretKeyRef { return headerSecretKeys(p.HTTP.Headers) },
 }
 
-// HTTP configures the request of an http:// or https:// target, and judges the response.
+// HTTP configures the request to an http:// or https:// target, and the assertions about the response.
 type HTTP struct {
 	// Method is GET if empty.
 	Method      string
@@ -112,7 +114,7 @@ func (h *HTTP) NeedsBody() bool {
 // StatusHasBody reports whether a response with the status code can have a body.
 func StatusHasBody(code int32) bool { return code >= 200 && code != 204 && code != 304 }
 
-// JSONAssertion judges the values that a path selects in a JSON body. The API's message of the same name explains the fields.
+// JSONAssertion is a condition on the values that a path selects in a JSON body. The API message of the same name documents the fields.
 type JSONAssertion struct {
 	// Path is in kubectl's JSONPath, without braces.
 	Path                                   string
@@ -125,8 +127,9 @@ type JSONAssertion struct {
 
 // Compares reports whether the assertion requires more than the presence or absence of a value.
 func (a JSONAssertion) Compares() bool {
-	operand := cmp.Or(a.Equals, a.NotEquals, a.Matches, a.NotMatches, a.LessThan, a.AtMost, a.GreaterThan, a.AtLeast)
-	return operand != nil || len(a.In)+len(a.NotIn) > 0
+	comparesText := a.Equals != nil || a.NotEquals != nil || a.Matches != nil || a.NotMatches != nil || len(a.In)+len(a.NotIn) > 0
+	comparesNumber := a.LessThan != nil || a.AtMost != nil || a.GreaterThan != nil || a.AtLeast != nil
+	return comparesText || comparesNumber
 }
 
 func validateJSONAssertion(at string, a JSONAssertion) validation.List {
@@ -233,13 +236,15 @@ func validateRequiredPattern(at, pattern string) validation.List {
 	errs := validatePattern(at, pattern)
 	if pattern == "" {
 		errs.Add(at, validation.Required, nil, "")
-	} else if alwaysMatches(pattern) { // files of other tools have ".*" for any body
+	} else if alwaysMatches(pattern) {
+		// Configurations that come from other tools use ".*" to accept any body, so this is not an error.
 		errs.Warn(at, "matches every text")
 	}
 	return errs
 }
 
-// validateHeaderMatch validates an assertion on a header. missingIsMatch means that a missing header has the same result as a match.
+// validateHeaderMatch validates an assertion on a header. missingIsMatch is true if a response without the header gets the same result
+// as one whose header matches.
 func validateHeaderMatch(at string, m HeaderMatch, missingIsMatch bool) validation.List {
 	var errs validation.List
 	if !responseHeaderName.MatchString(m.Header) {
@@ -257,7 +262,7 @@ var responseHeaderName = regexp.MustCompile(`^[\w.-]{1,256}$`)
 
 func isPlainHTTP(url string) bool { return strings.HasPrefix(strings.ToLower(url), "http:") }
 
-// validatePlainHTTP refuses the settings that an http:// target can't satisfy.
+// validatePlainHTTP rejects the settings that can never work for an http:// target.
 func validatePlainHTTP(h *HTTP) validation.List {
 	var errs validation.List
 	if h.Version == "2" {
@@ -337,7 +342,7 @@ type TCP struct{ QueryResponse []QueryResponse }
 type QueryResponse struct {
 	// Expect reads lines until one matches this regular expression.
 	Expect string
-	// ExpectHex has the next bytes, in hexadecimal.
+	// ExpectHex contains the bytes that must arrive next, in hexadecimal.
 	ExpectHex string
 	// Send is written with a newline after it.
 	Send string
@@ -367,7 +372,8 @@ func validateTCPStep(at string, step QueryResponse) validation.List {
 	return errs
 }
 
-// endsWithNewline matches a pattern without alternatives that requires a newline at its end.
+// endsWithNewline matches a regular expression that ends in a newline and has no alternatives. Such an expression can never match, because
+// the handler removes the newline from each line.
 var endsWithNewline = regexp.MustCompile(`^([^|\\]|\\.)*(\n|\\n)\$?$`)
 
 // DecodeHex decodes pairs of hexadecimal digits, and ignores spaces.
@@ -375,7 +381,8 @@ func DecodeHex(digits string) ([]byte, error) {
 	return hex.DecodeString(strings.Join(strings.Fields(digits), ""))
 }
 
-// validateHex validates the binary form of a field whose text form has the value text.
+// validateHex validates a field with hexadecimal digits, such as sendHex. text is the value of the same step's field for plain text, such
+// as send. A step may set only one of the two.
 func validateHex(at, digits, text string) validation.List {
 	if errs := validateShortText(at, digits); digits == "" || len(errs) > 0 {
 		return errs
@@ -423,11 +430,12 @@ type DNS struct {
 	QueryType string
 	// ValidRcodes is NOERROR if empty.
 	ValidRcodes []string
-	// FailIfNoneMatchesRegexp lists patterns of which each must match a record of the answer, in zone file format.
+	// FailIfNoneMatchesRegexp lists patterns. Each pattern must match at least one record of the answer. The records are written in zone
+	// file format.
 	FailIfNoneMatchesRegexp []string
-	// FailIfMatchesRegexp must match no record, and FailIfNotMatchesRegexp every record.
+	// A pattern in FailIfMatchesRegexp must not match any record. A pattern in FailIfNotMatchesRegexp must match every record.
 	FailIfMatchesRegexp, FailIfNotMatchesRegexp []string
-	// AllowEmpty lets NOERROR pass without a record of QueryType.
+	// AllowEmpty lets an answer with the code NOERROR pass, even if it has no record of the type QueryType.
 	AllowEmpty bool
 }
 
@@ -476,7 +484,7 @@ var icmpProtocol = protocol{
 	validate:        validateICMP,
 }
 
-// ICMP has the number of echo requests in an attempt at an icmp:// target. Zero means 1.
+// ICMP configures the attempts at an icmp:// target. Count is the number of echo requests in one attempt. Zero means 1.
 type ICMP struct{ Count int32 }
 
 // EchoInterval is the time between the echo requests of an attempt.

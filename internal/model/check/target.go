@@ -17,7 +17,7 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// protocol declares the targets and settings of one handler. The declarations are in checkprotocols.go.
+// protocol declares the targets and settings of one handler. The declarations are in protocols.go.
 type protocol struct {
 	// handler is also the name of the settings in a manifest.
 	handler spec.CheckHandler
@@ -79,7 +79,7 @@ func Handlers() (handlers []spec.CheckHandler) {
 	return handlers
 }
 
-// protocol returns the handler's declaration. It is empty for an unknown handler.
+// protocolOf returns the handler's declaration. It is empty for an unknown handler.
 func protocolOf(h spec.CheckHandler) *protocol {
 	for _, p := range protocols {
 		if p.handler == h {

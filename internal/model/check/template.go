@@ -25,7 +25,8 @@ func ValidateTemplate(check Check) []validation.FieldError {
 	return errs
 }
 
-// KeepOnly removes the settings that the handler does not accept, so that one template serves all handlers.
+// KeepOnly removes all settings that the given handler does not accept. A template can therefore have settings for several handlers, and
+// each check that is made from it keeps only its own.
 func (p *Probe) KeepOnly(handler spec.CheckHandler) {
 	for field, value := range reflect.ValueOf(p).Elem().Fields() {
 		if other := spec.CheckHandler(strings.ToLower(field.Name)); other != handler && protocolOf(other).schemes != nil {

@@ -133,7 +133,7 @@ func validateTargets(urls []string, period time.Duration) (handler spec.CheckHan
 	return handler, errs
 }
 
-// validateSettings validates the settings of the handler, and refuses those of other handlers.
+// validateSettings validates the settings of the given handler, and rejects the settings of all other handlers.
 func validateSettings(handler spec.CheckHandler, p *Probe) validation.List {
 	var errs validation.List
 	for _, protocol := range protocols {
@@ -163,7 +163,8 @@ func validateSettings(handler spec.CheckHandler, p *Probe) validation.List {
 	return errs
 }
 
-// validateCertificateOnly requires a handshake with each target, and refuses the settings that apply after it.
+// validateCertificateOnly validates a check whose attempts end with the TLS handshake. Each target must lead to a handshake. Settings
+// that would apply only after the handshake are rejected.
 func validateCertificateOnly(s *Spec) validation.List {
 	const at = "spec.tlsConfig.certificateOnly"
 	p := &s.Probe
@@ -192,9 +193,12 @@ func validateLength(at, text string, limit int) validation.List {
 }
 
 var (
-	// byteEscapes matches escapes before any character class that make sense only as bytes: a control character, UTF-8, or a signature.
+	// byteEscapes finds a common mistake in a regular expression: an escape such as \x89 that is meant as a byte. Go reads it as a Unicode
+	// character. byteEscapes matches only escapes that make no sense as characters: a control character, the bytes of a UTF-8 sequence, or
+	// a file signature that begins with \xff. It does not look beyond the first character class.
 	byteEscapes = regexp.MustCompile(`(?i)^([^[\\]|\\.)*\\x([89]|[c-f].\\x[ab]|ff\\x)`)
-	// LooksAhead matches a pattern whose match may depend on the next character.
+	// LooksAhead matches a regular expression that contains $, \b, \B or \z. Whether such an expression matches can depend on the character
+	// after the match.
 	LooksAhead = regexp.MustCompile(`\$|\\[bBz]`)
 )
 
@@ -219,18 +223,25 @@ func validatePattern(at, pattern string) validation.List {
 func neverMatches(re *syntax.Regexp) bool {
 	for i := 1; i < len(re.Sub) && re.Op == syntax.OpConcat; i++ {
 		first, second := re.Sub[i-1], re.Sub[i]
-		if first.Op == syntax.OpEndText && needsCharacter(second) || needsCharacter(first) && second.Op == syntax.OpBeginText {
+		textAfterEnd := first.Op == syntax.OpEndText && needsCharacter(second)
+		textBeforeStart := needsCharacter(first) && second.Op == syntax.OpBeginText
+		if textAfterEnd || textBeforeStart {
 			return true
 		}
 	}
 	return false
 }
 
+// needsCharacter reports whether re is a literal or a character class, or one or more repetitions of such an expression.
 func needsCharacter(re *syntax.Regexp) bool {
-	return len(re.Rune) > 0 || re.Op == syntax.OpPlus && needsCharacter(re.Sub[0])
+	if re.Op == syntax.OpPlus {
+		return needsCharacter(re.Sub[0])
+	}
+	return len(re.Rune) > 0
 }
 
-// alwaysMatches reports whether a valid pattern matches the empty start of every text.
+// alwaysMatches reports whether a pattern matches every text. That is the case if it matches the empty text, and does not depend on the
+// next character. It returns false for an invalid pattern.
 func alwaysMatches(pattern string) bool {
 	if len(pattern) > maxCheckText || LooksAhead.MatchString(pattern) {
 		return false
@@ -275,7 +286,7 @@ func validateHeader(at string, h Header) validation.List {
 
 // IsHeaderValue reports whether s has no control characters other than tabs.
 func IsHeaderValue(s string) bool {
-	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f })
+	return !strings.ContainsFunc(s, func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f })
 }
 
 var hostName = regexp.MustCompile(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*\.?$`)

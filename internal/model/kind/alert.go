@@ -13,7 +13,7 @@ type (
 	receiverProto = musterv1.Receiver
 )
 
-// Alert is a firing alert. It has no namespace, so a list never hides one.
+// Alert is a firing alert. Alerts belong to no namespace, so that a list always shows all of them.
 var Alert = declareReadOnly(readOnly[*alertProto]{
 	Info:    Info{Name: "Alert", PluralName: "Alerts", Unlabeled: true},
 	service: "AlertService",

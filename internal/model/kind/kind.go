@@ -129,7 +129,8 @@ var all []*Kind
 // declare adds a kind to All. It must be called during initialization.
 func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
 	k := newKind(d.Info, d.Name+"Service", d.columns)
-	k.message, k.record = *new(M), wire.NewRecord(d.Family, d.toProto, d.fromProto)
+	k.message = *new(M)
+	k.record = wire.NewRecord(d.Family, d.toProto, d.fromProto)
 	k.ID = func(m proto.Message) ID {
 		return ID{Namespace: m.(M).GetMeta().GetNamespace(), Name: m.(M).GetMeta().GetName()}
 	}

@@ -152,7 +152,8 @@ func mapComparisons(m *Mapper, a *check.JSONAssertion) {
 	m.operand("atLeast", &a.AtLeast)
 }
 
-// operand is the type of a field whose text needs no quotes. Unlike in other fields, null is a value.
+// operand is the schema type of the value that a JSON assertion compares with. A manifest may write that value without quotes, as in
+// "equals: 3". Unlike in all other fields, null counts as a value, and not as an absent field.
 type operand any
 
 func (m *Mapper) operand(name string, text **string) {
@@ -191,7 +192,7 @@ func (m *Mapper) operandText(name string, value any) string {
 	return fmt.Sprint(value)
 }
 
-// negated maps a boolean that is true by default to its opposite.
+// negated maps a manifest field that defaults to true. The Go field stores the opposite value, so that its zero value is the default.
 func (m *Mapper) negated(name string, off *bool) {
 	var on bool
 	if m.Field(name, &on) {
@@ -201,7 +202,7 @@ func (m *Mapper) negated(name string, off *bool) {
 	}
 }
 
-// duration maps a text such as "800ms".
+// duration maps a field that contains a duration as text, such as "800ms".
 func (m *Mapper) duration(name string, d *time.Duration) {
 	var text string
 	if *d != 0 {

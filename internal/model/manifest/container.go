@@ -111,7 +111,8 @@ func mapResources(m *Mapper, r *spec.Resources) {
 	// Check requests and limits of 0 here. Validation runs after decoding, and can't distinguish 0 from an unset value.
 	checkZero := func(name corev1.ResourceName, request *int64, limit int64) {
 		if q, given := requests[name]; given && q.IsZero() && limit > 0 {
-			*request = 1 // the smallest request that does not default to the limit
+			// The manifest requests 0, but defaulting would replace 0 with the limit. Store the smallest amount that defaulting keeps.
+			*request = 1
 		}
 		if q, given := limits[name]; given && q.IsZero() && *request > 0 {
 			m.fail("requests", validation.Invalid, *request, "must be less than or equal to "+string(name)+" limit of 0")

@@ -14,7 +14,8 @@ func mapDeployment(m *Mapper, d *spec.Deployment) {
 // mapWorkload maps the fields that the specs of all workloads have.
 func mapWorkload(m *Mapper, replicas *int32, selector *spec.Selector, template *spec.PodTemplate) {
 	if !m.Field("replicas", replicas) && !m.encoding() {
-		*replicas, m.decoder.object.ReplicasOmitted = 1, true
+		*replicas = 1
+		m.decoder.object.ReplicasOmitted = true
 	}
 	m.emit(JSON{"replicas": 0})
 	mapSelector(m.Object("selector"), selector)

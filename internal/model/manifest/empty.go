@@ -6,13 +6,14 @@ import (
 	"strings"
 )
 
-// This file removes what tools write into manifests without meaning anything: empty values, and the API server's own additions.
+// This file removes the parts of a manifest that tools write but that have no meaning. These are empty values, and the fields that
+// Kubernetes' API server adds to an object.
 
-// dropEmpty removes the empty fields from the JSON value v, which is meant for the type t. The mappings therefore can't tell an empty
-// field from an absent one.
+// dropEmpty removes the empty fields from the JSON value v. t is the Go type that describes v. After this, an empty field and an absent
+// field look the same to the mapping functions.
 //
-// An empty object stays, because "emptyDir: {}" and "selector: {}" have a meaning. So do the items of a list, the values of a map of
-// strings, unknown fields and values of the wrong type.
+// It keeps an empty object, because "emptyDir: {}" and "selector: {}" have a meaning. It also keeps the items of a list, the values in a
+// map of strings, unknown fields, and values of the wrong type.
 func dropEmpty(v any, t reflect.Type) {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
@@ -43,7 +44,8 @@ func dropEmpty(v any, t reflect.Type) {
 	}
 }
 
-// isEmptyValue reports whether v is null, or the empty string or list in a field of the type t that takes strings or lists.
+// isEmptyValue reports whether v counts as empty in a field of the type t. null is empty. The empty string is empty if the field accepts
+// strings, and the empty list if it accepts lists.
 func isEmptyValue(v any, t reflect.Type) bool {
 	if t == reflect.TypeFor[operand]() || t == reflect.TypeFor[[]operand]() {
 		return false
@@ -54,7 +56,10 @@ func isEmptyValue(v any, t reflect.Type) bool {
 	if list, ok := v.([]any); ok {
 		return len(list) == 0 && t.Kind() == reflect.Slice
 	}
-	return v == nil || v == "" && (t.Kind() == reflect.String || reflect.PointerTo(t).Implements(unmarshaler))
+	if v == "" {
+		return t.Kind() == reflect.String || reflect.PointerTo(t).Implements(unmarshaler)
+	}
+	return v == nil
 }
 
 // dropAdmitted removes the volume with the ServiceAccount's token, which Kubernetes' admission plugin adds to every pod.

@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/validation"
@@ -35,7 +36,8 @@ func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 // record adds an error or warning to the object. Beyond the limit MaxErrors, errors and warnings are only counted.
 func (d *decoder) record(f validation.FieldError) {
 	d.object.failed = d.object.failed || !f.Warning
-	if d.full() || f.Warning && d.counts.warnings == MaxErrors/2 {
+	tooManyWarnings := f.Warning && d.counts.warnings == MaxErrors/2
+	if d.full() || tooManyWarnings {
 		d.counts.omitted++
 		if !f.Warning {
 			d.counts.omittedErrors++
@@ -46,7 +48,8 @@ func (d *decoder) record(f validation.FieldError) {
 	if f.Warning {
 		d.counts.warnings++
 	}
-	f.Path, f.Message = excerpt.Truncate(f.Path, maxText), excerpt.Truncate(f.Message, maxText)
+	f.Path = excerpt.Truncate(f.Path, maxText)
+	f.Message = excerpt.Truncate(f.Message, maxText)
 	if s, ok := f.Value.(string); ok {
 		f.Value = excerpt.Truncate(s, maxText)
 	}
@@ -77,15 +80,13 @@ func (d *decoder) notBuilt(path string) {
 // addValidationErrors records the errors that validation found. It skips warnings. It also skips an error if its field was
 // already rejected during decoding.
 func (d *decoder) addValidationErrors(found []validation.FieldError) {
-	own := len(d.object.Errors)
+	fromDecoding := d.object.Errors
 	for _, f := range found {
 		f.Path = excerpt.Truncate(f.Path, maxText)
-		known := f.Warning
-		for i := range own {
-			o := &d.object.Errors[i]
-			known = known || !o.Warning && (o.Path == f.Path || isVolumeSource(o.Path, f.Path))
+		rejectsSameField := func(o validation.FieldError) bool {
+			return !o.Warning && (o.Path == f.Path || isVolumeSource(o.Path, f.Path))
 		}
-		if !known {
+		if !f.Warning && !slices.ContainsFunc(fromDecoding, rejectsSameField) {
 			d.record(f)
 		}
 	}

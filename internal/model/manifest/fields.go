@@ -162,13 +162,15 @@ func isAccepted(key string, v reflect.Value) bool {
 	return false
 }
 
-// source matches the fields that select where a volume or a variable comes from. Even an empty object makes that choice.
+// source matches the fields that select where a volume or a variable comes from, such as "nfs" in a volume. Such a field has a meaning even
+// if its value is an empty object.
 var source = regexp.MustCompile(`\.(volumes|sources|valueFrom)\.\w+$`)
 
 // isBlank reports whether v is empty, or an object in which all fields are blank.
 func isBlank(v reflect.Value) bool {
 	object := reflect.Indirect(v)
-	if object.Kind() != reflect.Struct || reflect.PointerTo(object.Type()).Implements(unmarshaler) { // a time or a quantity is one value
+	// A time or a quantity is a struct in Go, but a single value in JSON. Do not look at its fields.
+	if object.Kind() != reflect.Struct || reflect.PointerTo(object.Type()).Implements(unmarshaler) {
 		return isEmpty(v)
 	}
 	return !slices.ContainsFunc(jsonFields(object.Type()), func(f field) bool { return !isBlank(object.FieldByIndex(f.index)) })

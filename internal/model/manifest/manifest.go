@@ -1,8 +1,15 @@
 // Package manifest converts between Kubernetes manifests and the plain values of internal/model/spec. [Decode] reads YAML or JSON.
 // [Form.Encode] and the functions in status.go produce the JSON that "muster get" prints.
 //
-// Each type has one mapping function that serves both directions; see [Mapper]. The mappings are in pod.go, container.go,
-// service.go and similar files. forms.go registers the kinds.
+// Each type has one mapping function, which pairs Kubernetes' field names with Go fields; see [Mapper]. The same function decodes, encodes
+// and lists the supported fields, so these three can't disagree. Kubernetes' own types define which fields exist and what types they have.
+// For muster's own kinds, such as Check, the mapping defines that too. The mappings are in pod.go, container.go, service.go and similar
+// files. forms.go registers the kinds. The compiler does not check the field names, so TestEveryFieldOfTheTableExistsInKubernetes and
+// TestEncodeThenDecodeReturnsTheSameObject do.
+//
+// The package does not encode through the structs of k8s.io/api. They drop fractions of a second from timestamps, omit counters that are
+// zero, and have no place for status.muster. It does not use struct tags in package spec either, because tags can't express the types that
+// have another shape than in Kubernetes, such as volumes and endpoints.
 //
 // Decode never drops a field silently. A field that Kubernetes has but muster lacks is an error, or a warning if it is safe to
 // ignore (fields.go). An unknown field is an error that suggests the closest known name (strict.go). An empty
@@ -183,7 +190,8 @@ func decodeDocument(doc []byte, source string, opts Options) (objects []Object, 
 			d.add("", validation.TooLong, nil, fmt.Sprintf("%d bytes; an item has at most %d (2 MiB)", len(raw.Raw), MaxDocument))
 		} else if ok {
 			if typed && fields["kind"] == nil && fields["apiVersion"] == nil { // Kubernetes omits both fields in lists such as PodList
-				fields["kind"], fields["apiVersion"] = itemKind, list.APIVersion
+				fields["kind"] = itemKind
+				fields["apiVersion"] = list.APIVersion
 			}
 			d.decode(fields)
 		} else {
@@ -231,7 +239,8 @@ func (d *decoder) identify(fields map[string]any) bool {
 	meta, _ := fields["metadata"].(map[string]any)
 	name, _ := meta["name"].(string)
 	namespace, _ := meta["namespace"].(string)
-	d.object.Name, d.object.Namespace = excerpt.Truncate(name, maxText), excerpt.Truncate(namespace, maxText)
+	d.object.Name = excerpt.Truncate(name, maxText)
+	d.object.Namespace = excerpt.Truncate(namespace, maxText)
 	text := func(name string) (string, bool) {
 		s, isString := fields[name].(string)
 		if value, _ := describe(fields[name]); !isString && fields[name] != nil {

@@ -29,7 +29,7 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	m.Field("hostIPC", &s.HostIPC)
 	m.Field("hostUsers", &s.HostUsers)
 	m.Field("nodeName", &s.NodeName)
-	// Reject an explicit zero here, because validation takes zero for an unset field.
+	// Reject an explicit zero here. Validation can't do that, because it treats zero as an unset field.
 	if m.seconds("activeDeadlineSeconds", &s.ActiveDeadline) && m.object["activeDeadlineSeconds"] == int64(0) {
 		m.fail("activeDeadlineSeconds", validation.Invalid, 0, spec.DeadlineRange)
 	}

@@ -31,7 +31,8 @@ func (f *Form) list() *pass {
 	return p
 }
 
-// schema returns a struct type with the listed fields of one object. prefix is the object's path and a dot, or "" for the manifest.
+// schema builds a struct type that has the supported fields of one JSON object in the manifest. prefix is the path of that object, followed
+// by a dot. It is "" for the whole manifest.
 func (p *pass) schema(prefix string) reflect.Type {
 	var fields []reflect.StructField
 	for _, path := range slices.Sorted(maps.Keys(p.listed)) {

@@ -23,7 +23,9 @@ type ServerField struct {
 // takeServerFields removes the server-set fields from object and returns those with a value, in the order of serverPaths.
 func takeServerFields(object map[string]any) []ServerField {
 	paths := serverPaths
-	// The output of "get" shows the scheduler's choice as spec.nodeName too. Applying that output must not tie the pod to the node.
+	// As in Kubernetes, "get" shows a pod's current node in spec.nodeName, even if the scheduler chose that node. If a user applies that
+	// output, the pod must not become pinned to the node. In that case the output also has status.muster.chosenNode, so treat spec.nodeName
+	// as a field that the server has set.
 	if node, _ := Lookup(object, "status.muster.chosenNode").(string); node != "" && Lookup(object, "spec.nodeName") == node {
 		paths = append(slices.Clip(paths), "spec.nodeName")
 	}

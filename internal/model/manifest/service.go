@@ -70,7 +70,8 @@ func mapEndpoints(m *Mapper, e *spec.Endpoints) {
 			List(m, field, list, func(address *Mapper, x *spec.Endpoint) {
 				mapEndpointAddress(address, x, e.Namespace)
 				if !m.encoding() {
-					x.Ready, x.Ports = ready, s.ports
+					x.Ready = ready
+					x.Ports = s.ports
 					e.Endpoints = append(e.Endpoints, *x)
 					addressPaths = append(addressPaths, address.path)
 					portPaths = append(portPaths, m.path+".ports")

@@ -21,7 +21,8 @@ func EncodePod(p *spec.Pod, state *PodState) JSON {
 	s := &state.Status
 	own := WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": state.Status.Fence})
 	if p.Spec.NodeName == "" {
-		WithOptional(own, JSON{"chosenNode": state.Node}) // see takeServerFields
+		// Record that the scheduler chose the node. takeServerFields needs this if the user applies the output again.
+		WithOptional(own, JSON{"chosenNode": state.Node})
 	}
 	status := nonEmpty(JSON{
 		"phase": cmp.Or(s.Phase, spec.PhasePending), "reason": s.Reason, "message": s.Message,
@@ -37,7 +38,8 @@ func EncodePod(p *spec.Pod, state *PodState) JSON {
 		}
 	}
 	pod := PodForm.Encode(p)
-	pod["spec"], pod["status"] = WithOptional(pod["spec"].(JSON), JSON{"nodeName": state.Node}), status
+	pod["spec"] = WithOptional(pod["spec"].(JSON), JSON{"nodeName": state.Node})
+	pod["status"] = status
 	return pod
 }
 

@@ -89,7 +89,8 @@ func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
 	}
 }
 
-// choice maps a field with two values to a bool. The value "no" is the default, and is not printed.
+// choice maps a field that has two possible strings to a bool. The parameters yes and no are the strings for true and false. The string no
+// is the default, so encoding omits it.
 func (m *Mapper) choice(name string, p *bool, yes, no string) {
 	if text := ""; m.Field(name, &text) {
 		*p = text == yes
@@ -154,13 +155,15 @@ func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, 
 	return n
 }
 
-// quantity is the inverse of amount. Like Kubernetes, it keeps the kind of suffix that the manifest had. It returns "" for zero.
+// quantity is the inverse of amount. Like Kubernetes, it prints an amount with the same kind of suffix that the manifest used. It returns
+// "" for zero.
 func (p *pass) quantity(n int64, scale resource.Scale) string {
 	if n == 0 {
 		return ""
 	}
 	for _, text := range p.quantities {
-		if len(text) > maxQuantity || strings.ContainsAny(text, "eE") { // a client of the API can store any text
+		// A client of the API can store any text in this list. Skip texts that could take very long to parse.
+		if len(text) > maxQuantity || strings.ContainsAny(text, "eE") {
 			continue
 		}
 		if q, err := resource.ParseQuantity(text); err == nil && q.Cmp(*resource.NewScaledQuantity(n, scale)) == 0 {

@@ -19,7 +19,7 @@ func mapMount(m *Mapper, v *spec.Mount) {
 
 func mapVolume(m *Mapper, v *spec.Volume) {
 	m.Field("name", &v.Name)
-	// The order is that of Kubernetes' checks.
+	// Kubernetes validates the sources in this order. Use the same order, so that an error names the same field.
 	sources := []string{"emptyDir", "hostPath", "secret", "persistentVolumeClaim", "downwardAPI", "configMap", "projected"}
 	for i, source := range sources {
 		if m.has(source) && m.count(sources[:i]...) > 0 {
@@ -40,7 +40,8 @@ func mapVolume(m *Mapper, v *spec.Volume) {
 		m.Field("claimName", &c.ClaimName)
 		m.Field("readOnly", &c.ReadOnly)
 	})
-	if m.has("name") && len(m.object) == 1 { // Kubernetes' default for a volume without a source
+	// As in Kubernetes, a volume that has only a name is an emptyDir.
+	if m.has("name") && len(m.object) == 1 {
 		v.EmptyDir = &spec.EmptyDir{}
 	}
 }

@@ -19,5 +19,6 @@ const AnnotationAlert = "muster.dev/alert"
 // AnnotationCheck names a check in the namespace of a Service. The check's passing targets become the Service's endpoints.
 const AnnotationCheck = "muster.dev/check"
 
-// AnnotationResumed has a time in RFC 3339 format. It closes the windows of a notice's schedule that have opened until then.
+// AnnotationResumed ends a maintenance of a Notice early. Its value is a time in RFC 3339 format. Each window of the notice's schedule that
+// opened at or before that time counts as closed. Later windows open as usual.
 const AnnotationResumed = "muster.dev/resumed-at"

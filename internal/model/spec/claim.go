@@ -42,7 +42,7 @@ type SharedStorage struct {
 	LateWrites bool
 	// Problem is the reason why the node can't use the directory.
 	Problem string
-	// Deleted has the UIDs of the released claims whose data the node has deleted, at most MaxNodeVolumes.
+	// Deleted lists the UIDs of the deleted claims whose data this node has removed. It has at most MaxNodeVolumes entries.
 	Deleted []string
 }
 
@@ -71,9 +71,9 @@ const (
 // PersistentVolumeClaimStatus is the observed state of a claim.
 type PersistentVolumeClaimStatus struct {
 	Phase ClaimPhase
-	// Node has the data. It is empty until a pod uses the claim, and for a shared claim.
+	// Node is the node that stores the claim's data. It is empty until a pod uses the claim. It is always empty for a shared claim.
 	Node string
-	// Warning names the data of an earlier claim with the same name, or is empty.
+	// Warning tells the user that data of an earlier claim with the same name still exists. It is usually empty.
 	Warning string
 }
 
@@ -89,7 +89,8 @@ const (
 
 // PersistentVolume records where a claim's data is. The leader writes it together with the binding of the claim's first pod.
 type PersistentVolume struct {
-	// Node has the data. For a shared claim it is empty, until the leader chooses a node that deletes the data.
+	// Node is the node that stores the data. A shared claim has no such node, so the field is empty at first. After a shared claim is
+	// deleted, the leader sets the field to the node that must delete the data.
 	Node string
 	// SharedID is the SharedStorage.ID of the directory that has the data of a shared claim.
 	SharedID string
@@ -110,14 +111,15 @@ type ClaimVolume struct {
 type AssignedVolume struct {
 	// Claim and UID identify the claim.
 	Claim, UID string
-	// Create allows the agent to create the directory, unless it has done so before.
+	// Create allows the agent to create the directory. An agent that has created it before does not create it again.
 	Create       bool
 	StorageBytes int64
 	// SharedID is PersistentVolume.SharedID.
 	SharedID string `json:",omitzero"`
 }
 
-// ReleasedShared is the prefix of a shared claim's UID in a list of released volumes.
+// ReleasedShared marks a shared claim in the list of deleted claims that the coordinator sends to an agent. The entry of such a claim is
+// this prefix, followed by the claim's UID.
 const ReleasedShared = "shared/"
 
 // Claims returns the names of the claims that the pod refers to, without duplicates.
@@ -171,7 +173,9 @@ func validateClaimSpec(at string, s *PersistentVolumeClaimSpec) validation.List 
 	return errs
 }
 
-// ValidateClaimUpdate allows only a larger size. Its errors are not marked as Immutable, or "apply --replace" would delete the data.
+// ValidateClaimUpdate rejects every change to a claim's spec, except for a larger size.
+//
+// It does not set FieldError.Immutable. With that flag, "apply --replace" would delete and recreate the claim, and its data would be lost.
 func ValidateClaimUpdate(old, claim *PersistentVolumeClaim) []validation.FieldError {
 	var errs validation.List
 	if !slices.Equal(old.Spec.AccessModes, claim.Spec.AccessModes) || old.Spec.StorageClassName != claim.Spec.StorageClassName {

@@ -303,7 +303,8 @@ func (s *FileSource) Object(namespace string) (ConfigKey, bool) {
 func (p *Pod) Configs() []ConfigKey {
 	seen := map[ConfigKey]bool{}
 	for _, name := range p.Spec.ImagePullSecrets {
-		if validation.CheckSubdomain(name) == "" { // skip invalid names, which a pod may list here, as in Kubernetes
+		// As in Kubernetes, validation accepts invalid names in this list. No Secret can have such a name, so skip it.
+		if validation.CheckSubdomain(name) == "" {
 			seen[ConfigKey{KindSecret, p.Namespace, name}] = true
 		}
 	}

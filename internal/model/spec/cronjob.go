@@ -41,9 +41,9 @@ type CronJobSpec struct {
 	ConcurrencyPolicy ConcurrencyPolicy
 	// StartingDeadline is how late a run may start. Nil means until the next run is due.
 	StartingDeadline *time.Duration
-	// Suspend creates no more Jobs. Running Jobs go on.
+	// Suspend stops the CronJob from creating Jobs. Jobs that already exist keep running.
 	Suspend bool
-	// These limit the finished Jobs that are kept. They default to 3 and 1.
+	// The history limits say how many successful and failed Jobs are kept. They default to 3 and 1.
 	SuccessfulJobsHistoryLimit, FailedJobsHistoryLimit *int32
 	JobTemplate                                        JobTemplate
 }
@@ -70,20 +70,23 @@ type CronJobStatus struct {
 	Active []string
 	// LastScheduleTime is when the latest Job was due. LastSuccessfulTime is when a Job last completed.
 	LastScheduleTime, LastSuccessfulTime time.Time
-	// Waiting says what blocks the CronJob and how to end that, or is empty.
+	// Waiting tells the user why the CronJob can't make progress, and how to fix that. It is empty if nothing blocks the CronJob.
 	Waiting string
 	// ObservedSchedule is the schedule and time zone that the leader has last seen.
 	ObservedSchedule string
-	// SkippedUntil is the time of the last skipped run or change of the schedule. Only later runs can start.
+	// SkippedUntil is the time at which a run was last skipped, or at which the schedule last changed. A run that was due at or before this
+	// time never starts.
 	SkippedUntil time.Time
-	// MissedSince is since when runs are due without the start of a pod. It is zero during a suspension, and while a Job runs.
+	// MissedSince is the time since which runs have been due, but no pod has started for them. It is zero while the CronJob is suspended,
+	// and while a Job runs.
 	MissedSince time.Time
 }
 
 // AnnotationScheduledTime has the time at which a CronJob's Job was due, in RFC 3339.
 const AnnotationScheduledTime = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 
-// maxCronJobName leaves room for the suffix of a Job's name. The value is Kubernetes'.
+// maxCronJobName limits the name of a CronJob. The name of each Job is this name plus a suffix, and must still fit into a label. Kubernetes
+// has the same limit.
 const maxCronJobName = 52
 
 // NewJob returns a Job from the template, without an owner and without defaults.

@@ -51,13 +51,14 @@ type DaemonSetStatus struct {
 	ObservedGeneration int64
 	// DesiredNumberScheduled counts the nodes that should have a pod. NumberMisscheduled counts the other nodes that have one.
 	DesiredNumberScheduled, NumberMisscheduled int32
-	// These count the desired nodes with any pod, an updated one, a ready one and an available one.
+	// These four fields count only the nodes that should have a pod. In order, they count the nodes that have any pod, a pod of the current
+	// template, a ready pod, and an available pod.
 	CurrentNumberScheduled, UpdatedNumberScheduled, NumberReady, NumberAvailable int32
 	// Revision is the number of the latest ControllerRevision.
 	Revision int64
-	// Waiting says what blocks the DaemonSet and how to end that, or is empty.
+	// Waiting tells the user why the DaemonSet can't make progress, and how to fix that. It is empty if nothing blocks the DaemonSet.
 	Waiting string
-	// SkippedNodes have been down since before the update to Revision. They do not block the update.
+	// SkippedNodes lists the nodes that were already down when the update to Revision began. The update does not wait for them.
 	SkippedNodes []string
 }
 

@@ -64,7 +64,8 @@ func defaultPodSpec(s *PodSpec) {
 	for _, c := range s.AllContainers() {
 		c.clearDefaults()
 		for j := range c.Mounts {
-			// The kubelet makes the path absolute, and runc cleans it. Other paths stay as written, so that no template's hash changes.
+			// A mount path may be relative, or contain "..". In Kubernetes, the kubelet and runc then make it absolute and clean, so do the
+			// same. Leave all other paths as they are written, because a change would alter the hash of existing templates.
 			if m := &c.Mounts[j]; m.Path != "" && (m.Path[0] != '/' || slices.Contains(strings.Split(m.Path, "/"), "..")) {
 				m.Path = path.Clean("/" + m.Path)
 			}

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// MaxHostIDs limits each list of a HostPolicy.
+// MaxHostIDs limits the number of users in a HostPolicy, and also the number of groups.
 const MaxHostIDs = 256
 
 // HostPolicy is a node's policy for containers that run a host program instead of an image. The zero value allows everything.
@@ -18,13 +18,14 @@ type HostPolicy struct {
 	Users, Groups []int64
 }
 
-// RunAs is the identity that a manifest requests for one container. Both lists are empty if it requests none.
+// RunAs lists the user and group IDs that a manifest requests for one container. Both lists are empty if it requests none.
 type RunAs struct {
 	HasImage      bool
 	Users, Groups []int64
 }
 
-// RunAs returns the requested identity of each container. It omits the containers that have an image and request none.
+// RunAs returns the user and group IDs that the manifest requests for each container. It omits a container that has an image and requests
+// no IDs, because no HostPolicy can refuse that container.
 func (s *PodSpec) RunAs() (all []RunAs) {
 	given := func(ids []int64, id *int64) []int64 {
 		if id == nil {
@@ -45,8 +46,11 @@ func (s *PodSpec) RunAs() (all []RunAs) {
 	return all
 }
 
-// Refusal describes the first container that the policy refuses, with the agent's settings for it. It returns "" if the policy allows
-// all containers. If runImages is false, the containers that have an image run a host program too.
+// Refusal returns why the policy refuses one of the containers, or "" if it allows all of them. The text describes the first refused
+// container, and names the agent's flag that causes the refusal.
+//
+// The policy applies only to containers that run a host program. If runImages is false, the node ignores images, so that includes the
+// containers with an image.
 func (h *HostPolicy) Refusal(containers []RunAs, runImages bool) string {
 	for _, c := range containers {
 		if c.HasImage && runImages {

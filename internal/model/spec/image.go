@@ -44,7 +44,8 @@ func (c *Container) PullPolicy() PullPolicy {
 func DefaultPullPolicy(image string) PullPolicy {
 	name, _, hasDigest := strings.Cut(image, "@")
 	_, tag, hasTag := strings.Cut(path.Base(name), ":")
-	if tag == "latest" || image != "" && !hasTag && !hasDigest {
+	hasImplicitLatest := image != "" && !hasTag && !hasDigest
+	if tag == "latest" || hasImplicitLatest {
 		return PullAlways
 	}
 	return PullIfNotPresent
@@ -146,7 +147,9 @@ func NormalizeImage(ref string) string {
 		version = "@" + digest
 	}
 	host, path, ok := strings.Cut(name, "/")
-	if !ok || !strings.ContainsAny(host, ".:") && host != "localhost" && host == strings.ToLower(host) {
+	// Docker treats the part before the first slash as a registry only if it has a dot, a port or upper case, or is "localhost".
+	looksLikeRegistry := strings.ContainsAny(host, ".:") || host == "localhost" || host != strings.ToLower(host)
+	if !ok || !looksLikeRegistry {
 		host, path = "docker.io", name
 	}
 	if host == "index.docker.io" {

@@ -39,8 +39,8 @@ type JobSpec struct {
 	Template PodTemplate
 	// Parallelism limits the pods that run at the same time. It is between 0 and 10,000, and defaults to 1.
 	Parallelism *int32
-	// Completions is the number of pods that must succeed. It defaults to 1 if Parallelism is nil too. Otherwise nil means that no pod is
-	// created after the first success.
+	// Completions is the number of pods that must succeed. If both Completions and Parallelism are nil, it defaults to 1. If only
+	// Completions is nil, it stays nil, and the Job creates no more pods after the first one has succeeded.
 	Completions *int32
 	// Indexed gives each pod an index below Completions. Each index must succeed once.
 	Indexed bool
@@ -50,32 +50,36 @@ type JobSpec struct {
 	ActiveDeadline *time.Duration
 	// TTLAfterFinished is how long a finished Job is kept. Nil means for ever.
 	TTLAfterFinished *time.Duration
-	// Suspend deletes the running pods, and creates no more.
+	// Suspend makes the Job delete its running pods, and stops it from creating new ones.
 	Suspend bool
 }
 
-// JobStatus is the observed state of a Job. The leader writes it. It counts each pod once, so a finished pod may be deleted.
+// JobStatus is the observed state of a Job. The leader writes it. The status records the result of each pod exactly once, so the counts
+// stay correct when a finished pod is deleted.
 type JobStatus struct {
 	ObservedGeneration int64
 	Conditions         []Condition
 	// StartTime is when the Job was last started or resumed. CompletionTime is set if it has succeeded.
 	StartTime, CompletionTime time.Time
-	// Active and Ready exclude the pods that are Terminating.
+	// Active counts the unfinished pods, and Ready those of them that are ready. A pod that is being deleted counts only in Terminating.
 	Active, Ready, Terminating int32
 	Succeeded, Failed          int32
 	// CompletedIndexes has a form such as "0-4,7".
 	CompletedIndexes string
-	// Failures is what counts against the BackoffLimit. Unlike in Failed, the pods that were lost with one node count once.
+	// Failures is the number that is compared with BackoffLimit. It differs from Failed when a node is lost: Failed counts each pod on that
+	// node, but Failures counts them together as one failure.
 	Failures int32
 	// ConsecutiveFailures is the number of failures since the last success. No pod is created before RetryTime.
 	ConsecutiveFailures int32
 	RetryTime           time.Time
-	// NextPod is above the LabelJobPod of all pods that this status has seen. UncountedPods has the numbers of those without a result.
+	// Each pod of a Job has a sequence number in the label LabelJobPod. NextPod is higher than the numbers of all pods that this status has
+	// seen. UncountedPods lists the numbers of the seen pods whose result has not been counted yet.
 	NextPod       int64
 	UncountedPods []int64
-	// DismissedPods replaces UncountedPods for the pods that stop for a suspension or a lower Parallelism. Only their success counts.
+	// DismissedPods lists the numbers of the pods that the Job itself stops, because it was suspended or Parallelism was lowered. Their
+	// numbers move here from UncountedPods. If such a pod succeeds, that counts. If it fails, that does not count.
 	DismissedPods []int64
-	// Waiting says what blocks the Job and how to end that, or is empty.
+	// Waiting tells the user why the Job can't make progress, and how to fix that. It is empty if nothing blocks the Job.
 	Waiting string
 }
 
@@ -96,9 +100,14 @@ func (s *JobStatus) Holds(kind string) *Condition {
 }
 
 // Finished returns the condition JobComplete or JobFailed, or nil if the Job has not finished.
-func (s *JobStatus) Finished() *Condition { return cmp.Or(s.Holds(JobComplete), s.Holds(JobFailed)) }
+func (s *JobStatus) Finished() *Condition {
+	if complete := s.Holds(JobComplete); complete != nil {
+		return complete
+	}
+	return s.Holds(JobFailed)
+}
 
-// The labels of a Job's pods. LabelJobPod numbers them from 0, and the others are Kubernetes'.
+// The labels of a Job's pods. LabelJobPod is a pod's sequence number within its Job, starting at 0. Kubernetes defines the others.
 const (
 	LabelJobName         = "batch.kubernetes.io/job-name"
 	LabelControllerUID   = "batch.kubernetes.io/controller-uid"

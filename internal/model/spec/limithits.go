@@ -22,7 +22,8 @@ const (
 	ReasonRightNotGiven      = "RightNotGiven"
 )
 
-// ReasonDataLeftBehind is the reason of the warning event that names a node and a directory with data that a pod no longer gets.
+// ReasonDataLeftBehind is the reason of a warning event about a pod that no longer has access to its earlier data. The event names the node
+// and the directory in which that data remains.
 const ReasonDataLeftBehind = "DataLeftBehind"
 
 // ReasonSandboxFailed is the reason of the warning event that reports that a node can't create a pod's sandbox, as in Kubernetes.

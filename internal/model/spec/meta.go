@@ -30,8 +30,9 @@ type Meta struct {
 	// Revision is the store revision of the object's latest change. If the object is stored under several keys, it is the highest
 	// of their revisions. This field is never stored.
 	Revision int64
-	// Quantities has the quantities that the manifest wrote with another kind of suffix than the shortest form, such as "67108864" for
-	// "64Mi". It affects only how the object is printed.
+	// Quantities remembers how the manifest wrote its quantities. muster stores amounts as numbers, and normally prints them in the
+	// shortest form, such as "64Mi". If the manifest used another form, such as "67108864", this list has that text, and muster prints it
+	// instead. The list has no other effect.
 	Quantities []string
 }
 
@@ -94,7 +95,9 @@ const (
 // Any 14 million consecutive numbers give different results.
 func NameSuffix(n uint64) string {
 	const letters = "bcdfghjklmnpqrstvwxz2456789"
-	const base, step = uint64(len(letters)), 8_868_103 // step is not divisible by 3, so it only shuffles the results
+	// There are 27^5 suffixes, and 3 is the only prime factor of that number. step is not divisible by 3, so multiplying by it changes the
+	// order of the suffixes, but never maps two numbers to the same one.
+	const base, step = uint64(len(letters)), 8_868_103
 	n = n % (base * base * base * base * base) * step
 	b := make([]byte, 5)
 	for i := range b {

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// MetadataService is a range of addresses, and the TCP port on which a cloud hands out the credentials of a machine there.
+// MetadataService identifies a cloud's metadata service by a range of addresses and a TCP port. Such a service gives the machine's cloud
+// credentials to any local client.
 type MetadataService struct {
 	Addresses netip.Prefix
 	Port      uint16

@@ -26,7 +26,8 @@ type NodeInfo struct {
 	// HTTPAddress is the address at which the agent serves its metrics and health endpoints.
 	HTTPAddress string
 	Labels      map[string]string
-	// Allocatable is Capacity without the system's reserve.
+	// Capacity is the node's total CPU and memory. Allocatable is the part that pods may use, after the reserve for the system is
+	// subtracted.
 	Allocatable ResourceList
 	Capacity    ResourceList `json:",omitzero"`
 	// MaxPods is at most 1000. It is 0 if the node only probes the targets of checks.
@@ -53,11 +54,12 @@ type NodeInfo struct {
 	MissingCapabilities []string `json:",omitempty"`
 	// CheckHandlers lists the handlers with which the node probes targets. It is empty if checks are turned off.
 	CheckHandlers []CheckHandler
-	// CheckVersion is the agent's value of the constant CheckVersion.
+	// CheckVersion is the value of the constant check.Version in the agent's build.
 	CheckVersion int32
-	// CheckTrace is true if the node traces paths on request.
+	// CheckTrace is true if the node runs a traceroute to a check's target when the coordinator asks for one.
 	CheckTrace bool `json:",omitempty"`
-	// TestsPaths is true if the agent serves a PathTest, and echoes the large datagrams of such tests. An older agent does neither.
+	// TestsPaths is true if the agent can run a PathTest for the coordinator. Such an agent also answers the large datagrams that other
+	// nodes send in their tests.
 	TestsPaths bool `json:",omitempty"`
 	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.
 	Outpost bool
@@ -77,8 +79,8 @@ type NodeInfo struct {
 	// ServiceProxyUnavailable is the reason why the cluster IPs of Services do not work on the node. It is empty if they work.
 	ServiceProxyUnavailable string
 	BootID                  string
-	// Volumes maps the UID of each claim with data on the node to its "namespace/name", or to "" if that is unknown. It has at most
-	// MaxNodeVolumes entries.
+	// Volumes lists the claims that have data on this node. It maps a claim's UID to its "namespace/name", or to "" if the name is unknown.
+	// It has at most MaxNodeVolumes entries.
 	Volumes map[string]string
 	Shared  SharedStorage `json:",omitzero"`
 	// DataDirID is an ID that is generated when the agent's data directory is created.
@@ -173,8 +175,8 @@ type NodeStatus struct {
 	Frozen bool
 	// Paths is nil until the node's paths have been tested.
 	Paths *NodePaths `json:",omitempty"`
-	// Partition is the evidence for the verdict Partitioned, and PartitionTime is when the node got it. Both stay while the node has
-	// another verdict because its agent is away.
+	// Partition describes the evidence for the verdict Partitioned, and PartitionTime is when the node got that verdict. If the agent then
+	// disconnects, the node gets another verdict, but both fields keep their values.
 	Partition     string    `json:",omitempty"`
 	PartitionTime time.Time `json:",omitzero"`
 }
@@ -189,20 +191,22 @@ type Binding struct {
 	Cause string
 	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID.
 	DataDirID string
-	// Owner is the UID of the pod's owner if its pods are interchangeable (see OwnerRules), and otherwise empty.
+	// Owner is the UID of the pod's owner if the owner's pods are interchangeable (see OwnerRules). Otherwise it is empty.
 	Owner string
-	// SharedClaims is true if the pod has claims, and all have the class StorageShared.
+	// SharedClaims is true if the pod has at least one claim, and all of its claims have the class StorageShared.
 	SharedClaims bool
 	// WritesShared is true if the pod may write to a shared claim. It is false for the class Fast.
 	WritesShared bool
-	// LateWrites is true if the node may write to a shared claim even after the fence; see SharedStorage.LateWrites.
+	// LateWrites is true if the node's kernel may still write to a shared claim after the fence has killed the pod. See
+	// SharedStorage.LateWrites.
 	LateWrites bool
 }
 
 const (
 	// CauseScheduled is the Cause of a pod's first binding.
 	CauseScheduled = "scheduled"
-	// CauseRestored is the Cause of a binding that has replaced one from a snapshot, on the same node.
+	// CauseRestored is the Cause of a binding that was written after the store was restored from a snapshot. It replaces the binding from
+	// the snapshot, and keeps the pod on the same node.
 	CauseRestored = "restored"
 )
 
@@ -308,9 +312,10 @@ type NetworkNode struct {
 
 // Leadership is the record that identifies the current leader.
 type Leadership struct {
-	// Owner identifies the term: the coordinator's name, a slash and a random ID.
+	// Owner identifies one term of leadership. It consists of the coordinator's name, a slash and a random ID.
 	Owner string
-	// Home identifies the coordinator's data directory until its machine reboots. A copy of the directory has another value.
+	// Home identifies the coordinator's data directory. The value changes when the machine reboots, and a copy of the directory has a
+	// different value.
 	Home string
 }
 
@@ -322,7 +327,7 @@ type Blob struct {
 // CheckHandler names the code that probes a target. Nodes report which handlers they have.
 type CheckHandler string
 
-// LabelHostname is the label that a node gets with the value of HostnameLabel.
+// LabelHostname is Kubernetes' label for the name of a node. Its value is the result of HostnameLabel.
 const LabelHostname = "kubernetes.io/hostname"
 
 // HostnameLabel returns a node's name as a label value. A name of over 63 characters is shortened, and ends in its hash.

@@ -26,7 +26,8 @@ type PathOutcome string
 
 // The outcomes of a test.
 const (
-	// PathUntested is no evidence. The path was left out, or the tester could not use it.
+	// PathUntested means that the test shows nothing about the path. The test did not include the path, or the testing machine could not
+	// use it.
 	PathUntested PathOutcome = ""
 	PathAnswered PathOutcome = "answered"
 	// PathSmallOnly means that the target has answered small packets, but none of full size.
@@ -41,7 +42,7 @@ const (
 // Reached reports whether the target itself has sent an answer. A refusal does not count, because a firewall can send it.
 func (o PathOutcome) Reached() bool { return o == PathAnswered || o == PathSmallOnly }
 
-// PathTestMode says how long a PathTest tries, and when it ends.
+// PathTestMode selects how long a PathTest keeps trying, and which result ends it early.
 type PathTestMode string
 
 // The modes of a PathTest.
@@ -54,7 +55,7 @@ const (
 	TestEach PathTestMode = "each"
 )
 
-// PathTest is a request to test the paths to a node or coordinator, the target.
+// PathTest is a request to test the network paths to another machine. That machine, a node or a coordinator, is called the target.
 type PathTest struct {
 	Mode  PathTestMode
 	Paths []NodePath
@@ -68,14 +69,15 @@ type PathTest struct {
 	GuardAddress, GossipAddress string
 	// PodCIDR is empty if the target is not part of the pod network.
 	PodCIDR string
-	// Echoes is the target's NodeInfo.TestsPaths. Without it, UDP is tested only with small datagrams.
+	// Echoes is true if the target answers large test datagrams; see NodeInfo.TestsPaths. If it is false, the test sends only small
+	// datagrams over UDP.
 	Echoes bool
 }
 
-// PathReport is the result of a PathTest. The zero value is no evidence.
+// PathReport is the result of a PathTest. In the zero value, all paths are untested.
 type PathReport struct {
 	Guard, GossipUDP, GossipTCP, PodNetwork PathOutcome
-	// AgentRuns and PodsRun are from the guard's answer. They are false without one.
+	// AgentRuns and PodsRun are what the target's guard has reported. Both are false if the guard did not answer.
 	AgentRuns, PodsRun bool
 }
 
@@ -106,7 +108,7 @@ type PathDirection string
 const (
 	FromCoordinator PathDirection = "from-coordinator"
 	ToCoordinator   PathDirection = "to-coordinator"
-	// FromNodes means that all witnesses fail.
+	// FromNodes means that the path fails for every witness. A witness is another node that tests the path.
 	FromNodes PathDirection = "from-nodes"
 	// FromSomeNodes means that the path fails for some witnesses, and works for others.
 	FromSomeNodes PathDirection = "from-some-nodes"
@@ -121,9 +123,10 @@ type BlockedPath struct {
 	Witnesses []string
 }
 
-// NodePaths is what the tests of a node's paths have found. A value is never modified after it is part of a NodeStatus.
+// NodePaths contains the results of the tests of a node's network paths. Do not modify a value after it has become part of a NodeStatus.
 type NodePaths struct {
-	// Mesh identifies the set of nodes between which paths have worked. It is empty if no other node has ever reached this one.
+	// Mesh identifies the group of nodes that have been able to reach each other, and that this node belongs to. It is empty if no other
+	// node has ever reached this one.
 	Mesh string
 	// PodsReached is true if PathPodNetwork has ever worked.
 	PodsReached bool

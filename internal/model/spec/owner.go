@@ -28,11 +28,12 @@ var OwnerLabels = []string{LabelTemplateHash, LabelControllerRevision, LabelPodN
 type OwnerRules struct {
 	// Class is the pod's default failover class; see Pod.FailoverClass.
 	Class FailoverClass
-	// Replaces is true if the owner replaces a deleted pod. An eviction then deletes the pod. Otherwise it moves the pod.
+	// Replaces is true if the owner creates a new pod when one is deleted. To evict such a pod, muster deletes it. To evict any other pod,
+	// muster moves it to another node.
 	Replaces bool
-	// Interchangeable is true if a replacement gets a new name.
+	// Interchangeable is true if the owner's pods have no identity of their own: the pod that replaces a deleted one gets a new name.
 	Interchangeable bool
-	// PerNode is true if the pod exists only because its node does.
+	// PerNode is true if the owner runs one pod on each node, as a DaemonSet does.
 	PerNode bool
 	// RevisionLabel is the label whose value ends in the hash of the pod's template. It is empty if the template can't change.
 	RevisionLabel string
@@ -45,7 +46,8 @@ var ownerRules = map[string]OwnerRules{
 	KindJob:         {Class: Fenced, Replaces: true, Interchangeable: true},
 }
 
-// OwnerRules returns the rules for the kind of the pod's owner. An unknown kind gets the rules of a bare pod, which never runs twice.
+// OwnerRules returns the rules for the kind of the pod's owner. A pod without an owner, or with an owner of an unknown kind, gets the class
+// Fenced. That class is the safe choice, because the pod then never runs twice.
 func (p *Pod) OwnerRules() OwnerRules {
 	if p.Owner != nil {
 		if rules, known := ownerRules[p.Owner.Kind]; known {
@@ -55,15 +57,20 @@ func (p *Pod) OwnerRules() OwnerRules {
 	return OwnerRules{Class: Fenced}
 }
 
-// SingleInstance reports whether the pod must wait until earlier instances have stopped, also those of a deleted pod with the same name.
-// That is true for a fenced pod, and for a pod of the class Stay that has a claim or belongs to a StatefulSet.
+// SingleInstance reports whether the pod may start only after all its earlier instances have stopped. That includes the instances of a
+// deleted pod with the same name. It is true for a fenced pod. It is also true for a pod of the class Stay that has a claim or belongs to a
+// StatefulSet.
 func (p *Pod) SingleInstance() bool {
 	class := p.FailoverClass()
-	return class == Fenced || class == Stay && (len(p.Spec.Claims()) > 0 || p.Owner != nil && !p.OwnerRules().Interchangeable)
+	if class != Stay {
+		return class == Fenced
+	}
+	hasStableName := p.Owner != nil && !p.OwnerRules().Interchangeable
+	return hasStableName || len(p.Spec.Claims()) > 0
 }
 
-// EndsWithNode reports whether the pod belongs to its node, and can be forgotten with it. A pod with a claim can't, because it may still
-// write data that another pod then uses.
+// EndsWithNode reports whether muster may forget the pod when the pod's node is removed. That is true for the pod of a DaemonSet, unless
+// the pod has a claim. A pod with a claim may still be running, and could write data that another pod then uses.
 func (p *Pod) EndsWithNode() bool { return p.OwnerRules().PerNode && len(p.Spec.Claims()) == 0 }
 
 // InJob reports whether a Job owns the pod.

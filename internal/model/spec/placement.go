@@ -156,8 +156,14 @@ func (r *NodeRequirement) met(value string, exists bool) bool {
 		return false
 	}
 	have, err := strconv.ParseInt(value, 10, 64)
-	bound, bad := strconv.ParseInt(r.Values[0], 10, 64)
-	return err == nil && bad == nil && (r.Operator == NodeGt && have > bound || r.Operator == NodeLt && have < bound)
+	bound, boundErr := strconv.ParseInt(r.Values[0], 10, 64)
+	if err != nil || boundErr != nil {
+		return false
+	}
+	if r.Operator == NodeGt {
+		return have > bound
+	}
+	return have < bound
 }
 
 // PodAffinity contains the terms of an inter-pod affinity or anti-affinity.

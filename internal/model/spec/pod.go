@@ -68,16 +68,19 @@ type PodSpec struct {
 	TopologySpreadConstraints []SpreadConstraint `json:",omitempty"`
 	// ImagePullSecrets lists up to 64 Secrets with registry credentials. They must be in the pod's namespace.
 	ImagePullSecrets []string `json:",omitempty"`
-	// ServiceAccountName names the account whose pull secrets apply if ImagePullSecrets is empty. Empty means "default".
+	// ServiceAccountName names the pod's ServiceAccount. If ImagePullSecrets is empty, the pod uses the pull secrets of that account. The
+	// empty name means "default".
 	ServiceAccountName string `json:",omitzero"`
 	// DisableServiceLinks omits the environment variables that describe the namespace's Services. It is the negation of
 	// Kubernetes' enableServiceLinks.
 	DisableServiceLinks bool `json:",omitzero"`
 	// NodeName is the only node on which the pod may run, or empty. Unlike in Kubernetes, the node must also pass placement's other filters.
 	NodeName string `json:",omitzero"`
-	// ActiveDeadline is how long after its first PodStatus.StartTime the pod is stopped and fails. Zero means no limit.
+	// ActiveDeadline limits how long the pod may be active. When it has passed, the pod is stopped and fails. The time counts from the
+	// pod's first start, even if the pod has moved to another node since then. Zero means no limit.
 	ActiveDeadline time.Duration `json:",omitzero"`
-	// HostUsers requests the node's user namespace if it is true, and another one if it is false. With nil, the node decides.
+	// HostUsers selects the pod's user namespace. With true, the pod uses the node's namespace. With false, it gets its own. With nil, the
+	// node's settings decide.
 	HostUsers *bool `json:",omitzero"`
 }
 
@@ -92,7 +95,8 @@ type PodSecurity struct {
 	SupplementalGroups []int64
 	// FSGroup is the group that owns the pod's emptyDir volumes and claims. It is also added to the supplemental groups.
 	FSGroup *int64
-	// FSGroupOnRootMismatch skips a claim whose top directory already belongs to FSGroup. Otherwise all files are checked for each new pod.
+	// FSGroupOnRootMismatch is Kubernetes' fsGroupChangePolicy: OnRootMismatch. Normally the agent sets the group of all files in a claim
+	// for each new pod. With this flag, it skips a claim whose top directory already belongs to FSGroup.
 	FSGroupOnRootMismatch bool `json:",omitzero"`
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
 	Seccomp string
@@ -161,8 +165,8 @@ type Container struct {
 	TerminationMessagePath string `json:",omitzero"`
 	// TerminationMessagePolicy is empty if the default, TerminationMessageFile, applies.
 	TerminationMessagePolicy string `json:",omitzero"`
-	// Stdin keeps the command's standard input open, and TTY makes its standard streams a terminal. StdinOnce closes the input after the
-	// first client has detached. It has no effect, because no client can attach.
+	// Stdin keeps the command's standard input open, and TTY makes its standard streams a terminal. In Kubernetes, StdinOnce closes the
+	// input after the first client has detached. In muster, StdinOnce has no effect, because clients can't attach to a container.
 	Stdin, StdinOnce, TTY bool `json:",omitzero"`
 }
 
@@ -273,10 +277,12 @@ const (
 	Stay FailoverClass = "stay"
 )
 
-// FailoverClass returns the class for the pod's next binding, as set by AnnotationFailover. The default is OwnerRules.Class, but Fenced
-// replaces Fast if the pod has a claim, and Stay replaces Fenced if the pod has a writable hostPath or a NodeName.
+// FailoverClass returns the class for the pod's next binding. If AnnotationFailover sets a class, that class applies. Otherwise the class
+// starts as OwnerRules.Class. Fast then becomes Fenced if the pod has a claim. After that, Fenced becomes Stay if the pod has a writable
+// hostPath or a NodeName.
 //
-// A pod's spec does not show the storage class of its claims. See FailoverClassWith for a pod that may have a local claim.
+// A claim of the class "local" also changes the default, but a pod's spec does not show the classes of its claims. Use FailoverClassWith
+// for a pod that may have such a claim.
 func (p *Pod) FailoverClass() FailoverClass { return p.FailoverClassWith(false) }
 
 // FailoverClassWith is like FailoverClass, but the default is Stay if localClaim is true.
@@ -289,15 +295,20 @@ func (p *Pod) FailoverClassWith(localClaim bool) FailoverClass {
 	if class == Fast && len(p.Spec.Claims()) > 0 {
 		class = Fenced
 	}
-	if localClaim || class == Fenced && (len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "") {
+	if localClaim {
+		return Stay
+	}
+	if class == Fenced && (len(p.Spec.WritableHostPaths()) > 0 || p.Spec.NodeName != "") {
 		return Stay
 	}
 	return class
 }
 
-// LocalData describes the data that the pod may leave behind only if a user asks for it: the writable hostPath volumes and the emptyDir
-// volumes of a pod with the class Stay. A user who chooses another class declares that the data is shared or unimportant. A pod with a
-// NodeName never leaves.
+// LocalData describes the data that the pod would lose if it moved to another node: its writable hostPath volumes and its emptyDir volumes.
+// muster moves a pod with such data only if a user asks for it.
+//
+// The result is nil unless the pod has the class Stay. By choosing another class, the user has declared that the data is shared or
+// unimportant. The result is also nil for a pod with a NodeName, because that pod never moves.
 func (p *Pod) LocalData() []string {
 	if p.FailoverClass() != Stay || p.Spec.NodeName != "" {
 		return nil
@@ -432,7 +443,8 @@ func (s *PodSpec) NeedsMounts() bool {
 		}
 		for _, m := range c.Mounts {
 			at := slices.IndexFunc(s.Volumes, func(v Volume) bool { return v.Name == m.Volume })
-			if m.ReadOnly || m.SubPath != "" || at >= 0 && path.Clean(s.Volumes[at].HostPath) != path.Clean(m.Path) {
+			hasOtherPathOnNode := at >= 0 && path.Clean(s.Volumes[at].HostPath) != path.Clean(m.Path)
+			if m.ReadOnly || m.SubPath != "" || hasOtherPathOnNode {
 				return true
 			}
 		}

@@ -156,8 +156,9 @@ func (p PortRef) Resolve(ports []Port) (int, error) {
 	return n, nil
 }
 
-// Lockout describes how the usual server of a port reacts to connections without a login, one in each period. Both results are
-// empty if they do no harm. "make soak SUITE=lockout" tests the remedies.
+// Lockout warns about probes that can get a node blocked. A TCP probe connects without logging in, and some servers block a client that
+// does this too often. For a probe of the given port and period, Lockout returns the harm that the usual server on that port can do, and
+// how to prevent it. Both results are empty if there is no known harm. "make soak SUITE=lockout" tests the remedies.
 func Lockout(port int, period time.Duration) (harm, remedy string) {
 	switch {
 	case port == 3306:
@@ -308,8 +309,8 @@ type VerdictChange struct {
 	Kind      ProbeKind
 	Verdict   Result
 	Reason    VerdictReason
-	// Cause is the attempt that reached the threshold. If another event set the verdict, Cause is a later attempt that confirmed it,
-	// or nil. See Attempt.AsCause.
+	// Cause is the attempt that explains the verdict. Usually that is the attempt that reached the threshold. If another event set the
+	// verdict, such as the start of the container, Cause is a later attempt that agreed with the verdict, or nil. See Attempt.AsCause.
 	Cause *Attempt
 	// Node and Epoch identify the binding under which the probe ran.
 	Node  string
@@ -330,6 +331,7 @@ func (a *Attempt) AsCause() *Attempt {
 		return nil
 	}
 	cause := *a
-	cause.Instance, cause.Output = "", strings.Clone(excerpt.Head(a.Output, MaxCauseOutput))
+	cause.Instance = ""
+	cause.Output = strings.Clone(excerpt.Head(a.Output, MaxCauseOutput))
 	return &cause
 }

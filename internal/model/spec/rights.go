@@ -4,19 +4,19 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 )
 
 // UserNamespaceIDs is the number of user and group IDs in a pod's user namespace. They start at 0.
 const UserNamespaceIDs = 65536
 
-// namespacedCapabilities are the capabilities that a container may add in its pod's user namespace. They act on the container's own
-// files and processes. The kernel checks the other default capabilities against namespaces of the node (user_namespaces(7)).
+// namespacedCapabilities are the capabilities that have an effect inside a pod's user namespace, because they act on the container's own
+// files and processes. The other default capabilities have no effect there, because the kernel checks them against namespaces that belong
+// to the node. See user_namespaces(7).
 var namespacedCapabilities = []string{
 	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
-// rightKind groups the rights that need the same of a node.
+// rightKind classifies a Right by what a node must offer to grant it.
 type rightKind uint8
 
 const (
@@ -29,7 +29,8 @@ const (
 	rightFSGroup                    // fsGroup
 )
 
-// Right is a right that a manifest requests explicitly for a container.
+// Right is a permission that a manifest requests explicitly for a container, such as a capability or a supplemental group. Not every node
+// can grant every right; see NodeRights.
 type Right struct {
 	// Field is the path and value of the request, such as "spec.securityContext.runAsUser: 100000".
 	Field string
@@ -37,14 +38,16 @@ type Right struct {
 	HasImage bool
 	// OwnUsers is true if the pod sets hostUsers to false.
 	OwnUsers bool
-	// Kind says what the right needs of a node.
+	// Kind says what a node must offer to grant the right.
 	Kind rightKind
-	// Capability is empty unless the right is one named capability.
+	// Capability is the requested capability. It is empty if the right is not a capability, and for the wildcard "ALL".
 	Capability CapabilitySet
 }
 
-// Rights returns the rights that the pod's security contexts request: added capabilities, allowPrivilegeEscalation: true, supplemental
-// groups and IDs from UserNamespaceIDs. Defaults are no requests. Of several requests that need the same of a node, it returns the first.
+// Rights returns the rights that the pod's security contexts request. These are added capabilities, allowPrivilegeEscalation: true,
+// supplemental groups, and user or group IDs that are too high for a user namespace. A default value does not count as a request.
+//
+// If several requests have the same requirements for a node, the result contains only the first of them.
 func (s *PodSpec) Rights() (all []Right) {
 	for i, c := range s.AllContainers() {
 		list := "initContainers"
@@ -108,7 +111,8 @@ func (s *PodSpec) Rights() (all []Right) {
 	return all
 }
 
-// restrictsLowPorts reports whether the sysctl makes low ports need NET_BIND_SERVICE, which has no effect in a user namespace.
+// restrictsLowPorts reports whether the sysctl makes NET_BIND_SERVICE necessary for binding a low port. That matters because the capability
+// has no effect in a user namespace.
 func (s Sysctl) restrictsLowPorts() bool {
 	return s.Dotted() == "net.ipv4.ip_unprivileged_port_start" && s.Value != "0"
 }
@@ -138,41 +142,48 @@ func (n *NodeInfo) Rights() NodeRights {
 // setGID is the capability that an agent needs to switch groups. An agent that is not root lacks it.
 var setGID = CapabilitiesOf([]string{"SETGID"})
 
-// Refusal describes the first right that the node can't give, in words that can follow "a node". An example is "without a pod network
-// for FIELD: NET_BIND_SERVICE". It returns "" if the node gives all rights.
+// Refusal describes the first right that the node can't grant, or returns "" if it can grant all of them. The text continues the words "a
+// node", as in "without a pod network for FIELD: NET_BIND_SERVICE".
 func (n NodeRights) Refusal(rights []Right) string {
 	for _, r := range rights {
-		if lack := n.lack(r); r.OwnUsers && strings.HasSuffix(lack, privilege) {
+		lack, needsPrivilege := n.lack(r)
+		if r.OwnUsers && needsPrivilege {
+			// A pod with its own user namespace can't get the right, even on a node that allows privileged pods.
 			return "unable to give " + r.Field + " together with spec.hostUsers: false (remove one of the two)"
-		} else if lack != "" {
+		}
+		if lack != "" {
 			return "without " + lack + " for " + r.Field
 		}
 	}
 	return ""
 }
 
-const privilege = "--allow-privileged-pods"
-
-// lack names what the node lacks for a right, or returns "".
-func (n NodeRights) lack(r Right) string {
+// lack names what the node would need to grant a right. It returns "" if the node can grant it. needsPrivilege is true if the answer
+// includes the flag --allow-privileged-pods.
+func (n NodeRights) lack(r Right) (what string, needsPrivilege bool) {
+	const flag = "--allow-privileged-pods"
 	inImage := r.HasImage && n.RunImages
+	inUserNamespace := inImage && (n.Unprivileged || r.OwnUsers)
 	switch {
 	case n.OneUser || n.MissingCapabilities&setGID != 0:
-		// The only user of the container can have any ID, and it owns the volumes, which is the purpose of fsGroup.
-		if r.Kind != rightHighID && (r.Kind != rightFSGroup || !inImage) {
-			return "a root agent"
+		// The agent is not root, so the container has only one user. Two rights still work. That user can have any ID. In an image, it
+		// also owns the volumes, which is all that fsGroup is meant to achieve.
+		ownsVolumes := r.Kind == rightFSGroup && inImage
+		if r.Kind != rightHighID && !ownsVolumes {
+			return "a root agent", false
 		}
-	case (n.Unprivileged || r.OwnUsers) && inImage: // the container runs in its pod's user namespace
+	case inUserNamespace:
 		if r.Kind == rightOnNode || r.Kind == rightHighID || r.Kind == rightHighGroup {
-			return privilege
+			return flag, true
 		}
-		if r.Kind == rightLowPorts && n.SharedNetwork { // a pod's own network lets all users bind low ports
-			return "a pod network or " + privilege
+		// In a pod's own network namespace, every user may bind low ports. Only the node's network requires the capability.
+		if r.Kind == rightLowPorts && n.SharedNetwork {
+			return "a pod network or " + flag, true
 		}
 	case n.Unprivileged && (r.Kind == rightInPod || r.Kind == rightOnNode):
-		return privilege
+		return flag, true
 	case n.MissingCapabilities&r.Capability != 0:
-		return "the capability in the agent"
+		return "the capability in the agent", false
 	}
-	return ""
+	return "", false
 }

@@ -23,8 +23,8 @@ func validatePodSecurity(at string, s *PodSecurity) validation.List {
 	return errs
 }
 
-// validateHostUsers rejects the node's other namespaces in a pod that requests its own user namespace. It also rejects host programs,
-// which need the node's users for the node's files.
+// validateHostUsers validates a pod that requests its own user namespace. Such a pod must not use the node's network, PID or IPC
+// namespace. It must not run host programs either, because they use the node's files, and those belong to the node's users.
 func validateHostUsers(at string, s *PodSpec) validation.List {
 	var errs validation.List
 	for i, shared := range []bool{s.HostNetwork, s.HostPID, s.HostIPC} {

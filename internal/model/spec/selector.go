@@ -88,7 +88,8 @@ func parseTerm(term string) (SelectorExpression, error) {
 		e = SelectorExpression{Key: strings.TrimSpace(key), Operator: In, Values: []string{strings.TrimSpace(strings.TrimPrefix(value, "="))}}
 	} else if head, list, ok := strings.Cut(term, "("); ok {
 		words := strings.Fields(head)
-		if !strings.HasSuffix(list, ")") || len(words) != 2 || words[1] != "in" && words[1] != "notin" {
+		hasSetOperator := len(words) == 2 && (words[1] == "in" || words[1] == "notin")
+		if !strings.HasSuffix(list, ")") || !hasSetOperator {
 			return e, fmt.Errorf("%q is not KEY in (A,B) or KEY notin (A,B)", term)
 		}
 		e = SelectorExpression{Key: words[0], Operator: In}

@@ -110,7 +110,8 @@ type Endpoint struct {
 	Ready bool
 	// Pod, PodUID, Hostname and Node describe the pod that has this address.
 	Pod, PodUID, Hostname, Node string
-	// HostnameIsAlias means that SRV and PTR records name the endpoint by its address with dashes, although Hostname resolves too.
+	// HostnameIsAlias selects the name of the endpoint in SRV and PTR records. If it is true, these records use the endpoint's address with
+	// dashes instead of Hostname. A lookup of Hostname still works.
 	HostnameIsAlias bool `json:",omitzero"`
 	// Ports lists the Service's ports that this endpoint serves.
 	Ports []EndpointPort
@@ -199,7 +200,8 @@ func ValidateService(s *Service) []validation.FieldError {
 		default:
 			nodePorts[n] = true
 		}
-		// Only the pods know the number of a named port, and it usually equals the Service's port.
+		// A headless Service does not translate ports, so warn if the target port differs from the Service's port. Do not warn about a
+		// named port: only the pods know its number, and that number usually equals the Service's port.
 		if s.Spec.ClusterIP == ClusterIPNone && p.Target.Name == "" && p.Target.Number != p.Port {
 			errs.Warn(at+".targetPort",
 				fmt.Sprintf("clients have to dial port %d: a headless Service does not translate port %d", p.Target.Number, p.Port))
@@ -269,7 +271,8 @@ func validateServiceTraffic(s *ServiceSpec) validation.List {
 func InheritAllocations(old, s *Service) []validation.FieldError {
 	if old.Spec.ClusterIP != "" && s.Spec.Type != ServiceExternalName {
 		s.Spec.ClusterIP = cmp.Or(s.Spec.ClusterIP, old.Spec.ClusterIP)
-		if s.Spec.ClusterIP != old.Spec.ClusterIP || s.Spec.HasNodePorts() && !s.Spec.NeedsAddress() {
+		headlessWithNodePorts := s.Spec.HasNodePorts() && !s.Spec.NeedsAddress()
+		if s.Spec.ClusterIP != old.Spec.ClusterIP || headlessWithNodePorts {
 			return []validation.FieldError{{
 				Path: "spec.clusterIP", Kind: validation.Invalid, Value: s.Spec.ClusterIP, Message: "field is immutable", Immutable: true,
 			}}
@@ -315,16 +318,23 @@ func CheckEndpointIP(text string) string {
 		return "must be an IPv4 address"
 	case !ip.IsGlobalUnicast():
 		return "may not be an unspecified, loopback, link-local, multicast or broadcast address"
-	case IsMetadata(ip, 80): // a Service would lead around the nodes' rules for these addresses
+	case IsMetadata(ip, 80):
+		// Nodes block connections from pods to these addresses. A pod could bypass that block through a Service.
 		return "may not be the address of a cloud's metadata service"
 	}
 	return ""
 }
 
-// Accepts reports whether a host among the targets of the Service's check may be an endpoint. The rules are those of Endpoints,
-// because a check can pass without reaching its host. Loopback is allowed too, unless the Service's address is outside loopback.
+// Accepts reports whether a target of the Service's check may become an endpoint of the Service. host is the target's address.
+//
+// A check can pass without ever connecting to that address, so a passing check does not make the address safe. The rules for user-written
+// Endpoints therefore apply. As an exception, a loopback address is allowed if the Service's own address is loopback too, or if the Service
+// has no address.
 func (s *ServiceSpec) Accepts(host netip.Addr) bool {
-	return CheckEndpointIP(host.String()) == "" || host.Is4() && host.IsLoopback() && (s.Address().IsLoopback() || !s.NeedsAddress())
+	if host.Is4() && host.IsLoopback() {
+		return s.Address().IsLoopback() || !s.NeedsAddress()
+	}
+	return CheckEndpointIP(host.String()) == ""
 }
 
 func validateEndpointPorts(at string, ports []EndpointPort) validation.List {

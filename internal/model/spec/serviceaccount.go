@@ -6,7 +6,7 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// ServiceAccount gives image pull secrets to pods. Unlike in Kubernetes, it is no identity: pods get no token.
+// ServiceAccount gives image pull secrets to pods. Unlike in Kubernetes, it does not identify pods to an API, so pods get no token.
 type ServiceAccount struct {
 	Meta
 	// ImagePullSecrets lists up to 64 Secrets of the account's namespace. They apply to the account's pods that list none themselves.

@@ -88,9 +88,10 @@ type StatefulSetStatus struct {
 	CurrentRevision, UpdateRevision string
 	// Revision is the number of the latest ControllerRevision.
 	Revision int64
-	// Waiting says what blocks the StatefulSet and how to end that, or is empty.
+	// Waiting tells the user why the StatefulSet can't make progress, and how to fix that. It is empty if nothing blocks the StatefulSet.
 	Waiting string
-	// DataNodes has the last node of each pod that keeps data in a hostPath, by pod name. An entry outlives its pod.
+	// DataNodes remembers where the pods have left data in a hostPath volume. It maps the name of each such pod to the last node that the
+	// pod ran on. An entry stays after its pod is deleted.
 	DataNodes map[string]string
 }
 
@@ -107,8 +108,8 @@ func (s *StatefulSet) PodName(ordinal int) string { return s.Name + "-" + strcon
 // ClaimName returns the name of a pod's claim.
 func (t *ClaimTemplate) ClaimName(pod string) string { return t.Name + "-" + pod }
 
-// Volumes returns the volumes of the named pod: the given ones from a template, and one for each claim template. A claim replaces a
-// volume with the same name.
+// Volumes returns the volumes of the pod with the given name. They consist of the given volumes, which come from the pod template, and one
+// volume for each claim template. If a claim template has the name of a given volume, it replaces that volume.
 func (s *StatefulSetSpec) Volumes(pod string, given []Volume) []Volume {
 	all := slices.Clone(given)
 	for _, t := range s.VolumeClaimTemplates {
@@ -143,7 +144,8 @@ func ValidateStatefulSet(set *StatefulSet, opts Options) []validation.FieldError
 	s := &set.Spec
 	errs := ValidateMeta(&set.Meta)
 	errs = append(errs, validateNoRestartLimit("metadata.annotations", set.Annotations)...)
-	// Kubernetes accepts a longer name, and then fails to create the pods.
+	// A pod's name is also its host name, so the name of the last pod must be a DNS label. Kubernetes does not validate this, and fails
+	// later when it creates the pods.
 	last := set.PodName(int(max(0, s.OrdinalsStart)) + int(max(1, s.Replicas)) - 1)
 	if len(errs) == 0 && validation.CheckDNSLabel(last) != "" {
 		errs.Add("metadata.name", validation.Invalid, set.Name, "the pod's host name "+last+" is invalid: "+validation.CheckDNSLabel(last))

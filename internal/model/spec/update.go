@@ -21,7 +21,8 @@ func ValidatePodUpdate(old, pod *Pod) []validation.FieldError {
 	if limit := pod.Spec.ActiveDeadline; limit != 0 && (was.ActiveDeadline == 0 || limit < was.ActiveDeadline) {
 		was.ActiveDeadline = limit
 	}
-	// Earlier versions dropped serviceAccountName, and the manifests of their pods must still apply.
+	// A stored pod may lack serviceAccountName although its manifest has one, because muster did not always store that field. The unchanged
+	// manifest must still apply, so an update may set the field. An update may also add or omit the name "default".
 	if was.ServiceAccountName == "" || was.ServiceAccount() == pod.Spec.ServiceAccount() {
 		was.ServiceAccountName = pod.Spec.ServiceAccountName
 	}

@@ -102,7 +102,7 @@ func validatePodCount(at string, n int32) validation.List {
 	return errs
 }
 
-// validateTemplate validates the pod template of the workload with the metadata m.
+// validateTemplate validates the pod template of a workload. m is the workload's own metadata.
 func validateTemplate(kind, at string, m *Meta, t *PodTemplate, opts Options) validation.List {
 	var errs validation.List
 	for _, key := range []string{AnnotationFailover, AnnotationProbeOverride} {
@@ -201,13 +201,14 @@ func ValidateLabels(at string, labels map[string]string) validation.List {
 	return errs
 }
 
-// knownAnnotations has the annotations that muster reads or writes.
+// knownAnnotations lists the annotations that muster reads or writes.
 var knownAnnotations = []string{
 	AnnotationAlert, AnnotationCheck, AnnotationDisplayName, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
 	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationUnreadable,
 }
 
-// meantForMuster matches the keys in muster's domain, also if its ending is wrong or missing.
+// meantForMuster matches the annotation keys that are probably meant for muster. Besides the correct prefix "muster.dev/", it matches
+// mistakes such as "muster.io/" and "muster/".
 var meantForMuster = regexp.MustCompile(`(?i)^(.*\.)?muster(\.\w+)?/`)
 
 // AnnotatedTime returns the time in an annotation. It is zero if the annotation is absent or invalid.

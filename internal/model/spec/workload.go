@@ -57,7 +57,7 @@ type DeploymentStatus struct {
 	Revision int64
 	// ProgressTime is when the rollout last made progress.
 	ProgressTime time.Time
-	// Waiting says what blocks the Deployment and how to end that, or is empty.
+	// Waiting tells the user why the Deployment can't make progress, and how to fix that. It is empty if nothing blocks the Deployment.
 	Waiting string
 }
 

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -47,7 +46,8 @@ func encodeCheckHandler(h spec.CheckHandler) musterv1.CheckHandler {
 	return Enum[musterv1.CheckHandler](h)
 }
 
-// decodeCheckHandlers drops the handlers that only a newer agent knows. No check of this build can need them.
+// decodeCheckHandlers converts the handlers that an agent supports. A newer agent may list handlers that this build does not know. They are
+// dropped, because no check that this build accepts can need them.
 func decodeCheckHandlers(pbs []musterv1.CheckHandler) (handlers []spec.CheckHandler) {
 	for _, pb := range pbs {
 		if pb.Descriptor().Values().ByNumber(pb.Number()) != nil {
@@ -62,8 +62,10 @@ func VoteRequestToProto(reports, trials []check.VoteReport, now time.Time) *agen
 	return &agentv1.VoteRequest{SendTime: timestamppb.New(now), Reports: enc.voteReports(reports), Trials: enc.voteReports(trials)}
 }
 
-// VoteRequestFromProto is the inverse of VoteRequestToProto. now is the coordinator's clock. The times of attempts and votes are shifted
-// to it, and are never after it, so a node's wrong clock can't distort a verdict or an uptime. It refuses a report that contradicts itself.
+// VoteRequestFromProto is the inverse of VoteRequestToProto. It returns an error for a report that contradicts itself.
+//
+// The node's clock may be wrong, and that must not distort a verdict or an uptime. The function therefore converts the times in the reports
+// to the coordinator's clock, whose current time is now. No converted time is later than now.
 func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, trials []check.VoteReport, err error) {
 	shift := func(t time.Time) time.Time { return now.Add(min(0, t.Sub(pb.GetSendTime().AsTime()))) }
 	convert := func(field string, pbs []*agentv1.VoteReport) ([]check.VoteReport, error) {
@@ -73,13 +75,17 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 		out := make([]check.VoteReport, len(pbs))
 		for i, pb := range pbs {
 			r, err := parse(pb, dec.voteReport)
-			if err := cmp.Or(err, validateReport(r, field == "trials")); err != nil {
+			if err == nil {
+				err = validateReport(r, field == "trials")
+			}
+			if err != nil {
 				return nil, fmt.Errorf("%s[%d].%w", field, i, err)
 			}
 			if r.Path != nil {
 				r.Path.Time = shift(r.Path.Time)
 			} else {
-				r.Since, r.Attempt.Time = shift(r.Since), shift(r.Attempt.Time)
+				r.Since = shift(r.Since)
+				r.Attempt.Time = shift(r.Attempt.Time)
 			}
 			out[i] = r
 		}
@@ -92,7 +98,8 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 	return reports, trials, err
 }
 
-// validateReport refuses what no agent sends. Any vote may come with any outcome, because a vote changes only at a threshold.
+// validateReport rejects a report that a correct agent never sends. It does not compare the vote with the attempt's outcome. They may
+// differ, because a vote changes only after several attempts have reached a threshold.
 func validateReport(r check.VoteReport, isTrial bool) error {
 	a := r.Attempt
 	switch {
@@ -120,7 +127,7 @@ func validateReport(r check.VoteReport, isTrial bool) error {
 	return nil
 }
 
-// validatePath refuses a path that no trace yields.
+// validatePath rejects a path that can't be the result of a traceroute.
 func validatePath(p *check.Path) error {
 	switch {
 	case p.Time.IsZero():
@@ -133,14 +140,15 @@ func validatePath(p *check.Path) error {
 		return fmt.Errorf("path.hops: must be 1 to %d without a message, and none with one", check.MaxPathHops)
 	}
 	for i, hop := range p.Hops {
-		if int(hop.TTL) != i+1 || hop.Address != "" && !isAddress(hop.Address) || hop.RTT < 0 || hop.RTT > time.Minute {
+		hasInvalidAddress := hop.Address != "" && !isAddress(hop.Address)
+		if int(hop.TTL) != i+1 || hasInvalidAddress || hop.RTT < 0 || hop.RTT > time.Minute {
 			return fmt.Errorf("path.hops[%d]: must have the ttl %d, an IP address or none, and an rtt of at most 1m", i, i+1)
 		}
 	}
 	return nil
 }
 
-// isAddress reports whether text is an IP address. Its zone must fit the name of an interface.
+// isAddress reports whether text is an IP address. If it has an IPv6 zone, the zone must be short enough to be the name of an interface.
 func isAddress(text string) bool {
 	ip, err := netip.ParseAddr(text)
 	return err == nil && len(ip.Zone()) <= 15 && !strings.ContainsFunc(text, unicode.IsControl)

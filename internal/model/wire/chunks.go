@@ -15,7 +15,8 @@ func SendChunks[T, Key any, M proto.Message](
 	for _, object := range changed {
 		m := convert(object)
 		n := proto.Size(m)
-		if len(chunk) == MaxChunkObjects || len(chunk) > 0 && size+n > MaxChunkBytes {
+		wouldBeTooLarge := len(chunk) > 0 && size+n > MaxChunkBytes
+		if len(chunk) == MaxChunkObjects || wouldBeTooLarge {
 			if err := send(chunk, removed, true); err != nil {
 				return err
 			}

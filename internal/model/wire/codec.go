@@ -120,7 +120,9 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 		return c.Specs.decode(data)
 	case "secrets":
 		return decode(data, &musterv1.SealedSecret{}, c.unseal)
-	case "checkseries": // a copy of all frames would delay a start. A damaged frame is empty, which is no reason to refuse the store
+	case "checkseries":
+		// These records are frames of latency history. Unmarshal would copy all of them, which would delay the coordinator's start, so
+		// return a slice of data instead. A damaged frame yields no bytes. That is not an error, because the store must still open.
 		_, _, tagBytes := protowire.ConsumeTag(data)
 		frame, _ := protowire.ConsumeBytes(data[max(0, tagBytes):])
 		return &spec.Blob{Data: frame}, nil

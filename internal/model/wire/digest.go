@@ -9,8 +9,9 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Digest returns a 64-bit hash of a text and some numbers. It is the same in every process, so an agent and a new coordinator can use it
-// to find out what they need not send again. If two versions compute different digests, they only send more.
+// Digest returns a 64-bit hash of a text and some numbers. Every process computes the same hash. When an agent connects to a coordinator,
+// the two compare digests, and skip the data that the other side already has. If two versions of muster compute different digests, nothing
+// breaks: they only send more data.
 func Digest(text string, numbers ...int64) uint64 {
 	b := append(make([]byte, 0, 128), text...)
 	for _, n := range numbers {

@@ -273,7 +273,7 @@ func deleteGrace(m spec.Meta) *durationpb.Duration {
 	return durationpb.New(m.DeleteGrace)
 }
 
-// optionalAttempt converts an attempt whose probe is named by the enclosing message.
+// optionalAttempt converts an attempt that may be nil. The result does not identify the probe, because the enclosing message does that.
 func optionalAttempt(a *spec.Attempt) *musterv1.ProbeAttempt {
 	if a == nil {
 		return nil

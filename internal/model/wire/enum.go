@@ -161,7 +161,9 @@ func byOrder[E protoEnum, T comparable](allowUnspecified bool, values ...T) (fun
 
 // checkEnum rejects a number that the enum does not declare.
 func (p *parser) checkEnum(e protoreflect.Enum, allowUnspecified bool) {
-	if n := e.Number(); e.Descriptor().Values().ByNumber(n) == nil || n == 0 && !allowUnspecified {
+	n := e.Number()
+	isMissing := n == 0 && !allowUnspecified
+	if e.Descriptor().Values().ByNumber(n) == nil || isMissing {
 		p.reject(e, fmt.Errorf("unknown %s value %d", e.Descriptor().Name(), n))
 	}
 }

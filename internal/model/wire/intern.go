@@ -9,20 +9,23 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxInterned limits an interned string in bytes, and an interned map in entries. With the sizes of the tables, it limits the memory
-// that they keep alive.
+// maxInterned is the largest string, in bytes, and the largest map, in entries, that is interned. Together with the fixed sizes of the
+// tables below, this limits the memory that the tables keep alive.
 const maxInterned = 128
 
-// These tables have recently decoded values by their hashes. A new value replaces the one in its slot, so they need no cleanup. Package
-// unique does not fit, because it forgets a value at the next garbage collection unless the caller keeps a handle.
+// These tables cache recently decoded values. The hash of a value selects its slot. A new value overwrites the one in its slot, so the
+// tables never need a cleanup.
+//
+// The standard package unique does not work here. It forgets a value at the next garbage collection, unless the caller keeps a handle.
 var (
 	internSeed    = maphash.MakeSeed()
 	recentStrings [1 << 14]atomic.Pointer[string]
 	recentLabels  [1 << 8]atomic.Pointer[map[string]string]
 )
 
-// Intern replaces each string with an equal one that was seen recently, or else with a copy. Records that stay in memory then share
-// their names and other repeated texts.
+// Intern saves memory by making equal strings share their bytes. It replaces each string with an equal one that it has seen recently. If
+// there is none, it replaces the string with a copy, and remembers that copy. This helps for records that stay in memory, because they
+// repeat names and other texts.
 func Intern(all ...*string) {
 	for _, s := range all {
 		if *s == "" || len(*s) > maxInterned {
@@ -38,7 +41,8 @@ func Intern(all ...*string) {
 	}
 }
 
-// internLabels is like Intern. Even a map with one entry takes 300 bytes, and all pods of a Deployment have the same labels.
+// internLabels is like Intern, for a map of labels. All pods of a Deployment have the same labels, and even a map with one entry takes 300
+// bytes.
 func internLabels(labels *map[string]string) {
 	if len(*labels) == 0 || len(*labels) > maxInterned {
 		return
@@ -55,7 +59,8 @@ func internLabels(labels *map[string]string) {
 	}
 }
 
-// InternRecord applies Intern to a decoded record of which there are one or more per pod. The record must not be modified afterwards.
+// InternRecord applies Intern to the strings of a decoded record. It handles only the types of which the store has at least one record per
+// pod. Do not modify the record afterwards, because it shares its labels with other records.
 func InternRecord(record any) {
 	switch r := record.(type) {
 	case *spec.Pod:

@@ -60,7 +60,8 @@ type HandleState struct {
 type Results struct {
 	Results []HandleAttempt
 	Changes []HandleState
-	// Unchanged lists the probes whose states the coordinator already has, except for the RunLengths at the same positions.
+	// Unchanged lists the handles of the probes whose state the coordinator already has. Only their run lengths are sent: RunLengths[i]
+	// belongs to Unchanged[i].
 	Unchanged  []uint32
 	RunLengths []int32
 	// Dropped counts the results that were lost before this batch.
@@ -170,7 +171,8 @@ func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 		for i, handle := range pb.GetHandle() {
 			c := table[pb.GetOutcome()[i]]
 			a.Start = r.base.Add(time.Duration(min(pb.GetStartUs()[i], math.MaxInt64/1000)) * time.Microsecond)
-			a.Outcome, a.Result = c.outcome, c.result
+			a.Outcome = c.outcome
+			a.Result = c.result
 			a.Duration = time.Duration(pb.GetDurationUs()[i]) * time.Microsecond
 			a.CPU, a.Lag = minusOne(pb.GetCpuUs()[i]), minusOne(pb.GetLagUs()[i])
 			if !yield(handle, &a) {

@@ -74,7 +74,8 @@ func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.Ser
 		}
 		port := spec.RoutePort{Name: p.GetName(), Protocol: protocol, DirectPort: p.GetPort()}
 		if own := s.GetPorts(); i < len(own) {
-			port.Port, port.NodePort = own[i].GetPort(), own[i].GetNodePort()
+			port.Port = own[i].GetPort()
+			port.NodePort = own[i].GetNodePort()
 		}
 		r.Ports = append(r.Ports, port)
 	}

@@ -60,7 +60,8 @@ func Uptime(share *float64) string {
 	return fmt.Sprint(math.Floor(*share*1e4)/100, "%")
 }
 
-// Failing formats the share of failures of a flaky target, to follow its uptime, as in " (20% fail now)". It returns "" for zero.
+// Failing formats the share of failed attempts of a flaky target, as in " (20% fail now)". The text is meant to follow the target's uptime.
+// It returns "" for zero.
 func Failing(share float64) string {
 	if share == 0 {
 		return ""
@@ -121,7 +122,8 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	if slices.ContainsFunc(t.GetVotes(), hasBorrowedPath) {
 		notes = append(notes, "A node traces each network once a minute. So a path may lead to another target, or be older than the failure.")
 	}
-	const withZone = time.DateTime + " MST" // the page's reader may be in another zone
+	// The web page shows these notes too, and its reader may be in another time zone. So name the zone.
+	const withZone = time.DateTime + " MST"
 	if last := t.GetLast(); last != nil && check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 		note := "The last run ended at " + last.GetTime().AsTime().Local().Format(withZone)
 		if took := Latency(last.GetDuration()); took != "-" {
@@ -143,7 +145,8 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	return notes
 }
 
-// LastHopNote returns a sentence about the router after which the paths of the failing nodes end, if there is one.
+// LastHopNote compares the traceroutes of the nodes that do not pass. If several of them end after the same router, it returns one sentence
+// that names this router. Otherwise it returns nil.
 func LastHopNote(votes []*musterv1.NodeVote) []string {
 	var paths []*check.Path
 	for _, vote := range votes {
@@ -157,7 +160,8 @@ func LastHopNote(votes []*musterv1.NodeVote) []string {
 	return nil
 }
 
-// hasBorrowedPath reports whether a failing vote has the path of another target, or of an earlier outage.
+// hasBorrowedPath reports whether the traceroute in a failing vote was made for something else: for another address, or before this failure
+// began.
 func hasBorrowedPath(vote *musterv1.NodeVote) bool {
 	path := vote.GetPath()
 	return vote.GetVote() == musterv1.Vote_VOTE_FAIL && path.GetHops() != nil &&

@@ -10,7 +10,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Quorum describes what the loss of more coordinators would mean.
+// Quorum describes how safe the cluster is. tolerated is the number of coordinators that may still fail before the cluster stops working.
 func Quorum(tolerated int32) string {
 	switch tolerated {
 	case 0:

@@ -92,10 +92,12 @@ func Labels(labels map[string]string) []string {
 
 var notInLabels = regexp.MustCompile(`[^\pL\pN_.-]+`)
 
-// LabelText returns a text that is valid in a label. Punycode keeps the texts of other alphabets apart.
+// LabelText converts any text to a valid label value. It encodes letters outside ASCII as Punycode instead of dropping them, so that
+// different names in other alphabets get different values.
 func LabelText(text string) string {
 	text = strings.Trim(notInLabels.ReplaceAllString(text, "-"), "-")
-	text, _ = idna.ToASCII(text) // it fails only for a text that looks like Punycode, and returns that unchanged
+	// ToASCII fails only for a text that already looks like Punycode. It then returns that text unchanged, which is fine here.
+	text, _ = idna.ToASCII(text)
 	return strings.Trim(fmt.Sprintf("%.63s", text), "-_.")
 }
 

@@ -26,7 +26,8 @@ func ProbeVerdict(p *musterv1.ProbeState) string {
 	return ProbeResult(p.GetVerdict())
 }
 
-// ProbeLast summarizes the last attempt of a probe. Most attempts arrive without output, so it adds that of the verdict's cause.
+// ProbeLast summarizes the last attempt of a probe. Agents send most attempts without their output. If the probe is failing and its last
+// attempt has no output, ProbeLast adds the output of the attempt that caused the verdict.
 func ProbeLast(p *musterv1.ProbeState) string {
 	if p.GetErroredReason() != "" {
 		return "errored: " + excerpt.OneLine(p.GetErroredReason())

@@ -10,7 +10,7 @@ import (
 const NoReceiver = `the cluster has no receiver, so no alert is sent: ` +
 	`start a coordinator or "muster dev" with --notify URL, and run "muster notify test"`
 
-// ReceiverNames returns the sorted names that a check can list. A heartbeat gets no alerts, so it does not count.
+// ReceiverNames returns the sorted names that a check can use in spec.receivers. It omits heartbeat receivers, because they get no alerts.
 func ReceiverNames(receivers []*musterv1.Receiver) (names []string) {
 	for _, r := range receivers {
 		if r.GetKind() != "heartbeat" {
