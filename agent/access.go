@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
 
 // checkAccess validates the settings that say what pods may use on the node.
@@ -36,7 +36,8 @@ func (c *Config) checkAccess() error {
 
 // hostPolicy returns the node's policy for containers that run a host program.
 func (a *Agent) hostPolicy() spec.HostPolicy {
-	if a.cfg.AllowPrivilegedPods && os.Geteuid() == 0 { // other agents can't switch users
+	// With --allow-privileged-pods, a host program may run as any user. That needs a root agent, because only root can switch users.
+	if a.cfg.AllowPrivilegedPods && os.Geteuid() == 0 {
 		return spec.HostPolicy{RequireImage: a.cfg.RequireImage}
 	}
 	uid, gid := a.uid, a.gid

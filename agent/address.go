@@ -74,14 +74,16 @@ func shouldFollow(current, local netip.Addr, connected bool) bool {
 // Run polls the machine's addresses until ctx ends. It notifies the channel a.lost when the node's address disappears.
 func (a *address) Run(ctx context.Context) error {
 	was := true
-	for wake.Sleep(ctx, addressCheckInterval) {
+	for {
+		if !wake.Sleep(ctx, addressCheckInterval) {
+			return nil
+		}
 		present, _ := localaddr.State(a.IP())
 		if was && !present && !a.fixed {
 			wake.Notify(a.lost)
 		}
 		was = present
 	}
-	return nil
 }
 
 // initialAddress resolves --advertise. Without that setting it returns the source address of the route to the first coordinator.

@@ -45,8 +45,8 @@ import (
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
@@ -68,7 +68,7 @@ type Agent struct {
 	dir            *datadir.Dir
 	names          *dnscache.Cache
 	cert           *certificate
-	firstStart     bool // this process has used the join token
+	firstStart     bool // true if this process has joined the cluster with the join token
 	voter          *checks.Voter
 	checkHandlers  []spec.CheckHandler
 	address        *address
@@ -272,7 +272,8 @@ func (a *Agent) buildRunner(context.Context) error {
 		Space: a.disk.space, CollectImages: a.collectImages, ReservedPorts: a.scanPorts, FlushShared: a.shared.Sync,
 	}
 	if a.podNet != nil {
-		deps.PublishPorts, deps.AllowsProbeHost = a.publishPorts, a.podNet.AllowsProbeHost
+		deps.PublishPorts = a.publishPorts
+		deps.AllowsProbeHost = a.podNet.AllowsProbeHost
 	}
 	node := podconfig.Node{
 		Name: a.cfg.Node, Path: os.Getenv("PATH"), RunAsUID: a.uid, RunAsGID: a.gid, AllowPrivileged: a.cfg.AllowPrivilegedPods,
@@ -327,7 +328,9 @@ func (a *Agent) serve(stop context.Context) error {
 	}
 	a.log.Info("agent is running", "node", a.cfg.Node, "address", a.address.String(), "isolation", a.runtimeInfo.Isolation,
 		"fence", a.runtimeInfo.Fence, "images", a.images.mode, "note", a.runtimeInfo.Note)
-	ctx, cancel := context.WithCancel(context.WithoutCancel(stop)) // a shutdown of the node needs all parts
+	// When the machine shuts down, the agent must still stop its pods after stop has ended, and that needs all parts. So the parts get
+	// their own context, which ends only after shutDownNode.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {

@@ -22,14 +22,15 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// outpostRetry is the longest time of an outpost between two attempts to connect.
+// outpostRetry is the longest pause between two attempts of an outpost to connect to a coordinator.
 const outpostRetry = 2 * time.Second
 
 func (a *Agent) buildVoter(context.Context) error {
 	files := syscall.Rlimit{Cur: 1024}
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
-		// An attempt usually has up to two sockets open, and the pods need the other half of the descriptors.
+		// An attempt usually has up to two sockets open. With this limit, checks use at most half of the file descriptors, and leave the
+		// other half to the pods.
 		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), FindRoute: a.handlers.FindRoute, Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
@@ -44,7 +45,7 @@ func (a *Agent) buildVoter(context.Context) error {
 	return nil
 }
 
-// serveOutpost runs an agent that only probes the targets of checks. It starts no process but plugins.
+// serveOutpost runs an agent that only probes the targets of checks. The only processes that it starts are monitoring plugins.
 func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 	if a.cfg.OutpostListen != "" {
 		if err := a.openTelemetry(ctx); err != nil {
@@ -70,15 +71,16 @@ func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 		g.Go(func() error { return a.https.Run(ctx) })
 	}
 	var repeats telemetry.Repeats
-	for err := error(nil); ctx.Err() == nil; {
+	var lastErr error
+	for ctx.Err() == nil {
 		begun := time.Now()
-		err = a.voteAsOutpost(ctx, err, func() {
+		lastErr = a.voteAsOutpost(ctx, lastErr, func() {
 			a.log.Info("session opened")
 			state.Store(new(error))
 			wake.Notify(a.joined)
 		})
-		state.Store(new(fmt.Errorf("no session with a coordinator: %w", err)))
-		if text := status.Convert(err).Message(); ctx.Err() == nil && repeats.Due(text) {
+		state.Store(new(fmt.Errorf("no session with a coordinator: %w", lastErr)))
+		if text := status.Convert(lastErr).Message(); ctx.Err() == nil && repeats.Due(text) {
 			a.log.Warn("session ended", "err", text)
 		}
 		wake.Sleep(ctx, outpostRetry/4+rand.N(outpostRetry*3/4)-time.Since(begun))
@@ -86,17 +88,17 @@ func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 	return g.Wait()
 }
 
-// voteAsOutpost connects to a coordinator, and returns why the stream has ended. lastErr is its previous result, or nil.
+// voteAsOutpost connects to a coordinator, and probes the targets that it assigns. It returns the error that has ended the stream. lastErr
+// is the result of the previous call, or nil.
 func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func()) error {
 	conn, err := a.dialCoordinator(ctx, lastErr)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	// Only a coordinator of an earlier build reads the labels. Without them, it would erase the stored ones.
 	info := &spec.NodeInfo{
-		Labels: nodeLabels(a.cfg.Node, a.cfg.Labels), CheckHandlers: a.checkHandlers, CheckVersion: check.Version,
-		CheckTrace: a.cfg.Checks.Trace, Version: version.Version, OS: runtime.GOOS, Arch: arch,
+		CheckHandlers: a.checkHandlers, CheckVersion: check.Version, CheckTrace: a.cfg.Checks.Trace,
+		Version: version.Version, OS: runtime.GOOS, Arch: arch,
 	}
 	var following sync.WaitGroup
 	defer following.Wait()

@@ -63,7 +63,8 @@ type Config struct {
 	HostPathAllow []string
 	// SharedVolumeDir is the absolute path of the directory for claims of the class "shared", or "".
 	SharedVolumeDir string
-	// HostPortAllow lists the ports that host ports and node ports may take from a program of the node. It never applies to muster's ports.
+	// HostPortAllow lists ports that a pod or Service may use as a host port or node port, even if another program on the node listens
+	// there. The ports of muster's own servers stay reserved in any case.
 	HostPortAllow []int32
 	// HostUserAllow and HostGroupAllow list the IDs that a manifest may name for a host program, in addition to those of RunAs.
 	HostUserAllow, HostGroupAllow []int64
@@ -71,10 +72,11 @@ type Config struct {
 	RequireImage bool
 	// AllowCloudMetadata lets pods with their own network connect to spec.MetadataServices.
 	AllowCloudMetadata bool
-	// PodPIDs limits the number of processes and threads in a pod, up to half of what all pods may have. Zero means no limit.
+	// PodPIDs limits the number of processes and threads in a pod. The effective limit is at most half of the limit for all pods together.
+	// Zero means no limit.
 	PodPIDs int64
-	// SystemReserved is what pods can't have of "cpu" (in thousandths of a core), "memory" (in bytes) and "pid". A missing key selects
-	// the default, which depends on the machine's size.
+	// SystemReserved is the amount of each resource that is reserved for the system, so that pods can't use it. The keys are "cpu" (in
+	// thousandths of a core), "memory" (in bytes) and "pid". For a missing key, the default depends on the machine's size.
 	SystemReserved map[string]int64
 	// TimerSlack is how long the kernel may delay the timers of a pod's processes. If it is zero, pods inherit the agent's value.
 	TimerSlack time.Duration

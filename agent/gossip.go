@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"strings"
@@ -12,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/session"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/membership"
-	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/proc"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -42,14 +41,13 @@ func (g *gossip) welcomed(w session.Welcome) {
 	if g.welcome.Swap(&w) == nil {
 		close(g.keyReceived)
 	}
-	g.updateKeys(nil)
+	g.updateKeys()
 }
 
-// updateKeys gives the keys of the latest session to the running member. If m is not nil, it becomes that member.
-func (g *gossip) updateKeys(m *membership.Membership) {
+// updateKeys passes the gossip keys of the latest session to the running member. It does nothing if there is none yet.
+func (g *gossip) updateKeys() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.member = cmp.Or(m, g.member)
 	if g.member == nil {
 		return
 	}
@@ -82,7 +80,7 @@ func (g *gossip) TakeSuspect() string {
 	return ""
 }
 
-// runToConfirm returns the run that the leader should have as alive, or "".
+// runToConfirm calls membership.Membership.RunToConfirm on the running member. It returns "" if there is none yet.
 func (g *gossip) runToConfirm() string {
 	if member := g.current(); member != nil {
 		return member.RunToConfirm()
@@ -90,7 +88,7 @@ func (g *gossip) runToConfirm() string {
 	return ""
 }
 
-// invited passes the leader's invitation to the running member.
+// invited passes an invitation from the leader to the running member. See membership.Membership.AcceptInvitation.
 func (g *gossip) invited(address string) {
 	if member := g.current(); member != nil {
 		member.AcceptInvitation(address)
@@ -139,7 +137,10 @@ func (g *gossip) runMember(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	g.updateKeys(m)
+	g.mu.Lock()
+	g.member = m
+	g.mu.Unlock()
+	g.updateKeys()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {

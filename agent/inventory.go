@@ -87,11 +87,13 @@ func (v *inventory) forgetLocked(match func(failedPull) bool) {
 // run keeps the inventory up to date until ctx ends. The callback onStandby reports whether an image is kept for pods that may
 // fail over to this node.
 func (v *inventory) run(ctx context.Context, store container.Images, onStandby func(name string) bool) error {
-	for wake.Sleep(ctx, inventoryPause) {
+	for {
+		if !wake.Sleep(ctx, inventoryPause) {
+			return nil
+		}
 		wake.WaitAtMost(ctx, store.Changes(), recheckInterval)
 		v.refresh(ctx, store, onStandby)
 	}
-	return nil
 }
 
 func (v *inventory) refresh(ctx context.Context, store container.Images, onStandby func(name string) bool) {

@@ -34,7 +34,8 @@ const (
 	renewTimeout = 10 * time.Second
 	// joinRetry is the pause between attempts to join.
 	joinRetry = time.Second
-	// renewSpread is the longest random delay of a renewal that a rotation of the CA causes.
+	// When the cluster's CA is rotated, all agents must renew their certificates. Each waits a random time of up to renewSpread first, so
+	// that they do not all ask at once.
 	renewSpread = 2 * time.Second
 )
 
@@ -45,11 +46,13 @@ type certificate struct {
 	path   string
 	holder identity.Holder
 	creds  atomic.Pointer[identity.Credentials]
-	// otherCAs is notified when a coordinator has other CAs than creds. lockedOut is true if it no longer has the node's CA at all.
-	otherCAs     chan struct{}
+	// otherCAs is notified when a TLS handshake shows that the coordinator has a different set of CAs than creds. The node must then renew
+	// its certificate.
+	otherCAs chan struct{}
+	// lockedOut is true if the last handshake showed that the cluster no longer trusts the node's CA. The node must then join again.
 	lockedOut    atomic.Bool
 	revokedUsers atomic.Pointer[identity.Revocations]
-	// locator finds a coordinator, with this certificate.
+	// locator finds a coordinator. Its connections authenticate with this certificate.
 	locator *locator.Locator
 
 	mu sync.Mutex // held while the certificate is replaced
@@ -158,7 +161,8 @@ func (c *certificate) use(creds *identity.Credentials) {
 	c.locator.DropStandby()
 }
 
-// noticeRotation makes the handshakes of cfg compare the coordinator's CAs with the node's. It returns cfg.
+// noticeRotation adds a check to cfg that detects a rotation of the cluster's CA. In each handshake, it compares the coordinator's CAs with
+// those that the node has. It returns cfg.
 func (c *certificate) noticeRotation(cfg *tls.Config) *tls.Config {
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
@@ -175,7 +179,8 @@ func (c *certificate) noticeRotation(cfg *tls.Config) *tls.Config {
 	return cfg
 }
 
-// serverTLS returns the configuration of the node's HTTPS server, which follows a rotation of the CA.
+// serverTLS returns the TLS configuration of the node's HTTPS server. Each handshake uses the current certificate and CAs, so the server
+// keeps working after a rotation of the CA.
 func (c *certificate) serverTLS() *tls.Config {
 	current := func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		return identity.ServerTLS(&c.holder, c.creds.Load().Roots()...), nil
@@ -207,8 +212,15 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 	creds := c.creds.Load()
 	token, _ := identity.ParseToken(c.cfg.Token) // join reports the error
 	rejoins := func(err error) bool {
-		// The token with which the node has joined is from the old CA too.
-		return c.cfg.Token != "" && (reason.Of(err) == reason.Revoked || c.lockedOut.Swap(false) && token.CAHash != identity.CAHash(creds.CA))
+		if c.cfg.Token == "" {
+			return false
+		}
+		if reason.Of(err) == reason.Revoked {
+			return true
+		}
+		// If the node has missed a rotation of the CA, it needs a token from the new CA. The token with which it first joined is from
+		// the old CA, and would be refused.
+		return c.lockedOut.Swap(false) && token.CAHash != identity.CAHash(creds.CA)
 	}
 	rejoin := rejoins(last)
 	if !rejoin && reason.Of(last) != reason.Revoked && time.Now().After(creds.Certificate.NotAfter) {
@@ -225,20 +237,25 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 			return status.Errorf(status.Code(err), "join again: %s", status.Convert(err).Message())
 		}
 		if !c.creds.Load().CA.Equal(creds.CA) {
-			wake.Notify(c.otherCAs) // a renewal shows the coordinator that the node uses its new certificate
+			// The node has joined under a new CA. Request a renewal, because that shows the coordinator that the node uses its new
+			// certificate.
+			wake.Notify(c.otherCAs)
 		}
 	}
 	return nil
 }
 
-// rotate renews the certificate after two thirds of its lifetime, and retries every minute on failure. It also does so within seconds
-// when the cluster's CAs have changed. It runs until ctx ends.
+// rotate renews the certificate after two thirds of its lifetime, and retries every minute if that fails. It runs until ctx ends.
 //
-// The handshake of that renewal causes a second one. That shows the coordinator that the node has saved its new certificate.
+// When the cluster's CAs have changed, it renews the certificate within seconds, and does so twice. The first renewal still connects with
+// the old credentials, so its handshake notifies c.otherCAs again. The second renewal connects with the new certificate. That shows the
+// coordinator that the node has saved it.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (locator.Conn, error)) error {
 	due := func() bool { return !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	var repeats telemetry.Repeats
-	for urgent := c.creds.Load().Previous != nil; ; { // the last process may have ended before its second renewal
+	// If a rotation of the CA is in progress, the previous process may have ended before its second renewal. So renew immediately.
+	urgent := c.creds.Load().Previous != nil
+	for {
 		if !urgent {
 			select {
 			case <-ctx.Done():
@@ -247,7 +264,10 @@ func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (lo
 				urgent = true
 			}
 		}
-		if urgent && !wake.Sleep(ctx, rand.N(renewSpread)) || ctx.Err() != nil {
+		if urgent {
+			wake.Sleep(ctx, rand.N(renewSpread))
+		}
+		if ctx.Err() != nil {
 			return nil
 		}
 		if !urgent && !due() {
@@ -287,9 +307,6 @@ func (c *certificate) renew(ctx context.Context, dial func(context.Context) (loc
 	resp, err := agentv1.NewAgentServiceClient(conn).RotateCertificate(ctx, &agentv1.RotateCertificateRequest{Csr: csr})
 	if err != nil {
 		return err
-	}
-	if len(resp.GetCa()) == 0 { // the coordinator is from before rotations
-		resp.Ca = c.creds.Load().CA.Raw
 	}
 	return c.install(key, resp.GetCertificate(), resp.GetCa())
 }

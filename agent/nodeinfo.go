@@ -40,7 +40,8 @@ func (a *Agent) nodeInfoFunc() func() spec.NodeInfo {
 		info.GuardAddress = at.Guard
 		info.GossipAddress = at.Gossip
 		info.HTTPAddress = at.HTTP
-		info.CannotStart, info.ServiceProxyUnavailable = a.disk.Problem(), *a.services.status.Load()
+		info.CannotStart = a.disk.Problem()
+		info.ServiceProxyUnavailable = *a.services.status.Load()
 		info.ReservedPorts = a.ports.report()
 		info.Volumes = a.volumes.List()
 		info.Shared = a.shared.State()

@@ -10,18 +10,19 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/agent/dns"
-	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
 	// portScanInterval is how often the agent lists the ports in use on its machine.
 	portScanInterval = 2 * time.Second
-	// programHold and musterHold are how long a port stays reserved after its last use, so that no pod takes it during a restart.
+	// A port stays reserved for some time after its server was last seen, so that no pod takes it while the server restarts. That time is
+	// musterHold for muster's own servers, and programHold for other programs.
 	programHold, musterHold = 30 * time.Second, time.Hour
-	// firstEphemeralPort is where Linux starts to pick ports for clients, by default. A UDP client can look like a server, so such
-	// a port is reserved only after it has been in use for minUDPAge.
+	// The socket of a UDP client can look like that of a server. Clients usually get their ports from firstEphemeralPort upwards, which is
+	// Linux's default. The agent therefore reserves a UDP port in that range only after it has been in use for minUDPAge.
 	firstEphemeralPort, minUDPAge = 32768, 5 * time.Second
 )
 
@@ -31,13 +32,14 @@ type portWatch struct {
 	reserved atomic.Pointer[spec.ReservedPorts]
 
 	mu   sync.Mutex
-	seen map[spec.HostPort]sighting // muster's ports have no protocol
+	seen map[spec.HostPort]sighting // the key of one of muster's own ports has an empty protocol
 }
 
+// sighting records when a port was first and last seen in use.
 type sighting struct{ first, last time.Time }
 
-// observe adds the ports that are in use now, and returns the ports that are reserved. No program reserves a port for which
-// exempt is true.
+// observe records the ports that are in use now, and returns all ports that are reserved. If exempt returns true for a port, that port is
+// not reserved for another program, but it can still be reserved for muster.
 func (w *portWatch) observe(now time.Time, used spec.ReservedPorts, exempt func(spec.HostPort) bool) (r spec.ReservedPorts) {
 	for protocol, numbers := range map[string][]int32{"": used.Muster, "TCP": used.TCP, "UDP": used.UDP} {
 		for _, n := range numbers {
@@ -47,10 +49,13 @@ func (w *portWatch) observe(now time.Time, used spec.ReservedPorts, exempt func(
 	}
 	lists := map[string]*[]int32{"": &r.Muster, "TCP": &r.TCP, "UDP": &r.UDP}
 	for port, s := range w.seen {
-		switch age := now.Sub(s.last); {
-		case age > musterHold, port.Protocol != "" && (age > programHold || exempt(port)):
+		age := now.Sub(s.last)
+		ofProgram := port.Protocol != ""
+		mayBeClient := port.Protocol == "UDP" && port.Number >= firstEphemeralPort && s.last.Sub(s.first) < minUDPAge
+		switch {
+		case age > musterHold, ofProgram && (age > programHold || exempt(port)):
 			delete(w.seen, port)
-		case port.Protocol != "UDP" || port.Number < firstEphemeralPort || s.last.Sub(s.first) >= minUDPAge:
+		case !mayBeClient:
 			*lists[port.Protocol] = append(*lists[port.Protocol], port.Number)
 		}
 	}
@@ -67,7 +72,8 @@ func (w *portWatch) report() spec.ReservedPorts {
 	return spec.ReservedPorts{Muster: lowest(r.Muster), TCP: lowest(r.TCP), UDP: lowest(r.UDP)}
 }
 
-// findPorts reserves the ports that are in use. It must run before the runtime adopts pods, because that writes the pod network's rules.
+// findPorts reserves the ports that are in use. It must run before the runtime adopts the running pods. Adopting them writes the pod
+// network's rules, and these rules must leave out the reserved ports.
 func (a *Agent) findPorts(context.Context) error {
 	a.ports.joined = localaddr.Ports(a.cfg.Join...)
 	a.ports.seen = map[spec.HostPort]sighting{}
@@ -75,11 +81,12 @@ func (a *Agent) findPorts(context.Context) error {
 	return nil
 }
 
-// announcePorts reserves the agent's own ports, also for the other agents of the machine.
+// announcePorts reserves the agent's own ports. It also announces them on the machine, so that other agents there reserve them too.
 func (a *Agent) announcePorts(context.Context) error {
 	reserved := a.scanPorts()
 	for _, port := range a.cfg.HostPortAllow {
-		if slices.Contains(reserved.Muster, port) { // not an error, because all nodes may share one configuration
+		// This is only a warning, because all nodes may share one configuration, and the port may be free on the others.
+		if slices.Contains(reserved.Muster, port) {
 			a.log.Warn("--host-port-allow has no effect on a port that muster uses", "port", port)
 		}
 	}
@@ -92,10 +99,12 @@ func (a *Agent) ownPorts() []int32 {
 
 // watchPorts keeps the reserved ports up to date until ctx ends.
 func (a *Agent) watchPorts(ctx context.Context) error {
-	for wake.Sleep(ctx, portScanInterval) {
+	for {
+		if !wake.Sleep(ctx, portScanInterval) {
+			return nil
+		}
 		a.runner.ReportPortConflicts(a.scanPorts())
 	}
-	return nil
 }
 
 // scanPorts updates the reserved ports, passes a change to the coordinator and the Service proxy, and returns the ports.
@@ -105,7 +114,9 @@ func (a *Agent) scanPorts() *spec.ReservedPorts {
 	r := a.listReserved(a.ownPorts(), a.runner.HostNetworkPorts())
 	if !reflect.DeepEqual(a.ports.reserved.Swap(r), r) {
 		wake.Notify(a.infoChanged)
-		if a.services.proxy != nil && !a.services.loopback { // agents on loopback share a table, so they must write the same rules
+		// Agents with loopback addresses share one nftables table, so they must all write the same rules. Their reserved ports differ, so
+		// their proxies must not use them.
+		if a.services.proxy != nil && !a.services.loopback {
 			a.services.proxy.Reserve(r)
 		}
 	}
@@ -115,7 +126,8 @@ func (a *Agent) scanPorts() *spec.ReservedPorts {
 // listReserved reads the machine's sockets and returns the reserved ports. The arguments are the ports of the agent and of its pods.
 func (a *Agent) listReserved(own []int32, ofPods []spec.HostPort) *spec.ReservedPorts {
 	var used spec.ReservedPorts
-	if !a.address.IP().IsLoopback() { // nodes on loopback share their machine with many other nodes and clusters
+	// A node with a loopback address shares its machine with many other nodes and clusters, so it ignores the machine's sockets.
+	if !a.address.IP().IsLoopback() {
 		var err error
 		if used, err = localaddr.Listening(); err != nil {
 			a.log.Warn("cannot list the ports in use", "err", err)
@@ -123,7 +135,8 @@ func (a *Agent) listReserved(own []int32, ofPods []spec.HostPort) *spec.Reserved
 	}
 	used.Muster = slices.Concat(used.Muster, a.ports.joined, own)
 	return new(a.ports.observe(time.Now(), used, func(p spec.HostPort) bool {
-		// Without a pod network, the socket may belong to any pod.
+		// A socket reserves its port only if another program owns it. Without a pod network, any socket may belong to a pod, so none
+		// counts.
 		return a.networkMode != spec.NetworkHostGW || slices.Contains(ofPods, p) ||
 			slices.Contains(a.cfg.HostPortAllow, p.Number) || slices.Contains(used.Muster, p.Number)
 	}))

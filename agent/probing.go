@@ -34,7 +34,8 @@ func NewProbing(cfg prober.Config, registry *telemetry.Metrics, file *history.Fi
 	}
 	attempts := history.New(file)
 	next := cfg.Result
-	cfg.Last, cfg.Metrics = attempts.Newest, metrics
+	cfg.Last = attempts.Newest
+	cfg.Metrics = metrics
 	cfg.Result = func(id spec.ProbeID, a spec.Attempt) {
 		attempts.Add(id, a)
 		next(id, a)

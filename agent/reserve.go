@@ -17,8 +17,9 @@ type resources struct {
 	PIDs int64
 }
 
-// The default reserve is a fixed amount plus 5% of the capacity, and at most half of the capacity. The fixed amounts are enough for a
-// small system with an agent and a coordinator. The percentage covers the supervisors, whose number grows with the machine.
+// By default, the system's reserve of memory and of PIDs is one of these fixed amounts plus 5% of the capacity. It is at most half of the
+// capacity. The fixed amounts are enough for a small system with an agent and a coordinator. The percentage covers the supervisors, because
+// a larger machine runs more of them.
 const reservedMemoryBytes, reservedPIDs = 256 << 20, 2048
 
 // allocatable returns what is left of the capacity after the system's reserve. It fails if nothing is left of a resource.
@@ -47,7 +48,8 @@ func (a *Agent) limitPods(groups *cgroup.Manager) (err error) {
 	if a.allocatable, err = allocatable(a.capacity, a.cfg.SystemReserved); err != nil {
 		return err
 	}
-	// The agent must start in any case, because only the agent can remove the pods that are in the way.
+	// Setting the limit can fail if the running pods already use more. The agent must start anyway, because only the agent can remove these
+	// pods.
 	all := cgroup.Limits{CPURequest: a.allocatable.MilliCPU, MemoryBytes: a.allocatable.MemoryBytes, PIDs: a.allocatable.PIDs}
 	if err := groups.LimitPods(all); err != nil {
 		a.log.Warn("cannot limit all pods together: they may already use more than is allocatable", "err", err)
@@ -55,8 +57,8 @@ func (a *Agent) limitPods(groups *cgroup.Manager) (err error) {
 	return nil
 }
 
-// lowerOOMScore makes the kernel kill this process last when memory runs out. The guard and the supervisors inherit the value, which is
-// the kubelet's. Containers get their own.
+// lowerOOMScore makes the kernel kill this process last when memory runs out. The kubelet uses the same value. The guard and the
+// supervisors inherit it, but containers get their own values.
 func (a *Agent) lowerOOMScore(context.Context) error {
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-999"), 0); err != nil {
 		a.log.Info("cannot lower the agent's oom_score_adj without CAP_SYS_RESOURCE: containers still get higher values", "err", err)

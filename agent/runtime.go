@@ -15,8 +15,8 @@ import (
 	"github.com/musterhq/muster/agent/image"
 	"github.com/musterhq/muster/agent/image/prepull"
 	"github.com/musterhq/muster/agent/supervisor"
-	"github.com/musterhq/muster/internal/sys/dirtree"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
 // findSupervisor determines the command line that starts a supervisor. It is in this file because a lint rule lets no other file
@@ -112,8 +112,8 @@ func (a *Agent) checkRuntime(ctx context.Context) (err error) {
 	return nil
 }
 
-// TryImages returns why an agent with a data directory in parent could not run images, or nil if it could. privileged is
-// Config.AllowPrivilegedPods. It leaves nothing behind.
+// TryImages tests whether an agent could run images if its data directory were in the directory parent. It returns nil if so, and otherwise
+// the reason. privileged is the agent's Config.AllowPrivilegedPods. The test removes all files that it creates.
 func TryImages(ctx context.Context, parent string, privileged bool) error {
 	dir, err := os.MkdirTemp(parent, ".muster-try-")
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/identity"
-	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/localaddr"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -46,7 +46,8 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 		wake.Notify(changed)
 	}
 	if podNet != nil {
-		cfg.IsPod, cfg.Exempt = podNet.Has, podNet.Transactions()
+		cfg.IsPod = podNet.Has
+		cfg.Exempt = podNet.Transactions()
 	}
 	switch {
 	case !hostgw.Permitted():
@@ -77,7 +78,8 @@ func (s *services) update(u spec.ServiceUpdate) {
 		// machines, hide its cluster IP from DNS, so that clients dial the endpoints directly.
 		if s.loopback && route != nil && slices.ContainsFunc(slices.Concat(route.Endpoints, route.Terminating), onOtherMachine) {
 			direct := *route
-			direct.ClusterIP, u.Services[name] = netip.Addr{}, &direct
+			direct.ClusterIP = netip.Addr{}
+			u.Services[name] = &direct
 		}
 	}
 	s.names.Update(u)
@@ -107,8 +109,11 @@ var ErrNoIdentity = errors.New("the data directory contains no agent identity")
 // agent's data directory. It fails if the agent is still running.
 func CleanNetwork(dataDir string) error {
 	creds, err := identity.Load(filepath.Join(dataDir, identityFile))
-	id, idErr := lease.DataDirID(dataDir)
-	if err := cmp.Or(err, idErr); err != nil {
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrNoIdentity, err)
+	}
+	id, err := lease.DataDirID(dataDir)
+	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoIdentity, err)
 	}
 	if pid, _ := datadir.Holder(dataDir); pid != 0 {

@@ -15,13 +15,13 @@ import (
 	"github.com/musterhq/muster/agent/lease"
 	"github.com/musterhq/muster/agent/runner"
 	"github.com/musterhq/muster/agent/session"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/reason"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -93,11 +93,14 @@ func (a *Agent) checkSession(context.Context) error {
 // coordinatorsFile is the file in the data directory that has the learned addresses of the coordinators, one per line.
 const coordinatorsFile = "coordinators"
 
-// newLocator returns a locator that keeps its addresses on disk. The agent then finds the cluster even if those in --join are gone.
-// The cache keeps the host names in all these addresses, and the one in --advertise.
+// newLocator returns a locator that saves the coordinators' addresses on disk. After a restart, the agent can then find the cluster even if
+// all coordinators in --join are gone.
+//
+// It also tells the DNS cache, names, which host names to keep: those in the coordinators' addresses, and the one in --advertise.
 func newLocator(cfg *Config, dir string, names *dnscache.Cache, dial func(address string) (locator.Conn, error)) *locator.Locator {
 	path := filepath.Join(dir, coordinatorsFile)
-	saved, _ := os.ReadFile(path) // without it, --join is all that the agent knows
+	// If the file can't be read, the agent starts with the addresses in --join.
+	saved, _ := os.ReadFile(path)
 	learned := strings.Fields(string(saved))
 	given := append([]string{cfg.Advertise}, cfg.Join...)
 	names.Set(slices.Concat(given, learned)...)

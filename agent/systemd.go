@@ -9,11 +9,12 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// rejoinTimeout is how long an agent that has joined before waits for a session until it reports readiness to systemd. Without a limit,
-// an outage of the coordinator would block the machine's boot.
+// rejoinTimeout applies to an agent that has joined in an earlier run. Such an agent reports readiness to systemd after this time, even if
+// it has no session yet. Without the limit, an outage of the coordinator would block the machine's boot.
 const rejoinTimeout = 10 * time.Second
 
-// notifySystemd reports readiness once the coordinator has accepted the first session, so that the node exists.
+// notifySystemd reports readiness to systemd. It first waits until a coordinator has accepted a session, because only then does the node
+// exist in the cluster.
 func (a *Agent) notifySystemd(ctx context.Context) error {
 	if a.firstStart {
 		wake.Wait(ctx, a.joined)

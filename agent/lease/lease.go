@@ -16,9 +16,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 // MaxSlots is the maximum number of fenced pods on a node. Each needs a slot in the [Page], where slot 0 is the header.

@@ -20,8 +20,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 const (
@@ -130,7 +130,8 @@ func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	}
 	switch {
 	case cfg.Flat && f.CIDR.IsValid():
-		a.cidr, a.pods = f.CIDR, f.Pods
+		a.cidr = f.CIDR
+		a.pods = f.Pods
 	case !cfg.Flat && f.Node == cfg.Node:
 		a.pods = f.Pods
 	}
@@ -200,7 +201,8 @@ func decode(data []byte, f *file) error {
 	}
 	taken := map[uint16]bool{}
 	for uid, n := range f.Pods {
-		if n < 1 || n > MaxLoopbackPods || f.CIDR.IsValid() && n > MaxPods || taken[n] {
+		beyondCIDR := f.CIDR.IsValid() && n > MaxPods
+		if n < 1 || n > MaxLoopbackPods || beyondCIDR || taken[n] {
 			return fmt.Errorf("pod %s: address %d is out of range or a duplicate", uid, n)
 		}
 		taken[n] = true

@@ -39,7 +39,8 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 		return Event{}, false
 	}
 	before := *p
-	p.since, p.spent = now, spent
+	p.since = now
+	p.spent = spent
 	if instance != before.instance {
 		p.instance = instance
 		p.warnedAt = time.Time{}
@@ -62,7 +63,8 @@ func (p *ProbeCost) Check(now time.Time, instance string, spent map[spec.ProbeKi
 		return Event{}, false
 	}
 	part := total.Seconds() / over.Seconds() * 1000 / float64(milliCPU) * 100
-	if part <= float64(percent) || !p.warnedAt.IsZero() && now.Sub(p.warnedAt) < costWarningInterval {
+	warnedRecently := !p.warnedAt.IsZero() && now.Sub(p.warnedAt) < costWarningInterval
+	if part <= float64(percent) || warnedRecently {
 		return Event{}, false
 	}
 	p.warnedAt = now

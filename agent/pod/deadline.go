@@ -6,11 +6,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// AssumeStartTime makes a new Machine count the active deadline from t, the pod's start time on an earlier node. A zero t has no effect.
+// AssumeStartTime tells a new Machine that the pod first started at t, on an earlier node. The pod's active deadline then counts from t. A
+// zero t has no effect.
 func (m *Machine) AssumeStartTime(t time.Time) { m.status.StartTime = wall(t) }
 
-// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason and message. Before that time, it plans a
-// recheck. The start time is part of the Checkpoint, so the deadline survives a restart of the agent.
+// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason and message. If the deadline is still in
+// the future, it sets plan.Recheck to that time. The start time is part of the Checkpoint, so the deadline survives a restart of the agent.
 func (m *Machine) enforceDeadline(now time.Time, w *Desired, plan *Plan) {
 	limit := w.Pod.Spec.ActiveDeadline
 	if limit == 0 || m.evictedMessage != "" || m.status.Phase.Final() || w.stopping() || m.finished(w) {
@@ -20,8 +21,10 @@ func (m *Machine) enforceDeadline(now time.Time, w *Desired, plan *Plan) {
 		plan.recheck(now.Add(left))
 		return
 	}
-	m.evictedReason, m.evictedMessage = ReasonDeadlineExceeded, "Pod was active on the node longer than the specified deadline"
-	m.fenced, m.changed = false, true
+	m.evictedReason = ReasonDeadlineExceeded
+	m.evictedMessage = "Pod was active on the node longer than the specified deadline"
+	m.fenced = false
+	m.changed = true
 	m.event(spec.EventNormal, m.evictedReason, m.evictedMessage, "")
 }
 

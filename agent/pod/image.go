@@ -48,7 +48,10 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	if c.Instance == nil {
 		return w.Failover
 	}
-	return !c.needsBackoff() && !c.reset() || c.Instance.Reason == ReasonSupervisorDied
+	if c.Instance.Reason == ReasonSupervisorDied {
+		return true
+	}
+	return !c.needsBackoff() && !c.reset()
 }
 
 // keepsOrder reports whether the containers after c in the spec must wait for c's image pull. They wait only until c first starts in

@@ -20,8 +20,8 @@ const (
 	// extraReadinessInterval is the interval between extra readiness probes of an unready container. A change of the pod's state
 	// also triggers such a probe.
 	extraReadinessInterval = time.Minute
-	// stopSlack is how long a container may keep running after its grace period before the whole sandbox is removed.
-	stopSlack = 5 * time.Second
+	// sandboxKillDelay is how long a container may keep running after its grace period before the whole sandbox is removed.
+	sandboxKillDelay = 5 * time.Second
 	// maxText limits external text, such as errors and probe output, in a status or an event.
 	maxText = 1024
 	// maxMessages limits the total bytes of a pod's termination messages. As in the kubelet, each container gets an equal share.
@@ -29,6 +29,24 @@ const (
 )
 
 // Machine is the state machine for one binding of a pod. It is not safe for concurrent use.
+//
+// Each call of Decide handles the pod in the first of these states that applies:
+//
+//	state       condition                         what Decide plans
+//	stopped     stopped                           nothing
+//	stopping    Desired.stopping                  stop the containers, then remove the sandbox (planStop)
+//	final       the phase is Succeeded or Failed  nothing
+//	evicted     evictedMessage is set             stop the containers (planDeadline or planEviction)
+//	fenced      fenced                            nothing, until Reassigned is called
+//	finishing   Machine.finished                  stop the sidecars
+//	resetting   resetting                         stop the remaining containers (planResets)
+//	running     otherwise                         create the sandbox, start and restart containers (planRun)
+//
+// These invariants hold:
+//   - stopped, a final phase and evictedMessage never revert.
+//   - stopped becomes true only when the pod has no sandbox, and no action other than an image pull is in flight.
+//   - At most one StartContainer action is in flight.
+//   - Decide plans no action unless Observed.Known is true.
 type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
@@ -50,17 +68,23 @@ type Machine struct {
 	resetting bool
 	// unassigned marks a pod of the failover class "fenced" that the agent loaded from disk at startup. The pod gets no new sandbox
 	// until the coordinator assigns it again.
-	unassigned  bool
+	unassigned bool
+	// deadSandbox is the creation time of the last sandbox whose supervisor died. It limits the events about that to one per sandbox.
 	deadSandbox time.Time
 	// stopSince is when the pod began to terminate, either on request or because its regular containers finished.
 	stopSince time.Time
-	seq       int
-	inflight  map[int]Action
-	retry     retry
-	events    []Event
+	// seq is the sequence number of the last planned action.
+	seq int
+	// inflight has the actions that were planned but whose results have not arrived, by sequence number.
+	inflight map[int]Action
+	// retry is the back-off for creating and removing the sandbox.
+	retry retry
+	// events collects the events for the next Plan.
+	events []Event
 	// changed is true if the pod's state has changed. Decide then runs the readiness probes of unready containers early, and
 	// clears the flag.
-	changed   bool
+	changed bool
+	// triggered is when Decide last ran readiness probes early.
 	triggered time.Time
 }
 
@@ -118,7 +142,8 @@ type container struct {
 	waiting spec.Waiting
 	retry   retry
 	pull    pull
-	due     bool
+	// due is true if the last call of Decide found that the container should start, and that its back-off is over.
+	due bool
 	// needsMemoryUsage means that the container was OOM-killed, and its last measured memory usage has not been requested yet.
 	needsMemoryUsage bool
 }
@@ -156,7 +181,8 @@ func New(p *spec.Pod, m *Checkpoint, restartCounts map[string]int32, assigned bo
 	mc.fenced = m.Fenced
 	mc.fencedSandbox = m.FencedSandbox
 	mc.evictedMessage = m.Evicted
-	mc.evictedReason, mc.mayHaveStarted = m.EvictedReason, m.MayHaveStarted
+	mc.evictedReason = m.EvictedReason
+	mc.mayHaveStarted = m.MayHaveStarted
 	for name, c := range mc.containers {
 		if cm, ok := m.Containers[name]; ok {
 			c.ContainerCheckpoint = cm
@@ -172,7 +198,8 @@ func New(p *spec.Pod, m *Checkpoint, restartCounts map[string]int32, assigned bo
 func (m *Machine) Checkpoint() Checkpoint {
 	mem := Checkpoint{Status: m.status, Stopped: m.stopped, Fenced: m.fenced, FencedSandbox: m.fencedSandbox, Evicted: m.evictedMessage}
 	mem.Containers = map[string]ContainerCheckpoint{}
-	mem.EvictedReason, mem.MayHaveStarted = m.evictedReason, m.mayHaveStarted || m.pending(StartContainer, "")
+	mem.EvictedReason = m.evictedReason
+	mem.MayHaveStarted = m.mayHaveStarted || m.pending(StartContainer, "")
 	for name, c := range m.containers {
 		cm := c.ContainerCheckpoint
 		if cm.Instance != nil {
@@ -191,7 +218,8 @@ func (m *Machine) Checkpoint() Checkpoint {
 func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
-		m.fenced, m.rebuild = false, true
+		m.fenced = false
+		m.rebuild = true
 	}
 }
 
@@ -268,7 +296,8 @@ func (m *Machine) Done(now time.Time, w Desired, seq int, r Result) {
 
 func (m *Machine) startDone(now time.Time, c *container, a Action, r Result, text string) {
 	if r.Failure == None || r.Failure == CannotStart {
-		c.ImageID, c.FailureHint = c.pull.imageID, r.FailureHint
+		c.ImageID = c.pull.imageID
+		c.FailureHint = r.FailureHint
 	}
 	if r.Failure != Fenced {
 		c.pull = pull{}
@@ -303,8 +332,10 @@ func (m *Machine) startDone(now time.Time, c *container, a Action, r Result, tex
 // Probe records a probe report. If it returns true, the caller should call Decide.
 func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	c := m.containers[n.Container]
-	if c == nil || n.Kind < spec.Liveness || n.Kind > spec.Startup || c.Instance == nil || c.Instance.ID == "" ||
-		c.Instance.ID != n.Instance || !c.Instance.Running {
+	if c == nil || n.Kind < spec.Liveness || n.Kind > spec.Startup {
+		return false
+	}
+	if !c.running() || c.Instance.ID == "" || c.Instance.ID != n.Instance {
 		return false
 	}
 	v := &c.verdicts[n.Kind]
@@ -382,7 +413,8 @@ func (m *Machine) Decide(now time.Time, w Desired, s Observed) Plan {
 	plan.StatusChanged = !reflect.DeepEqual(status, m.status)
 	m.status = status
 	plan.Status = status
-	plan.Stopped, plan.Fenced = m.stopped, m.fenced
+	plan.Stopped = m.stopped
+	plan.Fenced = m.fenced
 	plan.CancelPulls = w.stopping() || status.Phase.Final() || m.evictedMessage != ""
 	if !m.stopped && !status.Phase.Final() {
 		m.planProbes(now, &w, &plan)
@@ -450,7 +482,8 @@ func (m *Machine) observe(now time.Time, w *Desired, s *Observed) {
 		return
 	}
 	if s.Exists && s.Dead && !expired && !m.deadSandbox.Equal(s.CreatedAt) && !m.status.Phase.Final() {
-		m.deadSandbox, m.changed = s.CreatedAt, true
+		m.deadSandbox = s.CreatedAt
+		m.changed = true
 		m.event(spec.EventWarning, ReasonSupervisorDied, "The pod's supervisor and containers died: recreating the sandbox", "")
 	}
 }
@@ -473,10 +506,12 @@ func (m *Machine) reportHints() {
 
 // observeInstance records the state of an instance. It ignores instances that are older than the recorded one.
 func (m *Machine) observeInstance(now time.Time, c *container, in Instance) {
-	in.StartedAt, in.FinishedAt = wall(in.StartedAt), wall(in.FinishedAt)
+	in.StartedAt = wall(in.StartedAt)
+	in.FinishedAt = wall(in.FinishedAt)
 	in.Message = excerpt.Head(in.Message, maxMessages/len(m.containers))
 	if !in.Running && c.Reset == in.Attempt+1 && !c.CausedReset {
-		in.Reason, in.Message = reasonRestartingAll, restartingAllText
+		in.Reason = reasonRestartingAll
+		in.Message = restartingAllText
 	}
 	old := c.Instance
 	switch {
@@ -567,7 +602,8 @@ func (m *Machine) planRun(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	}
 	if m.finished(w) {
 		if m.stopSince.IsZero() {
-			m.stopSince, m.changed = now, true
+			m.stopSince = now
+			m.changed = true
 		}
 		m.stopSidecar(now, w, plan)
 		return
@@ -707,7 +743,8 @@ func (m *Machine) stop(
 	if c.recordStop(now, g, why, probe) && probe != 0 {
 		plan.DetailRequests = append(plan.DetailRequests, DetailRequest{Container: sc.Name, Instance: c.Instance.ID, Probe: probe})
 	}
-	c.stopping, c.deadline = c.Instance.ID, deadline
+	c.stopping = c.Instance.ID
+	c.deadline = deadline
 	if hook {
 		c.preStopStarted = c.Instance.ID
 	}
@@ -717,7 +754,8 @@ func (m *Machine) stop(
 // planStop terminates a pod that is deleted or must leave the node, or whose node shuts down (section 10 of docs/probes.md).
 func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.stopSince.IsZero() {
-		m.stopSince, m.changed = now, true
+		m.stopSince = now
+		m.changed = true
 	}
 	if !s.Exists {
 		m.stopped = m.Idle() && w.leaving()
@@ -752,7 +790,7 @@ func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.pending(EnsureSandbox, "") || m.pending(StartContainer, "") {
 		return
 	}
-	overdue := last.Add(stopSlack)
+	overdue := last.Add(sandboxKillDelay)
 	if alive && now.Before(overdue) {
 		plan.recheck(overdue)
 		return

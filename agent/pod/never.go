@@ -41,7 +41,8 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	}
 	m.evictedMessage = cause + "; with restartPolicy Never the pod does not run again"
 	m.evictedReason = reason
-	m.fenced, m.changed = false, true
+	m.fenced = false
+	m.changed = true
 	m.event(kind, reason, m.evictedMessage, "")
 }
 

@@ -30,7 +30,8 @@ type Desired struct {
 type Shutdown struct {
 	// Unready makes the pod's Ready condition false.
 	Unready bool
-	// MaxGrace, if positive, stops the pod and limits its grace period. The pod starts again when a new Machine resumes from the Checkpoint.
+	// MaxGrace, if positive, stops the pod and limits its grace period. Unlike with Desired.Stop, the stop is not permanent: after the
+	// reboot, a new Machine resumes from the Checkpoint and starts the pod again.
 	MaxGrace time.Duration
 }
 

@@ -59,7 +59,9 @@ func (m *Machine) markResets(w *Desired) {
 			c.Reset = c.Instance.Attempt + 1
 			c.CausedReset = false
 		}
-		m.resetting = m.resetting || c.reset() && c.running()
+		if c.reset() && c.running() {
+			m.resetting = true
+		}
 	}
 }
 

@@ -47,7 +47,8 @@ func (b *Backoff) begin(now, ended time.Time, attempt int32) {
 	default:
 		b.Delay = min(2*b.Delay, BackoffMax)
 	}
-	b.Stamp, b.Attempt = now, attempt
+	b.Stamp = now
+	b.Attempt = attempt
 }
 
 // policy returns the container's restart policy, which defaults to the pod's (rule 8.1).
@@ -82,6 +83,8 @@ func grace(w *Desired, c *spec.Container, killedBy spec.ProbeKind) time.Duration
 	case probe != nil && probe.TerminationGrace != nil:
 		g = *probe.TerminationGrace
 	}
-	g = min(g, cmp.Or(w.Shutdown.MaxGrace, g))
+	if w.Shutdown.MaxGrace != 0 {
+		g = min(g, w.Shutdown.MaxGrace)
+	}
 	return max(g, MinGrace)
 }

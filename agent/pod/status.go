@@ -16,7 +16,8 @@ func (m *Machine) buildStatus(now time.Time, w *Desired, s *Observed) spec.PodSt
 	st := spec.PodStatus{Phase: m.status.Phase, Reason: m.status.Reason, Message: m.status.Message, HostIP: w.HostIP,
 		PodIP: m.status.PodIP, StartTime: m.status.StartTime, Fence: m.status.Fence}
 	if s.Exists {
-		st.PodIP, st.Fence = s.IP, s.Fence
+		st.PodIP = s.IP
+		st.Fence = s.Fence
 	}
 	for sc, c := range m.inOrder(w) {
 		if c.role == regular {
@@ -64,8 +65,9 @@ func (m *Machine) containerStatus(now time.Time, w *Desired, sc *spec.Container,
 	end := terminated(c.Instance)
 	again := c.willStart(w, sc) && !m.status.Phase.Final()
 	delay := c.Backoff.Delay
+	hasEndedForGood := !again && !c.expired()
 	switch {
-	case m.stopped || m.evictedReason != "" || !again && !c.expired():
+	case m.stopped || m.evictedReason != "" || hasEndedForGood:
 		waiting = spec.Waiting{}
 	case m.fenced || c.expired():
 		waiting = waitsForAssignment()
@@ -103,13 +105,15 @@ func (m *Machine) phase(w *Desired, s *Observed) spec.Phase {
 		return m.status.Phase
 	}
 	running := m.pending(StartContainer, "") || m.any((*container).running)
-	// The work of a Job must not run again, so its exit codes also count if the pod was asked to stop.
+	// A Job must not repeat work that is done. So if all containers of its pod have succeeded, the pod succeeds, even if it was asked to
+	// stop.
 	workDone := w.Pod.InJob() && m.completed(w.Pod) && m.allExitedZero()
 	if workDone && !running && m.evictedReason != ReasonDeadlineExceeded {
 		return spec.PhaseSucceeded
 	}
 	if w.stopping() {
-		switch ended := m.stopped || !w.leaving() && !s.Exists && m.Idle(); {
+		stoppedForShutdown := !w.leaving() && !s.Exists && m.Idle()
+		switch ended := m.stopped || stoppedForShutdown; {
 		case ended && m.evictedMessage != "" && m.cannotRerun(w):
 			return spec.PhaseFailed
 		case ended && (w.Pod.Deleting() || m.cannotRerun(w)):

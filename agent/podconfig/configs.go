@@ -104,7 +104,8 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 	if c == nil {
 		return 0, fmt.Errorf("resourceFieldRef: there is no container %q", name)
 	}
-	// A missing limit defaults to the node's allocatable amount. A request of storage is not stored, so it has its default: the limit.
+	// If the container has no limit, the result is the node's allocatable amount. muster does not store requests for ephemeral storage, so
+	// such a request has Kubernetes' default, which is the limit.
 	r := &c.Resources
 	node := &b.Node
 	amount := map[string]int64{

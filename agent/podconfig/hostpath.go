@@ -52,10 +52,12 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 		}
 	}
 	info, err := os.Stat(source)
-	// Without a type, containerd and CRI-O create a directory.
+	// Create a missing path if the type asks for that. Also do so if the volume has no type, because containerd and CRI-O create a
+	// directory in that case.
 	if errors.Is(err, fs.ErrNotExist) && (!known || strings.HasSuffix(v.HostPathType, "OrCreate")) {
 		err = create(real, cmp.Or(within, filepath.Dir(real)), v.HostPathType != "FileOrCreate", mapped)
-		if err == nil || errors.Is(err, fs.ErrExist) { // another pod may have been faster
+		// If the path exists now, another pod has created it at the same time.
+		if err == nil || errors.Is(err, fs.ErrExist) {
 			info, err = os.Stat(source)
 		}
 	}
@@ -68,8 +70,10 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 	return source, within, err
 }
 
-// allowed fails unless the node allows a path, which resolves to real. It returns the outermost allowed directory above real. The result
-// is "" if there is none, because real is itself an entry of --host-path-allow. No pod can then replace it with a link.
+// allowed fails unless the node allows pods to mount a host path. real is that path with its symbolic links resolved.
+//
+// It returns the outermost allowed directory that contains real. If real is itself the outermost entry of --host-path-allow, it returns "".
+// No pod can mount the parent of such a path, so no pod can replace the path with a link.
 func (b *Builder) allowed(path, real string) (within string, err error) {
 	for _, entry := range resolveAllowed(b.Node.HostPathAllow) {
 		if contains(entry, real) && (within == "" || len(entry) < len(within)) {
@@ -92,7 +96,8 @@ func (b *Builder) allowed(path, real string) (within string, err error) {
 	return within, nil
 }
 
-// create creates a directory with its parents, or an empty file. No link can lead it out of top, which is a directory above path.
+// create creates a directory with its parents, or an empty file. top is a directory above path. create never follows a symbolic link to a
+// place outside top.
 func create(path, top string, isDir, mapped bool) error {
 	if isDir {
 		if err := os.MkdirAll(top, 0o755); err != nil {
@@ -108,25 +113,34 @@ func create(path, top string, isDir, mapped bool) error {
 	flags := os.O_CREATE | os.O_EXCL
 	if isDir {
 		flags = unix.O_DIRECTORY
-		err = cmp.Or(root.MkdirAll(filepath.Dir(name), 0o755), root.Mkdir(name, 0o755))
-	}
-	if err != nil {
-		return err
+		if err := root.MkdirAll(filepath.Dir(name), 0o755); err != nil {
+			return err
+		}
+		if err := root.Mkdir(name, 0o755); err != nil {
+			return err
+		}
 	}
 	f, err := root.OpenFile(name, flags, 0o644)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	// A pod that mounts the parent could have put another directory in the place of the new one. That directory must keep its owner.
-	if _, err := f.Readdirnames(1); !mapped || isDir && (err != io.EOF || !isAt(f, root, name)) {
+	if !mapped {
 		return nil
+	}
+	// Another pod may have the parent directory mounted, and may just have replaced the new directory with an existing one. The owner of
+	// that directory must not change. So change the owner only if the opened directory is empty, and is not reached through a link.
+	if isDir {
+		if _, err := f.Readdirnames(1); err != io.EOF || !isAt(f, root, name) {
+			return nil
+		}
 	}
 	return f.Chown(container.FirstMappedID, container.FirstMappedID)
 }
 
-// readPublic returns the first MiB of a file that pods may control. It returns "" unless the file is regular, readable for all users and
-// inside top. The agent thus opens no device or pipe, and reveals no private file.
+// readPublic returns the first MiB of a file that a pod may have created or replaced. It returns "" unless the file is a regular file,
+// readable for all users, and inside the directory top. These checks keep a pod from making the agent open a device or a pipe, or reveal a
+// private file.
 func readPublic(path, top string) string {
 	path, _ = resolve(path)
 	fd, err := unix.Openat2(unix.AT_FDCWD, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
@@ -137,7 +151,8 @@ func readPublic(path, top string) string {
 	if st := new(unix.Stat_t); !contains(top, path) || unix.Fstat(fd, st) != nil || st.Mode&(unix.S_IFMT|0o004) != unix.S_IFREG|0o004 {
 		return ""
 	}
-	f, _ := os.OpenFile(fmt.Sprint("/proc/self/fd/", fd), unix.O_NONBLOCK, 0) // a nil file fails to read
+	// If the open fails, f is nil. Reading from it then fails too, and the result is "".
+	f, _ := os.OpenFile(fmt.Sprint("/proc/self/fd/", fd), unix.O_NONBLOCK, 0)
 	defer f.Close()
 	data, _ := io.ReadAll(io.LimitReader(f, 1<<20))
 	return string(data)
@@ -152,14 +167,17 @@ func isAt(f *os.File, root *os.Root, name string) bool {
 
 // contains reports whether path is dir or lies below it. Both must be clean and absolute.
 func contains(dir, path string) bool {
-	return path == dir || dir == "/" || dir != "" && strings.HasPrefix(path, dir+"/")
+	if dir == "" {
+		return path == ""
+	}
+	return path == dir || dir == "/" || strings.HasPrefix(path, dir+"/")
 }
 
 // maxLinks limits the symbolic links in one path, as Linux does.
 const maxLinks = 40
 
-// resolve follows the symbolic links in an absolute path, which need not exist. It also returns the directory of each link. real is "" if
-// the path has too many links.
+// resolve follows the symbolic links in an absolute path, and returns the result as real. The path need not exist. linkDirs lists the
+// directories that contain the followed links. If the path has too many links, real is "".
 func resolve(path string) (real string, linkDirs []string) {
 	real = "/"
 	for rest := path; rest != ""; {
@@ -183,16 +201,24 @@ func resolve(path string) (real string, linkDirs []string) {
 	return real, linkDirs
 }
 
-// resolveAllowed resolves the entries of --host-path-allow. It omits an entry with a link that a pod could have made or moved. Otherwise a
-// pod that mounts /srv could allow any path, if /srv/data is an entry too.
+// resolveAllowed resolves the symbolic links in the entries of --host-path-allow. It omits an entry whose path contains a link that a pod
+// could have created or moved.
+//
+// For example, assume that /srv and /srv/data are both entries. A pod that mounts /srv could replace /srv/data with a link to /etc. If the
+// agent trusted that link, pods could then mount /etc.
 func resolveAllowed(allow []string) (trusted []string) {
 	all := make([]string, len(allow))
 	linkDirs := make([][]string, len(allow))
 	for i, entry := range allow {
 		all[i], linkDirs[i] = resolve(entry)
 	}
+	isAllowed := func(dir string) bool {
+		return slices.ContainsFunc(all, func(entry string) bool { return contains(entry, dir) })
+	}
+	// podsCanChange checks dir and each of its parents that pods may mount. A directory is safe only if root owns it, and if neither its
+	// group nor other users may write to it.
 	podsCanChange := func(dir string) bool {
-		for ; slices.ContainsFunc(all, func(entry string) bool { return contains(entry, dir) }); dir = filepath.Dir(dir) {
+		for ; isAllowed(dir); dir = filepath.Dir(dir) {
 			if st := new(unix.Stat_t); unix.Lstat(dir, st) != nil || st.Uid != 0 || st.Mode&0o022 != 0 {
 				return true
 			}
@@ -220,14 +246,15 @@ func WithResolvedPaths(allow []string) []string {
 	return slices.Compact(all)
 }
 
-// unmappedFileSystems lists the usual file systems without ID-mapped mounts, by their numbers in statfs(2).
+// unmappedFileSystems lists the common file systems that do not support ID-mapped mounts. The values are their type numbers in statfs(2).
 var unmappedFileSystems = []uint32{
 	unix.NFS_SUPER_MAGIC, unix.CIFS_SUPER_MAGIC, unix.SMB2_SUPER_MAGIC, unix.V9FS_MAGIC, unix.FUSE_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC,
 	unix.RAMFS_MAGIC,
 }
 
-// foreignPath is a mounted host path whose owner or group does not exist in the container's user namespace, or whose mode
-// denies the access to a user other than root.
+// foreignPath describes a mounted host path that a container may be unable to use because of its owner. There are two causes. The path's
+// owner or group may not exist in the container's user namespace. Or the container may run as a user other than root, to whom the path's
+// mode denies access.
 type foreignPath struct {
 	// owner and remedy are parts of a sentence for the user.
 	owner, remedy string
@@ -236,17 +263,22 @@ type foreignPath struct {
 	isDir  bool
 }
 
-// foreign returns nil unless m is a foreignPath. Without a user namespace, it checks only claims.
+// foreign checks the source of a mount. It returns a description if the source is a foreignPath, and otherwise nil. For a container that
+// has no user namespace, it checks only claims, and only if the container does not run as root.
 func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
 	oneUser := b.Node.Isolation == container.IsolationUser
 	st := new(unix.Stat_t)
 	nodeUsers := !oneUser && (cfg.Image == "" || !b.userNamespace(p))
-	if m.Source == "" || nodeUsers && (!m.Claim || cfg.UID <= 0) {
+	if m.Source == "" {
+		return nil
+	}
+	if nodeUsers && (!m.Claim || cfg.UID <= 0) {
 		return nil
 	}
 	source, _ := resolve(m.Source)
 	path, _ := resolve(filepath.Join(source, m.SubPath))
-	if !contains(source, path) || unix.Stat(path, st) != nil { // the runtime refuses or creates such a subPath
+	// Skip a subPath that leads out of the volume, because the runtime refuses it. Also skip a missing one, because the runtime creates it.
+	if !contains(source, path) || unix.Stat(path, st) != nil {
 		return nil
 	}
 	out := &foreignPath{denied: "write to", isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}
@@ -270,19 +302,31 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
 		foreign = !ids.has(st.Uid) || !ids.has(st.Gid)
 		permitted = noACL == nil || ids.permits(cfg.UID, append([]int{cfg.GID}, cfg.Groups...), st, need)
-		// The container's root overrides the mode of a path that is not foreign. Another user can't, even in a path that muster created.
-		foreign = foreign || !permitted && cfg.UID != 0 && !slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
+		// If the path's owner exists in the user namespace, the container's root can access the path regardless of its mode. Another user
+		// can't do that without DAC_OVERRIDE, even if muster has created the path.
+		overridesMode := cfg.UID == 0 || slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
+		if !permitted && !overridesMode {
+			foreign = true
+		}
 		if group := int(st.Gid % container.FirstMappedID); ids.has(st.Gid) && !permitted && ids.permits(cfg.UID, []int{group}, st, need) {
 			out.remedy = fmt.Sprintf("add %d to supplementalGroups, or ", group)
 		}
 	}
-	if !foreign || m.Claim && int(st.Uid) == uid { // a program may protect its own files
+	// A program may deliberately restrict the mode of its own files in a claim, so do not report those.
+	isOwnFileInClaim := m.Claim && int(st.Uid) == uid
+	if !foreign || isOwnFileInClaim {
 		return nil
 	}
 	if permitted {
 		out.denied = ""
 	}
-	user := cmp.Or(map[uint32]string{0: "root", container.FirstMappedID: "the pods' root"}[st.Uid], fmt.Sprint("user ", st.Uid))
+	user := fmt.Sprint("user ", st.Uid)
+	switch st.Uid {
+	case 0:
+		user = "root"
+	case container.FirstMappedID:
+		user = "the pods' root"
+	}
 	out.owner = fmt.Sprintf("%s belongs to %s (owner %d:%d, mode %04o) on the node", path, user, st.Uid, st.Gid, st.Mode&0o7777)
 	out.remedy += fmt.Sprintf(`run "chown %d:%d %s" on the node`, uid, gid, path)
 	return out
@@ -291,10 +335,11 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 // maxCheckedFiles limits how many files of a claim are checked at each start of a container.
 const maxCheckedFiles = 100
 
-// deniedInClaim returns a file of a mounted claim to which the container has no access, or nil. It checks the mounted path and its entries,
-// because the top directory of a claim is open to all users.
+// deniedInClaim returns a file in a mounted claim that the container can't access, or nil if it finds none. The top directory of a claim is
+// open to all users, so checking the mounted directory is not enough. deniedInClaim also checks the entries of that directory.
 func (b *Builder) deniedInClaim(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
-	dir, _ := os.OpenFile(filepath.Join(m.Source, m.SubPath), unix.O_DIRECTORY, 0) // a nil file has no entries
+	// If the open fails, dir is nil, and Readdirnames returns no names.
+	dir, _ := os.OpenFile(filepath.Join(m.Source, m.SubPath), unix.O_DIRECTORY, 0)
 	defer dir.Close()
 	names, _ := dir.Readdirnames(maxCheckedFiles)
 	for _, name := range append(names, ".") {
@@ -307,9 +352,12 @@ func (b *Builder) deniedInClaim(p *spec.Pod, cfg *container.ContainerConfig, m c
 	return nil
 }
 
-// diskIDs relates the IDs of a pod's user namespace to the IDs in a host path. Only root differs, unless the file system has no ID-mapped
-// mounts. All IDs are then shifted. The supervisor's hostPathMap defines the mapping.
+// diskIDs translates between the user and group IDs inside a pod's user namespace and the IDs that are stored on disk in a host path.
+//
+// Normally the path is mounted with an ID mapping, which the supervisor's hostPathMap defines. The IDs on disk then equal those in the pod,
+// except that the pod's root is stored as container.FirstMappedID.
 type diskIDs struct {
+	// shifted is true if the file system does not support ID-mapped mounts. Every ID is then stored with container.FirstMappedID added.
 	shifted bool
 	// unchanged is true for a container without a user namespace.
 	unchanged bool
@@ -332,10 +380,14 @@ func (d diskIDs) of(id int) int {
 // has reports whether an ID on disk exists in the user namespace.
 func (d diskIDs) has(onDisk uint32) bool {
 	id := int(onDisk % container.FirstMappedID)
-	return d.unchanged || id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
+	if d.unchanged {
+		return true
+	}
+	return id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
 }
 
-// permits reports whether a foreign file's mode gives a container's user the bits in need. Capabilities have no effect on such a file.
+// permits reports whether the mode of a foreign file allows an access by a container's user. need has the required permission bits, such as
+// unix.W_OK. permits ignores capabilities, because they have no effect on a foreign file.
 func (d diskIDs) permits(user int, groups []int, st *unix.Stat_t, need uint32) bool {
 	unknown := func(id uint32) bool { return !d.shifted && id != 0 && !d.has(id) }
 	mode := st.Mode

@@ -23,8 +23,8 @@ const (
 	maxImageGroups, maxImageVolumes = 1024, 64
 )
 
-// UnusableImageError means that an image lacks something that its container needs. In Kubernetes, containerd finds these errors, so
-// their reason is CreateContainerError.
+// UnusableImageError means that an image lacks something that its container needs, such as a command. The container's status then has the
+// reason CreateContainerError. Kubernetes shows the same reason, because there containerd finds these errors.
 type UnusableImageError string
 
 func (e UnusableImageError) Error() string { return string(e) }
@@ -109,8 +109,11 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	return nil
 }
 
-// passwd returns the /etc/passwd that a container sees, or "" if a volume hides it. runc takes HOME from this file, while containerd
-// takes the user and the groups from the image's own.
+// passwd returns the content of /etc/passwd as the container sees it. A volume may replace the image's file. If the volume has no such
+// file, passwd returns "".
+//
+// The result is used only for HOME. That matches Kubernetes, where runc takes HOME from the mounted file, but containerd takes the user and
+// the groups from the image's own file.
 func (b *Builder) passwd(pod Pod, mounts []container.Mount, img *container.Image) string {
 	var top container.Mount
 	for _, m := range mounts {
@@ -124,7 +127,8 @@ func (b *Builder) passwd(pod Pod, mounts []container.Mount, img *container.Image
 	name := path.Join(top.SubPath, "."+passwdFile[len(top.Target):])
 	for _, v := range pod.Spec.Volumes {
 		if v.Name == top.Volume && v.Files != nil {
-			files, _ := b.Files(pod.Pod, v.Files) // the start fails later, when the volume is written
+			// Ignore an error here. It occurs again when the volume is written, and then fails the start of the container.
+			files, _ := b.Files(pod.Pod, v.Files)
 			if i := slices.IndexFunc(files, func(f container.File) bool { return path.Clean(f.Path) == name }); i >= 0 {
 				return string(files[i].Data)
 			}
@@ -148,7 +152,11 @@ func lookupUser(passwd, user string) (account, bool) {
 	for f := range entries(passwd) {
 		uid, uidOK := parseID(f[2])
 		gid, gidOK := parseID(f[3])
-		if uidOK && gidOK && (numeric && uid == number || !numeric && f[0] == user) {
+		matches := f[0] == user
+		if numeric {
+			matches = uid == number
+		}
+		if uidOK && gidOK && matches {
 			return account{name: f[0], home: f[5], uid: uid, gid: gid}, true
 		}
 	}

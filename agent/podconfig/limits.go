@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// PodPIDLimit returns one pod's limit of processes and threads, or 0. A pod that reaches it leaves at least half for the other pods.
+// PodPIDLimit returns the limit of processes and threads for one pod, or 0 for no limit. It is at most half of the limit for all pods, so
+// that one pod can't use up the PIDs of the others.
 func (n *Node) PodPIDLimit() int64 { return min(n.PodPIDs, (n.AllocatablePIDs+1)/2) }
 
 // podLimits returns the resource limits for the pod's cgroup.

@@ -23,11 +23,18 @@ func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.
 	if !b.Node.AllowPrivileged && b.Node.MusterDirs != nil {
 		cfg.Hidden = b.Node.MusterDirs()
 	}
-	cfg.AddCapabilities, cfg.DropCapabilities = cs.AddCapabilities, cs.DropCapabilities
+	cfg.AddCapabilities = cs.AddCapabilities
+	cfg.DropCapabilities = cs.DropCapabilities
 	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
-	// In the pod's user namespace, a set-user-ID program gives no more than runAsUser: 0.
-	harmless := b.Node.AllowPrivileged || sc.Image != "" && b.userNamespace(p)
-	cfg.NoNewPrivileges = !harmless || !*cmp.Or(cs.AllowPrivilegeEscalation, &b.Node.AllowPrivileged)
+	// Privilege escalation means that a set-user-ID program can make the process root. Inside the pod's user namespace, that is no more
+	// than the pod could get with runAsUser: 0. So it is allowed there if the container asks for it.
+	inUserNamespace := sc.Image != "" && b.userNamespace(p)
+	mayEscalate := b.Node.AllowPrivileged || inUserNamespace
+	wantsToEscalate := b.Node.AllowPrivileged
+	if cs.AllowPrivilegeEscalation != nil {
+		wantsToEscalate = *cs.AllowPrivilegeEscalation
+	}
+	cfg.NoNewPrivileges = !mayEscalate || !wantsToEscalate
 	cfg.SeccompDefault = cmp.Or(cs.Seccomp, ps.Seccomp) == spec.SeccompRuntimeDefault
 	if b.Node.Isolation == container.IsolationNone && cfg.ReadOnlyRoot {
 		return errors.New("readOnlyRootFilesystem needs mount namespaces, which are not available on this node")
@@ -79,7 +86,8 @@ func (b *Builder) applyHostUser(cfg *container.ContainerConfig, ps *spec.PodSecu
 			return err
 		}
 	}
-	if runAsNonRoot(ps, cs) && (cfg.UID == 0 || cfg.UID < 0 && own == 0) {
+	keepsRootOfAgent := cfg.UID < 0 && own == 0
+	if runAsNonRoot(ps, cs) && (cfg.UID == 0 || keepsRootOfAgent) {
 		return errors.New("runAsNonRoot: it would run as user 0")
 	}
 	return nil
@@ -109,7 +117,8 @@ func (b *Builder) userNamespace(p *spec.Pod) bool {
 func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 	for _, s := range p.Spec.Security.Sysctls {
 		switch {
-		case !s.Safe(): // a newer coordinator may allow more
+		case !s.Safe():
+			// Validation rejects such a sysctl, but a newer coordinator may allow more than this agent knows.
 			return nil, fmt.Errorf("sysctl %s: this agent does not support it", s.Name)
 		case s.OfNetwork() && !b.Node.PodNetwork:
 			return nil, fmt.Errorf("sysctl %s: this node has no pod network", s.Name)
@@ -201,8 +210,8 @@ func (b *Builder) refusePrivileges(p *spec.Pod) error {
 
 // Warnings returns the events to record when a container starts with cfg, the result of Container. Only Reason and Message are set.
 //
-// Placement keeps a pod away from a node that can't give its rights. The pod may have been placed before an upgrade or a change of
-// settings. It then gets a warning and keeps working as before, because a right without effect does no harm.
+// The scheduler does not place a pod on a node that can't grant the pod's rights. But the node may have been upgraded or reconfigured after
+// the pod was placed. The pod then gets a warning, and still starts, because a right that has no effect does no harm.
 func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image, cfg *container.ContainerConfig) (all []spec.Event) {
 	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
 	rights := info.Rights()

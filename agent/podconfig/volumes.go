@@ -38,8 +38,9 @@ func (b *Builder) volumes(p *spec.Pod) (all []container.PodVolume) {
 			continue
 		}
 		size := v.EmptyDir.SizeLimit
-		// The pages from an earlier sandbox don't count towards the memory limit, so the size must enforce it. The kubelet also caps
-		// the size at the pod's limit. Without one, full volumes must leave memory for other pods: no kill frees their pages.
+		// Limit the size of a volume in memory. Its pages from an earlier sandbox don't count towards the pod's memory limit, so the size
+		// must enforce that limit. The kubelet does the same. If the pod has no memory limit, its volumes together get half of the node's
+		// allocatable memory. They must leave memory for other pods, because killing a process does not free their pages.
 		limit := cmp.Or(podLimits(p.Spec, 0).MemoryBytes, b.Node.Allocatable.MemoryBytes/2/max(1, inMemory))
 		if v.EmptyDir.Memory && limit > 0 && (size == 0 || size > limit) {
 			size = limit
@@ -62,17 +63,21 @@ func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, erro
 	case v.EmptyDir != nil:
 		out.Volume = v.Name
 	case v.Files != nil:
-		out.Volume, out.ReadOnly = v.Name, true
-		// The kubelet creates a missing subPath inside the volume, where it hides a key that is added later.
+		out.Volume = v.Name
+		out.ReadOnly = true
+		// If the volume has no file at subPath, mount an empty directory from elsewhere. The kubelet creates that directory inside the
+		// volume instead, where it hides a key of the same name that is added later.
 		if b.lacksSubPath(p, v.Files, m.SubPath) {
-			out.SubPath, out.Empty = "", true
+			out.SubPath = ""
+			out.Empty = true
 		}
 	case v.Claim != nil:
 		var err error
 		if out.Source, err = b.claim(p, v.Claim.ClaimName, mapped); err != nil {
 			return container.Mount{}, fmt.Errorf("volume %q: claim %s: %w", v.Name, v.Claim.ClaimName, err)
 		}
-		out.Claim, out.ReadOnly = true, m.ReadOnly || v.Claim.ReadOnly
+		out.Claim = true
+		out.ReadOnly = m.ReadOnly || v.Claim.ReadOnly
 	case v.HostPath != "":
 		var err error
 		if out.Source, out.Within, err = b.hostPath(&v, mapped); err != nil {
@@ -95,13 +100,18 @@ func (b *Builder) mount(p Pod, m spec.Mount, mapped bool) (container.Mount, erro
 
 // lacksSubPath reports whether a volume has neither a file nor a directory at subPath.
 func (b *Builder) lacksSubPath(p Pod, volume *spec.Files, subPath string) bool {
-	files, err := b.Files(p.Pod, volume)                                   // after an error, the start fails when the volume is written
-	name := filepath.Join(".", strings.TrimPrefix(subPath+"/", "..data/")) // the link ..data has the same files as the volume
+	files, err := b.Files(p.Pod, volume)
+	if err != nil {
+		return false // The error occurs again when the volume is written, and then fails the start of the container.
+	}
+	// In such a volume, the link "..data" leads to the same files as the volume's root.
+	name := filepath.Join(".", strings.TrimPrefix(subPath+"/", "..data/"))
 	found := slices.ContainsFunc(files, func(f container.File) bool { return contains(name, f.Path) })
-	return err == nil && name != "." && !found
+	return name != "." && !found
 }
 
-// claim returns the directory of a claim. The runtime mounts it like a hostPath, so the IDs on disk are the same as in one.
+// claim prepares the directory of a claim and returns its path. The runtime mounts that directory like a hostPath, so the same mapping of
+// IDs applies; see diskIDs.
 func (b *Builder) claim(p Pod, name string, mapped bool) (string, error) {
 	i := slices.IndexFunc(p.Volumes, func(v spec.AssignedVolume) bool { return v.Claim == name })
 	if i < 0 || b.Node.Volumes == nil {

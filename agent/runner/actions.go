@@ -91,7 +91,8 @@ func (a *action) run(hook context.Context) {
 			err = nil
 		}
 	case pod.RemoveSandbox:
-		err = r.deps.Runtime.StopPod(ctx, pe.ref) // see pruneLocked for the volumes and logs
+		// StopPod keeps the pod's volumes and logs. pruneLocked deletes them later.
+		err = r.deps.Runtime.StopPod(ctx, pe.ref)
 	}
 
 	r.mu.Lock()
@@ -107,7 +108,8 @@ func (a *action) run(hook context.Context) {
 	res := pod.Result{HookFailed: hookErr != nil, FailureHint: hint}
 	switch {
 	case err != nil:
-		res.Failure, res.Text = classifyFailure(err), err.Error()
+		res.Failure = classifyFailure(err)
+		res.Text = err.Error()
 		if e, ok := errors.AsType[*container.Error](err); ok && res.Failure == pod.CannotStart {
 			res.Text = e.Cause // drop the error's prefix, which repeats what the container's status already says
 		}

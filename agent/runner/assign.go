@@ -21,8 +21,11 @@ func (r *Runner) Assign(set Assignments) {
 	if set.Session > r.session { // this session is new, so cancel any pending request to reconnect
 		wake.Clear(r.reopen)
 	}
-	r.session, r.mayPrune = set.Session, !set.RetainData
+	r.session = set.Session
+	r.mayPrune = !set.RetainData
 	r.releasedVolumes = set.ReleasedVolumes
+	// Wake the goroutines that delete the data of deleted claims. For shared claims, they must also run if the list has become empty, while
+	// the node still reports claims as deleted.
 	if len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
 		wake.Notify(r.localClaims.changed)
 		wake.Notify(r.sharedClaims.changed)
@@ -39,14 +42,16 @@ func (r *Runner) Assign(set Assignments) {
 			// name. Those are normally stopped below, but SpareOthers would keep them running.
 			for _, o := range r.pods {
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
-					o.removed, touched[o] = true, true
+					o.removed = true
+					touched[o] = true
 				}
 			}
 		}
 	}
 	for _, ref := range set.Removed {
 		if pe := r.pods[ref]; pe != nil && !named[ref] {
-			pe.removed, touched[pe] = true, true
+			pe.removed = true
+			touched[pe] = true
 		}
 	}
 	for ref, pe := range r.pods {

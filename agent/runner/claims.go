@@ -42,8 +42,10 @@ func (w claimWatcher) run(ctx context.Context) {
 	}
 }
 
-// removeReleased deletes the directories of deleted claims, and reports whether all are gone. The coordinator may have removed a pod
-// while this node was unreachable, so a directory stays until that pod has stopped.
+// removeReleased deletes the directories of deleted claims, and reports whether all of them are gone.
+//
+// A pod may still use such a directory, because the coordinator may have removed the pod while this node was unreachable. The directory
+// then stays until that pod has stopped.
 func (w claimWatcher) removeReleased() (done bool) {
 	var unused []string
 	done = true
@@ -72,7 +74,8 @@ func (w claimWatcher) removeReleased() (done bool) {
 	return done && err == nil
 }
 
-// mayUseLocked reports whether a process may use the claim with the given UID. A pod without a state file could use any claim.
+// mayUseLocked reports whether a process may still use the claim with the given UID. In case of doubt, it returns true. The claims of a pod
+// without a state file are unknown, and so are those of pods that the runtime has not listed yet.
 func (r *Runner) mayUseLocked(uid string) bool {
 	for _, pe := range r.pods {
 		if !pe.stopped && (pe.pod == nil || pe.hasClaim(uid)) {
@@ -97,7 +100,8 @@ func (w claimWatcher) checkSizes(ctx context.Context) {
 				continue
 			}
 			store, err := w.cfg.VolumeStore(v)
-			if err != nil || store.Resize(v) != nil { // the start of the pod's next container reports the error
+			// Do not report an error here. The next start of one of the pod's containers reports it.
+			if err != nil || store.Resize(v) != nil {
 				continue
 			}
 			if used := store.Usage(ctx, v.UID).Bytes; used > v.StorageBytes {
@@ -116,7 +120,7 @@ func (r *Runner) warn(ref container.PodRef, reason, message string) {
 	}
 }
 
-// claimUsage returns how much some claims use together on the disk of the pods.
+// claimUsage returns the total usage of the given claims on the disk that has the pods' data. That is zero if claims have their own disk.
 func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (sum container.DiskUsage) {
 	if r.cfg.Volumes.OwnDisk() {
 		return sum
@@ -129,8 +133,9 @@ func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (
 	return sum
 }
 
-// unflushed reports whether the pod has ended, but the kernel may still have some of its writes to a shared claim. The coordinator must
-// not learn of the end yet, or those writes could arrive after the successor's.
+// unflushed reports whether the pod has ended, but the kernel may still cache some of its writes to a shared claim. The agent must not
+// report the pod's end yet. Otherwise the coordinator could start the pod's replacement, and the cached writes could overwrite what the
+// replacement writes.
 func (pe *podEntry) unflushed() bool {
 	shared := func(v spec.AssignedVolume) bool { return v.SharedID != "" }
 	return (pe.stopped || pe.status.Phase.Final()) && !pe.flushed && slices.ContainsFunc(pe.claims, shared)
@@ -142,7 +147,8 @@ func (r *Runner) flushLocked(pe *podEntry) {
 		return
 	}
 	pe.flushing = true
-	go func() { // Run does not wait for it, because the kernel can't cancel it
+	// The kernel can't cancel a flush, so it may block for a long time. Run therefore does not wait for this goroutine.
+	go func() {
 		r.deps.FlushShared()
 		r.mu.Lock()
 		defer r.mu.Unlock()

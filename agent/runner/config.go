@@ -8,9 +8,9 @@
 // is kept until the pod is no longer assigned. Without a coordinator, the runner also releases deferred restarts itself (limiter.go).
 //
 // runner.go has the main loops, assign.go the input, status.go the output, actions.go the runtime calls and state.go the persistence.
-// The other parts are types of their own: probeSync (probes.go), volumeWriter (volumes.go), [Access] (access.go), and the evictor,
-// which enforces storage limits (storage.go) and evicts pods from a full disk (pressure.go).
-// Package podconfig turns a pod's spec into its configuration for the runtime.
+// probes.go passes the pods' probes to the prober, volumes.go writes the files of volumes, and claims.go maintains claims. access.go serves
+// requests such as logs and exec. storage.go enforces storage limits, and pressure.go evicts pods from a full disk. Package podconfig turns
+// a pod's spec into its configuration for the runtime.
 package runner
 
 import (
@@ -122,7 +122,8 @@ type Deps struct {
 	Failed func()
 	// Space returns the capacity of the pods' file system, or zero values if it is unknown.
 	Space func() datadir.Space
-	// CollectImages deletes unused images if the disk is almost full. It postpones that while a pull may be the cause. It is optional.
+	// CollectImages deletes unused images if the disk is almost full. While an image pull may be the cause of the shortage, it deletes
+	// nothing, and returns true. It is optional.
 	CollectImages func() (postponed bool)
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
 	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial attempt.DialFunc) error
@@ -178,7 +179,8 @@ type Assignment struct {
 	MayHaveStarted bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
-	// Restored means that a restore gave the pod this epoch without moving it. The pod keeps the volumes of its earlier epoch.
+	// Restored means that the pod got this epoch because the store was restored from a snapshot. The pod has not moved, so it keeps the
+	// volumes of its earlier epoch.
 	Restored bool
 	// StartTime is when the pod's active deadline began to count, on any node. It is zero if that has not happened.
 	StartTime time.Time

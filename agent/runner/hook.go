@@ -33,7 +33,8 @@ func cancelStaleHooks(pe *podEntry, seen *pod.Observed) {
 func (a *action) postStartDoneLocked(err error) {
 	res := pod.Result{}
 	if err != nil {
-		res.Failure, res.Text = pod.Other, err.Error()
+		res.Failure = pod.Other
+		res.Text = err.Error()
 		a.r.deps.Log.Info("postStart hook failed", "pod", a.want.Pod.Key().String(), "container", a.Container, "err", err)
 	}
 	a.entry.machine.Done(time.Now(), a.want, a.Seq, res)

@@ -46,7 +46,8 @@ func (g *limiterState) record() *limiterRecord {
 
 func (g *limiterState) restore(k *limiterRecord) {
 	if k != nil {
-		g.on, g.ReleaseAfter = true, k.ReleaseAfter
+		g.on = true
+		g.ReleaseAfter = k.ReleaseAfter
 	}
 }
 
@@ -56,7 +57,8 @@ func (g *limiterState) enable(on bool) {
 	case !on:
 		*g = limiterState{}
 	case !g.on:
-		g.on, g.ReleaseAfter = true, spec.DefaultRestartLimit().ReleaseAfter
+		g.on = true
+		g.ReleaseAfter = spec.DefaultRestartLimit().ReleaseAfter
 	}
 }
 
@@ -134,7 +136,8 @@ func (r *Runner) releaseDeferredLocked(now time.Time) {
 		if now.Sub(from) < pe.limiter.ReleaseAfter {
 			continue
 		}
-		pe.limiter.releasedAt, r.releasedAt[owner] = now, now
+		pe.limiter.releasedAt = now
+		r.releasedAt[owner] = now
 		r.deps.Log.Warn("deferred restart released without a coordinator", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		r.syncLocked(pe)
 	}

@@ -12,11 +12,14 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// reportLimitHits records a warning event whenever a pod has hit a limit again, until ctx ends. The first pass only notes the earlier
-// hits, so that a restarted agent does not repeat them.
+// reportLimitHits records a warning event each time a pod hits a limit, until ctx ends. The first pass records no events. It only remembers
+// the hits so far, so that a restarted agent does not report them again.
 func (r *Runner) reportLimitHits(ctx context.Context) {
+	if !wake.Wait(ctx, r.listedOnce) {
+		return
+	}
 	var before map[*podEntry]map[container.LimitHit]int64
-	for ok := wake.Wait(ctx, r.listedOnce); ok; ok = wake.Sleep(ctx, limitHitInterval) {
+	for {
 		r.mu.Lock()
 		pods := slices.DeleteFunc(slices.Collect(maps.Values(r.pods)), func(pe *podEntry) bool { return pe.pod == nil || !pe.seen.Exists })
 		r.mu.Unlock()
@@ -32,6 +35,9 @@ func (r *Runner) reportLimitHits(ctx context.Context) {
 			}
 		}
 		before = now
+		if !wake.Sleep(ctx, limitHitInterval) {
+			return
+		}
 	}
 }
 

@@ -12,12 +12,12 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// signal is one of the kubelet's eviction signals.
+// signal is one of the kubelet's eviction signals: a resource of the disk, such as bytes or inodes, that must not run out.
 type signal struct {
 	name, resource string
-	// percent is the share of the capacity below which pods are evicted.
+	// percent is the threshold, as a percentage of the capacity. If less than this is free, pods are evicted.
 	percent int64
-	// negligible is a usage that never causes an eviction on its own.
+	// negligible is a usage that is too small to matter. The method culprit never chooses a pod that uses at most this much.
 	negligible int64
 	space      func(datadir.Space) (free, capacity int64)
 	used       func(container.DiskUsage) int64
@@ -49,26 +49,32 @@ func AllocatableStorage(space datadir.Space) int64 {
 	return space.Bytes / 100 * (100 - signals[0].percent)
 }
 
-// shortage is the state of one signal while it is below its threshold.
+// shortage tracks one signal while its free amount is below the threshold. It is the zero value at all other times.
+//
+// The first measurement of the pods sets used, and evicts nothing. Each later measurement is compared with the one before, and may evict
+// one pod. When enough is free again, the value is reset.
 type shortage struct {
-	// next is when the pods are measured again. They are measured earlier if half of the free space has gone.
+	// next is the time of the next measurement. That measurement happens earlier if the free amount falls below half of the field free.
 	next time.Time
-	// used has each pod's usage at the time measured, and claimed has that of its claims. They are nil before the first measurement.
+	// used maps each pod to its usage at the last measurement, and claimed maps it to the usage of its claims. Both are nil before the
+	// first measurement. measured is the time of the last measurement.
 	used, claimed map[container.PodRef]int64
 	measured      time.Time
-	// free is the most that has been free since that measurement.
+	// free is the highest free amount since the last measurement.
 	free int64
 }
 
-// relieve checks one signal. Below the threshold, it deletes unused images. If that is not enough, it evicts at most one pod. The first
-// measurement of a shortage evicts nothing, because only the second shows what is growing.
+// relieve checks one signal. If the free amount is below the threshold, it first deletes unused images. If that is not enough, it evicts at
+// most one pod. It never evicts after the first measurement of a shortage, because it needs two measurements to see which pod is growing.
 func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
 	threshold, free := s.threshold(space)
 	if free >= threshold {
 		*last = shortage{}
 		return
 	}
-	if time.Now().Before(last.next) && free >= last.free/2 { // this pause also gives the file system time to free an evicted pod's blocks
+	// Wait for the next measurement, unless the free amount shrinks quickly. After an eviction, this pause also gives the file system time
+	// to free the pod's blocks.
+	if time.Now().Before(last.next) && free >= last.free/2 {
 		last.free = max(last.free, free)
 		return
 	}
@@ -105,7 +111,8 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 		return
 	}
 	last.next = nextMeasurement(begun, storageInterval)
-	if culprit, ok := s.culprit(claims, free, before.free-free); ok { // this eviction frees little, but it stops the loss
+	// If a growing claim is filling the disk, evict its pod. That frees little, because the claim's data stays, but it stops the growth.
+	if culprit, ok := s.culprit(claims, free, before.free-free); ok {
 		e.pods.evict(ctx, culprit.ref, fmt.Sprintf("The node was low on resource: %s. Available: %s. The pod's volume claims were using %s, "+
 			"and growing. Their data stays.", s.resource, s.text(free), s.text(culprit.used)))
 	} else if victim, ok := s.victim(pods, threshold, free, before.free-free, last.measured.Sub(before.measured)); ok {
@@ -116,7 +123,8 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	}
 }
 
-// lossHorizon is how long the space from an eviction must last, if the eviction does not stop the loss.
+// lossHorizon applies if something other than the pods is filling the disk. An eviction is then worthwhile only if the freed space lasts
+// for at least this long.
 const lossHorizon = time.Minute
 
 // candidate is a pod's usage of one resource, and its growth since the last measurement.
@@ -126,14 +134,16 @@ type candidate struct {
 	used, growth int64
 }
 
-// victim chooses the pod to evict. It reports false if no eviction would help. Between the last two measurements, the time elapsed has
-// passed, and the free space has shrunk by lost.
+// victim chooses the pod to evict. It reports false if no eviction would help. elapsed is the time between the last two measurements, and
+// lost is how much the free amount has shrunk in that time.
 //
-// Evictions help if they can end the shortage and free at least half of the threshold. If something else causes most of the loss, they must
-// also free as much as it takes during lossHorizon. The largest pod goes first. Pods of the class Stay count only if the others
-// are not enough.
+// Evictions help only if the pods together use enough. They must use enough to end the shortage, and at least half of the threshold. If
+// something else causes most of the loss, they must also cover the further loss during lossHorizon.
 //
-// If even all pods are not enough, something else has filled the disk. Only a culprit is then evicted.
+// victim first considers only the pods that do not have the class Stay. If they use enough, it returns the largest of them. Otherwise it
+// adds the pods of the class Stay, and if the total is then enough, it returns the largest of those.
+//
+// If even all pods together do not use enough, something else has filled the disk. victim then returns the result of culprit.
 func (s signal) victim(pods []candidate, threshold, free, lost int64, elapsed time.Duration) (candidate, bool) {
 	slices.SortFunc(pods, func(a, b candidate) int { return cmp.Compare(b.used, a.used) })
 	var total, growth int64
@@ -157,7 +167,8 @@ func (s signal) victim(pods []candidate, threshold, free, lost int64, elapsed ti
 	return s.culprit(pods, free, lost)
 }
 
-// culprit returns a pod that is taking the rest of the disk: it caused half of the loss, and it uses more than is left.
+// culprit returns a pod that is about to fill the rest of the disk. Such a pod has caused at least half of the recent loss, and already
+// uses more than is still free.
 func (s signal) culprit(pods []candidate, free, lost int64) (candidate, bool) {
 	for _, p := range pods {
 		if lost > 0 && p.growth >= lost/2 && p.growth > 0 && p.used > max(free, s.negligible) {

@@ -173,9 +173,13 @@ func (p *puller) result(ctx context.Context, img *container.Image, err error) po
 
 // awaitChange polls after a failed pull until the image appears or the pull secrets change. It returns false if ctx ends first.
 func (p *puller) awaitChange(ctx context.Context) bool {
-	for wake.Sleep(ctx, imagePoll) {
+	for {
+		if !wake.Sleep(ctx, imagePoll) {
+			return false
+		}
 		p.r.mu.Lock()
-		current := p.entry.pod // its pull secrets change with its ServiceAccount
+		// Read the pod again, because its pull secrets change when its ServiceAccount changes.
+		current := p.entry.pod
 		p.r.mu.Unlock()
 		if auth, _ := p.r.builder.PullSecrets(current); !reflect.DeepEqual(auth, p.auth) {
 			return true
@@ -186,5 +190,4 @@ func (p *puller) awaitChange(ctx context.Context) bool {
 			}
 		}
 	}
-	return false
 }

@@ -45,13 +45,15 @@ type Runner struct {
 	session int64
 	// listing counts the calls of Runtime.List, including one that is in progress.
 	listing uint64
-	// removed contains the pods that were removed since that call began. Its result may still list them.
+	// removed lists the pods that the Runner has forgotten since the latest call of Runtime.List began. The result of that call may still
+	// contain them, and they must not be added again.
 	removed []container.PodRef
 	// complete is true once a call of Runtime.List has returned all pods.
 	complete bool
 	// releasedVolumes has the UIDs of the deleted claims whose data the node must delete.
 	releasedVolumes []string
-	// mayPrune is true if the pods that are not assigned have left this node. It is false until assignments arrive.
+	// mayPrune is true if the Runner may delete the data of pods that are not assigned to this node. It is false until the first
+	// assignments arrive, and while they have the flag RetainData.
 	mayPrune bool
 	// pruning is true while the data of such pods is being deleted.
 	pruning     bool
@@ -66,6 +68,17 @@ type Runner struct {
 }
 
 // podEntry is the Runner's state for one pod at one epoch. It is guarded by Runner.mu.
+//
+// When a pod leaves the node, its entry goes through these states in order:
+//
+//	assigned   the pod runs, or has finished
+//	leaving    stop or removed is set, or the pod is being deleted; the state machine stops the pod
+//	stopped    stopped is set: the pod has no processes, and will never start any
+//	saved      stopSaved is set: the state file records the stop
+//	forgotten  the entry is no longer in Runner.pods; this also needs removed
+//
+// The Runner reports a pod as stopped to the coordinator only from the state "saved" on. A restarted agent therefore never starts a pod
+// that the coordinator believes to be stopped.
 type podEntry struct {
 	ref container.PodRef
 	// pod and machine are nil for an orphan: a pod that the runtime lists, but that has neither a state file nor an assignment.
@@ -78,7 +91,7 @@ type podEntry struct {
 	stopReason string
 	// claims identifies the directories of the pod's claims.
 	claims []spec.AssignedVolume
-	// flushing and flushed are set when flushLocked has begun and ended.
+	// flushing is set when flushLocked starts to flush the pod's writes to a shared claim, and flushed when that has finished.
 	flushing, flushed bool
 	// restored is Assignment.Restored. It does not change once the pod has a state machine.
 	restored bool
@@ -105,7 +118,8 @@ type podEntry struct {
 	// expiredInSession is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
 	// start again.
 	expiredInSession int64
-	slot             int
+	// slot is the pod's slot in the fence page, or 0 if it has none.
+	slot int
 	// decided is when the pod's state machine last ran.
 	decided time.Time
 	// recheck is when the pod's state machine must run again, or zero if no time is set.
@@ -116,7 +130,7 @@ type podEntry struct {
 	written map[string]volumeVersion
 	limiter limiterState
 	storage limitCheck
-	// portConflict is the conflict that ReportPortConflicts saw last.
+	// portConflict describes the conflict that ReportPortConflicts last found for the pod's host ports. It is empty if there was none.
 	portConflict string
 	// costs tracks the CPU time used by probes, for each container that has a CPU limit.
 	costs         map[string]*pod.ProbeCost
@@ -130,11 +144,14 @@ type podEntry struct {
 	// images maps each container to the image from its latest pull.
 	images map[string]*container.Image
 
+	// dirty means that the state file is out of date, and saving that a goroutine is writing it. After a failed write, the next one waits
+	// until saveAfter.
 	dirty, saving bool
 	saveAfter     time.Time
 	// saved, if not nil, receives the result of the next write of the pod's state file.
 	saved chan error
 
+	// queued is true while the pod is in Runner.statusQueue.
 	queued bool
 	// unacked counts the pod's statuses that were sent to the coordinator but not acknowledged.
 	unacked int
@@ -153,8 +170,10 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 	}
 	r.host.Store(&cfg.HostIP)
 	r.builder = podconfig.Builder{Node: cfg.Node, RunsImages: deps.Runtime.Images() != nil, HostIP: r.hostIP}
-	r.probes, r.volumes = probeSync{&r.cfg, &r.deps}, volumeWriter{r, make(chan struct{}, 1)}
-	r.localClaims, r.sharedClaims = claimWatcher{r, false, make(chan struct{}, 1)}, claimWatcher{r, true, make(chan struct{}, 1)}
+	r.probes = probeSync{&r.cfg, &r.deps}
+	r.volumes = volumeWriter{r, make(chan struct{}, 1)}
+	r.localClaims = claimWatcher{r, false, make(chan struct{}, 1)}
+	r.sharedClaims = claimWatcher{r, true, make(chan struct{}, 1)}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -182,7 +201,8 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.wg.Go(func() { r.volumes.run(ctx) })
 	r.wg.Go(func() { r.reportLimitHits(ctx) })
 	r.wg.Go(func() { r.localClaims.run(ctx) })
-	go r.sharedClaims.run(ctx) // Run does not wait for it, because the kernel can't cancel a call to a file server
+	// A call to a file server can hang, and the kernel can't cancel it. Run therefore does not wait for this goroutine.
+	go r.sharedClaims.run(ctx)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
@@ -312,7 +332,8 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 		if p != nil && !pe.seen.Known && !pe.status.Phase.Final() && !r.deps.Addresses.Claim(pe.ref.UID, p.IP) {
 			r.deps.Log.Error("two pods have the same address", "pod_uid", pe.ref.UID, "address", p.IP)
 		}
-		pe.seen, pe.stale = seen, false
+		pe.seen = seen
+		pe.stale = false
 		if p != nil && p.FenceSlot != 0 && pe.slot == 0 {
 			pe.slot = p.FenceSlot
 			if r.deps.Lease != nil {
@@ -321,7 +342,8 @@ func (r *Runner) applyListing(n uint64, l container.List) {
 		}
 		// Sync an unchanged pod at most once per resyncInterval. This loop runs whenever any pod changes, and there may be
 		// hundreds of pods.
-		if changed || pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval {
+		resyncDue := pe.recheck.IsZero() && time.Since(pe.decided) >= resyncInterval
+		if changed || resyncDue {
 			r.syncLocked(pe)
 		}
 	}
@@ -371,14 +393,27 @@ func sameObserved(a, b *pod.Observed) bool {
 // precedes reports whether this pod must stop before the given pod can start. Of two pods with the same UID or name, the one with
 // the lower epoch must stop first.
 func (pe *podEntry) precedes(next *podEntry) bool {
-	return pe.ref.Epoch < next.ref.Epoch && (pe.ref.UID == next.ref.UID || pe.pod != nil && pe.pod.Key() == next.pod.Key())
+	return pe.ref.Epoch < next.ref.Epoch && pe.sameUIDOrName(next)
+}
+
+// sameUIDOrName reports whether two entries belong to the same pod, or to pods with the same name. The name of an orphan is unknown.
+func (pe *podEntry) sameUIDOrName(other *podEntry) bool {
+	if pe.ref.UID == other.ref.UID {
+		return true
+	}
+	return pe.pod != nil && other.pod != nil && pe.pod.Key() == other.pod.Key()
 }
 
 // blocked reports whether pe must wait for an older binding with the same pod UID or name to stop. An older pod that is no longer
 // assigned also blocks pe if they share a claim.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
-		if !o.stopped && (o.precedes(pe) || (o.removed || o.spared) && o.ref.Epoch < pe.ref.Epoch && o.sharesClaim(pe)) {
+		if o.stopped {
+			continue
+		}
+		unassigned := o.removed || o.spared
+		holdsClaim := unassigned && o.ref.Epoch < pe.ref.Epoch && o.sharesClaim(pe)
+		if o.precedes(pe) || holdsClaim {
 			return true
 		}
 	}
@@ -409,13 +444,15 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	r.eventLocked(pe, plan.Events...)
 	fenced := plan.Fenced && !pe.leaseExpired
 	if fenced {
-		pe.leaseExpired, pe.expiredInSession = true, r.session
+		pe.leaseExpired = true
+		pe.expiredInSession = r.session
 		r.deps.Log.Warn("pod stopped because its lease expired", "pod", pe.pod.Key().String(), "epoch", pe.ref.Epoch)
 		wake.Notify(r.reopen)
 	}
 	r.addDetailsLocked(pe, plan.DetailRequests)
 	if plan.StatusChanged || fenced || plan.Stopped != pe.stopped {
-		pe.status, pe.stopped = plan.Status, plan.Stopped
+		pe.status = plan.Status
+		pe.stopped = plan.Stopped
 		r.saveLocked(pe)
 		r.queueStatusLocked(pe)
 	}
@@ -504,7 +541,7 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 	r.unlinkLocked(pe)
 	wake.Notify(r.listNow)     // the next listing deletes the pod's volumes and logs
 	for _, o := range r.pods { // wake newer pods that may be waiting for this one to stop
-		if o.ref.UID == pe.ref.UID || pe.pod != nil && o.pod != nil && o.pod.Key() == pe.pod.Key() || o.sharesClaim(pe) {
+		if o.sameUIDOrName(pe) || o.sharesClaim(pe) {
 			o.recheck = time.Now()
 			wake.Notify(r.wake)
 		}

@@ -11,11 +11,12 @@ import (
 const (
 	// reportTimeout limits each wait for the coordinator to acknowledge the pods' statuses during a shutdown.
 	reportTimeout = 2 * time.Second
-	// drainDelay is the time in which all nodes stop sending new connections to a pod that is no longer ready.
+	// drainDelay is the wait after the pods have become unready. It gives all nodes time to stop sending them new connections.
 	drainDelay = time.Second
-	// moveDelay is the time in which the coordinator asks for the final stop of the pods that it can move.
+	// moveDelay is the wait after the pods have stopped. It gives the coordinator time to request a permanent stop of the pods that it can
+	// move to other nodes.
 	moveDelay = 2 * time.Second
-	// removeTimeout is the time after the grace period in which sidecars must exit, and sandboxes must be removed.
+	// removeTimeout is added to the grace period. It gives sidecars time to exit, and the runtime time to remove the sandboxes.
 	removeTimeout = 10 * time.Second
 	// ShutdownOverhead is the longest time that Shutdown takes in addition to the grace period.
 	ShutdownOverhead = 3*reportTimeout + drainDelay + moveDelay + removeTimeout
@@ -24,10 +25,14 @@ const (
 // Shutdown stops all pods because the machine shuts down, and reports whether they have stopped. The pods first become unready, so
 // that they leave their Services. They then stop as for a deletion, with a grace period of at most maxGrace. No pod starts afterwards.
 //
-// The pods keep their bindings and their data, and the next agent starts them again. The coordinator can move a pod only as always: it
-// requests a stop, and the Runner confirms it. Shutdown leaves time for that, but also works without a coordinator.
+// The pods keep their bindings and their data, and the next agent starts them again. If the coordinator wants to move a pod, it uses the
+// normal procedure: it requests a stop, and the Runner confirms that stop. Shutdown leaves time for this exchange, but it also works
+// without a coordinator.
 func (r *Runner) Shutdown(ctx context.Context, maxGrace time.Duration) (stopped bool) {
-	reported := func(pe *podEntry) bool { return !r.disconnectedAt.IsZero() || !pe.queued && pe.unacked == 0 }
+	reported := func(pe *podEntry) bool {
+		acknowledged := !pe.queued && pe.unacked == 0
+		return acknowledged || !r.disconnectedAt.IsZero()
+	}
 	if r.setShutdown(pod.Shutdown{Unready: true}) == 0 {
 		return true
 	}

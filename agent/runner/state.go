@@ -15,8 +15,8 @@ import (
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 // maxStateBytes limits the size of a pod's state file.
@@ -112,7 +112,9 @@ func (r *Runner) load() error {
 		pe.serviceLinks = rec.ServiceLinks
 		pe.claims = rec.Claims
 		pe.limiter.restore(rec.Limiter)
-		pe.status, pe.stopped, pe.stopSaved = rec.Checkpoint.Status, rec.Checkpoint.Stopped, rec.Checkpoint.Stopped
+		pe.status = rec.Checkpoint.Status
+		pe.stopped = rec.Checkpoint.Stopped
+		pe.stopSaved = rec.Checkpoint.Stopped
 		pe.leaseExpired = rec.Checkpoint.Fenced
 		if pe.leaseExpired {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
@@ -172,7 +174,8 @@ func (r *Runner) saveLocked(pe *podEntry) {
 				break
 			}
 			rec, saved := pe.record(), pe.saved
-			pe.dirty, pe.saved = false, nil
+			pe.dirty = false
+			pe.saved = nil
 			r.mu.Unlock()
 			err := r.state.write(&rec)
 			if saved != nil {
@@ -230,7 +233,8 @@ func (pe *podEntry) record() record {
 // writeDoneLocked handles the result of a state write. After a failure it schedules a retry.
 func (r *Runner) writeDoneLocked(pe *podEntry, rec *record, err error) {
 	if err != nil {
-		pe.dirty, pe.saveAfter = true, time.Now().Add(retryInterval)
+		pe.dirty = true
+		pe.saveAfter = time.Now().Add(retryInterval)
 		if !r.diskFailed {
 			r.diskFailed = true
 			r.deps.Log.Error("cannot write pod state: stopped pods are not reported until it is written", "path", r.cfg.StateDir, "err", err)

@@ -50,7 +50,8 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	r.statusQueue = nil
 	for _, pe := range r.pods {
 		statuses = append(statuses, pe.reportedStatus())
-		pe.unacked, pe.sentAt = 1, now
+		pe.unacked = 1
+		pe.sentAt = now
 	}
 	slices.SortFunc(statuses, func(a, b spec.ReportedStatus) int {
 		return cmp.Or(cmp.Compare(a.UID, b.UID), cmp.Compare(a.Epoch, b.Epoch))
@@ -131,7 +132,8 @@ func (r *Runner) Acked(committed, notYours []container.PodRef) {
 		if pe := r.pods[ref]; pe != nil && pe.spared {
 			pe.unacked = 0
 		} else if pe != nil {
-			pe.unacked, pe.removed = 0, true
+			pe.unacked = 0
+			pe.removed = true
 			r.saveLocked(pe)
 			r.syncLocked(pe)
 		}

@@ -26,11 +26,12 @@ type storageUser struct {
 	claims []spec.AssignedVolume
 }
 
-// limitCheck schedules the checks of a pod's storage limits. Only the evictor uses it.
+// limitCheck schedules the checks of a pod's storage limits. Only the goroutine of evictLoop uses it, so it needs no lock.
 type limitCheck struct {
-	// The next check is at the time latest. It is at the time earliest if the disk has lost enough space to exceed a limit.
+	// The next check normally happens at the time latest. If headroom becomes negative, it happens sooner, but not before earliest.
 	earliest, latest time.Time
-	// headroom is the distance to the nearest limit at the last check, minus the bytes that the disk has lost since then.
+	// headroom is the number of bytes that the pod can certainly still write without exceeding a limit. A check sets it to the distance to
+	// the nearest limit. Every byte that the disk then loses is subtracted, because this pod may have written it.
 	headroom int64
 }
 
@@ -50,7 +51,11 @@ type evictor struct {
 func (e evictor) run(ctx context.Context) {
 	var shortages [len(signals)]shortage
 	var last datadir.Space
-	for checked := time.Now(); wake.Sleep(ctx, spaceInterval); {
+	checked := time.Now()
+	for {
+		if !wake.Sleep(ctx, spaceInterval) {
+			return
+		}
 		space := e.deps.Space()
 		if space == last && time.Since(checked) < time.Second {
 			continue
@@ -73,7 +78,8 @@ func (r *Runner) storageUsers() (all []storageUser) {
 		if pe.machine != nil {
 			u := storageUser{ref: ref, spec: pe.pod.Spec, class: pe.class}
 			if pe.active() {
-				u.limits, u.claims = &pe.storage, pe.claims
+				u.limits = &pe.storage
+				u.claims = pe.claims
 			}
 			all = append(all, u)
 		}
@@ -90,7 +96,8 @@ func (e evictor) measure(ctx context.Context, ref container.PodRef) container.Di
 	return used
 }
 
-// nextMeasurement returns when a measurement may be repeated. It waits at least the given pause, and measuring gets 5% of the time.
+// nextMeasurement returns the earliest time for repeating a measurement that began at the given time and has just ended. The wait is at
+// least pause. It is also at least 20 times as long as the measurement took, so that measuring uses at most 5% of the time.
 func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
 	return time.Now().Add(max(pause, 20*time.Since(begun)))
 }
@@ -104,7 +111,8 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 		return
 	}
 	c.headroom -= lost
-	if begun.Before(c.earliest) || c.headroom >= 0 && begun.Before(c.latest) {
+	certainlyWithinLimits := c.headroom >= 0 && begun.Before(c.latest)
+	if begun.Before(c.earliest) || certainlyWithinLimits {
 		return
 	}
 	c.headroom = math.MaxInt64
@@ -130,7 +138,8 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 				"Container %s exceeded its local ephemeral storage limit %q.", sc.Name)
 		}
 	}
-	c.earliest, c.latest = nextMeasurement(begun, 0), nextMeasurement(begun, storageInterval)
+	c.earliest = nextMeasurement(begun, 0)
+	c.latest = nextMeasurement(begun, storageInterval)
 	if why != "" {
 		e.pods.evict(ctx, u.ref, why)
 	}
@@ -165,8 +174,13 @@ func (r *Runner) evict(ctx context.Context, ref container.PodRef, why string) {
 
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	// Wait until the exits are observed, because RemovePod deletes their records. RemovePod also kills what is left after an error.
-	for end := time.Now().Add(pod.MinGrace); len(r.runningInstances(ref)) > 0 && time.Now().Before(end) && wake.Sleep(ctx, minRecheck); {
+	// Kill the containers, and wait until the Runner has seen them exit. RemovePod deletes the runtime's records of the exits, so it must
+	// not run earlier. Errors can be ignored here, because RemovePod kills all processes that are left.
+	end := time.Now().Add(pod.MinGrace)
+	for len(r.runningInstances(ref)) > 0 && time.Now().Before(end) {
+		if !wake.Sleep(ctx, minRecheck) {
+			break
+		}
 		for _, in := range r.runningInstances(ref) {
 			_ = r.deps.Runtime.StopContainer(ctx, container.ContainerID(in.ID), 0)
 		}

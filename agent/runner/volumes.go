@@ -69,7 +69,10 @@ func sumOf(files []container.File) [sha256.Size]byte {
 
 // run rewrites the volumes of running pods whenever their sources change, until ctx ends.
 func (w volumeWriter) run(ctx context.Context) {
-	for wake.Wait(ctx, w.changed) {
+	for {
+		if !wake.Wait(ctx, w.changed) {
+			return
+		}
 		type volumeOf struct {
 			pe *podEntry
 			p  *spec.Pod
@@ -114,8 +117,8 @@ func (w volumeWriter) warn(ctx context.Context, pe *podEntry, err error) {
 	}
 }
 
-// pruneLocked deletes the volumes and logs of the pods that have left this node. retained lists the pods that have no sandbox. Nothing
-// else deletes a pod's data, so the data survives for as long as the pod is assigned.
+// pruneLocked deletes the volumes and logs of the pods that have left this node. retained lists the pods for which the runtime has data,
+// but no sandbox. Apart from an eviction, only this function deletes a pod's data, so the data survives for as long as the pod is assigned.
 func (r *Runner) pruneLocked(retained []container.PodRef) {
 	if !r.mayPrune || r.pruning || len(retained) == 0 {
 		return

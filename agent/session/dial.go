@@ -24,20 +24,24 @@ const (
 	handshakeTimeout = time.Minute
 	// The agent sends a ping after pingAfter without data. The coordinator's kernel must acknowledge all data within ackTimeout.
 	pingAfter, ackTimeout = 10 * time.Second, 5 * time.Second
-	// nodePingTimeout is how long a node waits for the response to a ping. It is long, because a coordinator whose kernel answers is
-	// probably overloaded, and new connections would add a handshake for each node.
+	// nodePingTimeout is how long a node waits for the response to a ping. If the coordinator's kernel acknowledges the ping but no
+	// response comes, the coordinator is probably overloaded. Reconnecting would add a TLS handshake for each node to that load, so the
+	// timeout is long.
 	nodePingTimeout = 30 * time.Second
 	// searchTimeout limits one search for the leader.
 	searchTimeout = 20 * time.Second
-	// maxSilence is how long the agent waits for the leader's response before it asks the other coordinators who leads. The session
-	// stays open until another one does. The time is longer in a large fleet, and after a slow response.
+	// maxSilence is how long the agent waits for a response from the leader. After that, it asks the other coordinators which of them
+	// leads. It keeps its session until it has found another leader. The agent waits longer in a large fleet, and after a slow response.
 	maxSilence = 750 * time.Millisecond
 	// window is the size of the flow control window in bytes. The size is fixed, because with a dynamic size gRPC sends a ping
 	// for each received message. That ping would cost more than a lease renewal does.
 	window = 1 << 20
 )
 
-// dial opens a TCP connection that breaks after ackTimeout. It hides the type, or else gRPC would replace that time with its ping timeout.
+// dial opens a TCP connection that fails if sent data is not acknowledged within ackTimeout.
+//
+// If gRPC gets a *net.TCPConn, it overwrites that socket option with its own ping timeout. To prevent this, dial wraps the connection in
+// another type.
 func dial(ctx context.Context, address string) (net.Conn, error) {
 	dialer := &net.Dialer{Timeout: connectTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
 		return socket.Control(func(fd uintptr) {
@@ -54,7 +58,9 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 // DialOptions returns the options for the connection of a node or an outpost, except credentials.
 func DialOptions(outpost bool) []grpc.DialOption {
 	pings := keepalive.ClientParameters{Time: pingAfter, Timeout: nodePingTimeout}
-	if outpost { // it often connects through a proxy, whose kernel answers even if the coordinator is gone
+	// An outpost often connects through a proxy. The proxy's kernel acknowledges data even if the coordinator is gone, so only a ping can
+	// detect that. Use the short timeout for it.
+	if outpost {
 		pings.Timeout = ackTimeout
 	}
 	return []grpc.DialOption{
@@ -77,8 +83,11 @@ func Connect(ctx context.Context, l *locator.Locator, lastErr error) (locator.Co
 	return l.Connect(ctx, reason.Of(lastErr) == reason.NotLeader)
 }
 
-// lookout looks for another leader while the current one owes a response. It is safe for concurrent use.
-type lookout struct {
+// leaderSearch looks for another leader while a response from the current leader is overdue. It is safe for concurrent use.
+//
+// It is in one of three states. While it is idle, asked is zero. The method expect makes it wait: asked is set, and timer runs. When the
+// timer fires, it searches, and holds the lock searching. The method answered makes it idle again, from either state.
+type leaderSearch struct {
 	ctx     context.Context
 	locator *locator.Locator
 	// found is called if another coordinator leads.
@@ -89,15 +98,17 @@ type lookout struct {
 	mu    sync.Mutex
 	timer *time.Timer
 	term  string
-	// asked is when the leader began to owe a response, or zero.
+	// asked is when the agent sent the oldest request that the leader has not answered. It is zero if there is no such request.
 	asked time.Time
-	// slowness is the least patience. It follows from the delay of the last response, so a leader that stays slow causes one search.
-	slowness time.Duration
-	stop     context.CancelFunc // ends the latest search
+	// minTimeout is the shortest time to wait before the next search. It is derived from the delay of the last response. A leader that
+	// stays slow therefore causes only one search, and not one for each request.
+	minTimeout time.Duration
+	stop       context.CancelFunc // ends the latest search
 }
 
-// expect notes that a response from the leader with this term is due. The search begins after the given time, at the earliest.
-func (l *lookout) expect(term string, patience time.Duration) {
+// expect records that the agent waits for a response from the leader with the given term. If the response does not arrive within the
+// timeout, the search begins. While an earlier request is still unanswered, expect does nothing.
+func (l *leaderSearch) expect(term string, timeout time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.asked.IsZero() || l.locator == nil {
@@ -105,10 +116,10 @@ func (l *lookout) expect(term string, patience time.Duration) {
 	}
 	l.asked = time.Now()
 	l.term = term
-	l.timer = time.AfterFunc(max(patience, l.slowness), l.search)
+	l.timer = time.AfterFunc(max(timeout, l.minTimeout), l.run)
 }
 
-func (l *lookout) search() {
+func (l *leaderSearch) run() {
 	l.searching.Lock()
 	defer l.searching.Unlock()
 	ctx, stop := context.WithCancel(l.ctx)
@@ -123,14 +134,15 @@ func (l *lookout) search() {
 	}
 }
 
-// answered ends the search. The argument is the lease's TTL, of which the next search must leave enough for a takeover.
-func (l *lookout) answered(ttl time.Duration) {
+// answered records that the leader has responded, and ends any search. ttl is the TTL of the node's lease. The wait before the next search
+// grows with this response's delay, but only up to a third of ttl. The rest of the lease remains for a change of the leader.
+func (l *leaderSearch) answered(ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.asked.IsZero() {
 		return
 	}
-	l.slowness = min(2*time.Since(l.asked), ttl/3)
+	l.minTimeout = min(2*time.Since(l.asked), ttl/3)
 	l.asked = time.Time{}
 	l.timer.Stop()
 	if l.stop != nil {
@@ -139,7 +151,7 @@ func (l *lookout) answered(ttl time.Duration) {
 }
 
 // close ends the search, and waits for it.
-func (l *lookout) close() {
+func (l *leaderSearch) close() {
 	l.answered(0)
 	l.searching.Lock()
 	defer l.searching.Unlock()

@@ -11,9 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 // next ends session number n with err, and returns the next one. The coordinator begins that with the given assignments.

@@ -13,15 +13,16 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
-// received is what the agent keeps from earlier sessions, so that the next one need not send it again.
+// received is the data that the agent keeps from earlier sessions. The agent sends digests of it in Hello, so that the coordinator can skip
+// what has not changed.
 type received struct {
 	pods    map[string]receivedPod // by UID
 	network networkParts
-	// services and configs are digests. The content is in the components that use it.
+	// For Services, ConfigMaps and Secrets, only digests are kept here. The data itself is in the components that use it.
 	services, configs uint64
 }
 
@@ -130,7 +131,8 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 	if pb.GetFull() && o.synced {
 		return errors.New("a second full sync in one session")
 	}
-	if pb.GetFull() && !set.Full || o.received.pods == nil {
+	beginsFullSync := pb.GetFull() && !set.Full
+	if beginsFullSync || o.received.pods == nil {
 		o.received.pods = map[string]receivedPod{}
 	}
 	set.Session = o.number

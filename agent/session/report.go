@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // report sends the status of all local pods and probes. It then starts the goroutines in g that send every change.
@@ -36,18 +36,21 @@ func (o *connection) report(ctx context.Context, g *errgroup.Group) error {
 		}
 	})
 	g.Go(func() error {
-		for wake.Wait(ctx, o.deps.Results.changed) {
+		for {
+			if !wake.Wait(ctx, o.deps.Results.changed) {
+				return ctx.Err()
+			}
 			// Send verdicts now instead of waiting for the next lease renewal.
 			if err := o.sendResults(ctx); err != nil {
 				return err
 			}
 		}
-		return ctx.Err()
 	})
 	return nil
 }
 
-// withoutStored removes the statuses that the coordinator has already stored, and acknowledges them to the runner.
+// withoutStored filters out the statuses that the coordinator has already stored, and returns the rest. No acknowledgement will arrive for
+// the filtered statuses, so it acknowledges them to the runner itself.
 func (o *connection) withoutStored(statuses []spec.ReportedStatus) (rest []spec.ReportedStatus) {
 	var stored []container.PodRef
 	o.mu.Lock()
@@ -82,8 +85,8 @@ func (o *connection) sendResults(ctx context.Context) error {
 	}
 }
 
-// sendStatuses sends the queued verdicts and then the statuses. In this order, the coordinator can store a verdict in the same
-// transaction as the status that follows from it.
+// sendStatuses sends the queued probe verdicts first, and then the statuses. A verdict often causes a status change. With this order, the
+// coordinator can store both in one transaction.
 func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedStatus, complete bool) error {
 	if err := o.sendResults(ctx); err != nil {
 		return err
@@ -121,13 +124,15 @@ func (o *connection) reportRestarts(ctx context.Context) error {
 
 // reportNodeInfo sends the node info whenever it changes.
 func (o *connection) reportNodeInfo(ctx context.Context) error {
-	for wake.Wait(ctx, o.cfg.NodeInfoChanged) {
+	for {
+		if !wake.Wait(ctx, o.cfg.NodeInfoChanged) {
+			return ctx.Err()
+		}
 		info := o.cfg.NodeInfo()
 		if err := o.push(ctx, &agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_Info{Info: wire.NodeInfoToProto(&info)}}); err != nil {
 			return err
 		}
 	}
-	return ctx.Err()
 }
 
 func (o *connection) reportEvents(ctx context.Context) error {

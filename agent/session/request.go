@@ -11,9 +11,9 @@ import (
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 // serveRequest serves one request from the coordinator on a separate stream.

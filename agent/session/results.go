@@ -6,8 +6,8 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -71,7 +71,8 @@ func appendState(states []spec.ProbeState, s spec.ProbeState) []spec.ProbeState 
 	return append(states[max(0, len(states)+1-spec.MaxVerdictChanges):], s)
 }
 
-// resync queues the current state of every probe for a new session. It keeps the unsent states, also those of finished containers.
+// resync queues the current state of every probe, because a new session must report all of them. It keeps the states that are still unsent,
+// even those of containers that have finished.
 func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	unsent := r.verdicts
@@ -151,7 +152,11 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	return wire.ResultsToProto(&out)
 }
 
-// passes reports whether a digest is enough for a probe. For any other, users need the output of the latest attempt.
+// passes reports whether a probe has no attempt yet, or is successful and its latest attempt succeeded. For such a probe, it is enough to
+// tell the coordinator that the state is unchanged. Any other probe is sent in full, because users need the output of its latest attempt.
 func passes(s *spec.ProbeState) bool {
-	return s.Last == nil || s.Verdict == spec.ResultSuccess && s.Last.Result == spec.ResultSuccess
+	if s.Last == nil {
+		return true
+	}
+	return s.Verdict == spec.ResultSuccess && s.Last.Result == spec.ResultSuccess
 }

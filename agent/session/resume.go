@@ -12,23 +12,29 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// previous is a session that has finished its full sync, so its renewals still extend the deadlines of pods.
+// previous describes the last session that finished its full sync. While the agent has no new session, it can keep renewing the lease of
+// this one, and that still extends the deadlines of its fenced pods.
 type previous struct {
 	session int64
-	// renewals is the number of its last renewal.
+	// renewals is the number of the last renewal that was sent for the session.
 	renewals   uint64
 	renewEvery time.Duration
-	// fenced means that the session has ended because a pod needs a new one.
+	// fenced means that the agent ended the session itself, because a fenced pod can restart only in a new session.
 	fenced bool
 }
 
-// resume renews the lease of the previous session until the agent may open a new one. That is at its turn, which lasts until ctx ends,
-// or at once if the coordinator refuses. resume fails if the coordinator is gone or too slow. The next call then resumes the same session.
-func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout) error {
+// resume keeps the node's lease valid while the agent waits for permission to open a new session.
+//
+// A new leader can't serve the full syncs of all agents at once, so it gives them turns. Until its turn, the agent renews the lease of its
+// previous session. resume returns nil when the turn has come, and the turn lasts until ctx ends. It also returns nil if there is no
+// previous session, or if the coordinator refuses to resume it.
+//
+// resume fails if the coordinator is gone or too slow. The next call then resumes the same session.
+func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, search *leaderSearch) error {
 	if s.previous.session == 0 {
 		return nil
 	}
-	err := s.awaitTurn(ctx, client, watch)
+	err := s.awaitTurn(ctx, client, search)
 	if code := status.Code(err); leaderGone(err) || code == codes.Canceled || code == codes.DeadlineExceeded {
 		return err
 	}
@@ -36,21 +42,22 @@ func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient,
 	return nil
 }
 
-// awaitTurn sends a renewal only after the response to the last one, so a slow leader gets fewer of them.
-func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, watch *lookout) error {
+// awaitTurn renews the lease of the previous session until the leader gives the agent its turn. It sends each renewal only after the
+// response to the last one, so a slow leader gets fewer renewals.
+func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, search *leaderSearch) error {
 	stream, err := client.ResumeLease(ctx)
 	if err != nil {
 		return err
 	}
 	p := &s.previous
 	hello := s.hello(p.session)
-	// Each agent keeps a random place in the interval. Agents that got their responses together would otherwise stay together, and most
-	// turns would go unused.
+	// The leader grants a turn only in the response to a renewal. Agents that got their responses at the same moment would keep renewing at
+	// the same moments, and the turns in between would go unused. So each agent renews at its own random offset in the interval.
 	offset := rand.N(time.Hour).Truncate(renewalGrid)
 	for {
 		p.renewals++
 		s.deps.Lease.Sent(p.session, p.renewals)
-		watch.expect("", s.patience())
+		search.expect("", s.responseTimeout())
 		urgent := p.fenced || len(s.deps.Pods.Reopen()) > 0 || s.deps.Results.hasVerdicts()
 		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent}) // Recv returns the cause
 		hello = nil
@@ -60,7 +67,7 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 		}
 		if ttl := resp.GetTtl().AsDuration(); ttl > 0 {
 			s.deps.Lease.Acked(p.session, p.renewals, ttl)
-			watch.answered(ttl)
+			search.answered(ttl)
 		}
 		if resp.GetTurn() {
 			s.deps.Log.Info("lease resumed", "session", p.session)

@@ -15,8 +15,8 @@ import (
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/reason"
 )
 
 func (w *world) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {
@@ -111,7 +111,7 @@ func TestLeaderThatStaysSlowCausesOneSearch(t *testing.T) {
 			dials.Add(1)
 			return nil, context.Canceled
 		}})
-		watch := &lookout{ctx: t.Context(), locator: others}
+		watch := &leaderSearch{ctx: t.Context(), locator: others}
 		defer watch.close()
 		searches := func(delay time.Duration) bool {
 			watch.expect("a", maxSilence)

@@ -1,10 +1,16 @@
 // Package session maintains an agent's connection to the leading coordinator. It reconnects when that breaks, or when another leads.
 //
-// A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins
-// with a full sync, in which the coordinator sends all assignments and the agent reports all its pods. Both leave out what has the same
-// digest on the other side. After that, both send only changes. The next full sync repairs any lost message.
+// A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins with a
+// full sync, in which the coordinator sends all assignments and the agent reports all its pods. The two sides compare digests, and skip the
+// data that the other side already has. After that, both send only changes. The next full sync repairs any lost message.
 //
-// Between two sessions, the agent renews the lease of the previous one until the leader has time for its full sync (resume.go).
+// The agent goes through these states, and returns to the first one after any error:
+//
+//   - Dialing: it finds the leader and connects to it.
+//   - Resuming: it renews the lease of the previous session until the leader has time for its full sync (resume.go).
+//   - Opening: it has sent Hello with a new session number, and waits for Welcome.
+//   - Syncing: it renews the new lease and receives all assignments. It reports no statuses or probe results yet.
+//   - Synced: it has reported all its pods, and both sides send changes.
 //
 // session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
 // results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the
@@ -40,11 +46,11 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
-	"github.com/musterhq/muster/internal/model/wire"
 )
 
 const (
@@ -65,8 +71,9 @@ const (
 	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
 	// during this time.
 	restartTime = 30 * time.Second
-	// renewalGrid makes agents renew in groups: at multiples of this time, by their wall clocks. A renewal costs the coordinator much
-	// less if it is already awake. Clocks that differ only reduce that gain.
+	// renewalGrid aligns the renewals of all agents: each agent renews when its wall clock is at a multiple of this time. The renewals then
+	// arrive in groups, and a renewal costs the coordinator much less if it is already awake. If the agents' clocks differ, the saving is
+	// smaller, but nothing else changes.
 	renewalGrid = 50 * time.Millisecond
 	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
 	// 4 KiB. Larger batches are sent on the main stream.
@@ -131,7 +138,7 @@ type Witness interface {
 // Welcome is the coordinator's first message in a session.
 type Welcome struct {
 	ClusterID string
-	// NextGossipKey is nil except during a rotation.
+	// NextGossipKey is the key that will replace GossipKey. It is nil unless the key is being rotated.
 	GossipKey, NextGossipKey []byte
 	GossipSeeds              []string
 }
@@ -146,7 +153,8 @@ type Config struct {
 	NodeInfoChanged <-chan struct{}
 	// AddressLost is notified when the node's IP address is removed from the machine. The session then ends. The channel may be nil.
 	AddressLost <-chan struct{}
-	// Locator learns the addresses of the coordinators, and replaces a silent leader. Dial must use it too. It may be nil.
+	// Locator learns the addresses of the coordinators, and looks for another leader if the current one stops responding. The function Dial
+	// must use the same Locator. It may be nil.
 	Locator *locator.Locator
 	// Connected is called with the local address of each connection, before NodeInfo. It may be nil.
 	Connected func(local netip.Addr)
@@ -165,7 +173,8 @@ type Config struct {
 	// Network receives the full configuration of the pod network at the start of each session and after each change. Calls are
 	// sequential and should return quickly. The field is nil on a node without a pod network.
 	Network func(Network)
-	// Vote serves the checks on the connection of each session. It must return when its context ends, and may be nil.
+	// Vote probes the targets of checks, and reports the results over the given connection. It is called once for each session, and must
+	// return when its context ends. It may be nil.
 	Vote func(context.Context, grpc.ClientConnInterface)
 }
 
@@ -194,7 +203,8 @@ type Session struct {
 	// generation increases each time the cluster is restored from a snapshot. The value comes from the coordinator's last Welcome
 	// message. Only Run accesses this field.
 	generation int64
-	// spread is the time over which all agents spread their return, in nanoseconds. The leader sends it.
+	// spread is the period, in nanoseconds, over which the agents spread their reconnects after they have lost the leader. The leader sends
+	// it, and it grows with the size of the fleet.
 	spread atomic.Int64
 	// previous is zero if no session can be resumed. Only Run and the goroutine that sends renewals access it.
 	previous previous
@@ -216,16 +226,17 @@ func (s *Session) Up() (bool, error) {
 	return s.up, s.lastErr
 }
 
-// nodes returns the size of the fleet, as s.spread implies it.
+// nodes estimates the number of nodes in the fleet from s.spread.
 func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
 
-// patience returns how long the leader may take for a response before the agent looks for another one. It applies until a session is
-// open, because the whole fleet may be returning to that leader.
-func (s *Session) patience() time.Duration { return maxSilence + time.Duration(s.spread.Load()) }
+// responseTimeout returns how long the agent waits for the leader's response before it looks for another leader. It applies while the agent
+// opens a session. The whole fleet may be reconnecting to that leader, so the timeout includes the full spread.
+func (s *Session) responseTimeout() time.Duration { return maxSilence + time.Duration(s.spread.Load()) }
 
-// renewalPatience is like patience, for a renewal in an open session. The successor of a silent leader waits half of the spread for that
-// leader, and then serves. A longer wait would use up the lease while the successor is idle.
-func (s *Session) renewalPatience() time.Duration {
+// renewalTimeout is like responseTimeout, but applies to a renewal in an open session. It includes only half of the spread. When a leader
+// stops responding, its successor waits for that long, and then begins to serve. If the agent waited longer, it would use up its lease
+// although the successor is ready.
+func (s *Session) renewalTimeout() time.Duration {
 	return maxSilence + time.Duration(s.spread.Load())/2
 }
 
@@ -263,7 +274,8 @@ func (s *Session) Run(ctx context.Context) error {
 			}
 		}
 		pause = min(max(2*pause, minRetry), longestPause(opened, err))
-		if opened && time.Since(begun) >= stableAfter || errors.Is(err, errOtherLeader) {
+		wasStable := opened && time.Since(begun) >= stableAfter
+		if wasStable || errors.Is(err, errOtherLeader) {
 			pause = 0
 		}
 		if !wake.Sleep(ctx, max(rand.N(pause+1), s.stagger(err))) {
@@ -272,8 +284,9 @@ func (s *Session) Run(ctx context.Context) error {
 	}
 }
 
-// stagger returns a random delay for the return to a leader, if all agents of a large fleet may have lost it at the same moment. The
-// first agents wait too, because the coordinators need their CPUs for the election.
+// stagger returns a random delay before the agent reconnects. When the leader of a large fleet fails, all agents lose it at the same
+// moment, and must not all reconnect at once. Even the shortest delay is above zero, because the coordinators need their CPUs for the
+// election first. In all other cases, stagger returns 0.
 func (s *Session) stagger(err error) time.Duration {
 	if !leaderGone(err) || s.nodes() < locator.LargeFleet {
 		return 0
@@ -282,7 +295,8 @@ func (s *Session) stagger(err error) time.Duration {
 	return spread/4 + rand.N(spread)
 }
 
-// leaderGone reports whether err means that the connection or the leader's term has ended. A sealed lease has the same code.
+// leaderGone reports whether err means that the connection to the leader, or the leader's term, has ended. Such errors have the code
+// Unavailable. A sealed lease has that code too, but does not count, because the leader still works.
 func leaderGone(err error) bool {
 	return status.Code(err) == codes.Unavailable && reason.Of(err) != reason.LeaseSealed
 }
@@ -319,23 +333,23 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	// The streams outlive ctx briefly, so that the Bye message can still be sent.
 	streamCtx, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	cancel := func() { end(nil) }
-	watch := &lookout{ctx: streamCtx, locator: s.cfg.Locator, found: func() { end(errOtherLeader) }}
+	search := &leaderSearch{ctx: streamCtx, locator: s.cfg.Locator, found: func() { end(errOtherLeader) }}
 	defer func() {
 		cancel()
-		watch.close()
+		search.close()
 		if errors.Is(context.Cause(streamCtx), errOtherLeader) {
 			err = errOtherLeader
 		}
 	}()
-	watch.expect("", s.patience())
+	search.expect("", s.responseTimeout())
 	stopOpening := context.AfterFunc(ctx, cancel)
 	defer stopOpening()
 	turn, endTurn := context.WithCancel(streamCtx)
 	defer endTurn()
-	if err := s.resume(turn, client, watch); err != nil {
+	if err := s.resume(turn, client, search); err != nil {
 		return false, err
 	}
-	watch.expect("", s.patience())
+	search.expect("", s.responseTimeout())
 	stream, err := client.Connect(streamCtx)
 	if err != nil {
 		return false, err
@@ -343,7 +357,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if remote, ok := peer.FromContext(stream.Context()); ok && s.cfg.Connected != nil {
 		s.cfg.Connected(remote.LocalAddr.(*net.TCPAddr).AddrPort().Addr().Unmap())
 	}
-	number, err := s.deps.Lease.Hello() // only now, because it syncs the disk
+	// Hello syncs a file to disk, so call it only after the connection has succeeded.
+	number, err := s.deps.Lease.Hello()
 	if err != nil {
 		return false, fmt.Errorf("save the session number: %w", err)
 	}
@@ -353,7 +368,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	hello.Info = wire.NodeInfoToProto(&info)
 	hello.Known = s.received.digests()
 	o := &connection{
-		Session: s, number: number, client: client, stream: stream, cancel: cancel, lookout: watch, endTurn: endTurn,
+		Session: s, number: number, client: client, stream: stream, cancel: cancel, search: search, endTurn: endTurn,
 		sending: make(chan struct{}, 1), assigned: make(chan struct{}, 1), handles: map[spec.ProbeID]uint32{},
 		storedStatuses: map[string]uint64{}, storedVerdicts: map[uint32]uint64{},
 	}
@@ -369,7 +384,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if welcome == nil {
 		return false, errors.New("the coordinator's first message must be Welcome")
 	}
-	watch.answered(0)
+	search.answered(0)
 	watchdog.Reset(fullSyncTimeout)
 	s.generation = welcome.GetGeneration()
 	s.spread.Store(int64(welcome.GetMaxReconnectDelay().AsDuration()))
@@ -402,7 +417,8 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	return true, o.run(ctx, streamCtx, welcome, watchdog)
 }
 
-// release keeps a connection that has ended its session, unless it is the cause. The same coordinator may lead again.
+// release handles the connection of a session that has ended. Normally it returns the connection to the Locator for reuse, because the same
+// coordinator may lead again. It closes the connection if the coordinator refused its credentials, or if its local address is gone.
 func (s *Session) release(conn locator.Conn, cause error) {
 	refused := status.Code(cause) == codes.Unauthenticated || status.Code(cause) == codes.PermissionDenied
 	if s.cfg.Locator == nil || refused || errors.Is(cause, errAddressLost) {
@@ -441,12 +457,12 @@ func recvError(stream agentv1.AgentService_ConnectClient, err error) error {
 // connection is the state of one open session.
 type connection struct {
 	*Session
-	number  int64
-	client  agentv1.AgentServiceClient
-	stream  agentv1.AgentService_ConnectClient
-	cancel  context.CancelFunc
-	lookout *lookout
-	// endTurn lets the next agent begin its full sync.
+	number int64
+	client agentv1.AgentServiceClient
+	stream agentv1.AgentService_ConnectClient
+	cancel context.CancelFunc
+	search *leaderSearch
+	// endTurn tells the leader that this agent has finished its full sync, so that the next agent can begin. See Session.resume.
 	endTurn context.CancelFunc
 
 	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
@@ -460,8 +476,9 @@ type connection struct {
 	mu      sync.Mutex
 	synced  bool // the complete list of assignments has arrived in this session
 	handles map[spec.ProbeID]uint32
-	// storedStatuses (by pod UID) and storedVerdicts (by handle) have the digests of what the coordinator had when the session began.
-	// Each is valid only for the first report.
+	// storedStatuses and storedVerdicts contain the digests of the pod statuses and probe verdicts that the coordinator had when the
+	// session began. Their keys are pod UIDs and probe handles. The first report about a pod or probe compares with the digest, and then
+	// deletes it.
 	storedStatuses map[string]uint64
 	storedVerdicts map[uint32]uint64
 }
@@ -561,7 +578,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, we
 				return err
 			}
 			o.deps.Lease.Acked(o.number, m.GetNumber(), m.GetTtl().AsDuration())
-			o.lookout.answered(m.GetTtl().AsDuration())
+			o.search.answered(m.GetTtl().AsDuration())
 			if spread := m.GetMaxReconnectDelay(); spread != nil {
 				o.spread.Store(int64(spread.AsDuration()))
 			}
@@ -599,7 +616,7 @@ func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, we
 				o.previous = previous{session: o.number, renewals: n, renewEvery: every}
 			}
 			o.deps.Lease.Sent(o.number, n)
-			o.lookout.expect(welcome.GetGrantor(), o.renewalPatience())
+			o.search.expect(welcome.GetGrantor(), o.renewalTimeout())
 			if stream.Send(m) != nil {
 				<-ctx.Done() // wait for the receiving goroutine, which reports why the stream failed
 				return ctx.Err()

@@ -33,8 +33,8 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 const renewEvery = time.Second

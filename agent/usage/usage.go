@@ -4,7 +4,6 @@
 package usage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"hash/fnv"
@@ -158,7 +157,8 @@ func (m *Meter) measure(ctx context.Context) error {
 	if !m.previous.at.IsZero() {
 		u.Window = now.at.Sub(m.previous.at)
 	}
-	u.Machine, u.Agent = rate(m.previous.machine, now.machine, u.Window), rate(m.previous.self, now.self, u.Window)
+	u.Machine = rate(m.previous.machine, now.machine, u.Window)
+	u.Agent = rate(m.previous.self, now.self, u.Window)
 	u.Supervisors = rate(m.previous.supervisors, now.supervisors, u.Window)
 	for _, p := range list.Pods {
 		for _, c := range p.Containers {
@@ -172,7 +172,9 @@ func (m *Meter) measure(ctx context.Context) error {
 				continue // the container exited after List returned
 			}
 			if uerr != nil {
-				err = cmp.Or(err, uerr) // report only the first error
+				if err == nil { // Report only the first error.
+					err = uerr
+				}
 				continue
 			}
 			now.containers[c.ID] = cur

@@ -118,7 +118,9 @@ func attached(in *netlink.Handle, ip netip.Addr, own netip.Prefix) bool {
 		if r.Dst != nil {
 			ones, _ = r.Dst.Mask.Size()
 		}
-		hasRoute = hasRoute || ones <= 0 && r.Gw.Equal(gatewayOf(own).AsSlice())
+		if ones <= 0 && r.Gw.Equal(gatewayOf(own).AsSlice()) {
+			hasRoute = true
+		}
 	}
 	return has && hasRoute
 }
@@ -240,8 +242,10 @@ func (k *kernel) clean(n names) error {
 		return failed
 	}
 	for _, l := range s.links {
-		_, pod := parseAlias(l.alias)
-		if l.name == n.bridge && l.kind == "bridge" || pod && strings.HasPrefix(l.name, n.podLinkPrefix) {
+		_, hasPodAlias := parseAlias(l.alias)
+		isBridge := l.name == n.bridge && l.kind == "bridge"
+		isPodLink := hasPodAlias && strings.HasPrefix(l.name, n.podLinkPrefix)
+		if isBridge || isPodLink {
 			failed = errors.Join(failed, k.remove(l.name))
 		}
 	}

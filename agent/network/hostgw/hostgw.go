@@ -2,8 +2,14 @@
 // pair for each pod, a route to each other node's pod CIDR, and nftables rules for host ports and for masquerading traffic that
 // leaves the cluster. Traffic between pods is never translated.
 //
-// [Network.Run] is a reconcile loop, triggered by netlink events (watch.go) and a timer. It reads the kernel's state (kernel.go),
-// computes the necessary steps with a pure function (plan.go), and applies them. [Network.Attach] connects a pod (attach.go).
+// [Network.Run] is a reconcile loop. It reads all links, addresses, routes and nftables rules (kernel.go), computes the necessary steps
+// with a pure function (plan.go), and applies them. Each step is idempotent. [Network.Attach] connects a pod (attach.go).
+//
+// The loop always reads the kernel's state instead of remembering it, because the kernel silently removes the routes of an interface that
+// goes down. It runs after a netlink event (watch.go) and every 30 s, which restores routes 0.3 s after their interface comes up. It does
+// not poll everything more often, because one pass over 110 pods costs 4 ms of CPU time. Every 3 s, it checks only the settings that cause
+// no event, which takes 0.1 ms. It replaces the whole nftables table instead of editing single rules. That is one atomic transaction, and
+// takes 0.1 s for 5,000 nodes and 1,000 ports.
 //
 // [Network.RunSelfTest] sends real packets to detect a firewall (selftest.go), and adds rules to iptables for Docker (iptables.go).
 // [Network.PingPods] tests the path to another node's pods (ping.go).
@@ -35,8 +41,8 @@ import (
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/network"
 	"github.com/musterhq/muster/agent/network/nft"
-	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -106,11 +112,12 @@ type Network struct {
 	state    state
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
-	// unavailable is the conclusion of the last self-test: the constant untested, the reason for a failure, or "".
+	// unavailable is the result of the last self-test. It is "" if the test passed, and otherwise the reason for the failure. Before the
+	// first test, it is the constant untested.
 	unavailable string
 
 	pingMu sync.RWMutex    // guards pingNS, and keeps it open while PingPods enters it
-	pingNS *netns.NsHandle // the first end of the self-test; nil unless RunSelfTest runs
+	pingNS *netns.NsHandle // the first of the self-test's two network namespaces; nil unless RunSelfTest runs
 
 	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel   *kernel
@@ -214,7 +221,8 @@ func (c *Cluster) check() error {
 		return fmt.Errorf("cluster cidr %s: must be an IPv4 network of /8 to /24", c.All)
 	}
 	for _, node := range c.Nodes {
-		if !ok(node.Pods) || !node.Address.Is4() || c.Own.IsValid() && c.Own.Overlaps(node.Pods) {
+		overlapsOwn := c.Own.IsValid() && c.Own.Overlaps(node.Pods)
+		if !ok(node.Pods) || !node.Address.Is4() || overlapsOwn {
 			return fmt.Errorf("node %s: pod cidr %s, address %s: both must be IPv4, and the cidr must be /8 to /24 "+
 				"and must not overlap this node's", node.Name, node.Pods, node.Address)
 		}
@@ -231,7 +239,8 @@ func (n *Network) storeLocked(s state) error {
 	if err := atomicfile.Write(n.cfg.Path, data, 0o600); err != nil {
 		return fmt.Errorf("store the pod network: %w", err)
 	}
-	n.state, n.unsaved = s, false
+	n.state = s
+	n.unsaved = false
 	wake.Notify(n.wake)
 	return nil
 }
@@ -277,7 +286,8 @@ func (n *Network) replace(c Cluster) error {
 		return n.storeLocked(s) // save the pod CIDR before any address is allocated from it
 	case !reflect.DeepEqual(n.state.Cluster, c):
 		// Let Run save the state later. Saving here would write the file once per joining node, and thousands of nodes may join together.
-		n.state, n.unsaved = s, true
+		n.state = s
+		n.unsaved = true
 		wake.Notify(n.wake)
 	}
 	return nil
@@ -297,7 +307,8 @@ func (n *Network) Gateway() netip.Addr {
 // transactions, because they never change the proxy's table.
 func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
-// Has reports whether ip is in one of the Prefixes. It does not build that list, because it runs for each tracked connection.
+// Has reports whether ip is in the cluster's pod network, as returned by Prefixes. The proxy calls it for each conntrack entry, so it must
+// be fast, and does not build that list.
 func (n *Network) Has(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -467,7 +478,8 @@ func (n *Network) reconcileLocked() error {
 			return fmt.Errorf("read the network configuration: %w", err)
 		}
 		n.trackUnclaimed(s)
-		n.ports, w.attached = w.ports, n.attachedLocked()
+		n.ports = w.ports
+		w.attached = n.attachedLocked()
 		s.hasStaleFlows = n.stale
 		steps, problems := plan(w, s)
 		n.stale = n.stale || slices.ContainsFunc(steps, func(st step) bool { return st.do == deleteFlows })

@@ -32,11 +32,13 @@ func forwardRules(bridge string, cluster netip.Prefix) (rules []string, comment 
 	return rules, comment
 }
 
-// syncForwardRules appends forwardRules to each FORWARD chain of iptables that has the policy DROP, which Docker sets. The agent's own
-// table can't do this, because a drop in any table is final. The rules come last, so an administrator's explicit rules still apply. If
-// cluster is the zero Prefix, syncForwardRules removes the rules.
+// syncForwardRules lets pod traffic pass the FORWARD chain of iptables. Docker sets the policy of that chain to DROP. A rule in the agent's
+// own nftables table can't override that, because a packet is lost if any table drops it. So syncForwardRules appends forwardRules to each
+// FORWARD chain that has the policy DROP. The rules come last, so an administrator's explicit rules still apply. If cluster is the zero
+// Prefix, syncForwardRules removes the rules.
 //
-// It runs the machine's iptables programs, because iptables refuses to list a table with rules that it can't translate.
+// It runs the machine's iptables programs instead of writing the rules over netlink. If a table has rules that iptables can't translate,
+// iptables refuses to list that table. The programs offer only text, so syncForwardRules has to parse their output.
 func (k *kernel) syncForwardRules(bridge string, cluster netip.Prefix) error {
 	want, comment := forwardRules(bridge, cluster)
 	return network.InNamespace(k.ns, func() (failed error) {
@@ -68,8 +70,8 @@ func (k *kernel) syncForwardRules(bridge string, cluster netip.Prefix) error {
 	})
 }
 
-// iptablesPrograms returns an installed program for each backend of iptables. It omits the legacy backend unless that is in use, because
-// even a listing would create its table.
+// iptablesPrograms returns one installed program for each backend of iptables. It includes the legacy backend only if that backend is
+// already in use, because even listing its rules would create its table.
 func iptablesPrograms() []string {
 	missing := func(program string) bool {
 		_, err := exec.LookPath(program)

@@ -24,8 +24,9 @@ const (
 	nonceBytes = 16
 )
 
-// PingPods sends one ICMP echo request along the path that pods use, to the node with the given pod CIDR. It goes from one end of this
-// node's self-test to one end of the other node's, so both nodes forward it. With fullSize, it fills the MTU of the pods.
+// PingPods tests the path from this node's pods to another node's pods with one ICMP echo request. pods is the other node's pod CIDR. The
+// request goes from a network namespace of this node's self-test to one of the other node's self-test, so both nodes forward it like the
+// traffic of pods. If fullSize is true, the packet is as large as the pods' MTU.
 //
 // The result is PathUntested if this node's own pod network does not work, or if the agent lacks CAP_NET_RAW.
 func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.PathOutcome {
@@ -54,7 +55,7 @@ func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool
 	return spec.PathAnswered
 }
 
-// dialICMP opens a raw socket in the namespace of the self-test's first end.
+// dialICMP opens a raw socket in the first of the self-test's two network namespaces.
 func (n *Network) dialICMP(to netip.Addr) (conn *net.IPConn, err error) {
 	n.pingMu.RLock()
 	defer n.pingMu.RUnlock()

@@ -203,7 +203,8 @@ type desired struct {
 	cluster     Cluster
 	// self is the node's own address.
 	self netip.Addr
-	// ports lists the host ports that are forwarded to pods, and withheld those that are reserved.
+	// ports lists the host ports that are forwarded to pods. withheld lists the host ports that are not forwarded, because they are
+	// reserved for a program on the node.
 	ports, withheld []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
@@ -258,10 +259,11 @@ type step struct {
 func (s step) String() string {
 	var b strings.Builder
 	b.WriteString(string(s.do))
-	for _, part := range []fmt.Stringer{s.net, s.via} {
-		if text := part.String(); !strings.HasPrefix(text, "invalid") {
-			b.WriteString(" " + text)
-		}
+	if s.net.IsValid() {
+		b.WriteString(" " + s.net.String())
+	}
+	if s.via.IsValid() {
+		b.WriteString(" " + s.via.String())
 	}
 	if s.mtu != 0 {
 		fmt.Fprintf(&b, " %d", s.mtu)

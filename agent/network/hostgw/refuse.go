@@ -67,7 +67,8 @@ func routeViaNode(s *socket, eth int32, own netip.Prefix) error {
 	direct.Family = unix.AF_INET
 	direct.Dst_len = 32
 	direct.Scope = unix.RT_SCOPE_LINK
-	routed.Family, routed.Dst_len = unix.AF_INET, uint8(own.Bits())
+	routed.Family = unix.AF_INET
+	routed.Dst_len = uint8(own.Bits())
 	link := uint32Attr(unix.RTA_OIF, uint32(eth))
 	gateway := gatewayOf(own).AsSlice()
 	const replace = unix.NLM_F_CREATE | unix.NLM_F_REPLACE

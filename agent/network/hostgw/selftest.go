@@ -21,9 +21,10 @@ const (
 	selfTestUID = "self-test"
 	// selfTestInterval is the pause between two self-tests.
 	selfTestInterval = 5 * time.Second
-	// repairEvery is the number of self-tests after which the iptables rules are checked even though packets arrive.
+	// In every repairEvery-th round, the self-test checks and repairs the iptables rules, even if the test packets arrive.
 	repairEvery = 12
-	// A path fails if none of selfTestPackets arrives. They span 2 s, which is enough for a lost ARP request or a busy DNS server.
+	// A self-test sends up to selfTestPackets packets along a path, with selfTestPause between them. The path fails if none arrives. That
+	// takes 2 s, which is enough to outlast a lost ARP request or a busy DNS server.
 	selfTestPackets, selfTestPause = 20, 100 * time.Millisecond
 	// untested is the result of Network.Unavailable before the first self-test.
 	untested = "the pod network has not been tested yet"
@@ -39,9 +40,11 @@ func (n *Network) Unavailable() string {
 	return n.unavailable
 }
 
-// RunSelfTest tests the pod network until ctx is done, and repairs what it can. It connects two empty network namespaces like pods,
-// with addresses that no pod gets. One sends packets through the node to the other, and to the DNS server on the gateway. Probes
-// can't replace this test: they start on the node, so they pass a firewall that drops all traffic of pods.
+// RunSelfTest tests the pod network until ctx is done, and repairs what it can. It creates two empty network namespaces, called the ends,
+// and attaches them like pods, with addresses that no pod gets. The first end sends packets through the node to the second end, and to the
+// DNS server on the gateway.
+//
+// Probes can't replace this test. Their packets start on the node, so probes succeed even if a firewall drops all traffic from pods.
 //
 // RunSelfTest calls changed whenever the result of Unavailable changes.
 func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
@@ -64,7 +67,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 			if last != "" || round%repairEvery == 0 || blockedPath(ctx, ends, own) != "" {
 				failure = n.repairAndTest(ctx, ends, own)
 			}
-			if failure != "" && (last == "" || last == untested) { // confirm it: the network may just have been changing
+			// Confirm a new failure with a second test, because the network may have been changing during the first one.
+			if failure != "" && (last == "" || last == untested) {
 				failure = n.repairAndTest(ctx, ends, own)
 			}
 			if ctx.Err() != nil {
@@ -99,7 +103,9 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 	var err error
 	for i, ns := range ends {
 		ref := container.PodRef{UID: selfTestUID, Epoch: int64(i)}
-		err = cmp.Or(err, n.Attach(ctx, ref, fmt.Sprint("/proc/self/fd/", int(ns)), selfTestAddress(own, i).String()))
+		if attachErr := n.Attach(ctx, ref, fmt.Sprint("/proc/self/fd/", int(ns)), selfTestAddress(own, i).String()); err == nil {
+			err = attachErr
+		}
 	}
 	n.kernelMu.Lock()
 	w := n.desired()
@@ -107,7 +113,9 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 	if err := n.kernel.syncForwardRules(w.bridge, cluster); err != nil {
 		n.log.Warn("cannot add the pod network to iptables", "err", err)
 	}
-	err = cmp.Or(n.rulesErr, err)
+	if n.rulesErr != nil {
+		err = n.rulesErr
+	}
 	n.kernelMu.Unlock()
 	if err != nil {
 		return "the pod network can't be set up (--network none runs pods without it): " + err.Error()
@@ -134,15 +142,15 @@ func (n *Network) segment(self netip.Addr) netip.Prefix {
 	return segment
 }
 
-// selfTestAddress returns the address of end 0 or 1. Both lie above the addresses of pods.
+// selfTestAddress returns the address of the self-test's end 0 or 1 in a pod CIDR. Both addresses are higher than those that pods get.
 func selfTestAddress(own netip.Prefix, end int) netip.Addr {
 	b := own.Addr().As4()
 	b[3] = byte(network.MaxPods + 2 + end)
 	return netip.AddrFrom4(b)
 }
 
-// blockedPath describes the first path on which no packet arrives. It returns "" if all paths work. Each call uses new ports, because
-// a new firewall lets established flows pass.
+// blockedPath sends the test packets, and describes the first path on which none arrives. It returns "" if all paths work. Each call uses
+// new ports. A firewall that has just been enabled still lets established flows pass, so the old ports would not detect it.
 func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
 	var conns [2]*net.UDPConn
 	for i, ns := range ends {

@@ -147,7 +147,8 @@ func nested(kind int, parts ...nl.NetlinkRequestData) *nl.RtAttr {
 // address4 returns the payload of an RTM_NEWADDR request that adds p to the link with the given index.
 func address4(index int32, p netip.Prefix) []nl.NetlinkRequestData {
 	m := nl.NewIfAddrmsg(unix.AF_INET)
-	m.Index, m.Prefixlen = uint32(index), uint8(p.Bits())
+	m.Index = uint32(index)
+	m.Prefixlen = uint8(p.Bits())
 	ip, last := p.Addr().AsSlice(), p.Addr().As4()
 	binary.BigEndian.PutUint32(last[:], binary.BigEndian.Uint32(last[:])|^uint32(0)>>p.Bits())
 	return []nl.NetlinkRequestData{

@@ -52,8 +52,8 @@ func (n *Network) watch(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() {
 		n.subscribe(ctx, unix.NETLINK_ROUTE, func(m *syscall.NetlinkMessage) bool {
-			return m.Header.Type != unix.RTM_NEWLINK && m.Header.Type != unix.RTM_DELLINK ||
-				!strings.HasPrefix(linkName(m.Data), n.names.podLinkPrefix)
+			isAboutLink := m.Header.Type == unix.RTM_NEWLINK || m.Header.Type == unix.RTM_DELLINK
+			return !isAboutLink || !strings.HasPrefix(linkName(m.Data), n.names.podLinkPrefix)
 		}, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV4_ROUTE)
 	})
 	wg.Go(func() {

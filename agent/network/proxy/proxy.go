@@ -64,6 +64,14 @@ type Config struct {
 func (c *Config) loopback() bool { return c.Address().IsLoopback() }
 
 // Proxy maintains a node's nftables rules for Services. It needs root with CAP_NET_ADMIN.
+//
+// Run is in one of these states:
+//   - Not synced: the complete list of Services has not arrived. The proxy only closes reserved node ports.
+//   - Clean: the last update has been written. The next one is written as a small transaction (applyPending).
+//   - Dirty: an update could not be written in that way. The next audit compares the whole table with the desired state.
+//   - Failing: failures counts the audits that have failed in a row. After maxFailures, an audit replaces the whole table.
+//
+// Once the proxy is synced, sum is always the checksum of frontends, and so the checksum that the table should have.
 type Proxy struct {
 	cfg  Config
 	log  *slog.Logger
@@ -140,7 +148,10 @@ func (p *Proxy) Run(ctx context.Context) error {
 
 // idle reports whether the proxy's nftables table is unnecessary. That is the case if no Service CIDR is known, or if the node
 // has neither a pod network nor a Service to proxy.
-func (p *Proxy) idle() bool { return !p.cidr.IsValid() || p.cfg.IsPod == nil && len(p.frontends) == 0 }
+func (p *Proxy) idle() bool {
+	nothingToProxy := p.cfg.IsPod == nil && len(p.frontends) == 0
+	return !p.cidr.IsValid() || nothingToProxy
+}
 
 // merge applies an update to the desired state and returns the changes that the table needs. It also reports whether conntrack
 // entries or session affinity records may now be stale.
@@ -157,7 +168,8 @@ func (p *Proxy) merge(u spec.ServiceUpdate) (d delta, sweep bool) {
 	count := func(f frontend, n int) {
 		if b, ok := p.frontends[f]; ok {
 			d.count(f, b, n)
-			if f.protocol == unix.IPPROTO_UDP || b.affinity > 0 || b.unreachable && n > 0 {
+			addsUnreachable := b.unreachable && n > 0
+			if f.protocol == unix.IPPROTO_UDP || b.affinity > 0 || addsUnreachable {
 				p.unswept[f] = true
 				sweep = true
 			}
@@ -220,7 +232,9 @@ func (p *Proxy) applyPending() bool {
 	}
 	// A failed nftables commit takes milliseconds, so check the table's checksum first when a failure is likely. That is the case
 	// if other agents share the table, or if an earlier update has not been written yet.
-	if (p.cfg.loopback() || p.dirty) && !p.hasChecksum(before) || p.kernel.commit(d) != nil {
+	commitMayFail := p.cfg.loopback() || p.dirty
+	tableDiffers := commitMayFail && !p.hasChecksum(before)
+	if tableDiffers || p.kernel.commit(d) != nil {
 		return p.hasChecksum(p.sum)
 	}
 	return !sweep || p.sweep() == nil
@@ -304,7 +318,8 @@ func (p *Proxy) repair() error {
 func (p *Proxy) finish(err error) time.Duration {
 	status := ""
 	if err == nil {
-		p.dirty, p.failures = false, 0
+		p.dirty = false
+		p.failures = 0
 		clear(p.unswept)
 	} else {
 		p.log.Debug("cannot write the rules for Services", "err", err)

@@ -25,8 +25,9 @@ func (p *Proxy) conflict(protocol byte, port uint16) string {
 	return p.applied.Conflict(spec.HostPort{Protocol: name, Number: int32(port)})
 }
 
-// closeReserved removes the reserved ports from the table that an earlier agent has left. Run calls it before the first list of
-// Services arrives, because such a node port may keep the agent from reaching a coordinator on this machine.
+// closeReserved removes the reserved node ports from the nftables table that an earlier agent has left behind. Run calls it before the
+// first list of Services arrives. It can't wait for that list: such a node port may take the port of a coordinator on this machine, and the
+// agent could then never connect.
 func (p *Proxy) closeReserved() error {
 	k, err := openKernel(p.cfg.NetNS, ownerOf(p.cfg.Cluster))
 	if err != nil {

@@ -17,7 +17,13 @@ import (
 // Unanswered handshakes matter because conntrack keeps them for two minutes. During that time, a new connection from the same source
 // port would also go to the removed endpoint.
 type staleFilter struct {
-	*Proxy
+	// These fields are copied from the Proxy. The filter does not modify the maps.
+	cidr      netip.Prefix
+	frontends map[frontend]backend
+	unswept   map[frontend]bool
+	// loopback is true if the node has a loopback address. isPod is Config.IsPod, and may be nil.
+	loopback bool
+	isPod    func(netip.Addr) bool
 	// local has the machine's addresses.
 	local map[netip.Addr]bool
 }
@@ -28,11 +34,12 @@ func (s staleFilter) resolve(client netip.Addr, f frontend) (backend, bool) {
 	if s.cidr.Contains(f.addr) {
 		return s.frontends[f], true
 	}
-	if f.addr.IsLoopback() != s.cfg.loopback() || !s.local[f.addr] && !loopbackNodes.Contains(f.addr) {
+	toThisMachine := s.local[f.addr] || loopbackNodes.Contains(f.addr)
+	if f.addr.IsLoopback() != s.loopback || !toThisMachine {
 		return backend{}, false
 	}
 	f.addr = externalClient
-	if b, ok := s.frontends[f]; ok && !s.local[client] && (s.cfg.IsPod == nil || !s.cfg.IsPod(client)) {
+	if b, ok := s.frontends[f]; ok && !s.local[client] && (s.isPod == nil || !s.isPod(client)) {
 		return b, true
 	}
 	f.addr = anyClient
@@ -61,7 +68,10 @@ func (p *Proxy) sweep() error {
 	if err != nil {
 		return err
 	}
-	filter := staleFilter{p, map[netip.Addr]bool{}}
+	filter := staleFilter{
+		cidr: p.cidr, frontends: p.frontends, unswept: p.unswept, loopback: p.cfg.loopback(), isPod: p.cfg.IsPod,
+		local: map[netip.Addr]bool{},
+	}
 	records := delta{}
 	for _, a := range addresses {
 		filter.local[addrOf(a.IP)] = true
