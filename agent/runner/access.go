@@ -6,28 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Access serves users' requests for the pods of a Runner: logs, history, exec and port forwarding. It only reads the Runner's state, and
-// holds no lock while it calls the runtime. Its methods are safe for concurrent use.
-type Access struct {
-	runtime container.Runtime
-	// mu and pods are the Runner's.
-	mu   *sync.Mutex
-	pods map[container.PodRef]*podEntry
-}
-
-// Access returns the access to the Runner's pods.
-func (r *Runner) Access() Access { return Access{r.deps.Runtime, &r.mu, r.pods} }
+// This file serves users' requests for logs, exec and port forwarding. Its methods only read the Runner's state, and hold no lock while
+// they call the runtime.
 
 // newestLocked returns the pod with the given UID, or ErrNotFound. If this node has several epochs of the pod, it returns the highest.
-func (a Access) newestLocked(uid string) (newest *podEntry, err error) {
-	for _, pe := range a.pods {
+func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
+	for _, pe := range r.pods {
 		if pe.ref.UID == uid && pe.pod != nil && (newest == nil || newest.ref.Epoch < pe.ref.Epoch) {
 			newest = pe
 		}
@@ -39,24 +29,24 @@ func (a Access) newestLocked(uid string) (newest *podEntry, err error) {
 }
 
 // Dial connects to a TCP port of a pod. It returns ErrNotFound for an unknown pod and container.ErrNotRunning for a finished one.
-func (a Access) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
-	a.mu.Lock()
-	pe, err := a.newestLocked(uid)
+func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn, error) {
+	r.mu.Lock()
+	pe, err := r.newestLocked(uid)
 	if err == nil && pe.status.Phase.Final() { // a finished pod's address may already belong to another pod
 		err = fmt.Errorf("pod %s: %w", uid, container.ErrNotRunning)
 	}
-	a.mu.Unlock()
+	r.mu.Unlock()
 	if err != nil {
 		return nil, err
 	}
-	return a.runtime.Dial(ctx, pe.ref, port)
+	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
 // containerStatus returns the status of a container in the pod's newest epoch on this node.
-func (a Access) containerStatus(uid, name string) (spec.ContainerStatus, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	newest, err := a.newestLocked(uid)
+func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	newest, err := r.newestLocked(uid)
 	if err != nil {
 		return spec.ContainerStatus{}, err
 	}
@@ -71,21 +61,21 @@ func (a Access) containerStatus(uid, name string) (spec.ContainerStatus, error) 
 
 // Exec runs a command in the newest instance of a container and returns its exit code. It fails with ErrNotFound for an unknown container,
 // and with container.ErrNotRunning if the container is not running.
-func (a Access) Exec(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
-	c, err := a.containerStatus(uid, name)
+func (r *Runner) Exec(ctx context.Context, uid, name string, cmd container.Interaction) (int32, error) {
+	c, err := r.containerStatus(uid, name)
 	if err != nil {
 		return 0, err
 	}
 	if c.ID == "" {
 		return 0, fmt.Errorf("%w: container %s: %w", container.ErrNotRunning, name, ErrNotStarted)
 	}
-	return a.runtime.Interact(ctx, container.ContainerID(c.ID), cmd)
+	return r.deps.Runtime.Interact(ctx, container.ContainerID(c.ID), cmd)
 }
 
 // Logs writes the log of a container's current or previous instance to w. If there is no log, the error wraps ErrNotFound,
 // ErrNotStarted or container.ErrNotRunning. In the last case, the message says why there is no log.
-func (a Access) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
-	c, err := a.containerStatus(uid, name)
+func (r *Runner) Logs(ctx context.Context, uid, name string, previous bool, o container.LogOptions, w io.Writer) error {
+	c, err := r.containerStatus(uid, name)
 	if err != nil {
 		return err
 	}
@@ -100,7 +90,7 @@ func (a Access) Logs(ctx context.Context, uid, name string, previous bool, o con
 	}
 	switch waiting := c.State.Waiting; {
 	case id != "":
-		err := a.runtime.Logs(ctx, container.ContainerID(id), o, w)
+		err := r.deps.Runtime.Logs(ctx, container.ContainerID(id), o, w)
 		if errors.Is(err, container.ErrNotFound) {
 			return noLogError(fmt.Sprintf("the log of this instance of container %s is no longer on its node", name))
 		}

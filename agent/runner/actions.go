@@ -290,7 +290,7 @@ func (a *action) start(ctx context.Context) (c container.Container, hint string,
 		if v.Files == nil || !slices.ContainsFunc(sc.Mounts, func(m spec.Mount) bool { return m.Volume == v.Name }) {
 			continue
 		}
-		if err := r.volumes.write(ctx, pe, w.Pod, v); err != nil {
+		if err := r.writeVolume(ctx, pe, w.Pod, v); err != nil {
 			return c, "", err
 		}
 	}

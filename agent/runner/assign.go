@@ -27,8 +27,8 @@ func (r *Runner) Assign(set Assignments) {
 	// Wake the goroutines that delete the data of deleted claims. For shared claims, they must also run if the list has become empty, while
 	// the node still reports claims as deleted.
 	if len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
-		wake.Notify(r.localClaims.changed)
-		wake.Notify(r.sharedClaims.changed)
+		wake.Notify(r.localClaimsChanged)
+		wake.Notify(r.sharedClaimsChanged)
 	}
 	touched := map[*podEntry]bool{}
 	named := map[container.PodRef]bool{}
@@ -73,7 +73,7 @@ func (r *Runner) Assign(set Assignments) {
 		r.saveLocked(pe)
 		r.syncLocked(pe)
 	}
-	wake.Notify(r.volumes.changed) // the pods' labels may have changed, so refresh downward API volumes
+	wake.Notify(r.volumesChanged) // the pods' labels may have changed, so refresh downward API volumes
 }
 
 func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {

@@ -17,26 +17,22 @@ import (
 // claimInterval is the shortest time between two measurements of the claims' sizes.
 const claimInterval = time.Minute
 
-// claimWatcher looks after the claims of one storage class. Each class has its own, because a shared directory may hang.
-type claimWatcher struct {
-	*Runner
-	shared  bool
-	changed chan struct{} // wakes run
-}
-
-// run deletes the data of deleted claims, and warns of claims that exceed their size. It returns when ctx ends.
-func (w claimWatcher) run(ctx context.Context) {
-	if w.cfg.Volumes == nil {
+// claimLoop deletes the data of deleted claims, and warns of claims that exceed their size. It returns when ctx ends.
+//
+// It handles either the shared claims or the local ones. Each storage class needs its own goroutine, because a call to a shared
+// directory may hang. A notification on the channel changed makes it look for deleted claims immediately.
+func (r *Runner) claimLoop(ctx context.Context, shared bool, changed chan struct{}) {
+	if r.cfg.Volumes == nil {
 		return
 	}
 	for measureAt := time.Now().Add(claimInterval); ctx.Err() == nil; {
 		pause := time.Until(measureAt)
-		if !w.removeReleased() {
+		if !r.removeReleased(shared) {
 			pause = min(pause, retryInterval)
 		}
-		wake.WaitAtMost(ctx, w.changed, pause)
+		wake.WaitAtMost(ctx, changed, pause)
 		if begun := time.Now(); !begun.Before(measureAt) {
-			w.checkSizes(ctx)
+			r.checkClaimSizes(ctx, shared)
 			measureAt = nextMeasurement(begun, claimInterval)
 		}
 	}
@@ -46,30 +42,30 @@ func (w claimWatcher) run(ctx context.Context) {
 //
 // A pod may still use such a directory, because the coordinator may have removed the pod while this node was unreachable. The directory
 // then stays until that pod has stopped.
-func (w claimWatcher) removeReleased() (done bool) {
+func (r *Runner) removeReleased(shared bool) (done bool) {
 	var unused []string
 	done = true
-	w.mu.Lock()
-	for _, released := range w.releasedVolumes {
-		switch uid, shared := strings.CutPrefix(released, spec.ReleasedShared); {
-		case shared != w.shared:
-		case w.mayUseLocked(uid):
+	r.mu.Lock()
+	for _, released := range r.releasedVolumes {
+		switch uid, isShared := strings.CutPrefix(released, spec.ReleasedShared); {
+		case isShared != shared:
+		case r.mayUseLocked(uid):
 			done = false
 		default:
 			unused = append(unused, uid)
 		}
 	}
-	w.mu.Unlock()
+	r.mu.Unlock()
 	var err error
-	if w.shared {
-		err = w.cfg.Shared.Remove(unused)
+	if shared {
+		err = r.cfg.Shared.Remove(unused)
 	} else {
 		for _, uid := range unused {
-			err = errors.Join(err, w.cfg.Volumes.Remove(uid))
+			err = errors.Join(err, r.cfg.Volumes.Remove(uid))
 		}
 	}
 	if err != nil {
-		w.deps.Log.Warn("cannot delete the data of a deleted claim", "err", err)
+		r.deps.Log.Warn("cannot delete the data of a deleted claim", "err", err)
 	}
 	return done && err == nil
 }
@@ -93,19 +89,20 @@ func (pe *podEntry) sharesClaim(other *podEntry) bool {
 	return slices.ContainsFunc(other.claims, func(v spec.AssignedVolume) bool { return pe.hasClaim(v.UID) })
 }
 
-func (w claimWatcher) checkSizes(ctx context.Context) {
-	for _, u := range w.storageUsers() {
+// checkClaimSizes warns of the shared or local claims whose data exceeds their size.
+func (r *Runner) checkClaimSizes(ctx context.Context, shared bool) {
+	for _, u := range r.storageUsers() {
 		for _, v := range u.claims {
-			if (v.SharedID != "") != w.shared {
+			if (v.SharedID != "") != shared {
 				continue
 			}
-			store, err := w.cfg.VolumeStore(v)
+			store, err := r.cfg.VolumeStore(v)
 			// Do not report an error here. The next start of one of the pod's containers reports it.
 			if err != nil || store.Resize(v) != nil {
 				continue
 			}
 			if used := store.Usage(ctx, v.UID).Bytes; used > v.StorageBytes {
-				w.warn(u.ref, "ClaimSizeExceeded",
+				r.warn(u.ref, "ClaimSizeExceeded",
 					fmt.Sprintf("The data of claim %s exceeds its size of %s. The size is not enforced.", v.Claim, spec.Quantity(v.StorageBytes)))
 			}
 		}

@@ -35,7 +35,7 @@ func (b *fixture) diary() *spec.Pod {
 func (b *fixture) logOf(name string, previous bool) string {
 	b.t.Helper()
 	var out strings.Builder
-	if err := b.r.Access().Logs(b.t.Context(), "a", name, previous, container.LogOptions{Tail: -1}, &out); err != nil {
+	if err := b.r.Logs(b.t.Context(), "a", name, previous, container.LogOptions{Tail: -1}, &out); err != nil {
 		b.t.Fatal(err)
 	}
 	return out.String()
@@ -154,7 +154,7 @@ func TestPreviousLogSurvivesANewSandboxAndItsLossIsExplained(t *testing.T) {
 		if err := b.fake.RemovePod(t.Context(), container.PodRef{UID: "a", Epoch: 1}); err != nil {
 			t.Fatal(err)
 		}
-		err := b.r.Access().Logs(t.Context(), "a", "web", true, container.LogOptions{}, io.Discard)
+		err := b.r.Logs(t.Context(), "a", "web", true, container.LogOptions{}, io.Discard)
 		if err == nil || !strings.Contains(err.Error(), "no longer on its node") {
 			t.Errorf("a deleted log: %v", err)
 		}

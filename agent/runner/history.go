@@ -42,9 +42,9 @@ func (r *Runner) addDetailsLocked(pe *podEntry, requests []pod.DetailRequest) {
 // ContainerHistory returns the termination records of the named container, or of all containers in spec order if name is empty.
 // Each history includes the last log lines of the most recently terminated instance. It returns ErrNotFound if the pod or
 // container is not on this node.
-func (a Access) ContainerHistory(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
-	a.mu.Lock()
-	pe, err := a.newestLocked(uid)
+func (r *Runner) ContainerHistory(ctx context.Context, uid, name string) ([]spec.ContainerHistory, error) {
+	r.mu.Lock()
+	pe, err := r.newestLocked(uid)
 	var all []spec.ContainerHistory
 	if err == nil && pe.machine != nil {
 		now := time.Now()
@@ -54,22 +54,22 @@ func (a Access) ContainerHistory(ctx context.Context, uid, name string) ([]spec.
 			}
 		}
 	}
-	a.mu.Unlock()
+	r.mu.Unlock()
 	if err == nil && name != "" && len(all) == 0 {
 		err = fmt.Errorf("container %s of pod %s: %w", name, uid, ErrNotFound)
 	}
 	for i := range all {
 		if n := len(all[i].Terminations); n > 0 && all[i].Terminations[n-1].ID != "" {
-			all[i].Log = a.lastLines(ctx, container.ContainerID(all[i].Terminations[n-1].ID))
+			all[i].Log = r.lastLines(ctx, container.ContainerID(all[i].Terminations[n-1].ID))
 		}
 	}
 	return all, err
 }
 
 // lastLines returns the end of an instance's log, or nil if the log is gone.
-func (a Access) lastLines(ctx context.Context, id container.ContainerID) []byte {
+func (r *Runner) lastLines(ctx context.Context, id container.ContainerID) []byte {
 	var end tailWriter
-	if err := a.runtime.Logs(ctx, id, container.LogOptions{Tail: logLines}, &end); err != nil {
+	if err := r.deps.Runtime.Logs(ctx, id, container.LogOptions{Tail: logLines}, &end); err != nil {
 		return nil
 	}
 	return bytes.ToValidUTF8(end.kept, []byte("\uFFFD"))

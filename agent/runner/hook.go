@@ -85,7 +85,7 @@ func (a *action) runHook(ctx context.Context, hook *spec.Hook) error {
 		}
 		a.r.mu.Lock()
 		ip := a.entry.seen.IP
-		dial := a.r.probes.dialer(a.entry)
+		dial := a.r.dialerLocked(a.entry)
 		a.r.mu.Unlock()
 		return a.r.deps.HTTPHook(ctx, hook.HTTP, ip, a.container().Ports, dial)
 	}

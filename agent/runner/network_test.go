@@ -38,11 +38,11 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 	pod := httptest.NewServer(http.RedirectHandler(node.URL, http.StatusFound))
 	defer pod.Close()
 	nodePort := int32(node.Listener.Addr().(*net.TCPAddr).Port)
-	r := probeSync{
-		cfg:  &Config{Node: podconfig.Node{PodNetwork: true}},
-		deps: &Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
+	r := &Runner{
+		cfg:  Config{Node: podconfig.Node{PodNetwork: true}},
+		deps: Deps{Runtime: podSide{server: pod.Listener.Addr().String()}, AllowsProbeHost: func(netip.Addr) bool { return false }},
 	}
-	dial, attempter := r.dialer(&podEntry{pod: &spec.Pod{Spec: &spec.PodSpec{}}}), attempt.New(nil)
+	dial, attempter := r.dialerLocked(&podEntry{pod: &spec.Pod{Spec: &spec.PodSpec{}}}), attempt.New(nil)
 	const inPod, metadata = "dialed in the pod", "--allow-cloud-metadata"
 	for _, x := range []struct {
 		host string
@@ -73,7 +73,7 @@ func TestProbesOfAPodWithItsOwnNetworkStayOffTheNodesLoopbackAndMetadata(t *test
 			}
 		}
 	}
-	if r.dialer(&podEntry{pod: &spec.Pod{Spec: &spec.PodSpec{HostNetwork: true}}}) != nil {
+	if r.dialerLocked(&podEntry{pod: &spec.Pod{Spec: &spec.PodSpec{HostNetwork: true}}}) != nil {
 		t.Error("a pod in the node's network is restricted")
 	}
 }

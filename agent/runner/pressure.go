@@ -66,7 +66,7 @@ type shortage struct {
 
 // relieve checks one signal. If the free amount is below the threshold, it first deletes unused images. If that is not enough, it evicts at
 // most one pod. It never evicts after the first measurement of a shortage, because it needs two measurements to see which pod is growing.
-func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
+func (r *Runner) relieve(ctx context.Context, s signal, space datadir.Space, last *shortage) {
 	threshold, free := s.threshold(space)
 	if free >= threshold {
 		*last = shortage{}
@@ -78,10 +78,10 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 		last.free = max(last.free, free)
 		return
 	}
-	if e.deps.CollectImages != nil && e.deps.CollectImages() {
+	if r.deps.CollectImages != nil && r.deps.CollectImages() {
 		return // the collection is postponed, and may make an eviction unnecessary
 	}
-	threshold, free = s.threshold(e.deps.Space())
+	threshold, free = s.threshold(r.deps.Space())
 	if free >= threshold {
 		return
 	}
@@ -89,18 +89,18 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	used := map[container.PodRef]int64{}
 	claimed := map[container.PodRef]int64{}
 	var pods, claims []candidate
-	for _, u := range e.pods.storageUsers() {
-		used[u.ref] = s.used(e.measure(ctx, u.ref))
+	for _, u := range r.storageUsers() {
+		used[u.ref] = s.used(r.diskUsage(ctx, u.ref))
 		pods = append(pods, candidate{u.ref, u.class == spec.Stay, used[u.ref], used[u.ref] - last.used[u.ref]})
 		if len(u.claims) == 0 {
 			continue
 		}
-		claimed[u.ref] = s.used(e.pods.claimUsage(ctx, u.claims))
+		claimed[u.ref] = s.used(r.claimUsage(ctx, u.claims))
 		if was, ok := last.claimed[u.ref]; ok {
 			claims = append(claims, candidate{ref: u.ref, used: claimed[u.ref], growth: claimed[u.ref] - was})
 		}
 	}
-	threshold, free = s.threshold(e.deps.Space())
+	threshold, free = s.threshold(r.deps.Space())
 	if free >= threshold { // a pod may have freed the space before it was measured
 		*last = shortage{}
 		return
@@ -113,13 +113,13 @@ func (e evictor) relieve(ctx context.Context, s signal, space datadir.Space, las
 	last.next = nextMeasurement(begun, storageInterval)
 	// If a growing claim is filling the disk, evict its pod. That frees little, because the claim's data stays, but it stops the growth.
 	if culprit, ok := s.culprit(claims, free, before.free-free); ok {
-		e.pods.evict(ctx, culprit.ref, fmt.Sprintf("The node was low on resource: %s. Available: %s. The pod's volume claims were using %s, "+
+		r.evict(ctx, culprit.ref, fmt.Sprintf("The node was low on resource: %s. Available: %s. The pod's volume claims were using %s, "+
 			"and growing. Their data stays.", s.resource, s.text(free), s.text(culprit.used)))
 	} else if victim, ok := s.victim(pods, threshold, free, before.free-free, last.measured.Sub(before.measured)); ok {
-		e.pods.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
+		r.evict(ctx, victim.ref, fmt.Sprintf("The node was low on resource: %s. Threshold: %s<%d%%, available: %s. The pod was using %s. "+
 			"Its volumes and logs are deleted.", s.resource, s.name, s.percent, s.text(free), s.text(victim.used)))
-	} else if e.deps.Failed != nil {
-		e.deps.Failed() // if the disk is full, the node reports DiskPressure
+	} else if r.deps.Failed != nil {
+		r.deps.Failed() // if the disk is full, the node reports DiskPressure
 	}
 }
 

@@ -18,21 +18,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// probeSync passes the probes of pods to the prober, and watches their cost. Call its methods with Runner.mu held, because they read
-// and change a podEntry.
-type probeSync struct {
-	cfg  *Config
-	deps *Deps
-}
-
 // probeSettings records the settings that the runner last passed to the prober for one probe.
 type probeSettings struct {
 	row pod.Probe
 	ip  string
 }
 
-// apply adds, updates, removes and triggers the pod's probes according to the plan.
-func (s probeSync) apply(pe *podEntry, plan *pod.Plan) {
+// applyProbesLocked adds, updates, removes and triggers the pod's probes according to the plan.
+func (r *Runner) applyProbesLocked(pe *podEntry, plan *pod.Plan) {
 	if len(plan.Probes) == 0 && len(pe.probes) == 0 {
 		return
 	}
@@ -46,21 +39,21 @@ func (s probeSync) apply(pe *podEntry, plan *pod.Plan) {
 		}
 		pe.probes[id] = state
 		sc := pe.pod.Spec.Container(row.Container)
-		s.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: podconfig.ExpandProbe(sc, row.Kind), Address: state.ip,
+		r.deps.Prober.Set(prober.Target{ID: id, Pod: pe.pod.Key(), Probe: podconfig.ExpandProbe(sc, row.Kind), Address: state.ip,
 			Ports: sc.Ports, Instance: container.ContainerID(row.Instance), StartedAt: row.StartedAt, Running: row.Running,
-			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: s.dialer(pe)})
+			Started: row.Started, Adopted: row.Adopted, ReportFirst: row.ReportFirst, Deferred: row.Deferred, Dial: r.dialerLocked(pe)})
 	}
 	for id := range gone {
 		delete(pe.probes, id)
-		s.deps.Prober.Remove(id)
+		r.deps.Prober.Remove(id)
 	}
 	for _, row := range plan.Trigger {
-		s.deps.Prober.Trigger(spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind})
+		r.deps.Prober.Trigger(spec.ProbeID{PodUID: pe.ref.UID, Container: row.Container, Kind: row.Kind})
 	}
 }
 
-// checkCost returns warnings about containers whose probes use too much of their CPU limit.
-func (s probeSync) checkCost(pe *podEntry, now time.Time) (warnings []pod.Event) {
+// checkProbeCostLocked returns warnings about containers whose probes use too much of their CPU limit.
+func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) (warnings []pod.Event) {
 	pe.nextCostCheck = now.Add(pod.CostWindow)
 	for _, c := range pe.pod.Spec.AllContainers() {
 		limit := c.Resources.Limits.MilliCPU
@@ -73,7 +66,7 @@ func (s probeSync) checkCost(pe *podEntry, now time.Time) (warnings []pod.Event)
 			id := spec.ProbeID{PodUID: pe.ref.UID, Container: c.Name, Kind: kind}
 			if row, ok := pe.probes[id]; ok && row.row.Running {
 				instance = row.row.Instance
-				cpu, attempts := s.deps.ProbeUsage(id)
+				cpu, attempts := r.deps.ProbeUsage(id)
 				spent[kind] = pod.ProbeUsage{CPU: cpu, Attempts: attempts}
 			}
 		}
@@ -86,7 +79,7 @@ func (s probeSync) checkCost(pe *podEntry, now time.Time) (warnings []pod.Event)
 			cost = &pod.ProbeCost{}
 			pe.costs[c.Name] = cost
 		}
-		if e, expensive := cost.Check(now, instance, spent, limit, s.cfg.ProbeCPUWarning); expensive {
+		if e, expensive := cost.Check(now, instance, spent, limit, r.cfg.ProbeCPUWarning); expensive {
 			e.Container = c.Name
 			warnings = append(warnings, e)
 		}
@@ -94,10 +87,10 @@ func (s probeSync) checkCost(pe *podEntry, now time.Time) (warnings []pod.Event)
 	return warnings
 }
 
-// dialer returns the function that connects to the host of a pod's probes and hooks. It returns nil if the pod shares the node's
-// network, because such a pod reaches everything that the agent reaches.
-func (s probeSync) dialer(pe *podEntry) attempt.DialFunc {
-	if !s.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
+// dialerLocked returns the function that connects to the host of a pod's probes and hooks. It returns nil if the pod shares the
+// node's network, because such a pod reaches everything that the agent reaches.
+func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
+	if !r.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
 		return nil
 	}
 	return func(ctx context.Context, address string) (net.Conn, error) {
@@ -110,12 +103,12 @@ func (s probeSync) dialer(pe *podEntry) attempt.DialFunc {
 			ip = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 		}
 		switch {
-		case spec.IsMetadata(ip, port) && !s.cfg.AllowCloudMetadata:
+		case spec.IsMetadata(ip, port) && !r.cfg.AllowCloudMetadata:
 			return nil, errors.New(address + " is a cloud's metadata service: needs --allow-cloud-metadata on this node")
-		case !ip.IsLoopback() || s.deps.AllowsProbeHost(ip):
+		case !ip.IsLoopback() || r.deps.AllowsProbeHost(ip):
 			return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", address)
 		}
-		conn, err := s.deps.Runtime.Dial(ctx, pe.ref, port)
+		conn, err := r.deps.Runtime.Dial(ctx, pe.ref, port)
 		if err != nil {
 			return nil, fmt.Errorf("%w (%s is the pod's loopback; the node's needs --allow-probe-host on the coordinator)", err, host)
 		}

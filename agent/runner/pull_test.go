@@ -173,7 +173,7 @@ func TestFailedPullBacksOffUntilTheImageIsImported(t *testing.T) {
 			b.wantAfter(2*time.Second, "ErrImagePull", "repo@pulled")
 		}
 		b.wantEvent(`BackOff Back-off pulling image "down:1"`)
-		if err := b.r.Access().Logs(t.Context(), "a", "c0", false, container.LogOptions{},
+		if err := b.r.Logs(t.Context(), "a", "c0", false, container.LogOptions{},
 			io.Discard); !strings.Contains(fmt.Sprint(err), "connection refused") {
 			t.Errorf("logs: %v, want the pull's error", err)
 		}
@@ -284,7 +284,7 @@ func TestImageMayBeRootOnEveryNodeThatRunsImages(t *testing.T) {
 				}
 				b.fake.Exit(b.running()[0], 1)
 				b.settle(time.Second)
-				all, _ := b.r.Access().ContainerHistory(t.Context(), "a", "")
+				all, _ := b.r.ContainerHistory(t.Context(), "a", "")
 				if hint := all[0].Terminations[0].Hint; (hint != "") != tt.hint || b.hasEvent("can't switch users or chown") != tt.hint {
 					t.Errorf("hint %q, events %q", hint, b.recordedEvents())
 				}

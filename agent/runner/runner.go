@@ -23,10 +23,9 @@ type Runner struct {
 	builder podconfig.Builder
 	state   stateDir
 	starts  startSlots
-	probes  probeSync
-	volumes volumeWriter
 
-	localClaims, sharedClaims claimWatcher
+	// These channels wake volumeLoop and the two goroutines of claimLoop.
+	volumesChanged, localClaimsChanged, sharedClaimsChanged chan struct{}
 
 	wg            sync.WaitGroup
 	writeSlots    chan struct{}
@@ -166,14 +165,11 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
 		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
+		volumesChanged: make(chan struct{}, 1), localClaimsChanged: make(chan struct{}, 1), sharedClaimsChanged: make(chan struct{}, 1),
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
 	}
 	r.host.Store(&cfg.HostIP)
 	r.builder = podconfig.Builder{Node: cfg.Node, RunsImages: deps.Runtime.Images() != nil, HostIP: r.hostIP}
-	r.probes = probeSync{&r.cfg, &r.deps}
-	r.volumes = volumeWriter{r, make(chan struct{}, 1)}
-	r.localClaims = claimWatcher{r, false, make(chan struct{}, 1)}
-	r.sharedClaims = claimWatcher{r, true, make(chan struct{}, 1)}
 	if err := r.load(); err != nil {
 		return nil, err
 	}
@@ -197,12 +193,12 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.ctx = ctx
 	r.mu.Unlock()
 	r.wg.Go(func() { r.listLoop(ctx) })
-	r.wg.Go(func() { evictor{&r.deps, r}.run(ctx) })
-	r.wg.Go(func() { r.volumes.run(ctx) })
+	r.wg.Go(func() { r.evictLoop(ctx) })
+	r.wg.Go(func() { r.volumeLoop(ctx) })
 	r.wg.Go(func() { r.reportLimitHits(ctx) })
-	r.wg.Go(func() { r.localClaims.run(ctx) })
+	r.wg.Go(func() { r.claimLoop(ctx, false, r.localClaimsChanged) })
 	// A call to a file server can hang, and the kernel can't cancel it. Run therefore does not wait for this goroutine.
-	go r.sharedClaims.run(ctx)
+	go r.claimLoop(ctx, true, r.sharedClaimsChanged)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
@@ -248,7 +244,7 @@ func (r *Runner) syncDue() (next time.Time) {
 			r.syncLocked(pe)
 		}
 		if r.cfg.ProbeCPUWarning > 0 && len(pe.probes) > 0 && !now.Before(pe.nextCostCheck) {
-			r.eventLocked(pe, r.probes.checkCost(pe, now)...)
+			r.eventLocked(pe, r.checkProbeCostLocked(pe, now)...)
 		}
 		if pe.dirty {
 			r.saveLocked(pe)
@@ -420,7 +416,8 @@ func (r *Runner) blocked(pe *podEntry) bool {
 	return false
 }
 
-func (pe *podEntry) desired(r *Runner) pod.Desired {
+// desiredLocked returns the desired state for the pod's state machine.
+func (r *Runner) desiredLocked(pe *podEntry) pod.Desired {
 	return pod.Desired{Pod: pe.pod, HostIP: r.hostIP(), Stop: pe.stop || pe.removed, Limiter: pe.limiter.desired(),
 		RunImages: r.builder.RunsImages, Failover: pe.failover, Shutdown: r.shutdown}
 }
@@ -435,7 +432,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 		return
 	}
 	now := time.Now()
-	w := pe.desired(r)
+	w := r.desiredLocked(pe)
 	seen := pe.seen
 	pe.decided = now
 	w.Blocked = !seen.Exists && r.blocked(pe)
@@ -458,7 +455,7 @@ func (r *Runner) syncLocked(pe *podEntry) {
 	}
 	r.flushLocked(pe)
 	r.syncLimiterLocked(pe)
-	r.probes.apply(pe, &plan)
+	r.applyProbesLocked(pe, &plan)
 	pe.recheck = plan.Recheck
 	if w.Blocked && pe.recheck.IsZero() {
 		pe.recheck = now.Add(retryInterval)

@@ -655,7 +655,7 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 		b.settle(time.Second)
 		logs := func(previous bool) (string, error) {
 			var out bytes.Buffer
-			err := b.r.Access().Logs(t.Context(), "a", "web", previous, container.LogOptions{Tail: -1}, &out)
+			err := b.r.Logs(t.Context(), "a", "web", previous, container.LogOptions{Tail: -1}, &out)
 			return out.String(), err
 		}
 		if _, err := logs(true); !errors.Is(err, runner.ErrNotStarted) {
@@ -669,14 +669,14 @@ func TestLogsAndExecFindTheInstance(t *testing.T) {
 		if old, err := logs(true); old != "attempt 0\n" || err != nil {
 			t.Errorf("previous logs %q, %v", old, err)
 		}
-		if err := b.r.Access().Logs(t.Context(), "a", "x", false, container.LogOptions{}, &bytes.Buffer{}); !errors.Is(err, runner.ErrNotFound) {
+		if err := b.r.Logs(t.Context(), "a", "x", false, container.LogOptions{}, &bytes.Buffer{}); !errors.Is(err, runner.ErrNotFound) {
 			t.Errorf("logs of an unknown container: %v", err)
 		}
-		if _, err := b.r.Access().Exec(t.Context(), "a", "web",
+		if _, err := b.r.Exec(t.Context(), "a", "web",
 			container.Interaction{Stdout: io.Discard, Stderr: io.Discard, Argv: []string{"true"}}); err != nil {
 			t.Errorf("exec: %v", err)
 		}
-		if _, err := b.r.Access().Exec(t.Context(), "b", "web",
+		if _, err := b.r.Exec(t.Context(), "b", "web",
 			container.Interaction{Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, runner.ErrNotFound) {
 			t.Errorf("exec in an unknown pod: %v", err)
 		}
@@ -723,7 +723,7 @@ func TestFinishedPodReleasesItsAddress(t *testing.T) {
 		if s := b.mustStatus("a", 1); len(b.ips) != 0 || s.Status.Phase != spec.PhaseSucceeded || b.calls("StopPod") != 0 {
 			t.Errorf("addresses %v, phase %s, calls %v", b.ips, s.Status.Phase, b.fake.Calls())
 		}
-		if _, err := b.r.Access().Dial(t.Context(), "a", 80); !errors.Is(err, container.ErrNotRunning) {
+		if _, err := b.r.Dial(t.Context(), "a", 80); !errors.Is(err, container.ErrNotRunning) {
 			t.Errorf("dialing the finished pod, whose address may be reused: %v", err)
 		}
 		b.stop()

@@ -35,20 +35,9 @@ type limitCheck struct {
 	headroom int64
 }
 
-// evictor decides which pods to evict because of their disk usage. It takes no lock, and sees the pods only through snapshots.
-type evictor struct {
-	deps *Deps
-	pods interface {
-		storageUsers() []storageUser
-		runningInstances(container.PodRef) []pod.Instance
-		claimUsage(context.Context, []spec.AssignedVolume) container.DiskUsage
-		evict(ctx context.Context, ref container.PodRef, why string)
-	}
-}
-
-// run evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because
-// that is cheap, and measures pods only when necessary.
-func (e evictor) run(ctx context.Context) {
+// evictLoop evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because
+// that is cheap, and measures pods only when necessary. Measuring can be slow, so it works on snapshots of the pods, without r.mu.
+func (r *Runner) evictLoop(ctx context.Context) {
 	var shortages [len(signals)]shortage
 	var last datadir.Space
 	checked := time.Now()
@@ -56,17 +45,17 @@ func (e evictor) run(ctx context.Context) {
 		if !wake.Sleep(ctx, spaceInterval) {
 			return
 		}
-		space := e.deps.Space()
+		space := r.deps.Space()
 		if space == last && time.Since(checked) < time.Second {
 			continue
 		}
-		for _, u := range e.pods.storageUsers() {
-			e.checkLimits(ctx, u, max(0, last.FreeBytes-space.FreeBytes))
+		for _, u := range r.storageUsers() {
+			r.checkLimits(ctx, u, max(0, last.FreeBytes-space.FreeBytes))
 		}
 		last = space
 		checked = time.Now()
 		for i, s := range signals {
-			e.relieve(ctx, s, space, &shortages[i])
+			r.relieve(ctx, s, space, &shortages[i])
 		}
 	}
 }
@@ -87,11 +76,11 @@ func (r *Runner) storageUsers() (all []storageUser) {
 	return all
 }
 
-// measure returns a pod's disk usage, which is zero if it is unknown.
-func (e evictor) measure(ctx context.Context, ref container.PodRef) container.DiskUsage {
-	used, err := e.deps.Runtime.DiskUsage(ctx, ref)
+// diskUsage returns a pod's disk usage, which is zero if it is unknown.
+func (r *Runner) diskUsage(ctx context.Context, ref container.PodRef) container.DiskUsage {
+	used, err := r.deps.Runtime.DiskUsage(ctx, ref)
 	if err != nil && ctx.Err() == nil && !errors.Is(err, container.ErrNotFound) {
-		e.deps.Log.Warn("cannot measure disk use", "pod_uid", ref.UID, "err", err)
+		r.deps.Log.Warn("cannot measure disk use", "pod_uid", ref.UID, "err", err)
 	}
 	return used
 }
@@ -104,7 +93,7 @@ func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
 
 // checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the pod, then
 // containers. It only measures pods that have a limit. lost is how many bytes the disk has lost since the last call.
-func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
+func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	c := u.limits
 	begun := time.Now()
 	if c == nil {
@@ -116,7 +105,7 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 		return
 	}
 	c.headroom = math.MaxInt64
-	used := sync.OnceValue(func() container.DiskUsage { return e.measure(ctx, u.ref) })
+	used := sync.OnceValue(func() container.DiskUsage { return r.diskUsage(ctx, u.ref) })
 	why := ""
 	check := func(bytes, limit int64, format string, args ...any) {
 		c.headroom = min(c.headroom, limit-bytes)
@@ -132,7 +121,7 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	if limit := u.spec.Peak(func(c *spec.Container) int64 { return c.Resources.EphemeralStorageLimit }); limit > 0 {
 		check(used().Bytes, limit, "Pod ephemeral local storage usage exceeds the total limit of containers %s.")
 	}
-	for _, in := range e.pods.runningInstances(u.ref) {
+	for _, in := range r.runningInstances(u.ref) {
 		if sc := u.spec.Container(in.Name); sc != nil && sc.Resources.EphemeralStorageLimit > 0 {
 			check(used().Instances[container.ContainerID(in.ID)], sc.Resources.EphemeralStorageLimit,
 				"Container %s exceeded its local ephemeral storage limit %q.", sc.Name)
@@ -141,7 +130,7 @@ func (e evictor) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	c.earliest = nextMeasurement(begun, 0)
 	c.latest = nextMeasurement(begun, storageInterval)
 	if why != "" {
-		e.pods.evict(ctx, u.ref, why)
+		r.evict(ctx, u.ref, why)
 	}
 }
 

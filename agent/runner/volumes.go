@@ -19,34 +19,27 @@ import (
 // change at the next start of a container.
 func (r *Runner) Configure(c podconfig.ConfigUpdate) {
 	r.builder.Configure(c)
-	wake.Notify(r.volumes.changed)
+	wake.Notify(r.volumesChanged)
 }
 
-// volumeWriter keeps the files of ConfigMap, Secret, downward API and projected volumes up to date. It owns podEntry.written.
-type volumeWriter struct {
-	r *Runner
-	// changed is notified when the content of a volume may have changed.
-	changed chan struct{}
-}
-
-// write writes the files of a volume if they have changed since the last write.
-func (w volumeWriter) write(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
-	files, err := w.r.builder.Files(p, v.Files)
+// writeVolume writes the files of a volume if they have changed since the last write.
+func (r *Runner) writeVolume(ctx context.Context, pe *podEntry, p *spec.Pod, v *spec.Volume) error {
+	files, err := r.builder.Files(p, v.Files)
 	if err != nil {
 		return fmt.Errorf("volume %q: %w", v.Name, misconfigured{err})
 	}
-	w.r.mu.Lock()
+	r.mu.Lock()
 	now := volumeVersion{sandbox: pe.seen.CreatedAt.UnixNano(), sum: sumOf(files)}
 	was := pe.written[v.Name]
-	w.r.mu.Unlock()
+	r.mu.Unlock()
 	if was == now {
 		return nil
 	}
-	if err := w.r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
+	if err := r.deps.Runtime.WriteFiles(ctx, pe.ref, v.Name, files); err != nil {
 		return err
 	}
-	w.r.mu.Lock()
-	defer w.r.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	pe.written[v.Name] = now
 	return nil
 }
@@ -67,10 +60,11 @@ func sumOf(files []container.File) [sha256.Size]byte {
 	return [sha256.Size]byte(hash.Sum(nil))
 }
 
-// run rewrites the volumes of running pods whenever their sources change, until ctx ends.
-func (w volumeWriter) run(ctx context.Context) {
+// volumeLoop keeps the files of ConfigMap, Secret, downward API and projected volumes up to date, until ctx ends. It rewrites the
+// volumes of running pods whenever their sources change.
+func (r *Runner) volumeLoop(ctx context.Context) {
 	for {
-		if !wake.Wait(ctx, w.changed) {
+		if !wake.Wait(ctx, r.volumesChanged) {
 			return
 		}
 		type volumeOf struct {
@@ -79,8 +73,8 @@ func (w volumeWriter) run(ctx context.Context) {
 			v  *spec.Volume
 		}
 		var all []volumeOf
-		w.r.mu.Lock()
-		for _, pe := range w.r.pods {
+		r.mu.Lock()
+		for _, pe := range r.pods {
 			if !pe.active() {
 				continue
 			}
@@ -90,13 +84,13 @@ func (w volumeWriter) run(ctx context.Context) {
 				}
 			}
 		}
-		w.r.mu.Unlock()
+		r.mu.Unlock()
 		for _, x := range all {
-			err := w.write(ctx, x.pe, x.p, x.v)
+			err := r.writeVolume(ctx, x.pe, x.p, x.v)
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, podconfig.ErrConfigsUnknown) {
 				continue
 			}
-			w.r.wg.Go(func() { w.warn(ctx, x.pe, err) }) // the volume keeps its old files
+			r.wg.Go(func() { r.warnOfFailedMount(ctx, x.pe, err) }) // the volume keeps its old files
 		}
 	}
 }
@@ -105,15 +99,15 @@ func (w volumeWriter) run(ctx context.Context) {
 // "muster delete -f", which may delete a ConfigMap just before the pods that use it.
 const mountWarningDelay = 2 * time.Second
 
-// warn records FailedMount after mountWarningDelay, unless the pod is terminating by then.
-func (w volumeWriter) warn(ctx context.Context, pe *podEntry, err error) {
+// warnOfFailedMount records FailedMount after mountWarningDelay, unless the pod is terminating by then.
+func (r *Runner) warnOfFailedMount(ctx context.Context, pe *podEntry, err error) {
 	if !wake.Sleep(ctx, mountWarningDelay) {
 		return
 	}
-	w.r.mu.Lock()
-	defer w.r.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if !pe.stop && !pe.removed && !pe.pod.Deleting() {
-		w.r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: "MountVolume.SetUp failed for " + err.Error()})
+		r.eventLocked(pe, pod.Event{Type: spec.EventWarning, Reason: "FailedMount", Message: "MountVolume.SetUp failed for " + err.Error()})
 	}
 }
 

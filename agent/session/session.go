@@ -108,7 +108,7 @@ type Pods interface {
 	Reopen() <-chan struct{}
 }
 
-// Access is implemented by runner.Access. The methods are documented on that type.
+// Access is the part of runner.Runner that serves users' requests. The methods are documented on that type.
 type Access interface {
 	Logs(ctx context.Context, uid, container string, previous bool, o container.LogOptions, w io.Writer) error
 	ContainerHistory(ctx context.Context, uid, container string) ([]spec.ContainerHistory, error)
