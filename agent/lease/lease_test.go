@@ -346,6 +346,9 @@ func TestSlotsAreAssignedAgainOnNewPage(t *testing.T) {
 }
 
 func TestNothingIsKeptOfPodsThatAreGone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("syncs a file a thousand times")
+	}
 	b := newFixture(t)
 	for i := range int64(1000) {
 		x := fence.Binding{UID: "p", Epoch: i + 1}

@@ -139,6 +139,9 @@ func TestAPodWithASharedClaimHasStoppedOnlyWhenItsWritesAreFlushed(t *testing.T)
 
 // Time is real here, because a goroutine in a system call stops the clock of a synctest bubble.
 func TestASharedDirectoryThatHangsDelaysNeitherLocalClaimsNorTheExit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("is slow: simulates a hanging file server")
+	}
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -114,6 +114,9 @@ func TestPodWithoutLimiterRestartsImmediately(t *testing.T) {
 }
 
 func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates a long outage of the coordinator")
+	}
 	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fullSync(1, replica("a"), replica("b"), replica("c"))
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 1, true), permit("b", 0, false), permit("c", 0, false)})

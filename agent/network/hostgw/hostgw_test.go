@@ -221,6 +221,9 @@ func cpu() time.Duration {
 }
 
 func TestManyPodsComeAndGoAndLeaveNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("attaches many pods")
+	}
 	hosts, _ := segment(t, 1)
 	setCluster(t, hosts)
 	h := hosts[0]

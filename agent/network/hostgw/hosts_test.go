@@ -525,6 +525,9 @@ func TestReconcileRepairsDamage(t *testing.T) {
 }
 
 func TestHostPortsForwardToPods(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a periodic check in real time")
+	}
 	t.Parallel()
 	for name, filtered := range map[string]string{"bridged frames filtered": "1", "bridged frames not filtered": "0"} {
 		t.Run(name, func(t *testing.T) {

@@ -7,6 +7,9 @@ import (
 )
 
 func TestUDPFlowLeavesThePodWhileItsHostPortIsReserved(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a periodic check in real time")
+	}
 	t.Parallel()
 	hosts, outsider := segment(t, 1)
 	h := hosts[0]

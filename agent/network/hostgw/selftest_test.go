@@ -65,6 +65,9 @@ func (h *host) awaitResult(parts ...string) {
 }
 
 func TestSelfTestReportsFirewallThatComesAndGoes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the self-test in real time")
+	}
 	t.Parallel()
 	const forwarding, dns = "does not forward", "DNS server at 10.77.1.1"
 	for name, tc := range map[string]struct{ chain, want string }{
@@ -111,6 +114,9 @@ func TestSelfTestReportsNetworkThatCannotBeSetUp(t *testing.T) {
 }
 
 func TestSelfTestSurvivesDeletedBridge(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for a periodic check in real time")
+	}
 	t.Parallel()
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
@@ -126,6 +132,9 @@ func TestSelfTestSurvivesDeletedBridge(t *testing.T) {
 
 // Docker 20.10 sets the policy DROP if it starts while IP forwarding is off.
 func TestPodsWorkDespiteDropPolicyOfIptables(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the self-test in real time")
+	}
 	t.Parallel()
 	for _, iptables := range []string{"iptables-nft", "iptables-legacy"} {
 		t.Run(iptables, func(t *testing.T) {

@@ -46,6 +46,9 @@ func (m *machine) mustBeRefused(to string) {
 }
 
 func TestEveryClientReachesEveryKindOfEndpoint(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens many connections through real namespaces")
+	}
 	withAndWithoutBridgeFilter(t, func(t *testing.T, c *cluster) {
 		for _, endpoints := range [][]*machine{{c.a, c.b, c.c}, {c.n1.machine, c.n2.machine, c.outside}} {
 			c.set(service(clusterIP, endpoints...))
@@ -74,6 +77,9 @@ func TestRejectsConnectionsWithoutEndpoint(t *testing.T) {
 }
 
 func TestLocalPoliciesUseTheNodesOwnEndpoints(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens many connections through real namespaces")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	s := service(clusterIP, c.a, c.c)
@@ -96,6 +102,9 @@ func TestLocalPoliciesUseTheNodesOwnEndpoints(t *testing.T) {
 }
 
 func TestTerminatingPodsGetTrafficOnlyIfNoReadyPodCan(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens many connections through real namespaces")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	route := func(local bool, ready ...*machine) *spec.ServiceRoute {
@@ -126,6 +135,9 @@ func sticky(timeout time.Duration, endpoints ...*machine) *spec.ServiceRoute {
 }
 
 func TestAffinityLastsUntilTheEndpointLeaves(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the kernel and the proxy in real time")
+	}
 	withAndWithoutBridgeFilter(t, func(t *testing.T, c *cluster) {
 		for _, first := range []*machine{c.b, c.c, c.n1.machine} {
 			c.set(sticky(time.Hour, first))
@@ -170,6 +182,9 @@ func TestAffinityTimeoutsThatAreNoLongerUsedLeaveNoChain(t *testing.T) {
 }
 
 func TestAffinityExpiresOnlyForAnIdleClient(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the kernel and the proxy in real time")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	c.set(sticky(2*time.Second, c.c))
@@ -224,6 +239,9 @@ func TestAReusedSourcePortDoesNotLeadToAnUnreachablePod(t *testing.T) {
 }
 
 func TestARemovedEndpointKeepsTCPConnectionsAndLosesUDPFlows(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the kernel and the proxy in real time")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	for client, to := range map[*machine]string{c.a: web, c.n1.machine: web, c.outside: nodePort1} {
@@ -247,6 +265,9 @@ func TestARemovedEndpointKeepsTCPConnectionsAndLosesUDPFlows(t *testing.T) {
 }
 
 func TestNoConnectionFailsDuringUpdatesAndRestarts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens many connections through real namespaces")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	c.set(service(clusterIP, c.b))
@@ -335,6 +356,9 @@ func TestRepairsWhatOthersRemove(t *testing.T) {
 }
 
 func TestAgentsAndClustersShareLoopback(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the kernel and the proxy in real time")
+	}
 	t.Parallel()
 	m, id := newMachine(t, "127.0.0.1"), newClusterID()
 	x, y := m.serve("127.77.1.1"), m.serve("127.77.2.1")
@@ -366,6 +390,9 @@ func TestAgentsAndClustersShareLoopback(t *testing.T) {
 }
 
 func TestLeavesAddressesInUseAlone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the kernel and the proxy in real time")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	c.set(service(clusterIP, c.a))

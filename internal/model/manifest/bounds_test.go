@@ -60,6 +60,9 @@ func countErrors(t *testing.T, objects []Object) int {
 }
 
 func TestErrorsPerDocumentAreLimited(t *testing.T) {
+	if testing.Short() {
+		t.Skip("decodes thousands of mistakes")
+	}
 	mistakes := 20 * MaxErrors
 	var fields, containers, annotations, items, warnings strings.Builder
 	for i := range mistakes {
@@ -140,6 +143,9 @@ func TestItemFailsEvenIfItsErrorsAreOmitted(t *testing.T) {
 }
 
 func TestLongStringsInErrorsAreTruncated(t *testing.T) {
+	if testing.Short() {
+		t.Skip("decodes very long strings")
+	}
 	long := strings.Repeat("é", 100000)
 	o := decodeOne(t,
 		fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q},"spec":{"restartPolicy":%q,%q:1}}`, long, long, long), Options{})

@@ -89,6 +89,9 @@ func TestPrintedListDecodesWithoutWarnings(t *testing.T) {
 }
 
 func TestListMayExceedTheDocumentLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("decodes several megabytes")
+	}
 	var items []any
 	for i := range 1000 {
 		items = append(items, map[string]any{
