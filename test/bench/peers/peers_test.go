@@ -51,7 +51,7 @@ func TestCommandOmitsLocalPaths(t *testing.T) {
 		"make bench NAME=peers ARGS='--loads http:10:1s --rounds 2'": "--write=x --loads http:10:1s --blackbox /opt/b --rounds 2 " +
 			"--muster m --kubelet=k",
 		"make bench NAME=peers ARGS='--quick'": "--write x --quick",
-		"make bench NAME=checks":                "--checks --blackbox-current b --write x",
+		"make bench NAME=checks":               "--checks --blackbox-current b --write x",
 	} {
 		if got := command(strings.Fields(args)); got != want {
 			t.Errorf("%s: %s, want %s", args, got, want)
