@@ -34,9 +34,10 @@ func (c *Config) checkAccess() error {
 	return nil
 }
 
-// hostPolicy returns the node's policy for containers that run a host program.
+// hostPolicy returns the node's policy for containers without an image. Such a container runs a program of the host.
 func (a *Agent) hostPolicy() spec.HostPolicy {
-	// With --allow-privileged-pods, a host program may run as any user. That needs a root agent, because only root can switch users.
+	// With --allow-privileged-pods, a host program may run as any user. The agent must run as the root
+	// user for that, because no other user can switch users.
 	if a.cfg.AllowPrivilegedPods && os.Geteuid() == 0 {
 		return spec.HostPolicy{RequireImage: a.cfg.RequireImage}
 	}

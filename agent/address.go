@@ -51,7 +51,8 @@ func (a *address) withPortOf(listening string) string {
 // update is called with the local address of each new coordinator connection. If the node's address is gone, update replaces it
 // with that local address. It reports whether the node's address changed.
 func (a *address) update(local netip.Addr) bool {
-	wake.Clear(a.lost) // drop any old notification, which would end the new session
+	// Drop any old notification of a lost address. Otherwise that notification would end the new session.
+	wake.Clear(a.lost)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if _, connected := localaddr.State(a.ip); a.fixed || !shouldFollow(a.ip, local, connected) {

@@ -1,8 +1,9 @@
 // Package agent is the server that runs on every node. It receives pod assignments from a coordinator, runs and probes the pods, and
-// reports their status. It also probes the targets of checks. An outpost does only that.
+// reports their status. It also probes the targets of checks. An outpost is an agent that probes these targets and runs no pods.
 //
-// This package only builds the parts and runs them; [Agent.Run] lists them in order. The main parts are the subpackages session (the
-// coordinator connection), runner (pods), probing (their probes), checks, lease (deadlines of fenced pods) and container (the runtime).
+// This package only builds the parts and runs them; [Agent.Run] lists them in order. The main parts are the
+// subpackages session (the coordinator connection), runner (pods), probing (their probes), checks, lease (deadlines
+// for pods that must never run twice) and container (the runtime).
 package agent
 
 import (
@@ -68,7 +69,7 @@ type Agent struct {
 	dir            *datadir.Dir
 	names          *dnscache.Cache
 	cert           *certificate
-	firstStart     bool // true if this process has joined the cluster with the join token
+	firstStart     bool // true if this process, and not an earlier one, has joined the cluster with the join token
 	voter          *checks.Voter
 	checkHandlers  []spec.CheckHandler
 	address        *address
@@ -108,8 +109,8 @@ type Agent struct {
 	https          *telemetry.HTTPS
 }
 
-// Run builds the agent's parts and serves until ctx ends or a part fails. Pods, their supervisors, the guard and the DNS server keep
-// running afterwards, unless the machine shuts down. Call it only once.
+// Run builds the agent's parts and serves until ctx ends or a part fails. Call Run only once. The pods and the helper processes (the
+// supervisors, the guard and the DNS server) keep running after Run returns, unless the machine shuts down.
 func (a *Agent) Run(ctx context.Context) error {
 	defer a.cleanUp()
 	// The order matters: each function may use only the components that earlier functions have built.
@@ -192,7 +193,8 @@ func (a *Agent) findAddress(ctx context.Context) error {
 	return err
 }
 
-// startGuard checks the data directory and connects to the node's guard, starting one if necessary.
+// startGuard checks the data directory and connects to the node's guard, which it starts if necessary. The guard is a small process that
+// outlives the agent, so that other nodes can distinguish a dead agent from a dead machine.
 func (a *Agent) startGuard(ctx context.Context) (err error) {
 	a.disk = newDiskCheck(a.dir.Path(), a.infoChanged, a.nodeEvent, a.log)
 	a.guard, err = guard.Ensure(ctx, guard.Config{
@@ -321,15 +323,15 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	return err
 }
 
-// serve runs all parts until stop ends or one of them fails, and waits for them to return.
+// serve runs all parts of the agent until the context stop ends or a part fails. It then waits for all parts to return.
 func (a *Agent) serve(stop context.Context) error {
 	if err := a.dir.WriteAddresses(a.advertised()); err != nil {
 		return err
 	}
 	a.log.Info("agent is running", "node", a.cfg.Node, "address", a.address.String(), "isolation", a.runtimeInfo.Isolation,
 		"fence", a.runtimeInfo.Fence, "images", a.images.mode, "note", a.runtimeInfo.Note)
-	// When the machine shuts down, the agent must still stop its pods after stop has ended, and that needs all parts. So the parts get
-	// their own context, which ends only after shutDownNode.
+	// When the machine shuts down, the context named stop ends first, and the agent then stops its pods. All parts must keep running during
+	// that time. So the parts get their own context, which ends only after shutDownNode has returned.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stop))
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
@@ -365,8 +367,8 @@ func (a *Agent) serve(stop context.Context) error {
 	return g.Wait()
 }
 
-// watchGuard keeps a guard running. Whenever the guard is replaced, watchGuard publishes the new guard's address, because the
-// port may have changed.
+// watchGuard keeps the guard process running. Whenever that process is replaced, watchGuard publishes the
+// address of the new process, because the port may have changed.
 func (a *Agent) watchGuard(ctx context.Context) error {
 	return a.guard.Run(ctx, func(err error) {
 		a.log.Warn("guard replaced", "err", errors.Join(err, a.dir.WriteAddresses(a.advertised())))

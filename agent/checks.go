@@ -22,15 +22,15 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// outpostRetry is the longest pause between two attempts of an outpost to connect to a coordinator.
+// outpostRetry is the longest pause before an outpost (an agent that only runs checks) tries again to connect to a coordinator.
 const outpostRetry = 2 * time.Second
 
 func (a *Agent) buildVoter(context.Context) error {
 	files := syscall.Rlimit{Cur: 1024}
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
-		// An attempt usually has up to two sockets open. With this limit, checks use at most half of the file descriptors, and leave the
-		// other half to the pods.
+		// One attempt at a target usually has up to two sockets open. MaxInFlight is at most a quarter of the file descriptor limit, so checks
+		// use at most half of the descriptors. The other half is left for the pods.
 		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/4)), FindRoute: a.handlers.FindRoute, Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
@@ -88,8 +88,8 @@ func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 	return g.Wait()
 }
 
-// voteAsOutpost connects to a coordinator, and probes the targets that it assigns. It returns the error that has ended the stream. lastErr
-// is the result of the previous call, or nil.
+// voteAsOutpost connects to a coordinator, probes the targets that the coordinator assigns, and streams the results back. It returns the
+// error that has ended the stream. lastErr is the result of the previous call, or nil.
 func (a *Agent) voteAsOutpost(ctx context.Context, lastErr error, opened func()) error {
 	conn, err := a.dialCoordinator(ctx, lastErr)
 	if err != nil {

@@ -27,18 +27,21 @@ type Config struct {
 	Join []string
 	// Token is a join token. It is required if DataDir has no certificate yet.
 	Token string
-	// Outpost makes the agent probe only the targets of checks. It then uses only DataDir, Node, Join, Token, Checks and OutpostListen.
+	// Outpost is true if the agent runs no pods and only probes the targets of checks. Such an agent uses only the
+	// fields DataDir, Node, Join, Token, Checks and OutpostListen.
 	Outpost bool
-	// OutpostListen is the address at which an outpost serves health checks and metrics without authentication, or "".
+	// OutpostListen applies only if Outpost is true. It is the optional address at which the agent
+	// serves its health and metrics without authentication.
 	OutpostListen string
-	// NoPods keeps new pods away from the node, and changes the default of Network to "none".
+	// NoPods is true if no new pods may be placed on the node. The default of Network is then "none".
 	NoPods bool
-	// NoChecks keeps checks away from the node.
+	// NoChecks is true if the node does not probe the targets of checks.
 	NoChecks bool
 	Checks   handler.Config
-	// SimulateAttempt replaces all attempts of checks unless it is nil. It is for load tests.
+	// SimulateAttempt is for load tests. If it is set, the agent calls it instead of sending real requests to the targets of checks.
 	SimulateAttempt checks.AttemptFunc
-	// GossipListen, HTTPListen and GuardListen are the listen addresses for gossip, for metrics and health, and for the guard.
+	// GossipListen is the listen address for gossip. HTTPListen is the listen address for metrics and health. GuardListen is the listen
+	// address of the guard, a small process that outlives the agent and so shows that the machine is still up.
 	GossipListen, HTTPListen, GuardListen string
 	// Advertise is the host name or IP address at which other machines reach this node. It defaults to the local address of the
 	// coordinator connection.
@@ -61,16 +64,17 @@ type Config struct {
 	AllowPrivilegedPods bool
 	// HostPathAllow lists the files and directory trees that any pod may mount. The paths are absolute.
 	HostPathAllow []string
-	// SharedVolumeDir is the absolute path of the directory for claims of the class "shared", or "".
+	// SharedVolumeDir is the absolute path of the directory for PersistentVolumeClaims of the storage class "shared". It may be empty.
 	SharedVolumeDir string
 	// HostPortAllow lists ports that a pod or Service may use as a host port or node port, even if another program on the node listens
 	// there. The ports of muster's own servers stay reserved in any case.
 	HostPortAllow []int32
-	// HostUserAllow and HostGroupAllow list the IDs that a manifest may name for a host program, in addition to those of RunAs.
+	// HostUserAllow lists the user IDs that a manifest may choose for a container without an image. HostGroupAllow lists the group
+	// IDs for such a container. The IDs of the user in RunAs are always allowed.
 	HostUserAllow, HostGroupAllow []int64
-	// RequireImage refuses containers without an image.
+	// RequireImage is true if the node refuses containers that have no image.
 	RequireImage bool
-	// AllowCloudMetadata lets pods with their own network connect to spec.MetadataServices.
+	// AllowCloudMetadata is true if pods with their own network may connect to a cloud's metadata service (spec.MetadataServices).
 	AllowCloudMetadata bool
 	// PodPIDs limits the number of processes and threads in a pod. The effective limit is at most half of the limit for all pods together.
 	// Zero means no limit.
@@ -85,8 +89,8 @@ type Config struct {
 	ProbeCPUWarning int
 	// ProbeHistoryMiB is the size of the probe history file. If it is zero, the history is kept in memory only.
 	ProbeHistoryMiB int
-	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If it is zero, the agent leaves the pods
-	// running, as it does at any other stop.
+	// ShutdownGracePeriod limits the grace period of pods when systemd shuts the machine down. If it is zero, the agent does not stop the
+	// pods at a shutdown. It never stops them when only the agent itself is stopped.
 	ShutdownGracePeriod time.Duration
 	// Program is the path of this executable. If no supervisor binary is embedded, the agent starts this executable as the supervisor
 	// and as the DNS server.

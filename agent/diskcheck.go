@@ -16,10 +16,11 @@ import (
 )
 
 const (
-	// The data directory is checked every checkInterval, or every recheckInterval while it has a problem.
+	// checkInterval is the time between two checks of the data directory. recheckInterval replaces it while the directory has a problem.
 	checkInterval, recheckInterval = 30 * time.Second, 5 * time.Second
-	// A pod needs minFree bytes and minInodes inodes to start and write its first logs. After a shortage, twice these amounts
-	// must be free before pods can start again. This prevents the node's state from changing back and forth.
+	// minFree is the number of free bytes that a pod needs to start and write its first logs. minInodes is the number of
+	// free inodes for that. After a shortage, twice these amounts must be free before pods can start again. This keeps
+	// the node from switching back and forth between full and usable.
 	minFree, minInodes = 16 << 20, 256
 )
 
@@ -48,7 +49,7 @@ func (r *diskCheck) Problem() string {
 	return r.problem
 }
 
-// space returns the capacity of the file system. After an error, which check reports, all values are 0.
+// space returns the size and the free space of the file system. After an error, all values are 0. The method check reports such errors.
 func (r *diskCheck) space() datadir.Space {
 	space, _ := datadir.SpaceOf(r.dir)
 	return space
@@ -102,7 +103,8 @@ func checkDataDir(dir string, recovering bool) error {
 	}
 	defer os.Remove(f.Name())
 	defer f.Close()
-	if !datadir.Is(dir) { // the disk may have been unmounted, or dir may have been deleted and recreated
+	// The disk may have been unmounted, or dir may have been deleted and recreated.
+	if !datadir.Is(dir) {
 		return fmt.Errorf("%s is no longer the agent's data directory: %w", dir, fs.ErrNotExist)
 	}
 	if _, err := f.Write(make([]byte, 4096)); err != nil {
@@ -133,7 +135,8 @@ func checkSpace(s datadir.Space, recovering bool) error {
 	return nil
 }
 
-// describeProblem turns an error into a fixed message, so that the node info does not change with every check.
+// describeProblem turns an error into a fixed message. The message is part of the node info that the agent
+// sends to the coordinator, so it must not change with every check.
 func describeProblem(err error) string {
 	switch {
 	case err == nil:

@@ -44,7 +44,7 @@ func (g *gossip) welcomed(w session.Welcome) {
 	g.updateKeys()
 }
 
-// updateKeys passes the gossip keys of the latest session to the running member. It does nothing if there is none yet.
+// updateKeys passes the gossip keys of the latest session to the running gossip member. It does nothing if no member is running yet.
 func (g *gossip) updateKeys() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -80,7 +80,8 @@ func (g *gossip) TakeSuspect() string {
 	return ""
 }
 
-// runToConfirm calls membership.Membership.RunToConfirm on the running member. It returns "" if there is none yet.
+// runToConfirm returns the ID of the gossip member's current run while the member would accept an invitation from the leader to rejoin.
+// Otherwise, or if there is no member yet, it returns "". See membership.Membership.RunToConfirm.
 func (g *gossip) runToConfirm() string {
 	if member := g.current(); member != nil {
 		return member.RunToConfirm()
@@ -88,7 +89,8 @@ func (g *gossip) runToConfirm() string {
 	return ""
 }
 
-// invited passes an invitation from the leader to the running member. See membership.Membership.AcceptInvitation.
+// invited is called when the leader invites this node to join the gossip cluster through the given address. It passes the
+// invitation to the running member. See membership.Membership.AcceptInvitation.
 func (g *gossip) invited(address string) {
 	if member := g.current(); member != nil {
 		member.AcceptInvitation(address)

@@ -23,8 +23,8 @@ func (m imageMode) refusal() string {
 	return cmp.Or(m.reason, "its agent runs with --images refuse")
 }
 
-// resolveImages decides how the node treats container images, based on the --images flag. The last two arguments say whether the
-// runtime can run images and, if not, why.
+// resolveImages decides how the node treats container images. The parameter setting is the value of --images. The parameter works is true
+// if the runtime can run images. Otherwise the parameter reason explains why it can't.
 func resolveImages(setting string, works bool, reason string) (imageMode, error) {
 	switch {
 	case works:

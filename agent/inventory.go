@@ -23,8 +23,8 @@ const (
 	inventoryPause = 250 * time.Millisecond
 	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk.
 	noSpaceTime = 5 * time.Minute
-	// freedEnough is how many bytes must be freed after a pull failed on a full disk. The node then stops reporting that it has no
-	// space for the image.
+	// freedEnough applies after a pull has failed on a full disk. When this many bytes have been freed, the
+	// node stops reporting that it has no space for the image.
 	freedEnough = 2 * minFree
 )
 

@@ -34,8 +34,8 @@ const (
 	renewTimeout = 10 * time.Second
 	// joinRetry is the pause between attempts to join.
 	joinRetry = time.Second
-	// When the cluster's CA is rotated, all agents must renew their certificates. Each waits a random time of up to renewSpread first, so
-	// that they do not all ask at once.
+	// renewSpread is the longest random delay before the agent renews its certificate after a rotation of the cluster's CA. All agents must
+	// renew at that time, and the delay keeps them from sending their requests at once.
 	renewSpread = 2 * time.Second
 )
 
@@ -203,14 +203,15 @@ func (c *certificate) verifyClient(s tls.ConnectionState) error {
 	return err
 }
 
-// replace gets a new certificate if the current one has expired, was revoked or has missed a rotation of the CA. After expiry, the
-// node authenticates with its existing key. Otherwise it needs the join token. The second argument is the error that ended the previous
-// session, or nil.
+// replace gets a new certificate if the current one has expired, was revoked or has missed a rotation of the CA.
+// After expiry, the node authenticates with its existing key. In the other two cases, it needs the join token. The
+// parameter last is the error that ended the previous session, or nil.
 func (c *certificate) replace(ctx context.Context, last error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	creds := c.creds.Load()
-	token, _ := identity.ParseToken(c.cfg.Token) // join reports the error
+	// Ignore a parse error here. c.join parses the token again and reports the error.
+	token, _ := identity.ParseToken(c.cfg.Token)
 	rejoins := func(err error) bool {
 		if c.cfg.Token == "" {
 			return false
@@ -237,8 +238,8 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 			return status.Errorf(status.Code(err), "join again: %s", status.Convert(err).Message())
 		}
 		if !c.creds.Load().CA.Equal(creds.CA) {
-			// The node has joined under a new CA. Request a renewal, because that shows the coordinator that the node uses its new
-			// certificate.
+			// The node has joined under a new CA. Trigger a renewal of the certificate. The renewal connects with the new certificate,
+			// and so proves to the coordinator that the node uses this certificate.
 			wake.Notify(c.otherCAs)
 		}
 	}
@@ -247,13 +248,14 @@ func (c *certificate) replace(ctx context.Context, last error) error {
 
 // rotate renews the certificate after two thirds of its lifetime, and retries every minute if that fails. It runs until ctx ends.
 //
-// When the cluster's CAs have changed, it renews the certificate within seconds, and does so twice. The first renewal still connects with
-// the old credentials, so its handshake notifies c.otherCAs again. The second renewal connects with the new certificate. That shows the
-// coordinator that the node has saved it.
+// When the cluster's CAs have changed, rotate renews the certificate twice within seconds. The first renewal still connects with
+// the old credentials, so its handshake notifies c.otherCAs again. The second renewal connects with the new certificate. This
+// proves to the coordinator that the node has saved the new certificate.
 func (c *certificate) rotate(ctx context.Context, dial func(context.Context) (locator.Conn, error)) error {
 	due := func() bool { return !time.Now().Before(identity.RenewAt(c.holder.Get())) }
 	var repeats telemetry.Repeats
-	// If a rotation of the CA is in progress, the previous process may have ended before its second renewal. So renew immediately.
+	// During a rotation of the CA, the node must renew its certificate twice. The previous agent process may have ended between
+	// the two renewals. So if a rotation is in progress, renew immediately.
 	urgent := c.creds.Load().Previous != nil
 	for {
 		if !urgent {

@@ -101,8 +101,8 @@ func (d *durations) merge(other *durations) {
 	d.sum += other.sum
 }
 
-// sharesHistogram reports whether two probes are counted in the same histogram. It assumes that their pods have the same name. It
-// ignores the pod UIDs, because the histogram has no pod_uid label.
+// sharesHistogram reports whether two probes are counted in the same histogram. The caller must pass probes whose pods have the same
+// name. The pods' UIDs may differ, because the histogram has no pod_uid label.
 func (s *series) sharesHistogram(other *series) bool {
 	return s.id.Container == other.id.Container && s.id.Kind == other.id.Kind
 }

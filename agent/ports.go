@@ -18,28 +18,29 @@ import (
 const (
 	// portScanInterval is how often the agent lists the ports in use on its machine.
 	portScanInterval = 2 * time.Second
-	// A port stays reserved for some time after its server was last seen, so that no pod takes it while the server restarts. That time is
-	// musterHold for muster's own servers, and programHold for other programs.
+	// A port stays reserved for some time after its server was last seen, so that no pod takes the port while the server restarts. programHold
+	// is that time for the ports of other programs. musterHold is that time for the ports of muster's own servers.
 	programHold, musterHold = 30 * time.Second, time.Hour
-	// The socket of a UDP client can look like that of a server. Clients usually get their ports from firstEphemeralPort upwards, which is
-	// Linux's default. The agent therefore reserves a UDP port in that range only after it has been in use for minUDPAge.
+	// firstEphemeralPort is the lowest port that Linux gives to client sockets by default. A UDP client's socket can look like a server's
+	// socket. So the agent reserves a UDP port from firstEphemeralPort upwards only after the port has been in use for minUDPAge.
 	firstEphemeralPort, minUDPAge = 32768, 5 * time.Second
 )
 
-// portWatch tracks the ports of the machine that pods and Services must not take. See decision 58.
+// portWatch tracks the ports of the machine that pods and Services must not take. See docs/decisions/0058-reserved-ports.md.
 type portWatch struct {
 	joined   []int32 // the ports in --join that are on this machine
 	reserved atomic.Pointer[spec.ReservedPorts]
 
-	mu   sync.Mutex
-	seen map[spec.HostPort]sighting // the key of one of muster's own ports has an empty protocol
+	mu sync.Mutex
+	// In seen, the key has an empty protocol if the port belongs to one of muster's own servers.
+	seen map[spec.HostPort]sighting
 }
 
 // sighting records when a port was first and last seen in use.
 type sighting struct{ first, last time.Time }
 
-// observe records the ports that are in use now, and returns all ports that are reserved. If exempt returns true for a port, that port is
-// not reserved for another program, but it can still be reserved for muster.
+// observe records the ports that are in use now, and returns all ports that are reserved. If another program uses a port and exempt returns
+// true for that port, the port is not reserved. exempt has no effect on the ports of muster's own servers.
 func (w *portWatch) observe(now time.Time, used spec.ReservedPorts, exempt func(spec.HostPort) bool) (r spec.ReservedPorts) {
 	for protocol, numbers := range map[string][]int32{"": used.Muster, "TCP": used.TCP, "UDP": used.UDP} {
 		for _, n := range numbers {
@@ -65,15 +66,15 @@ func (w *portWatch) observe(now time.Time, used spec.ReservedPorts, exempt func(
 	return r
 }
 
-// report returns the reserved ports for the coordinator. If there are too many, it returns the lowest.
+// report returns the reserved ports for the coordinator. It cuts each list to the spec.MaxReservedPorts lowest port numbers.
 func (w *portWatch) report() spec.ReservedPorts {
 	r := w.reserved.Load()
 	lowest := func(ports []int32) []int32 { return ports[:min(len(ports), spec.MaxReservedPorts)] }
 	return spec.ReservedPorts{Muster: lowest(r.Muster), TCP: lowest(r.TCP), UDP: lowest(r.UDP)}
 }
 
-// findPorts reserves the ports that are in use. It must run before the runtime adopts the running pods. Adopting them writes the pod
-// network's rules, and these rules must leave out the reserved ports.
+// findPorts reserves the ports that are in use. It must run before the runtime adopts the pods that an earlier agent process has started.
+// The adoption writes the pod network's forwarding rules, and these rules must leave out the reserved ports.
 func (a *Agent) findPorts(context.Context) error {
 	a.ports.joined = localaddr.Ports(a.cfg.Join...)
 	a.ports.seen = map[spec.HostPort]sighting{}
@@ -114,8 +115,8 @@ func (a *Agent) scanPorts() *spec.ReservedPorts {
 	r := a.listReserved(a.ownPorts(), a.runner.HostNetworkPorts())
 	if !reflect.DeepEqual(a.ports.reserved.Swap(r), r) {
 		wake.Notify(a.infoChanged)
-		// Agents with loopback addresses share one nftables table, so they must all write the same rules. Their reserved ports differ, so
-		// their proxies must not use them.
+		// Agents with loopback addresses on one machine share one nftables table, so they must all write the same rules. Each of these agents has
+		// different reserved ports. So such an agent does not pass its reserved ports to its Service proxy.
 		if a.services.proxy != nil && !a.services.loopback {
 			a.services.proxy.Reserve(r)
 		}
@@ -135,8 +136,8 @@ func (a *Agent) listReserved(own []int32, ofPods []spec.HostPort) *spec.Reserved
 	}
 	used.Muster = slices.Concat(used.Muster, a.ports.joined, own)
 	return new(a.ports.observe(time.Now(), used, func(p spec.HostPort) bool {
-		// A socket reserves its port only if another program owns it. Without a pod network, any socket may belong to a pod, so none
-		// counts.
+		// Return true for a port that must not be reserved as the port of another program. Without a pod network, that is
+		// every port, because any socket on the machine may belong to a pod.
 		return a.networkMode != spec.NetworkHostGW || slices.Contains(ofPods, p) ||
 			slices.Contains(a.cfg.HostPortAllow, p.Number) || slices.Contains(used.Muster, p.Number)
 	}))

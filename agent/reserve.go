@@ -17,9 +17,9 @@ type resources struct {
 	PIDs int64
 }
 
-// By default, the system's reserve of memory and of PIDs is one of these fixed amounts plus 5% of the capacity. It is at most half of the
-// capacity. The fixed amounts are enough for a small system with an agent and a coordinator. The percentage covers the supervisors, because
-// a larger machine runs more of them.
+// reservedMemoryBytes and reservedPIDs are the fixed parts of the default reserve, which is kept from pods for the rest of the system. They
+// are enough for a small system with an agent and a coordinator. The default reserve adds 5% of the node's capacity, because a larger
+// machine runs more supervisors (one process per pod). The default reserve is at most half of the capacity.
 const reservedMemoryBytes, reservedPIDs = 256 << 20, 2048
 
 // allocatable returns what is left of the capacity after the system's reserve. It fails if nothing is left of a resource.
@@ -57,8 +57,8 @@ func (a *Agent) limitPods(groups *cgroup.Manager) (err error) {
 	return nil
 }
 
-// lowerOOMScore makes the kernel kill this process last when memory runs out. The kubelet uses the same value. The guard and the
-// supervisors inherit it, but containers get their own values.
+// lowerOOMScore makes the kernel kill this process last when memory runs out. The kubelet uses the same score, -999. The agent's helper
+// processes (the guard and the pods' supervisors) inherit the score, but containers get their own scores.
 func (a *Agent) lowerOOMScore(context.Context) error {
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-999"), 0); err != nil {
 		a.log.Info("cannot lower the agent's oom_score_adj without CAP_SYS_RESOURCE: containers still get higher values", "err", err)

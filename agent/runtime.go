@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
-// findSupervisor determines the command line that starts a supervisor. It is in this file because a lint rule lets no other file
-// import the implementation of container.Runtime.
+// findSupervisor determines the command line that starts a supervisor, the parent process of a pod's containers. The function is in this
+// file because a lint rule lets no other file import the implementation of container.Runtime.
 
 func (a *Agent) findSupervisor(context.Context) (err error) {
 	a.supervisorArgv, a.supervisorNote, err = process.SupervisorArgv(a.dir.Path(), []string{a.cfg.Program, supervisor.Subcommand})
@@ -30,7 +30,8 @@ func (a *Agent) findSupervisor(context.Context) (err error) {
 // dnsProgram returns the executable of the DNS server.
 func (a *Agent) dnsProgram() string {
 	path, err := process.InstallDNS(a.dir.Path())
-	if err != nil { // the agent must start even if the disk is full
+	// The agent must start even if the disk is full. So fall back to the agent's own executable, which can also run the DNS server.
+	if err != nil {
 		a.log.Warn("cannot install the DNS server's binary, so the server needs more memory", "err", err)
 		return a.cfg.Program
 	}
@@ -112,8 +113,8 @@ func (a *Agent) checkRuntime(ctx context.Context) (err error) {
 	return nil
 }
 
-// TryImages tests whether an agent could run images if its data directory were in the directory parent. It returns nil if so, and otherwise
-// the reason. privileged is the agent's Config.AllowPrivilegedPods. The test removes all files that it creates.
+// TryImages tests whether an agent could run images if its data directory were inside the directory given as parent. It returns nil if so,
+// and otherwise the reason. The parameter privileged is the agent's Config.AllowPrivilegedPods. The test removes all files that it creates.
 func TryImages(ctx context.Context, parent string, privileged bool) error {
 	dir, err := os.MkdirTemp(parent, ".muster-try-")
 	if err != nil {

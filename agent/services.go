@@ -120,7 +120,8 @@ func CleanNetwork(dataDir string) error {
 		return fmt.Errorf("the agent of %s is running as process %d: stop it first", dataDir, pid)
 	}
 	if err := daemon.Stop(dataDir); err != nil || !hostgw.Permitted() {
-		return err // an unprivileged agent creates no links, routes or rules
+		// If the agent lacks the privileges for a pod network, it has created no links, routes or rules. So nothing is left to remove.
+		return err
 	}
 	podNet := hostgw.Config{ID: id, Path: filepath.Join(dataDir, "network")}
 	return errors.Join(proxy.Clean(identity.ClusterHash(creds.CA), ""), hostgw.Clean(podNet))

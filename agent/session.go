@@ -49,7 +49,8 @@ func (a *Agent) buildSession(context.Context) error {
 	return a.registerMetrics()
 }
 
-// dialSession is like dialCoordinator. If the node was deleted, it first leaves the cluster's networks.
+// dialSession is like dialCoordinator. If lastErr shows that the node was deleted from the cluster, dialSession first
+// removes the node's Service proxy rules and leaves the pod network.
 func (a *Agent) dialSession(ctx context.Context, lastErr error) (locator.Conn, error) {
 	if reason.Of(lastErr) == reason.Revoked {
 		a.services.leave()
@@ -96,7 +97,7 @@ const coordinatorsFile = "coordinators"
 // newLocator returns a locator that saves the coordinators' addresses on disk. After a restart, the agent can then find the cluster even if
 // all coordinators in --join are gone.
 //
-// It also tells the DNS cache, names, which host names to keep: those in the coordinators' addresses, and the one in --advertise.
+// The parameter names is the agent's DNS cache. newLocator makes it keep the host names of the coordinators and of --advertise.
 func newLocator(cfg *Config, dir string, names *dnscache.Cache, dial func(address string) (locator.Conn, error)) *locator.Locator {
 	path := filepath.Join(dir, coordinatorsFile)
 	// If the file can't be read, the agent starts with the addresses in --join.
@@ -127,8 +128,8 @@ func (c *certificate) dialCurrent(context.Context) (locator.Conn, error) {
 	return c.dial(c.locator.Current())
 }
 
-// leasedPods wraps a runner.Runner. It registers fenced pods with the node's lease before the Runner sees them, because they need
-// a lease deadline to start.
+// leasedPods wraps a runner.Runner. A fenced pod must never run twice, so it may start only with a deadline from the node's lease.
+// leasedPods therefore registers such pods with the lease before it passes them to the Runner.
 type leasedPods struct {
 	*runner.Runner
 	lease *lease.Lease

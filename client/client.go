@@ -21,7 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/clientconfig"
 )
 
-// The delay before a connection or a watch is retried starts at minBackoff and doubles up to maxBackoff.
+// minBackoff is the first delay before a connection or a watch is retried. The delay doubles with each retry, and maxBackoff is its limit.
 const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 
 // Client is a connection to a cluster. It is safe for concurrent use. Call Close to release it.
@@ -59,7 +59,8 @@ type Client struct {
 type Config struct {
 	// Server is HOST:PORT of the coordinator's API. The host does not have to be in the coordinator's certificate.
 	Server string
-	// Coordinators has more addresses to try. It is optional, because the client learns all addresses from the first that answers.
+	// Coordinators has the addresses of further coordinators to try. It is optional, because the client learns all
+	// addresses from the first coordinator that answers.
 	Coordinators []string
 	// Learned is called with the addresses of all coordinators whenever they change, so that a program can save them. It may be nil.
 	Learned func(coordinators []string)
@@ -67,8 +68,9 @@ type Config struct {
 	CA []byte
 	// Certificate and Key are the client's PEM-encoded certificate and private key.
 	Certificate, Key []byte
-	// File and Context name the client config that has these credentials. They are optional. If the cluster refuses the credentials,
-	// the client reads them again from there, so a renewal needs no restart.
+	// File is the path of the client config that has these credentials, and Context is the name of their context in that file.
+	// Both are optional. If the cluster refuses the credentials, the client reads them again from the file. The program can
+	// therefore use a renewed certificate without a restart.
 	File, Context string
 }
 

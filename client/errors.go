@@ -50,17 +50,17 @@ const (
 	ErrNotBound           Reason = "NOT_BOUND"            // the pod has no node yet
 	ErrNotBuilt           Reason = "NOT_BUILT"            // muster does not have this feature
 	ErrNotFound           Reason = "NOT_FOUND"            // the object does not exist
-	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not frozen, so there is nothing to resume
-	ErrNotDeferred        Reason = "NOT_DEFERRED"         // the Deployment has no deferred restarts, so there is nothing to resume
+	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not paused (frozen), so there is nothing to resume
+	ErrNotDeferred        Reason = "NOT_DEFERRED"         // no restart in the Deployment is waiting, so there is nothing to resume
 	ErrNotLeader          Reason = "NOT_LEADER"           // nothing was done, because the leader has just changed
 	ErrNoQuorum           Reason = "NO_QUORUM"            // nothing was done, because the cluster has no leader
 	ErrNotRunning         Reason = "NOT_RUNNING"          // the pod or container is not running
 	ErrNoOtherNode        Reason = "NO_OTHER_NODE"        // no other node can run the pod
-	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the write may have happened
+	ErrOutcomeUnknown     Reason = "OUTCOME_UNKNOWN"      // the call failed, but the write may still have happened
 	ErrQuorumRisk         Reason = "QUORUM_RISK"          // the removal of the coordinator would stop or endanger the cluster
 	ErrRevisionCompacted  Reason = "REVISION_COMPACTED"   // the watch can't resume from this revision
 	ErrRevisionConflict   Reason = "REVISION_CONFLICT"    // the object has changed since you read it
-	ErrRotationBlocked    Reason = "ROTATION_BLOCKED"     // a server or a user is not ready for the next step of a rotation
+	ErrRotationBlocked    Reason = "ROTATION_BLOCKED"     // a server or a user is not ready for the next step of a CA rotation
 	ErrRunsOnce           Reason = "RUNS_ONCE"            // the pod has started and never restarts, so it can't be moved
 	ErrSecondInstanceRisk Reason = "SECOND_INSTANCE_RISK" // the move could leave two instances of the pod running
 	ErrStopping           Reason = "STOPPING"             // the coordinator is stopping
@@ -74,7 +74,7 @@ const (
 	ErrTooManyRequests    Reason = "TOO_MANY_REQUESTS"    // too many snapshots, or too many calls to one node, are running
 	ErrTooManyTokens      Reason = "TOO_MANY_TOKENS"      // the limit of tokens is reached
 	ErrUnsupported        Reason = "UNSUPPORTED"          // the node does not support the request
-	ErrWatchTooSlow       Reason = "WATCH_TOO_SLOW"       // the client fell behind its watch
+	ErrWatchTooSlow       Reason = "WATCH_TOO_SLOW"       // the client read the events of its watch too slowly
 )
 
 // callError wraps a gRPC error, so that errors.Is and errors.As also find its Reason.

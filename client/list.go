@@ -40,7 +40,7 @@ func List[T proto.Message](ctx context.Context, conn grpc.ClientConnInterface, r
 // Page is one response of a List method.
 type Page[T proto.Message] struct {
 	Objects []T
-	// Revision is the store's revision at the time of the response. It is 0 for lists that have none, such as probes.
+	// Revision is the store's revision at the time of the response. It is 0 for lists without a revision, such as the list of probes.
 	Revision int64
 	// Warnings should be shown to the user. Only lists of outages have them.
 	Warnings []string

@@ -34,8 +34,8 @@ const (
 	Modified EventType = "Modified"
 	// Deleted means that the object is gone or no longer matches the filter. The event has its last known state.
 	Deleted EventType = "Deleted"
-	// Synced means that the caller has received all events that lead to the server's current state. It follows the first list, and the
-	// new list after each Disconnected.
+	// Synced means that the caller has received all events that lead to the server's current state. Watch sends it after the first list of
+	// objects. After a Disconnected event, Watch lists the objects again, and sends Synced again.
 	Synced EventType = "Synced"
 	// Disconnected means that the caller's view may be out of date until the next Synced. It repeats for each failed retry.
 	Disconnected EventType = "Disconnected"
@@ -59,15 +59,16 @@ type Event[T proto.Message] struct {
 //
 // It accepts the request of every Watch method except WatchProbeResults. The request's revision must be 0.
 //
-// If a stream breaks, Watch first tries to resume it, without an event for the caller. That works only if the API can resume this
-// kind of watch, and if the same coordinator process accepts a new stream within 1 s and in the same term as leader.
+// If a stream breaks, Watch first tries to resume it, without an event for the caller. This has three conditions. The API
+// must be able to resume this kind of watch. The same coordinator process must accept a new stream within 1 s. The leadership
+// must not have changed since the old stream began.
 //
 // Otherwise Watch reports Disconnected, and retries without limit after pauses of 50 ms to 2 s. It then lists the objects again, and
 // reports the differences to the last known state, deletions first. The last of these events is Synced. To find the differences,
 // Watch keeps all objects in memory.
 //
-// An object that was replaced by one with the same name is Deleted and then Added. A probe is not Modified if only its latest
-// attempts or its run length differ. Several changes of an object may be merged into one event.
+// An object that was replaced by one with the same name is Deleted and then Added. A probe causes no Modified event if only its latest
+// attempts or its RunLength (the number of equal results in a row) have changed. Several changes of an object may be merged into one event.
 //
 // An error is the last element of the sequence. It is the error of ctx, or one that a retry can't fix, such as [ErrInvalid] or
 // [ErrDenied]. Leaving the loop closes the stream.
@@ -163,9 +164,10 @@ func (w *watcher[T]) stream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// WatchEndpoints has a revision in its request, but ignores it.
+	// A watch of Endpoints can't be resumed: its request has a field for the revision, but the server ignores that field.
 	_, isEndpoints := w.req.(*musterv1.WatchEndpointsRequest)
-	// A list is delivered only when it is complete, so a break in the middle leaves the view unchanged.
+	// Without a revision, the stream starts with a list of all objects. Collect the whole list before passing it to the caller, so that w.view
+	// stays unchanged if the stream breaks in the middle.
 	listing := w.revision == 0
 	listed := map[string]T{}
 	order := []string{}
@@ -234,7 +236,8 @@ func (w *watcher[T]) open(ctx context.Context, cancel func()) (grpc.ClientStream
 	return s, s.CloseSend()
 }
 
-// serverOf returns the certificate of a stream's server. A coordinator creates a new one at each start.
+// serverOf returns the certificate of a stream's server. A coordinator creates a new certificate at each start, so
+// the result identifies one coordinator process.
 func serverOf(s grpc.ClientStream) string {
 	if p, ok := peer.FromContext(s.Context()); ok {
 		if info, ok := p.AuthInfo.(credentials.TLSInfo); ok && len(info.State.PeerCertificates) > 0 {
@@ -244,7 +247,7 @@ func serverOf(s grpc.ClientStream) string {
 	return ""
 }
 
-// replace reports the differences between the view and a complete list.
+// replace replaces w.view, the objects that the caller knows, with a complete list. It sends an event for each difference, and then Synced.
 func (w *watcher[T]) replace(listed map[string]T, order []string) error {
 	for _, key := range slices.Sorted(maps.Keys(w.view)) {
 		if object, ok := listed[key]; !ok || uidOf(object) != uidOf(w.view[key]) {
@@ -263,7 +266,7 @@ func (w *watcher[T]) replace(listed map[string]T, order []string) error {
 	return w.emit(Event[T]{Type: Synced})
 }
 
-// put stores an object in the view, and reports the difference.
+// put stores an object in w.view. If the object is new or has changed, put sends an event to the caller.
 func (w *watcher[T]) put(key string, object T) error {
 	if old, ok := w.view[key]; ok && uidOf(old) != uidOf(object) {
 		if err := w.remove(key); err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// listen opens the API and HTTPS ports. Connections are not accepted before serve.
+// listen opens the API and HTTPS ports. Connections are not accepted until the method serve runs.
 func (r *run) listen() (err error) {
 	l, err := net.Listen("tcp", r.cfg.Listen)
 	if err != nil {
@@ -29,7 +29,8 @@ func (r *run) listen() (err error) {
 		return fmt.Errorf("listen for HTTPS: %w", err)
 	}
 	r.onExit(func() { r.httpListener.Close() })
-	// Announce the gossip port now too. It is bound only later, when the store answers, and must still be free then.
+	// Announce the coordinator's ports to muster's other processes on this machine, so that they know that the ports are reserved. Include the
+	// gossip port, although the coordinator binds it only later, when the store answers.
 	used := []string{r.apiListener.Addr().String(), r.httpListener.Addr().String(), r.cfg.GossipListen}
 	if r.cfg.Etcd != nil {
 		for _, endpoint := range r.cfg.Etcd.Endpoints {

@@ -59,14 +59,16 @@ type Config struct {
 	Advertise string
 	// Name is unique among the coordinators and nodes. It defaults to "coordinator-" followed by the hostname.
 	Name string
-	// Join has the API addresses of an existing cluster, and Token a token with the role "coordinator". Both are used only once.
+	// Join has the API addresses of an existing cluster, to join. Token is a join token with the
+	// role "coordinator". Both are used only for the first start.
 	Join  []string
 	Token string
 	// Replace is meant for coordinators that a program starts, all with the same flags. If it is set, joining replaces an
 	// unreachable coordinator that has the same name and address. This coordinator's Settings then also replace those of the
 	// cluster.
 	Replace bool
-	// Settings should begin as the result of DefaultSettings.
+	// Settings has this coordinator's values for the cluster-wide settings. Start with the
+	// result of DefaultSettings, and change single fields.
 	Settings
 	// Etcd selects an external etcd cluster. If it is nil, the coordinator runs an embedded etcd.
 	Etcd *etcd.ClientConfig
@@ -95,8 +97,8 @@ func New(cfg Config) (*Coordinator, error) {
 		return nil, errors.New("--token requires --join")
 	}
 	own := cfg.Settings
-	// Skip the check of the snapshot directory. It needs an interval, which may come from the cluster's stored settings and not
-	// from these flags.
+	// Clear the snapshot directory before the validation. The validation refuses a directory without a snapshot interval, but the
+	// interval may come from the cluster's stored settings and not from these flags.
 	own.Snapshots.Dir = ""
 	if err := own.check(); err != nil {
 		return nil, err

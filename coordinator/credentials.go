@@ -20,7 +20,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// These files in the data directory have the coordinator's key and certificate, and the CA. The embedded etcd reads them.
+// identityFile is the file in the data directory with the coordinator's key and certificate. caFile
+// is the file with the CA. The embedded etcd reads both files.
 const identityFile, caFile = "identity.pem", "ca.pem"
 
 // clientFile is the admin's client config in the data directory.
@@ -60,9 +61,9 @@ func (r *run) setCredentials(c *identity.Credentials) error {
 	return errors.Join(atomicfile.Write(r.path(caFile), identity.EncodePEM(c.Roots()...), 0o600), c.Save(r.path(identityFile)))
 }
 
-// loadAuthority loads the cluster's CA, and issues a new certificate for this coordinator. It reads the local copy of the store,
-// and does not wait for a quorum. After a long downtime, the old certificate may have expired. The other coordinators would
-// refuse it, so no quorum could form.
+// loadAuthority loads the cluster's CA, and issues a new certificate for this coordinator. It reads the local copy of the
+// store, and must not wait for a quorum. After a long downtime, the old certificate may have expired. The other coordinators
+// refuse an expired certificate, so a quorum can form only after the new one is issued.
 func (r *run) loadAuthority() error {
 	local, err := r.db.Local(r.starting)
 	if err != nil {
@@ -77,8 +78,8 @@ func (r *run) loadAuthority() error {
 	if err := r.authority.Load(r.starting, local); err != nil {
 		return err
 	}
-	// A member of etcd that still replays its log may show a CA from before a rotation. The other coordinators would refuse a
-	// certificate from that CA, so wait until the member has caught up.
+	// While the embedded etcd still replays its log, the local store may return an old CA that has since been replaced. The other coordinators
+	// would refuse a certificate from that CA, so wait until the local store has caught up.
 	for r.several && r.cfg.Etcd == nil && r.authority.Behind(r.credentials) {
 		if !wake.Sleep(r.starting, joinRetry) {
 			return r.starting.Err()
@@ -123,8 +124,8 @@ func (r *run) serverTLS() *tls.Config {
 	return identity.ServerTLS(&r.certificate, r.credentials.Roots()...)
 }
 
-// rotateCertificate calls renew after two thirds of the certificate's lifetime. It also does so if the clock was set back so far that
-// the certificate is not valid yet.
+// rotateCertificate calls the callback renew after two thirds of the certificate's lifetime. It also calls renew if
+// the clock was set back so far that the certificate is not valid yet.
 func rotateCertificate(ctx context.Context, h *identity.Holder, log *slog.Logger, renew func() error) error {
 	failed := false
 	for {

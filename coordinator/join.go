@@ -28,7 +28,8 @@ import (
 )
 
 const (
-	// clusterFile is the file in the data directory that has the knownCluster. A coordinator that was always alone has none.
+	// clusterFile is the file in the data directory that stores a knownCluster as JSON. The file does
+	// not exist if this coordinator has always been the only one.
 	clusterFile = "cluster.json"
 	// joinRetry is the pause between attempts to join.
 	joinRetry = 250 * time.Millisecond
@@ -166,7 +167,8 @@ func (r *run) join(ctx context.Context) error {
 	}
 }
 
-// install saves what the cluster has sent, and removes the remains of an earlier attempt to start the embedded etcd.
+// install saves the certificate, the encryption key and the addresses from the response to a join. It also
+// removes the files of an earlier, failed attempt to start the embedded etcd.
 func (r *run) install(resp *peerv1.JoinResponse) error {
 	credentials, err := identity.NewCredentials(r.credentials.Key, resp.GetCertificate(), resp.GetCa())
 	if err != nil {
@@ -191,7 +193,7 @@ func (r *run) install(resp *peerv1.JoinResponse) error {
 	return r.saveCluster(resp.GetCoordinators())
 }
 
-// admit is the leader's side of join. It implements peers.TermDeps.Admit.
+// admit runs on the leader, and handles the request of another coordinator to join the cluster. It implements peers.TermDeps.Admit.
 func (t *term) admit(ctx context.Context, req *peerv1.JoinRequest, check func() error) (resp *peerv1.JoinResponse, err error) {
 	resp = &peerv1.JoinResponse{}
 	if resp.SecretsKey, err = os.ReadFile(t.secretKey.Path()); err != nil {

@@ -40,7 +40,8 @@ func (r *run) buildTelemetry() (err error) {
 	cfg := telemetry.HTTPSConfig{Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics, Bearer: r.checkBearer}
 	cfg.Verify = r.authority.VerifyConnection
 	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-		// Set the content type on a follower too. Its page is empty, but Prometheus still needs the header.
+		// Only the leader has the metrics of checks, so any other coordinator sends an empty response. Set the content type in
+		// both cases, because Prometheus needs the header even for an empty response.
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		if t := r.term.Load(); t != nil {
 			t.checks.ServeHTTP(w, req)

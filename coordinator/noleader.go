@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// settingsFile is a file in the data directory with a copy of the encrypted record settingsKey.
+	// settingsFile is a file in the data directory. It has an encrypted copy of the cluster's settings (the record settingsKey).
 	settingsFile = "settings.json"
 	// alertsFile is a file in the data directory with the state of the alert NoLeader.
 	alertsFile = "alerts.json"
@@ -65,7 +65,8 @@ func (r *run) savedSettings() (Settings, error) {
 	return stored.settings()
 }
 
-// copySettings keeps r.alertConfig and settingsFile current, until ctx ends.
+// copySettings copies the cluster's settings to r.alertConfig and to settingsFile after each change, until ctx ends. With
+// these copies, the alert NoLeader can be sent while the store is unavailable.
 func (r *run) copySettings(ctx context.Context) error {
 	for ctx.Err() == nil {
 		settings, awaitChange, err := r.clusterSettings()

@@ -16,8 +16,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/localaddr"
 )
 
-// listenForPings opens the port for the pings of push checks, if it is configured. Until servePings runs, new connections wait in
-// the kernel's backlog.
+// listenForPings opens the port for pings (the requests with which jobs report to push checks), if the port is
+// configured. Until servePings runs, new connections wait in the kernel's backlog.
 func (r *run) listenForPings() (err error) {
 	if r.cfg.PingListen == "" {
 		return nil
@@ -35,14 +35,15 @@ func (r *run) listenForPings() (err error) {
 	return localaddr.Announce(localaddr.Ports(address.String()), r.onExit)
 }
 
-// servePings starts the server for the pings of push checks, if it is configured. It does not wait for a quorum.
+// servePings starts the server for pings (the requests with which jobs report to push checks),
+// if their port is configured. It does not wait for a quorum.
 func (r *run) servePings() error {
 	if r.pingListener == nil {
 		return nil
 	}
 	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Log: r.log}
-	// If there are several coordinators, tell the server since when this one was down and could not receive pings. A lone
-	// coordinator does not need this, because its new term already records the downtime.
+	// If there are several coordinators, tell the ping server when this coordinator stopped. Pings that jobs sent to it after that time may
+	// have been lost. A lone coordinator does not need this, because it records its downtime when it becomes the leader again.
 	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil && r.several {
 		deps.Stopped = file.ModTime()
 	}

@@ -33,8 +33,8 @@ func withRestoreHint(err error, external bool) error {
 	return &RepairError{err, `restore your last snapshot with "muster snapshot restore"`}
 }
 
-// saveKey writes a newly generated encryption key to disk. It fails if the store's Secrets or other coordinators need the old key.
-// It does nothing if the key is not new.
+// saveKey writes a newly generated encryption key to disk. It does nothing if the key was read from disk. A new key means that the old key
+// file is missing, so saveKey fails if stored Secrets or other coordinators depend on the old key.
 func saveKey(ctx context.Context, s store.Store, key *trust.SecretKey, others bool) error {
 	if !key.New() {
 		return nil

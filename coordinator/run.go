@@ -55,23 +55,23 @@ type run struct {
 
 	// group runs the goroutines of the components.
 	group *errgroup.Group
-	// work is the context in which the coordinator's components run. A shutdown request does not cancel it immediately, because
-	// the coordinator must first hand over, or extend the nodes' leases.
+	// work is the context in which the coordinator's components run. A shutdown request does not cancel it immediately, because the
+	// coordinator must first hand its leadership to another coordinator, or extend the nodes' leases.
 	work context.Context
 	// starting is the context of the start-up steps. It ends when a shutdown is requested, or when the context "work" ends.
 	starting context.Context
 	// stop cancels r.work.
 	stop context.CancelFunc
-	// restart requests a graceful shutdown. With errNewKeys, a new run follows.
+	// restart requests a graceful shutdown. If the cause is errNewKeys, Coordinator.Run then starts all components again.
 	restart  context.CancelCauseFunc
 	cleanups []func()
 
 	known knownCluster
-	// names keeps the host names of all coordinators usable without DNS.
+	// names is a DNS cache for the host names of all coordinators. With it, they stay reachable while DNS is down.
 	names *dnscache.Cache
-	// hasOthers is true while known lists several coordinators.
+	// hasOthers is true while the field known lists several coordinators.
 	hasOthers atomic.Bool
-	// directory is the ID of the data directory, and id that of the coordinator in the roster.
+	// directory is the ID of the data directory. id is the ID of this coordinator in the stored list of coordinators.
 	directory, id string
 
 	apiListener  *net.TCPListener
@@ -84,12 +84,13 @@ type run struct {
 
 	secretKey *trust.SecretKey
 	authority *trust.Authority
-	// credentials are those with which this run started. After a renewal, only the field certificate is current.
+	// credentials has the key and certificate with which this run started. It is not updated when the certificate is
+	// renewed. The field certificate always has the current certificate.
 	credentials *identity.Credentials
 	certificate identity.Holder
 	users       *trust.Users
-	// lastGossipKey is the gossip key from before the restart for a rotation, or nil. Other members may still use it for a short
-	// time.
+	// lastGossipKey is the previous gossip key if this coordinator has just restarted for a CA rotation, and
+	// otherwise nil. Other gossip members may still use that key for a short time.
 	lastGossipKey []byte
 
 	db *etcd.Store
@@ -116,16 +117,17 @@ type run struct {
 
 	// lastAlive is when this coordinator last saw a leader before the current start. It comes from datadir.AliveFile.
 	lastAlive time.Time
-	// term is nil unless this coordinator leads and serves. firstTerm is notified when that begins.
+	// term has the leader's components. It is nil unless this coordinator is the leader and is
+	// ready to serve. firstTerm is notified when term is set.
 	term      atomic.Pointer[term]
 	firstTerm chan struct{}
 }
 
 // startAndServe builds and starts all components, serves until ctx is canceled or a component fails, and shuts down.
 //
-// A lone coordinator accepts connections last, because thousands of agents would slow down its start. If there are several
-// coordinators, each accepts connections as early as it can. The others need it for a quorum, and clients must be told while
-// there is no quorum.
+// A lone coordinator accepts connections last, because thousands of agents would slow down its start. If there are
+// several coordinators, each accepts connections as early as it can. The other coordinators need the connections to form
+// a quorum. Until there is a quorum, clients must get an error that says so.
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
 	r.spawn(r.gate.Run)
@@ -216,7 +218,8 @@ func (r *run) buildPeers() error {
 }
 
 func (r *run) buildGossip() error {
-	r.names.Refresh(r.starting, r.host) // gossip resolves it only once
+	// Refresh the cached DNS entry of the advertised host first, because the gossip resolves that name only once.
+	r.names.Refresh(r.starting, r.host)
 	sockets, err := membership.Bind(r.cfg.GossipListen)
 	if err != nil {
 		return fmt.Errorf("gossip: %w", err)
@@ -229,8 +232,8 @@ func (r *run) buildGossip() error {
 	if err != nil {
 		return err
 	}
-	// Install the key from before the rotation first, and then the current keys. The second call of SetKeys keeps the replaced
-	// key for a while, so that members that still use it are understood.
+	// After a CA rotation, other gossip members may still use the previous gossip key. So install that key first, and the current keys with a
+	// second call. The second call of SetKeys keeps the previous key for a while, so that messages of those members can still be decrypted.
 	key := r.authority.GossipKey()
 	if err := errors.Join(r.gossip.SetKeys(key, r.lastGossipKey), r.gossip.SetKeys(key, r.authority.NextGossipKey())); err != nil {
 		return errors.Join(err, r.gossip.Close())
@@ -321,31 +324,34 @@ func (r *run) register() error {
 			}
 			err = step(r.starting)
 		}
-		if errors.Is(err, store.ErrFull) { // the coordinator must start, so that users can delete objects
+		// A full store must not prevent the start, because users need a running coordinator to delete objects.
+		if errors.Is(err, store.ErrFull) {
 			r.log.Warn("the coordinator's new settings or addresses take effect at a later start", "err", err)
 		} else if err != nil {
 			return err
 		}
 	}
 	logUnreadable(r.cache.View(), r.log)
-	if _, taken := fleet.LookupNode(r.cache.View(), r.cfg.Name); taken { // possible if the node joined before the coordinator got this name
+	// A node can have the same name as this coordinator if the node joined before the coordinator got the name.
+	if _, taken := fleet.LookupNode(r.cache.View(), r.cfg.Name); taken {
 		r.log.Warn("a node has the name of this coordinator, and gossip will confuse them: choose another --name", "name", r.cfg.Name)
 	}
 	r.spawn(r.copySettings)
 	return r.startSnapshots()
 }
 
-// othersListed reports whether the roster has another coordinator.
+// othersListed reports whether the stored list of coordinators has another coordinator.
 //
-// There is one exception. With an external etcd, the only coordinator may lose its data directory, and start again with a new
-// one. The roster still lists the old one then. That entry counts only while it holds the leadership.
+// There is one exception. With an external etcd, the only coordinator may lose its data directory, and start again with a new one. The list
+// then still has the coordinator's old entry. That entry counts as another coordinator only while it holds the leadership.
 func (r *run) othersListed() bool {
 	all := r.peers.Members()
 	replaces := r.cfg.Etcd != nil && len(all) == 1 && r.cache.View().Lookup(election.Key) == nil
 	return !replaces && slices.ContainsFunc(all, func(m peers.Member) bool { return m.ID != r.id })
 }
 
-// campaign starts the election. If this coordinator is the only one, it waits until its first term serves.
+// campaign starts the election. If this coordinator is the only one, campaign waits until the
+// coordinator has become the leader and is ready to serve.
 func (r *run) campaign() error {
 	home, err := directoryIdentity(r.dir.Path(), proc.BootID())
 	if err != nil {
@@ -407,8 +413,9 @@ func (r *run) announce() error {
 	return nil
 }
 
-// awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components. In a graceful shutdown, a leader
-// first hands over. If the others can't serve without it, it extends the node leases, so that fenced pods survive its restart.
+// awaitShutdown blocks until ctx is canceled or a component fails, and then stops all components. In a graceful shutdown, a leader first
+// hands its leadership to another coordinator. If that is impossible, the leader extends the node leases. Otherwise the leases could expire
+// during its restart, and the nodes would kill their fenced pods (pods that must never run twice).
 func (r *run) awaitShutdown(ctx context.Context) error {
 	select {
 	case <-r.work.Done():

@@ -31,8 +31,9 @@ const (
 	flowControlWindow = 1 << 20
 )
 
-// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts, and peers that have no valid
-// client certificate. The limits are needed because gRPC reads a whole message into memory before a handler can refuse it.
+// server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts (agents that
+// only probe the targets of checks), and clients that have no valid client certificate. The limits are needed because
+// gRPC reads a whole message into memory before a handler can refuse it.
 type server struct {
 	handshakes                               *dispatch.Handshakes
 	authenticated, outposts, unauthenticated *grpc.Server
@@ -44,13 +45,15 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout), users.CheckRevoked)}
 	build := func(options ...grpc.ServerOption) (server *grpc.Server) {
-		unary, streams := trust.Access(log, users) // one log rate limit per server, so a flooded server cannot suppress the other's log
+		// Each gRPC server gets its own rate limit for logging. A flood of calls to one server then can't suppress the log of another.
+		unary, streams := trust.Access(log, users)
 		screen := trust.Screen(log, users)
 		defaults := []grpc.ServerOption{
 			grpc.Creds(s.handshakes.Diverted()),
 			grpc.InTapHandle(func(ctx context.Context, call *tap.Info) (context.Context, error) {
 				caller, err := screen(ctx, call.FullMethodName)
-				// Charge the call only on the server for outposts. A revoked certificate reaches the other server, and its calls
+				// Count the call against the rate limit of an outpost (an agent that only probes checks), but only on the
+				// gRPC server for outposts. A client with a revoked certificate reaches another gRPC server. Its calls
 				// must not use up the rate limit of a new outpost with the same name.
 				if server == s.outposts {
 					s.handshakes.ChargeCall(caller)
@@ -84,7 +87,8 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 		// amount of unread data.
 		grpc.StaticStreamWindowSize(flowControlWindow), grpc.StaticConnWindowSize(flowControlWindow),
 	)
-	// An outpost has one stream of votes, and one call that waits for a change of the leader.
+	// An outpost (an agent that only probes checks) needs few streams. One stream carries its
+	// results, and another waits for a change of the leader.
 	s.outposts = build(
 		grpc.MaxRecvMsgSize(1<<20), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
 		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(flowControlWindow),
@@ -100,8 +104,8 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 	return s
 }
 
-// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that, an
-// outpost could send 1 KiB that expands to 1 MiB, and so get around its rate limit.
+// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that decompressor, an
+// outpost (an agent that only probes checks) could send 1 KiB that expands to 1 MiB, and so get around its rate limit.
 type refuseGzip struct{}
 
 func (refuseGzip) Type() string                 { return "gzip" }
@@ -139,7 +143,8 @@ func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler
 	for server, from := range listeners {
 		g.Go(func() error {
 			defer context.AfterFunc(ctx, func() { s.stop(server) })()
-			if err := server.Serve(from); !errors.Is(err, grpc.ErrServerStopped) { // a start-up can end before Serve begins
+			// ErrServerStopped is no failure. Serve returns it if the coordinator is stopped before Serve begins.
+			if err := server.Serve(from); !errors.Is(err, grpc.ErrServerStopped) {
 				return err
 			}
 			return nil

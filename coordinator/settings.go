@@ -44,13 +44,14 @@ type Settings struct {
 	ServiceCIDR netip.Prefix
 	// AllowProbeHosts lists the networks that probes may connect to, in addition to their own pod.
 	AllowProbeHosts []netip.Prefix
-	// Snapshots configures periodic snapshots. Its directory is this coordinator's own, by default DataDir/snapshots.
+	// Snapshots configures periodic snapshots. The coordinators do not share the field Dir:
+	// each has its own value, by default DataDir/snapshots.
 	Snapshots snapshot.Schedule
 	// Alerts configures alerts and their receivers.
 	Alerts alert.Config
-	// CheckHistory configures the series of latencies.
+	// CheckHistory configures the stored latency history of the targets of checks.
 	CheckHistory series.Config
-	// Given reports whether the user has set a flag. If it is nil, only values that differ from their defaults count as given.
+	// Given reports whether the user has set a flag. If Given is nil, a flag counts as set only if its value differs from the default.
 	Given func(flag string) bool
 }
 
@@ -95,7 +96,8 @@ func (s *Settings) byFlag() map[string]any {
 	}
 }
 
-// changed returns the settings that are given or differ from their defaults, as JSON by the name of the flag.
+// changed returns the settings that the user has set, or that differ from their defaults.
+// Each key is the name of a flag, and each value is JSON.
 func (s Settings) changed() map[string]string {
 	values := map[string]string{}
 	defaults := new(DefaultSettings()).byFlag()
@@ -113,8 +115,7 @@ func (s Settings) changed() map[string]string {
 	return values
 }
 
-// hashes replaces each value with its hash. Settings can then be compared without revealing them, because they may be secret
-// URLs.
+// hashes replaces each value with its hash. A value may be a secret URL, and the hashes allow a comparison without revealing it.
 func hashes(values map[string]string) map[string]string {
 	out := map[string]string{}
 	for flag, value := range values {
@@ -127,12 +128,14 @@ var settingsKey = store.Key{Family: store.Config, Name: "settings"}
 
 // storedSettings is the record settingsKey. It is encrypted like a Secret, so a coordinator with another key can't start.
 type storedSettings struct {
-	// Values is like the result of Settings.changed. It may have flags of newer versions.
+	// Values has the cluster's settings that were set by a flag. Each key is the name of a flag, and each value
+	// is JSON. Values may include flags that only newer versions know.
 	Values map[string]string
-	// Flags has the hashes of each coordinator's own values at its last start, by the ID of its data directory.
+	// Flags has the hashes of the flag values with which each coordinator last started. The outer key is the ID of the
+	// coordinator's data directory, and the inner key is the name of the flag.
 	Flags map[string]map[string]string
-	// Own has the values of which Flags has the hashes. It lacks a coordinator that has not started since this field was
-	// introduced.
+	// Own has the flag values with which each coordinator last started, under the same keys as Flags. A coordinator has
+	// no entry if its last start was with a version that lacked this field.
 	Own map[string]map[string]string
 
 	revision int64
@@ -172,8 +175,9 @@ func (s *storedSettings) merge(directory string, own map[string]string, members 
 	return changed, inherited, dropped
 }
 
-// remaining returns the value for a flag that a coordinator has just dropped. It is the value that another coordinator still has,
-// or "" if none has one. If they have different values, it prefers the cluster's current value.
+// remaining returns the cluster's new value for a flag that a coordinator has just stopped passing. The result is
+// the value that another coordinator still passes, or "" if no coordinator passes the flag. If the other
+// coordinators pass different values, the cluster's current value is preferred.
 func (s *storedSettings) remaining(flag string, members []peers.Member) (value string) {
 	for _, m := range members {
 		if hash, ok := s.Flags[m.Directory][flag]; ok && hash == hashes(s.Values)[flag] {
@@ -215,7 +219,7 @@ func (r *run) openSettings(data []byte, revision int64) (storedSettings, error) 
 	return stored, nil
 }
 
-// settings returns the defaults with the stored values.
+// settings returns the default settings, overwritten by the stored values.
 func (s *storedSettings) settings() (Settings, error) {
 	all := DefaultSettings()
 	for flag, field := range all.byFlag() {
@@ -236,10 +240,12 @@ func (r *run) decode(stored storedSettings) (Settings, error) {
 	return s, err
 }
 
-// ForgottenFlags is the log message about settings of the cluster that a restart has removed.
+// ForgottenFlags is logged when a coordinator restarts without some flags of its previous start, and
+// the cluster's settings for these flags go back to their defaults.
 const ForgottenFlags = "flags of the previous start are missing, so the cluster goes back to their defaults"
 
-// storeSettings checks this coordinator's changes of the settings against the stored objects, and stores them.
+// storeSettings merges this coordinator's flags into the cluster's settings, and stores the result. It fails if the
+// result is invalid, or if the Service CIDR does not fit the stored objects.
 func (r *run) storeSettings(ctx context.Context) error {
 	stored, err := r.readSettings()
 	if err != nil && r.othersListed() {
@@ -256,8 +262,8 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Skip the check of this coordinator's snapshot directory. Another coordinator may have turned snapshots off, and that must
-	// not keep this one from starting.
+	// Clear this coordinator's snapshot directory before the validation, which refuses a directory while snapshots are off. Another
+	// coordinator may have turned snapshots off, and that must not keep this coordinator from starting.
 	if r.othersListed() {
 		s.Snapshots.Dir = ""
 	}
@@ -305,7 +311,8 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 		for {
 			changed := r.cache.Changed()
 			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey); revision != seen {
-				now, _ := r.readSettings() // the next caller gets the error
+				// The error is ignored here. The next call of clusterSettings returns it.
+				now, _ := r.readSettings()
 				seen = now.revision
 				if !maps.Equal(now.Values, stored.Values) {
 					return errSettingsChanged
@@ -318,8 +325,8 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 	}, err
 }
 
-// checkJoinSettings fails if a flag of a joining coordinator differs from the cluster's setting. given maps the name of each flag
-// to the hash of its value.
+// checkJoinSettings fails if a flag of a joining coordinator differs from the cluster's setting. The
+// parameter given maps the name of each flag to the hash of its value.
 func (r *run) checkJoinSettings(given map[string]string) error {
 	stored, err := r.readSettings()
 	defaults := DefaultSettings()

@@ -94,7 +94,8 @@ func refuseConnections(l *net.TCPListener) (stop func()) {
 	}
 }
 
-// openStore connects to the external etcd, or starts the embedded one. A new member needs the addresses of all members.
+// openStore connects to the external etcd, or starts the embedded one. If this coordinator is joining a cluster, the
+// parameter join has the addresses of all members. Otherwise join is nil.
 func (r *run) openStore(ctx context.Context, join []string) (err error) {
 	var codec etcd.Codec = wire.Codec{Kinds: kind.Records(), Secrets: r.secretKey, Specs: &wire.SpecCache{}}
 	codec = tolerantCodec{codec, &r.hasOthers}

@@ -44,17 +44,17 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// term contains the components that live for one term of leadership. Each term builds them from the store, so nothing from the time
-// as a follower or from an earlier term counts.
+// term contains the components that live for one term, which is one period in which this coordinator is the leader. Each term builds its
+// components from the store. So no in-memory state of these components survives from an earlier term.
 type term struct {
 	*run
 	elected *election.Term
-	// store and tokens refuse writes after the term has ended.
+	// store and tokens both refuse writes after this coordinator has lost the leadership.
 	store  store.Store
 	tokens *trust.Authority
 
 	settings Settings
-	// lastLeader is when the cluster last had a leader, or zero.
+	// lastLeader is when the cluster last had a leader before this election, or zero.
 	lastLeader time.Time
 	followers  *peers.Followers
 	generation int64
@@ -77,8 +77,8 @@ type term struct {
 	services  router.Services
 }
 
-// lead runs one term until ctx ends or a component fails. If the cluster's settings change, it ends the term. The next term then
-// starts with the new settings.
+// lead runs the leader's components for one term (one period of leadership), until ctx ends or a component fails. If the cluster's
+// settings change, lead ends the term. The next term then starts with the new settings.
 func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	t := &term{run: r, elected: elected, store: elected.Store(), lastLeader: r.peers.LastLeader(ctx), services: router.Services{}}
 	var awaitChange func(context.Context) error
@@ -115,8 +115,8 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	})
 	spawn(ctx, g, t.leases.Run, t.events.Run, t.forwardEvents, t.endpoints.Run, t.restarts.Run, t.dispatch.Run, t.checks.Run, t.alerter.Run)
 
-	// Wait until the stored objects are indexed. Until then, agents can only resume their leases. The two calls of Wait fail only
-	// if the term has ended, which the code below handles.
+	// Wait until the stored objects are indexed. Until then, agents can renew their existing leases, but can't open new sessions. The two
+	// calls of Wait fail only if this coordinator has lost the leadership, which the code below handles.
 	var indexing sync.WaitGroup
 	indexing.Go(func() { r.fleet.Read(func(*fleet.Index) {}) })
 	_ = t.endpoints.Wait(ctx)
@@ -135,8 +135,8 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	return g.Wait()
 }
 
-// buildLeases also checks whether the store was restored from a snapshot. If so, fenced pods may not be able to start until the node
-// leases from before the restore have expired.
+// buildLeases builds the component that grants node leases. It also checks whether the store was restored from a snapshot. If so, fenced
+// pods (pods that must never run twice) may have to wait until the node leases from before the restore have expired.
 func (t *term) buildLeases() (err error) {
 	if t.generation, err = restore.Generation(t.cache.View()); err != nil {
 		return err
@@ -150,17 +150,17 @@ func (t *term) buildLeases() (err error) {
 	}
 	if notice := t.restoreNotice(); notice != "" {
 		t.log.Warn("the store was restored from a snapshot", "generation", t.generation, "waits", notice)
-		// Do not resume any lease of an earlier term: no lease has a revision below 0. The recovery from the snapshot ends
-		// unconfirmed bindings without sealing their leases. That is safe only if the deadlines from before the restore are never
-		// extended.
+		// After a restore, agents must not renew the leases that an earlier leader has granted. The recovery takes a pod from a node that has not
+		// confirmed the pod, and does not block the node's renewals first. That is safe only if the leases from before the restore are never
+		// extended. A lease from an earlier leader is accepted only if its revision is below Claim, so 0 refuses all of them.
 		cfg.Claim = 0
 	}
 	t.leases, err = lease.New(cfg, t.store, t.cache, t.log)
 	return err
 }
 
-// restoreNotice returns a message that says how much longer fenced pods must wait after a restore. It returns "" if they do not
-// have to wait.
+// restoreNotice returns a message that says how much longer fenced pods (pods that must never run twice) must wait
+// after a restore from a snapshot. It returns "" if they do not have to wait.
 func (t *term) restoreNotice() string {
 	left, pending := t.restore.Pending(t.cache.View())
 	if !pending {
@@ -178,8 +178,8 @@ func (t *term) buildFollowers() {
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
 		Admit: t.admit, Nodes: func() (int, bool) {
 			queued := time.Now()
-			// Renewals may be waiting at the gate because this coordinator is busy. Wait behind them, and add that time to the
-			// allowed age, so that they do not count as late.
+			// If this coordinator is busy, lease renewals wait in the queue for reads from agents (t.gate). Wait in the same queue, so that those
+			// renewals pass first. Then add the waiting time to the allowed age of a renewal, so that the nodes do not count as late.
 			t.gate.Wait()
 			return t.leases.Renewing(failover.MaxRenewalAge + time.Since(queued))
 		},
@@ -291,7 +291,8 @@ func (t *term) buildLeader() {
 	})
 }
 
-// askInSession implements leader.WitnessFunc. If the witness cannot serve the request, the report is empty.
+// askInSession asks a node (the witness) to test whether it can reach another node. The request goes through the witness's connection to
+// the leader. If the witness cannot run the test, the report is empty. askInSession implements leader.WitnessFunc.
 func (t *term) askInSession(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error) {
 	report := &spec.PathReport{}
 	ask := &agentv1.Ask{Question: &agentv1.Ask_PathTest{PathTest: wire.PathTestToProto(test)}}
@@ -321,7 +322,7 @@ func (t *term) buildSessions() {
 	})
 }
 
-// buildAPI builds the gRPC services for users, and collects all services of the term.
+// buildAPI builds the gRPC services for users, and collects all services of the leader in t.services.
 func (t *term) buildAPI() *api.API {
 	addresses := map[string]string{"listen": t.addresses.Listen, "http": t.addresses.HTTP, "gossip": t.addresses.Gossip}
 	if t.addresses.Ping != "" {

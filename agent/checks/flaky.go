@@ -12,14 +12,17 @@ import (
 // docs/decisions/0069-flaky-targets.md has the simulation behind these numbers.
 const (
 	defaultFailurePercent = 10
-	// usualWindow is the number of recent attempts that count. Attempts with several requests need fewer, down to minWindow.
+	// usualWindow is the default number of recent attempts from which the share of failures is computed. The window is shorter if
+	// each attempt sends several requests. minWindow is the shortest window.
 	usualWindow, minWindow = 64, 16
-	// baselineWindows is the number of windows over which flakiness.baseline averages.
+	// baselineWindows is the period of the moving average flakiness.baseline, as a multiple of the window's length.
 	baselineWindows = 16
-	// baselineMargin protects a target whose usual share of failures is below the threshold. By chance, one window of such a target can
-	// exceed the threshold. So a window must exceed it by this multiple of the baseline.
+	// baselineMargin prevents false warnings for a target that usually fails a little less often than the threshold. One window
+	// of such a target can exceed the threshold by chance. So the window's share of failures must reach the threshold plus
+	// baselineMargin times the target's usual share (flakiness.baseline).
 	baselineMargin = 3
-	// minShortSeries is the minimum number of short series of failures in the window of a flaky target.
+	// minShortSeries is how many separate series of failures the window must contain before a target is flaky. Only
+	// series that are shorter than an outage (flakyRule.outage) are counted.
 	minShortSeries = 3
 )
 
@@ -31,13 +34,13 @@ const (
 //	        failures and the baseline are below half of the threshold.
 type flakiness struct {
 	flaky bool
-	// attempts counts the attempts. Once a series of failures has become an outage, its further attempts don't count.
+	// attempts is the number of attempts so far. It omits the attempts by which a series of failures is longer than flakyRule.outage.
 	attempts int
-	// began is the value of attempts at which the target became flaky.
+	// began is the value that the field attempts had when the target became flaky.
 	began int
-	// window has the recent attempts with a loss, oldest first.
+	// window lists the recent attempts that have failed or have lost an ICMP echo request, oldest first.
 	window []loss
-	// baseline is a moving average of the share of failures before the window.
+	// baseline is the target's usual share of failures. It is a moving average over the attempts that are older than the window.
 	baseline float64
 	// failures is the length of the current series of failed attempts. passes is the length of the current series of attempts that have
 	// passed without a lost request.
@@ -46,7 +49,7 @@ type flakiness struct {
 	lastFailure string
 }
 
-// loss is an attempt that has failed, or that has lost some of its echo requests.
+// loss is an attempt that has failed, or that has lost some of its ICMP echo requests.
 type loss struct {
 	// attempt is the attempt's number. requests is the number of its lost requests.
 	attempt, requests int
@@ -58,16 +61,17 @@ type loss struct {
 type flakyRule struct {
 	// threshold is a share of failures from 0 to 1. Zero turns the warning off.
 	threshold float64
-	// window is the number of attempts that count. requests is the number of requests in each attempt.
+	// window is the number of recent attempts from which the share of failures is computed.
+	// requests is the number of requests that each attempt sends.
 	window, requests int
-	// outage is the length at which a series of failures counts as an outage. A shorter one is a short series.
+	// outage is the number of failed attempts in a row that make an outage. Fewer failures in a row are called a short series.
 	outage int
 }
 
 func flakyRuleOf(probe *check.Probe, requests int) flakyRule {
 	percent := int(*cmp.Or(probe.WarnFailurePercent, new(int32(defaultFailurePercent))))
 	window := usualWindow
-	// A lower threshold gets a longer window, so that it takes the same number of failures to reach it.
+	// Make the window longer for a threshold below the default. The number of failures that reaches the threshold then stays the same.
 	if percent > 0 {
 		window = max(window, usualWindow*defaultFailurePercent/percent)
 	}
@@ -108,7 +112,8 @@ func (f *flakiness) judge(attempt *check.Attempt, probe *check.Probe) {
 	attempt.Message = excerpt.Head(message, check.MaxMessage)
 }
 
-// record moves the window by one attempt. A failed attempt counts as one lost request, so that an outage has little weight.
+// record adds one attempt to the window. A failed attempt counts as only one lost request, even if it has sent several.
+// This keeps a full outage from raising the share of failures much.
 func (f *flakiness) record(rule flakyRule, failed bool, lost int) {
 	if failed {
 		f.failures++
@@ -133,7 +138,7 @@ func (f *flakiness) record(rule flakyRule, failed bool, lost int) {
 	f.baseline += (oldest - f.baseline) / float64(baselineWindows*rule.window)
 }
 
-// decide begins or ends the warning, and returns the lost requests in the window.
+// decide sets or clears f.flaky. It returns the number of lost requests in the window.
 func (f *flakiness) decide(rule flakyRule) (lost int) {
 	var shortSeries, outages int
 	for _, loss := range f.window {
@@ -149,7 +154,8 @@ func (f *flakiness) decide(rule flakyRule) (lost int) {
 	share := float64(lost) / float64(rule.window*rule.requests)
 	hasRisen := share >= rule.threshold+baselineMargin*f.baseline
 	staysHigh := min(share, f.baseline) >= rule.threshold
-	// A target with many outages is flapping, and there is a separate alert for that.
+	// Require at least twice as many short series of failures as outages. A target with more outages is flapping
+	// between up and down, and there is a separate alert for that.
 	isScattered := shortSeries >= max(minShortSeries, 2*outages)
 	isHigh := hasRisen || staysHigh
 	switch {

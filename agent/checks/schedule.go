@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	// retryAfter applies when an attempt disagrees with the current vote. The next attempt then starts this long after the start of that
-	// one.
+	// retryAfter is the time from the start of an attempt to the start of a quick retry. A target gets such a retry when an
+	// attempt disagrees with the node's current result for the target (its vote).
 	retryAfter = 2 * time.Second
 	// hurryGap is the minimum time between two attempts that start ahead of their schedule. If thousands started at once, they would slow
 	// each other down, and report wrong durations.
 	hurryGap = time.Millisecond
-	// maxTick is the longest time between two batches of scheduled attempts. A wake-up costs more CPU time than an attempt, so the
-	// attempts of a batch share one wake-up. A busy node halves the tick. Every period is a multiple of every such tick, so the attempts
-	// at a target stay exactly one period apart.
+	// maxTick is the longest time between two batches of scheduled attempts. Attempts start in batches, because waking the process
+	// costs more CPU time than one attempt. A busy node halves the tick once or several times. A check's period is always a multiple
+	// of the tick, so the attempts at a target stay exactly one period apart.
 	maxTick = 250 * time.Millisecond
 	// batchCost limits the estimated CPU time of an average batch. The attempts of a batch compete for the CPU, which increases their
 	// measured durations.
 	batchCost = 4 * time.Millisecond
-	// plainCost estimates the CPU time of an HTTP or TCP attempt without TLS, and otherCost that of any other.
+	// plainCost estimates the CPU time of an HTTP or TCP attempt without TLS. otherCost estimates the CPU time of any other attempt.
 	plainCost, otherCost = 100 * time.Microsecond, time.Millisecond
-	// maxIdle limits the workers that wait for an attempt. It is enough for a batch.
+	// maxIdle limits the number of idle worker goroutines. This many workers are enough for one batch of attempts.
 	maxIdle = 64
 )
 
@@ -83,7 +83,8 @@ func (v *Voter) Run(ctx context.Context) error {
 		v.mu.Unlock()
 		for i, target := range due {
 			v.begin(target)
-			// After a stall, thousands of targets are due. Let the workers run in between, or each target would get a new worker.
+			// After the process has stalled, thousands of targets are due at once. Yield regularly, so that the existing workers can finish and take
+			// the next targets. Otherwise each target would start a new worker goroutine.
 			if (i+1)%maxIdle == 0 {
 				runtime.Gosched()
 			}
@@ -99,7 +100,7 @@ func (v *Voter) Run(ctx context.Context) error {
 	return nil
 }
 
-// begin passes a target to a worker if it is still due. It blocks while Config.MaxInFlight attempts are running.
+// begin passes a target to a worker if the target is still due. It blocks while Config.MaxInFlight attempts are running.
 func (v *Voter) begin(target *target) {
 	v.mu.Lock()
 	settings := target.settings

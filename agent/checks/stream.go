@@ -22,18 +22,18 @@ import (
 )
 
 const (
-	// Reports are collected for up to sendEvery, and are then sent together. An urgent report, such as a changed vote, waits only for
-	// sendPause, which is the pause after each send.
+	// sendEvery is the longest time for which reports are collected before they are sent together. sendPause is the pause after each send. An
+	// urgent report, such as a changed result for a target, waits only until that pause is over.
 	sendEvery, sendPause = 500 * time.Millisecond, 10 * time.Millisecond
-	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend all targets of a cluster. At the limit, the
-	// stream ends, and the next one sends only the current votes.
+	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend the results for all targets of a cluster. At the
+	// limit, the agent ends the stream and drops the waiting reports. The next stream sends only each target's current result.
 	maxUnsent = 3 * check.MaxClusterTargets
 )
 
 // outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
 type outbox struct {
 	reports, trials []check.VoteReport
-	// pending is notified for every report, and urgent for those that must not wait.
+	// pending is notified for every new report. urgent is also notified if the report must be sent at once.
 	pending, urgent chan struct{}
 	abort           context.CancelCauseFunc
 }
@@ -52,8 +52,9 @@ func (v *Voter) Serve(ctx context.Context, conn grpc.ClientConnInterface) {
 	}
 }
 
-// Vote runs one stream, and returns why it has ended. It must not be called concurrently. An outpost passes its description, and a
-// function that is called when the coordinator has accepted it. Other nodes pass nil for both.
+// Vote opens one stream to the coordinator, on which it receives targets and reports results. It returns the error that has ended the
+// stream. Vote must not be called concurrently. An outpost (an agent that only runs checks) passes its node info as the parameter outpost.
+// Vote calls the function accepted when the coordinator has accepted the stream. Other nodes pass nil for both parameters.
 func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost *spec.NodeInfo, accepted func()) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
@@ -74,13 +75,13 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 		return nil
 	})
 	group.Go(func() error { return v.receive(stream, out, accepted) })
-	// The first error is also the cause of the context.
+	// Ignore the result of Wait. The group also stores its first error as the cause of ctx, and the next line returns that cause.
 	_ = group.Wait()
 	return context.Cause(ctx)
 }
 
-// setOutbox starts a stream, or ends it if out is nil. A handle is valid only in the stream that has assigned it, so all handles are
-// reset.
+// setOutbox installs the outbox of a new stream, or removes the outbox if out is nil. It also resets all handles. A handle is the number by
+// which the coordinator identifies a target, and it is valid only within one stream.
 func (v *Voter) setOutbox(out *outbox) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -91,7 +92,8 @@ func (v *Voter) setOutbox(out *outbox) {
 	v.handles = map[uint64]*target{}
 }
 
-// reportLocked queues an attempt with the target's vote, if the open stream has assigned the target.
+// reportLocked queues a report with an attempt and with the node's current result for the target (its vote). It does
+// nothing unless the coordinator has assigned the target on the open stream.
 func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent, urgent bool) {
 	out := v.out
 	if out == nil || target.handle == 0 {
@@ -125,11 +127,13 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 		v.mu.Unlock()
 		for len(reports)+len(trials) > 0 {
 			trialCount := min(len(trials), wire.MaxVoteReports)
-			// Both lists share one limit. Two full lists could exceed the size that the coordinator accepts from an outpost.
+			// The reports and the trial results in one message share one limit. With a separate limit for each list, the message could exceed the
+			// size that the coordinator accepts from an outpost (an agent that only runs checks).
 			reportCount := min(len(reports), wire.MaxVoteReports-trialCount)
 			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], time.Now())
 			if err := stream.Send(request); err != nil {
-				return // Recv returns the cause
+				// The stream has failed. The goroutine that calls Recv gets the cause and reports it.
+				return
 			}
 			reports = reports[reportCount:]
 			trials = trials[trialCount:]
@@ -214,8 +218,9 @@ func (v *Voter) setCheckLocked(assignment *agentv1.CheckAssignment) {
 	check.targets = slices.DeleteFunc(check.targets, func(t *target) bool { return t.settings == nil })
 }
 
-// setHandleLocked gives a target its handle. If the handle is new, the coordinator may not know the target's vote. So this sends the vote
-// again, with the attempt that supports it and with the latest attempt.
+// setHandleLocked stores a target's handle, the number by which the coordinator identifies the target on this stream. If the handle is
+// new, the coordinator may not know this node's result for the target (its vote). So setHandleLocked sends the vote again, with the
+// latest attempt that agrees with the vote and with the latest attempt of all.
 func (v *Voter) setHandleLocked(target *target, handle uint64) {
 	if target.handle == handle {
 		return
@@ -255,7 +260,7 @@ func keyOf(assignment *agentv1.CheckAssignment) settingsKey {
 	return settingsKey{handler: check.HandlerOf(firstURL), digest: sha256.Sum256(encoded)}
 }
 
-// compile prepares a check's settings. If the agent can't read them, all attempts are errored.
+// compile prepares a check's settings. If the agent can't read the settings, every attempt gets the outcome "errored".
 func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *settings {
 	probe, err := wire.CheckProbeFromProto(assignment.GetProbe())
 	s := &settings{key: key, probe: probe}
@@ -270,8 +275,9 @@ func (v *Voter) compile(key settingsKey, assignment *agentv1.CheckAssignment) *s
 	return s
 }
 
-// tryLocked runs a trial, which is a single request of the coordinator that changes no vote. For each target, it makes an attempt,
-// searches for the route, or does both. The coordinator limits the number of trials. ctx is the context of the stream.
+// tryLocked runs a trial: a one-time request of the coordinator, which does not affect the regular results
+// for the targets. For each target, it makes an attempt, traces the route, or does both. The coordinator
+// limits the number of trials. ctx is the context of the stream.
 func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox) {
 	assignment := trial.GetCheck()
 	if assignment == nil || v.ctx.Err() != nil {
@@ -304,8 +310,8 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 				address = attempt.Address
 			}
 			if trial.GetTrace() {
-				// A node starts only one search for a route per second. End this search with its stream, so that it does not delay the
-				// searches of the next stream.
+				// A node starts only one route search per second, so searches wait in a queue. Cancel this search when its stream ends.
+				// Otherwise it would delay the searches that the next stream requests.
 				ctx, cancel := context.WithCancel(ctx)
 				defer cancel()
 				defer context.AfterFunc(v.ctx, cancel)()

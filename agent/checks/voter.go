@@ -1,9 +1,10 @@
-// Package checks runs an agent's side of checks. A [Voter] gets its targets from the coordinator, probes them, turns the attempts
-// into votes and reports both. It keeps probing while the coordinator is away.
+// Package checks runs an agent's side of checks. A [Voter] gets its targets from the coordinator and probes them. It
+// applies the check's thresholds to the attempts, and the result is the node's vote on a target. It reports both the
+// attempts and the votes. It keeps probing while the coordinator is unreachable.
 //
-// schedule.go starts the attempts, tally.go applies the thresholds, flaky.go counts scattered failures, and stream.go talks to the
-// coordinator. Package handler makes the attempts. A Voter shares no queue, limit or stream with the probes of pods, so
-// silent targets can't delay those.
+// schedule.go starts the attempts, tally.go applies the thresholds, flaky.go counts scattered failures, and stream.go
+// talks to the coordinator. Package handler makes the attempts. A Voter shares no queue, limit or stream with the
+// probes of pods, so targets that don't respond can't delay these probes.
 package checks
 
 import (
@@ -35,12 +36,12 @@ type AttemptFunc func(ctx context.Context, target *check.Target) *check.Attempt
 type Config struct {
 	// Compile prepares the attempts of all checks with the same settings. secrets has the values of Secrets by "NAME/KEY".
 	Compile func(handler spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) AttemptFunc
-	// FindRoute finds the routers on the way to an address of a target. It must limit its concurrent calls itself. It may be nil if
-	// the node does not report CheckTrace.
+	// FindRoute finds the routers on the way to an address of a target. The function must limit its own concurrency. It may be nil if the
+	// node does not offer route traces to the coordinator (spec.NodeInfo.CheckTrace).
 	FindRoute func(ctx context.Context, target *check.Target, address string) *check.Path
-	// MaxInFlight limits the attempts at a time. Further attempts start late.
+	// MaxInFlight limits the number of concurrent attempts. Further attempts start late.
 	MaxInFlight int
-	// Seed fixes the schedule of each target, for simulations. With 0, it is random.
+	// Seed makes the schedule of each target repeatable, for simulations. If Seed is 0, the schedule is random.
 	Seed uint64
 	Log  *slog.Logger
 }
@@ -51,11 +52,11 @@ type Voter struct {
 	slots *semaphore.Weighted
 	// start is the origin of the times in the schedule.
 	start time.Time
-	// ctx ends when Run returns. attempts counts the goroutines that use it.
+	// ctx ends when Run returns. The WaitGroup attempts counts the goroutines that use ctx.
 	ctx      context.Context
 	cancel   context.CancelFunc
 	attempts sync.WaitGroup
-	// wake notifies Run of an earlier attempt.
+	// wake notifies Run when a newly queued attempt is due before all others.
 	wake chan struct{}
 	// jobs passes attempts to waiting workers. idle is the number of these workers.
 	jobs chan func()
@@ -79,7 +80,8 @@ type assignedCheck struct {
 	targets []*target
 }
 
-// settings is the compiled form of a probe and its Secrets. It takes more memory than a target, so checks with the same key share it.
+// settings is the compiled form of a check's probe settings and Secrets. It takes more memory than a target, so all
+// checks with equal settings (the same settingsKey) share one value.
 type settings struct {
 	key     settingsKey
 	probe   check.Probe
@@ -99,18 +101,18 @@ type settingsKey struct {
 //	running  An attempt runs or waits for its slots. No second attempt starts. Voter.record queues the target again.
 //	removed  settings is nil. No attempt starts, and the result of a running one is dropped.
 type target struct {
-	// settings is nil after the target's removal. The wheel keeps a removed target until it is due, and the Secrets must not stay in
-	// memory that long.
+	// settings becomes nil when the target is removed, which releases the check's Secrets. The timer wheel keeps a removed target until
+	// its next attempt is due, and the Secrets must not stay in memory that long.
 	settings *settings
 	url      string
 	parsed   check.Target
-	// handle is 0 until the open stream has assigned the target.
+	// handle is the number by which the coordinator identifies the target on the open stream. It is 0 until the coordinator assigns one.
 	handle uint64
 	// phase is a random offset of the target's schedule. It spreads the attempts of all targets over their period.
 	phase   time.Duration
 	due     time.Duration
 	running bool
-	// awaited means that the coordinator waits for the next attempt.
+	// awaited is true if the coordinator waits for the next attempt, so its result must be sent at once.
 	awaited bool
 	tally
 }
@@ -183,9 +185,10 @@ func (v *Voter) record(target *target, attempt *check.Attempt) {
 	target.awaited = false
 }
 
-// slotsOf returns the number of slots that an attempt needs before it starts. Each address needs one slot. An attempt at all addresses
-// learns their number only after its lookup, and a wait for more slots would then use up its timeout. So it begins with the maximum, and
-// releases the slots that it does not need.
+// slotsOf returns how many units of the semaphore v.slots an attempt must acquire before it starts. An attempt needs
+// one slot for each address that it probes. If a check probes all addresses of a name, their number is known only
+// after the DNS lookup. Waiting for more slots at that point would use up the attempt's timeout. So such an attempt
+// acquires the maximum first, and releases the unused slots later.
 func (v *Voter) slotsOf(settings *settings) int {
 	if settings.probe.Addresses == check.AllAddresses {
 		return min(handler.MaxAddresses, v.cfg.MaxInFlight)
@@ -198,7 +201,8 @@ func (v *Voter) acquire(settings *settings) bool {
 	return v.slots.Acquire(v.ctx, int64(v.slotsOf(settings))) == nil
 }
 
-// attempt makes an attempt after acquire, and releases its slots. It returns nil if the Voter stops.
+// attempt probes a target once. The caller must have called acquire, and this method releases
+// the acquired slots. It returns nil if the Voter stops.
 func (v *Voter) attempt(settings *settings, target *check.Target) *check.Attempt {
 	ctx := v.ctx
 	slots := v.slotsOf(settings)

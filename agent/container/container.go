@@ -2,8 +2,8 @@
 // [Images] for the image store. They play the same role as the CRI in Kubernetes. agent/container/process is the built-in
 // runtime, and agent/container/containertest provides a fake and a conformance suite.
 //
-// A runtime identifies pods by UID and epoch, and gives each container instance a new ID. It has no policy. agent/pod decides
-// which containers should run, and agent/runner calls the runtime.
+// A runtime identifies a pod by its UID and its epoch, a number that rises each time the pod is assigned to a node. It gives each container
+// instance a new ID. A runtime has no policy: agent/pod decides which containers should run, and agent/runner calls the runtime.
 package container
 
 import (
@@ -24,7 +24,8 @@ var (
 	ErrCannotStart = errors.New("cannot start")
 	// ErrTimeout means that an exec timed out and was killed together with its children.
 	ErrTimeout = errors.New("timed out")
-	// ErrFenced means that a fenced pod cannot start a process, because the lease has expired or is about to expire.
+	// ErrFenced means that a process can't start, because the node's lease has expired or is about to expire. It applies only to fenced
+	// pods, which must never run twice and so may run only under a valid lease.
 	ErrFenced = errors.New("lease expired")
 	// ErrCannotConnect means that a connection to a pod's port failed.
 	ErrCannotConnect = errors.New("cannot connect")
@@ -49,12 +50,13 @@ type Runtime interface {
 	Images() Images
 	// Dirs returns the host paths of a pod's directories. They exist once EnsurePod has returned.
 	Dirs(pod PodRef) Dirs
-	// EnsurePod returns the sandbox for the pod's UID and epoch, and creates it if necessary. If a sandbox with the same UID and another
-	// epoch exists, the caller must remove that one first. For a fenced pod without a valid lease, EnsurePod fails with ErrFenced.
+	// EnsurePod returns the sandbox for pod.PodRef, and creates the sandbox if necessary. If a sandbox with the same UID and
+	// another epoch exists, the caller must remove that sandbox first. A fenced pod (one that must never run twice) needs a valid
+	// lease of the node. Without that lease, EnsurePod fails with ErrFenced.
 	EnsurePod(ctx context.Context, pod PodConfig) (Pod, error)
-	// StartContainer starts a new instance of a container in an existing sandbox. It fails with ErrNotFound if the sandbox or the
-	// image is missing. For a fenced pod, it fails with ErrFenced if the lease expires within a second. If the command cannot be
-	// executed, it fails with ErrCannotStart and creates no instance.
+	// StartContainer starts a new instance of a container in an existing sandbox. It fails with ErrNotFound if the sandbox or the image is
+	// missing. It fails with ErrFenced if the pod may run only under the node's lease, and the lease expires within a second. If the
+	// command cannot be executed, it fails with ErrCannotStart and creates no instance.
 	StartContainer(ctx context.Context, pod PodRef, c ContainerConfig) (Container, error)
 	// StopContainer sends the stop signal, and kills the container when the grace period ends. It waits until all processes of
 	// the container have exited. It returns immediately if the container has already exited. A second call can shorten the grace
@@ -102,7 +104,8 @@ type Runtime interface {
 
 // DiskUsage is a pod's use of the node's disk. It does not include memory volumes.
 type DiskUsage struct {
-	// Bytes and Inodes are the totals. They include the pod's Dirs, the logs of earlier instances, and deleted files that are still open.
+	// Bytes is the pod's total disk space, and Inodes is its total number of inodes. Both include the pod's Dirs, the
+	// logs of earlier instances, and deleted files that are still open.
 	Bytes, Inodes int64
 	// Volumes has the bytes of each PodVolume.
 	Volumes map[string]int64
@@ -123,7 +126,8 @@ type Info struct {
 	Isolation string
 	// Limits is true if CPU and memory limits are enforced.
 	Limits bool
-	// Fence is "kernel" if the kernel itself kills a fenced pod when the lease expires, and "best-effort" otherwise.
+	// Fence describes how pods that must never run twice are killed when the node's lease expires. It is "kernel"
+	// if the kernel itself kills them, and "best-effort" otherwise.
 	Fence string
 	// Note is an optional sentence that explains a limitation of this node to the user.
 	Note string
@@ -160,7 +164,7 @@ const PodDirInImage = "/dev/muster"
 // keep their owner when a pod moves.
 const FirstMappedID = 2_000_000_000
 
-// PodRef identifies one binding of a pod to a node. The pod keeps its UID when it moves, and each binding has a new Epoch.
+// PodRef identifies one assignment of a pod to a node. The pod keeps its UID when it moves, but each assignment has a new, higher Epoch.
 type PodRef struct {
 	UID   string
 	Epoch int64
@@ -173,14 +177,14 @@ type PodConfig struct {
 	Hostname        string
 	// IP is the pod's address.
 	IP string
-	// FenceSlot is the pod's index, from 1 to 1023, in the shared memory that stores the lease deadlines. It is 0 if the pod is
-	// not fenced.
+	// FenceSlot is set for a fenced pod, which is killed when the node's lease expires. It is the pod's index, from 1 to 1023, in the
+	// shared memory that stores the lease deadlines. It is 0 for other pods.
 	FenceSlot int
-	// Grace is the pod's termination grace period. When the node's lease expires, a fenced pod gets at most 500 ms to stop.
+	// Grace is the pod's termination grace period. A pod that is stopped because the node's lease expires gets at most 500 ms.
 	Grace time.Duration
 	// OwnNetwork creates a network namespace for the pod. Otherwise the pod shares the node's network.
 	OwnNetwork bool
-	// HostPID and HostIPC use the node's namespaces instead of the pod's own.
+	// HostPID is true if the pod uses the node's PID namespace. HostIPC is true if the pod uses the node's IPC namespace.
 	HostPID, HostIPC bool
 	// Sysctls lists kernel parameters, which are set in the given order. Each has the form "net.ipv4.NAME=VALUE" or
 	// "kernel.shm_rmid_forced=VALUE". The first form needs a pod with its own network namespace, and the second a pod with its own IPC
@@ -195,8 +199,8 @@ type PodConfig struct {
 	Resolv string
 	// Volumes are directories that containers mount by name.
 	Volumes []PodVolume
-	// Inherit selects which retained volumes and logs the new sandbox takes over (see Runtime.StopPod). If it is false, the sandbox
-	// takes only those of its own epoch. If it is true, the sandbox may also take those of an earlier epoch.
+	// Inherit is true if the new sandbox may take over the volumes and logs that Runtime.StopPod has retained from an earlier assignment of
+	// the pod (an earlier epoch). If Inherit is false, the sandbox takes over only the data that was retained for the same PodRef.
 	Inherit bool
 	// Limits apply to the pod's cgroup. Each limit is the sum of the containers' limits. It is zero if any container lacks that limit.
 	Limits Limits
@@ -310,8 +314,8 @@ type ContainerConfig struct {
 type Mount struct {
 	// Source is an absolute host path. It is empty if Volume is set.
 	Source string
-	// Claim means that Source is the data of a volume claim. The container sees this data even if it is inside a directory in
-	// ContainerConfig.Hidden. Device files in it can't be opened.
+	// Claim is true if Source is the directory of a PersistentVolumeClaim. The container sees this directory even if it is inside a
+	// directory in ContainerConfig.Hidden. Device files in the mount can't be opened.
 	Claim bool
 	// Within, if set, is a directory that contains Source. Symlinks in Source must not lead out of that directory.
 	Within string
@@ -333,9 +337,10 @@ type Pod struct {
 	IP              string
 	FenceSlot       int
 	CreatedAt       time.Time
-	// Fence is "kernel" or "best-effort" for a fenced pod, and empty otherwise.
+	// Fence is set if the pod is killed when the node's lease expires. It is then "kernel" or "best-effort"; see Info.Fence.
 	Fence string
-	// Dead is set if the supervisor has died and all containers have been killed. The pod can then only be stopped or removed.
+	// Dead is true if the pod's supervisor (the parent process of its containers) has died and all containers
+	// have been killed. The pod can then only be stopped or removed.
 	Dead bool
 	// DeadReason is LeaseExpired or SupervisorDied if Dead is set.
 	DeadReason string

@@ -19,22 +19,24 @@ import (
 	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
-// These limits apply to each client address, so that one pod can't use up the server.
+// These limits apply to each client address, so that one pod can't overload the server.
 const (
 	// clientRate limits the queries per second, and is also the size of a burst. Further queries are dropped. Answering at this rate
 	// takes about a tenth of a core.
 	clientRate = 5000
 	// muteTime is how long the kernel drops all UDP queries of an address that has exceeded clientRate.
 	muteTime = 100 * time.Millisecond
-	// receiveBuffer is the size of the UDP socket's buffer in bytes. It is large enough to take a client's flood of queries until the
-	// server mutes that client.
+	// receiveBuffer is the size of the UDP socket's buffer in bytes. If a client floods the server, the buffer must store its queries until
+	// the server tells the kernel to drop that client's packets.
 	receiveBuffer = 4 << 20
 	// clientForwards limits the queries that wait for an upstream resolver. Further ones get SERVFAIL. The value is dnsmasq's default
 	// for a whole machine.
 	clientForwards = 150
-	// clientConns limits TCP connections. A further one replaces the connection that has been idle longest, or is closed.
+	// clientConns limits the TCP connections of one client. At the limit, a new connection replaces the connection that has been idle longest.
+	// If no connection is idle, the new connection is closed.
 	clientConns = 50
-	// maxClients limits the tracked addresses. The server forgets the address that has been silent longest.
+	// maxClients limits the number of client addresses whose usage the server tracks. At the limit, the server
+	// forgets the address whose last query is the oldest.
 	maxClients = 4096
 	// reportInterval is the minimum time between two calls of Config.Throttled for one address.
 	reportInterval = 10 * time.Second
@@ -42,7 +44,7 @@ const (
 
 var errThrottled = errors.New("too many queries")
 
-// client is the state of the limits for one address.
+// client tracks how much of each limit one client address has used.
 type client struct {
 	addr     netip.Addr
 	queries  *rate.Limiter
@@ -63,7 +65,8 @@ func (s *Server) client(from net.Addr) *client {
 			addr: addr, queries: rate.NewLimiter(clientRate, clientRate), forwards: semaphore.NewWeighted(clientForwards),
 			conns: connlimit.Limit{Total: clientConns, PerConn: 1}, report: rate.Sometimes{Interval: reportInterval},
 		}
-		// If a client's first two queries arrive at the same time, both create a state, and one of the queries is not counted.
+		// If a client's first two queries arrive at the same time, each creates an entry, and the second entry replaces the first. This race is
+		// accepted, because it only leaves one query uncounted by the rate limit.
 		s.clients.Add(addr, c)
 	}
 	return c
@@ -75,7 +78,8 @@ func (s *Server) throttled(c *client, format string, limit int) {
 	}
 }
 
-// admit counts a query and reports whether the server should answer it. udp is the socket, or nil for TCP.
+// admit counts a query against its client's rate limit, and reports whether the server should answer it. The parameter udp is the socket
+// on which the query arrived, or nil for a TCP query.
 func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
 	c := s.client(from)
 	if c == nil {
@@ -91,8 +95,11 @@ func (s *Server) admit(from net.Addr, udp *net.UDPConn) bool {
 	return false
 }
 
-// mute makes the kernel drop the packets from an address for muteTime. If on is false, it lets them pass again. A pod can send faster than
-// the server reads. Without this filter, it would fill the socket's buffer, which all clients share.
+// mute sets a socket filter, so that the kernel drops all packets from the given address for muteTime. If the
+// parameter on is false, mute lets these packets pass again.
+//
+// The filter is needed because a pod can send faster than the server reads. Such a pod would otherwise
+// fill the socket's buffer, which all clients share.
 func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,8 +116,9 @@ func (s *Server) mute(conn *net.UDPConn, from [4]byte, on bool) {
 	for addr := range s.muted {
 		program = append(program, bpf.JumpIf{Val: binary.BigEndian.Uint32(addr[:]), SkipFalse: 1}, bpf.RetConstant{Val: 0})
 	}
-	filter, _ := bpf.Assemble(append(program, bpf.RetConstant{Val: math.MaxUint32})) // these instructions are valid
-	// An error is not fatal. Without the filter, the type reader still drops the queries.
+	// Assemble fails only for invalid instructions, and these instructions are valid.
+	filter, _ := bpf.Assemble(append(program, bpf.RetConstant{Val: math.MaxUint32}))
+	// Ignore an error. Without the filter, reader.ReadUDP still drops the queries that exceed the limit.
 	_ = ipv4.NewPacketConn(conn).SetBPF(filter)
 }
 
@@ -123,7 +131,8 @@ type reader struct {
 func (r reader) ReadUDP(conn *net.UDPConn, timeout time.Duration) ([]byte, *dns.SessionUDP, error) {
 	query, from, err := r.Reader.ReadUDP(conn, timeout)
 	if err == nil && !r.server.admit(from.RemoteAddr(), conn) {
-		query = query[:0] // dns.Server ignores an empty packet, and reuses its buffer
+		// Drop the query by returning an empty packet. dns.Server ignores such a packet, and reuses its buffer.
+		query = query[:0]
 	}
 	return query, from, err
 }
@@ -131,7 +140,8 @@ func (r reader) ReadUDP(conn *net.UDPConn, timeout time.Duration) ([]byte, *dns.
 func (r reader) ReadTCP(conn net.Conn, timeout time.Duration) ([]byte, error) {
 	query, err := r.Reader.ReadTCP(conn, timeout)
 	if err == nil && !r.server.admit(conn.RemoteAddr(), nil) {
-		return nil, errThrottled // closes the connection
+		// This error makes dns.Server close the connection.
+		return nil, errThrottled
 	}
 	return query, err
 }
@@ -167,7 +177,8 @@ func (l clientListener) Accept() (net.Conn, error) {
 		}
 		if c := l.server.client(conn.RemoteAddr()); c != nil {
 			limited := c.conns.Add(conn)
-			// The connection counts as idle until its first read returns.
+			// Mark the connection as idle until its first read returns. If the client reaches its connection limit, an idle
+			// connection may be closed to make room for a new one.
 			limited.Pause(nil)
 			return limited, nil
 		}

@@ -19,9 +19,11 @@ const (
 	upstreamTimeout = 2 * time.Second
 	// maxCache limits the number of cached responses.
 	maxCache = 4096
-	// maxCachedBytes limits the size of a cached response. A pod with its own domain could otherwise fill the cache with 256 MiB.
+	// maxCachedBytes limits the size of a cached response. Without it, a pod could query a domain that its owner controls, and fill the
+	// cache with 256 MiB (maxCache responses of 64 KiB each).
 	maxCachedBytes = 4096
-	// maxTTL and maxNegativeTTL limit how long positive and negative responses are cached.
+	// maxTTL limits how long a response with records is cached. maxNegativeTTL limits how long a response is
+	// cached that says that the name or record does not exist.
 	maxTTL, maxNegativeTTL = 5 * time.Minute, 30 * time.Second
 	// reloadInterval is how often resolv.conf is checked for changes.
 	reloadInterval = 5 * time.Second
@@ -50,7 +52,7 @@ type forwarder struct {
 type cacheKey struct {
 	name  string
 	qtype uint16
-	// The DNSSEC flags of the query, which affect the response.
+	// dnssecOK and checkingDisabled are the DNSSEC flags DO and CD of the query. They are part of the key, because they affect the response.
 	dnssecOK, checkingDisabled bool
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxLinkBytes limits the total size of the Service environment variables in a container. It is enough for about 120 Services.
-// Without a limit, the environment could grow until no program can start (E2BIG), as happens in Kubernetes.
+// maxLinkBytes limits the total size of the Service environment variables in a container. It is enough for about 120 Services. Without a
+// limit, many Services could make the environment so large that starting a program fails with E2BIG. Kubernetes has that problem.
 const maxLinkBytes = 32 << 10
 
 // ServiceLinks returns the environment variables for the Services of a namespace, as "NAME=value". It adds Services in the order

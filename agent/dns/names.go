@@ -42,12 +42,13 @@ type Names struct {
 	known bool
 	// virtual is true if cluster IPs work on this node.
 	virtual bool
-	// Services are keyed by namespace and then by name.
+	// all contains every Service, keyed by namespace and then by name.
 	all map[string]map[string]*spec.ServiceRoute
 	// hosts maps addresses to names, for PTR queries. A pod has a name in each of its Services.
 	hosts map[netip.Addr][]string
-	// pending has the changes for Take. If replaced is true, Take returns all Services instead.
-	pending  map[spec.ObjectName]*spec.ServiceRoute
+	// pending contains the Services that have changed since the last call of Take. A nil value means that the Service was deleted.
+	pending map[spec.ObjectName]*spec.ServiceRoute
+	// replaced is true if a full list has replaced all Services since the last call of Take. Take then returns all Services.
 	replaced bool
 	changed  chan struct{}
 }
@@ -60,7 +61,8 @@ func NewNames() *Names {
 	}
 }
 
-// SetVirtual sets whether cluster IPs work on this node. If they do not, all Services resolve like headless Services.
+// SetVirtual sets whether cluster IPs work on this node. If they do not, the name of each Service resolves to
+// the addresses of its pods, as for a headless Service.
 func (n *Names) SetVirtual(works bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -182,7 +184,7 @@ type lookupResult struct {
 	service string
 	// alias is the target of an ExternalName Service.
 	alias string
-	// virtual means that SRV records point to the Service itself instead of its pods.
+	// virtual is true if the Service has a working cluster IP. SRV records then point to the Service itself instead of its pods.
 	virtual bool
 	// addresses is the data for A and AAAA records.
 	addresses []spec.Endpoint
@@ -217,8 +219,8 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	f := lookupResult{service: service + "." + namespace + "." + services, alias: route.ExternalName}
 	f.virtual = n.virtual && route.ClusterIP.IsValid()
 	endpoints := route.Endpoints
-	// If a Service has no ready pod, the proxy uses its terminating pods. Where cluster IPs don't work, DNS replaces the proxy, so it does
-	// the same. This does not affect a headless Service, which lists no terminating endpoints.
+	// If a Service has no ready pod, use its terminating pods. The Service proxy has the same rule, and DNS does the proxy's job on nodes
+	// where cluster IPs don't work. Headless Services are not affected, because their list of terminating endpoints is always empty.
 	if len(endpoints) == 0 {
 		endpoints = route.Terminating
 	}
@@ -266,7 +268,8 @@ func (n *Names) lookupLocked(name string) (lookupResult, bool) {
 	return lookupResult{}, false
 }
 
-// lookupPod looks up the labels below pod.cluster.local. Like CoreDNS with "pods insecure", it takes the address from the name.
+// lookupPod resolves a name such as 10-0-0-1.NAMESPACE.pod.cluster.local, given the labels before "pod". It reads the address from the
+// first label, and does not check that a pod has this address. CoreDNS does the same with the setting "pods insecure".
 func lookupPod(labels []string) (lookupResult, bool) {
 	for _, separator := range []string{".", ":"} {
 		if ip, err := netip.ParseAddr(strings.ReplaceAll(labels[0], "-", separator)); err == nil && len(labels) == 2 {
@@ -340,8 +343,8 @@ func (f *lookupResult) records(q dns.Question, shuffle func(n int, swap func(i, 
 	return answer, extra
 }
 
-// hostNames returns the DNS names of the Service or the endpoints that have the given address. Programs use only the first one, so
-// host names come before addresses with dashes.
+// hostNames returns the DNS names of the Service or the endpoints that have the given address. Programs use only the first name. Names that
+// start with a host name (web-0) therefore come before names that start with an address (10-0-0-1).
 func (n *Names) hostNames(ip netip.Addr) []string {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

@@ -21,16 +21,17 @@ import (
 const (
 	// Port is the standard DNS port.
 	Port = 53
-	// maxForwards limits the queries of all clients that wait for an upstream resolver. Further ones get SERVFAIL. Cluster names and
-	// cached names need no resolver. See clients.go for the limits of one client.
+	// maxForwards limits how many queries, from all clients together, may wait for an upstream resolver. Further queries get SERVFAIL. Queries
+	// for cluster names or cached names are not affected. See clients.go for the limits of one client.
 	maxForwards = 1024
-	// drainTime is how long a stopping server may take to answer the queries that it has read. Clients give up after that time.
+	// drainTime is how long a stopping server may take to answer the queries that it has read. A longer wait would
+	// be useless, because clients give up after this time.
 	drainTime = 5 * time.Second
 	// maxUDP is the largest UDP response in bytes. This size avoids IP fragmentation.
 	maxUDP = 1232
 	// tcpIdle is the read and write timeout of a TCP connection.
 	tcpIdle = 10 * time.Second
-	// maxConns limits TCP connections, each of which can buffer a query of up to 64 KiB.
+	// maxConns limits the TCP connections of all clients together. This limits memory, because each connection can buffer a query of 64 KiB.
 	maxConns = 200
 	// maxQueries limits the queries on one TCP connection.
 	maxQueries = 128
@@ -73,9 +74,9 @@ func New(cfg Config, names *Names) *Server {
 // connections within 5 s, and closes the sockets. No query is lost if another process serves the same sockets.
 func (s *Server) Serve(ctx context.Context, packets *net.UDPConn, conns net.Listener) error {
 	s.forward.exclude(packets.LocalAddr().(*net.UDPAddr).AddrPort())
-	_ = packets.SetReadBuffer(receiveBuffer) // the kernel caps it at net.core.rmem_max
-	// An earlier server may have left addresses muted on this socket, so reset the filter. That server may mute more addresses while it
-	// stops, so reset the filter again after drainTime.
+	_ = packets.SetReadBuffer(receiveBuffer) // the kernel limits the size to net.core.rmem_max
+	// This socket may come from an earlier server process, whose socket filter still drops the packets of some clients (see mute). So reset
+	// the filter. The earlier server may set the filter again while it stops, so reset it once more after drainTime.
 	resetFilter := func() { s.mute(packets, [4]byte{}, false) }
 	resetFilter()
 	defer time.AfterFunc(drainTime, resetFilter).Stop()
@@ -132,7 +133,8 @@ func (c *conn) Write(answer []byte) (int, error) {
 	_ = c.SetWriteDeadline(time.Now().Add(tcpIdle))
 	n, err := c.Conn.Write(answer)
 	if err != nil {
-		c.Close() // a partial write breaks the message framing
+		// Close the connection. After a partial write, the client could not find the start of the next message.
+		c.Close()
 	}
 	return n, err
 }

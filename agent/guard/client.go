@@ -38,8 +38,8 @@ type Config struct {
 	// Listen is the guard's TCP address. If a guard is already running, it switches to this address. If the port is 0 and the
 	// host is unchanged, the guard keeps its current port.
 	Listen string
-	// Loopback must be true if the node's address is a loopback address. The guard then reserves an address range 127.77.N.x for
-	// the node's pods.
+	// Loopback must be true if the node's address is a loopback address. The guard process then reserves a number
+	// N, and the node's pods use the addresses 127.77.N.x.
 	Loopback bool
 	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
 	Linger time.Duration
@@ -65,8 +65,9 @@ type Client struct {
 	page *supervisor.MappedPage
 }
 
-// Ensure connects to the guard for cfg.DataDir and registers this process as the agent. It also maps the shared lease deadlines.
-// It starts a guard if none is running, and replaces one that does not respond. The caller must close the client.
+// Ensure connects to the guard process of cfg.DataDir, and registers this process as the agent. It starts a guard if none is
+// running, and replaces a guard that does not respond. It also maps the guard's shared memory, which contains the pods'
+// lease deadlines. The caller must close the client.
 func Ensure(ctx context.Context, cfg Config) (*Client, error) {
 	if !filepath.IsAbs(cfg.DataDir) || len(cfg.Argv) == 0 || !filepath.IsAbs(cfg.Argv[0]) {
 		return nil, fmt.Errorf("guard: data directory %q and argv %q: want absolute paths", cfg.DataDir, cfg.Argv)
@@ -245,16 +246,17 @@ func (c *Client) Info() Info {
 	return c.info
 }
 
-// Page returns the shared memory with the lease deadlines, mapped for writing. Do not cache the result, because it can change
-// when the guard is replaced. A new guard reuses the old memory only if a supervisor still has it open.
+// Page returns the shared memory with the pods' lease deadlines, mapped for writing. Do not cache the result, because it can change when
+// the guard process is replaced. A new guard creates new memory, unless a pod's supervisor process still has the old memory open.
 func (c *Client) Page() *supervisor.MappedPage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.page
 }
 
-// Expired implements process.Fence. It reports whether a fenced pod has reached its kill deadline. The arguments are the pod's
-// FenceSlot and epoch.
+// Expired implements process.Fence. It reports whether a pod has reached the time at which it must be killed because the node's
+// lease was not renewed. The parameter slot is the pod's FenceSlot, the index of its deadline in shared memory. The parameter
+// epoch identifies the pod's placement on this node.
 func (c *Client) Expired(slot int, epoch int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -288,8 +290,9 @@ func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 
 // monitor blocks until the guard exits, the guard is stuck, or ctx is done. It kills a stuck guard.
 //
-// If outdated is true, the guard runs an old binary and must be replaced. monitor then kills the guard after pingInterval. This
-// delay lets the agent connect to the coordinator first. The coordinator needs the guard only while the agent is disconnected.
+// If outdated is true, the guard process runs an old binary and must be replaced. monitor then kills the guard, but only after
+// pingInterval. This delay lets the agent connect to the coordinator first. While the agent is disconnected, the coordinator needs the
+// guard to find out whether the machine is still alive.
 func (c *Client) monitor(ctx context.Context, outdated bool) {
 	c.mu.Lock()
 	conn, rec := c.conn, c.rec

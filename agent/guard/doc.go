@@ -1,10 +1,10 @@
 // Package guard implements the guard, a small process on each node that outlives the agent. Other machines query it to
 // distinguish a dead agent from a dead machine.
 //
-// The guard also helps with the fence, which kills single-instance pods before their node's lease expires. It owns the fence page:
-// shared memory through which the agent passes lease deadlines to each pod's parent process, the supervisor. At the deadline, a
-// kernel timer kills the supervisor. If the pod has a PID namespace, all its processes die with the supervisor. Otherwise the
-// guard kills them, which is called the "best-effort" fence.
+// The guard also helps with the fence. The fence kills the pods that must never run twice, before their node's lease expires. The guard
+// owns the fence page, a piece of shared memory. Through it, the agent passes lease deadlines to each pod's parent process, the supervisor.
+// At the deadline, a kernel timer kills the supervisor. If the pod has a PID namespace, all its processes die with the supervisor.
+// Otherwise the guard kills them, which is called the "best-effort" fence.
 //
 // The guard process (guard.go) is part of the supervisor binary, so this package must keep its imports small.
 // [RunSupervisorBinary] is that binary's entry point. The agent starts and monitors the guard through [Client] (client.go).

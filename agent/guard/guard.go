@@ -37,8 +37,8 @@ const (
 	checkInterval = time.Second
 	// statusTimeout limits the lifetime of a TCP connection that reads the guard's status.
 	statusTimeout = 500 * time.Millisecond
-	// maxStatusConns limits the number of TCP connections that read the guard's status. At the limit, the oldest connection is
-	// closed, since it has already received the status.
+	// maxStatusConns limits the number of TCP connections that read the guard's status. At the limit, the oldest connection is closed. That is
+	// harmless, because its client has already received the status.
 	maxStatusConns = 512
 	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
 	// are closed immediately.
@@ -95,7 +95,8 @@ func Main(args []string) int {
 	stop := make(chan os.Signal, 1)
 	hup := make(chan os.Signal, 1)
 	signal.Notify(stop, unix.SIGTERM)
-	signal.Notify(hup, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT) // discard signals from a terminal
+	// Ignore the signals that a terminal sends. They go to a channel that is never read.
+	signal.Notify(hup, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT)
 	s := &server{data: args[0], linger: defaultLinger}
 	if len(args) == 3 {
 		d, err := time.ParseDuration(args[2])
@@ -232,14 +233,14 @@ func liveSupervisors(dataDir string) (alive []supervisor.ProcessRecord) {
 	return alive
 }
 
-// InUse reports whether the guard or a supervisor of a data directory is alive.
+// InUse reports whether a helper process of the data directory is alive: either the node's guard or the supervisor of a pod.
 func InUse(dataDir string) bool {
 	rec, err := supervisor.ReadProcessRecord(filepath.Join(dataDir, guardFile))
 	guardAlive := err == nil && rec.Alive()
 	return guardAlive || len(liveSupervisors(dataDir)) > 0
 }
 
-// watch is the guard's main loop. It periodically calls enforce to kill fenced pods whose lease has expired. It returns the exit
+// watch is the guard's main loop. It periodically calls enforce, which kills pods whose lease deadline has passed. It returns the exit
 // status when the guard is stopped or no longer needed.
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
@@ -264,11 +265,11 @@ func (s *server) watch(stop <-chan os.Signal) int {
 	}
 }
 
-// enforce kills the fenced pods whose deadline has passed or whose supervisor has died. It handles only pods without a PID
-// namespace (FenceBestEffort), because the kernel kills the others.
+// enforce kills a fenced pod (a pod that must never run twice) if its lease deadline has passed or its supervisor process has died. It
+// handles only pods without a PID namespace (FenceBestEffort). In a PID namespace, the kernel kills all processes with the supervisor.
 //
-// It first kills the supervisors of all affected pods, which stops most processes quickly. Then it searches for the remaining
-// processes, which is slow.
+// enforce first kills the supervisors of all affected pods, which stops most processes quickly. Only then does it
+// start the slow search for the remaining processes.
 func (s *server) enforce(pods []pod) {
 	var expired []*pod
 	for i := range pods {
@@ -350,7 +351,8 @@ func (s *server) serveStatus(l net.Listener) {
 			defer c.Close()
 			c.SetDeadline(requested.Add(statusTimeout))
 			io.WriteString(c, s.cachedStatus(requested))
-			// Drain the input before closing. Unread data causes a TCP reset, which could discard the response.
+			// Read the client's data before closing. Closing a socket with unread data sends a TCP
+			// reset, and the client could then lose the response.
 			c.(*connlimit.Conn).Conn.(*net.TCPConn).CloseWrite()
 			var b [512]byte
 			for range 16 {
@@ -362,8 +364,8 @@ func (s *server) serveStatus(l net.Listener) {
 	}
 }
 
-// cachedStatus returns the guard's status as one line of text. The status is never older than the request. Concurrent requests
-// share one result, because computing the status reads files of every pod.
+// cachedStatus returns the guard's status as one line of text. It reuses the cached status only if that was computed after the given time
+// of the request. Concurrent requests thus share one result. This saves work, because computing the status reads files of every pod.
 func (s *server) cachedStatus(requested time.Time) string {
 	s.statusMu.Lock()
 	defer s.statusMu.Unlock()

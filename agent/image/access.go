@@ -2,12 +2,12 @@ package image
 
 import "slices"
 
-// access lists who may use a stored image name or layer without contacting a registry. Each element, called a key, is "*"
+// access lists who may use a stored image name or layer without contacting a registry. Each element is called a key. A key is "*"
 // (everyone) or the ID of a pull secret. For a layer, a key can also be a repository name. The list is never modified in place.
 //
 // Layers need such a list because their digests are not secret. An attacker could publish an image that refers to the layers of a
-// private image. A pull therefore reuses a stored layer only if the layer's list allows it. Otherwise, the layer is downloaded
-// again.
+// private image, and so read those layers on a node that has stored them. A pull therefore reuses a stored layer only if the layer's
+// list allows it. Otherwise, the layer is downloaded again.
 type access []string
 
 const (

@@ -21,8 +21,8 @@ const (
 	maxArchiveFiles = 50_000
 	// maxArchiveName limits the combined length of a file's name and link target. Files above the limit are skipped.
 	maxArchiveName = 512
-	// maxArchiveLinks limits how many links are followed to open a file in an archive. "docker save" uses links for duplicate
-	// layers, but one step is enough for those.
+	// maxArchiveLinks limits how many links in a row are followed to open a file in an archive. "docker save" stores a duplicate layer as a
+	// link, and such a link points directly to the file.
 	maxArchiveLinks = 8
 )
 

@@ -45,8 +45,8 @@ func (n naming) changes(names map[string]nameEntry, id string) map[string]nameEn
 		}
 	}
 	if n.digest != "" {
-		// Never mark the name REPOSITORY@DIGEST as imported. Garbage collection keeps every image that has an imported name, so the
-		// image would stay even after its tag has moved to another image.
+		// Never mark the name REPOSITORY@DIGEST as imported. Garbage collection keeps every image that has an imported name. Unlike a tag, a
+		// digest never moves to a newer image, so the mark would keep the old image forever.
 		set(byDigest, false)
 	}
 	set(n.ref.String(), n.imported)
@@ -91,7 +91,7 @@ func (s *Store) commit(ctx context.Context, meta *metadata, layers []*layer, nam
 	}
 	img, err := s.useLocked(s.index.Names[name.ref.String()])
 	if rec == nil {
-		// This function has called Acquire itself. Do not count that call as a use of the image.
+		// The image was already stored, so the call of Acquire above has added one user. Report the image as in use only if it has another user.
 		img.InUse = s.index.Images[meta.id].users > 1
 	}
 	return img, err

@@ -32,7 +32,8 @@ type download struct {
 	key downloadKey
 	// session is the registry connection of the pull that started the download.
 	session *registry.Session
-	// keys contains the access keys of the pull that started the download. They determine which pulls may share it.
+	// keys contains the pull secret's ID and the repository of the pull that started the download, or "*" if that pull used no pull secret.
+	// Another pull may share the download only if this list allows it (see the type access).
 	keys   access
 	cancel context.CancelFunc
 	// received is the number of bytes in file.
@@ -87,7 +88,8 @@ func (p *pull) joinDownloadLocked(blob v1.Descriptor) *download {
 		}
 		d.err = d.fetch(ctx, s.layersDir, blob)
 		if resumed && errors.Is(d.err, errMismatch) {
-			// The kept bytes may have come from another server, and may be the cause of the mismatch. Download the whole blob again.
+			// This download continued a partial file from an earlier pull. That part may have come from another server, and may be the cause of the
+			// wrong digest or size. Download the whole blob again.
 			d.received.Store(0)
 			d.err = d.fetch(ctx, s.layersDir, blob)
 		}

@@ -66,7 +66,8 @@ type spool struct {
 func (w *spool) Write(p []byte) (int, error) {
 	check := func(dryRun *room) error {
 		if dryRun != nil {
-			// The length of the stream is unknown, so a dry run can't predict whether it fits. Assume that it does.
+			// In a dry run, withSpace asks whether the data would fit after deleting the unused images. The length of the
+			// stream is unknown, so assume that the data would fit.
 			return nil
 		}
 		return unpack.CheckSpace(w.store.layersDir, int64(len(p)))
@@ -182,7 +183,7 @@ func (img archivedImage) resolve(ctx context.Context, a *archive) (*metadata, st
 	if err != nil {
 		return nil, "", err
 	}
-	// The file's name is usually its digest: HEX.json, sha256:HEX or blobs/sha256/HEX.
+	// The name of the configuration file usually contains the file's digest: HEX.json, sha256:HEX or blobs/sha256/HEX. If so, verify it.
 	digits := strings.TrimPrefix(strings.TrimSuffix(path.Base(img.saved.Config), ".json"), "sha256:")
 	if want, err := v1.NewHash("sha256:" + digits); err == nil && want.String() != digestOf(config) {
 		return nil, "", fmt.Errorf("digest mismatch: the configuration is %s, want %s", digestOf(config), want)

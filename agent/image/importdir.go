@@ -22,8 +22,8 @@ const (
 	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling also detects changes in
 	// symlink targets and subdirectories.
 	scanInterval = time.Second
-	// quietScans is the number of scans for which an invalid archive must stay unchanged before an error is reported. Until then,
-	// the file may just be an unfinished copy.
+	// quietScans delays the error report for an invalid archive, because the file may only be an unfinished copy. The error is reported when
+	// the file has stayed unchanged for this many scans of the import directory.
 	quietScans = 3
 	// retryScans is the number of directory scans to wait before retrying an import that failed because the disk was full.
 	retryScans = 60
@@ -102,8 +102,8 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	return files
 }
 
-// fingerprint returns a value that changes when any file at or below root is written or replaced. It uses ctime because copy
-// programs can preserve mtime.
+// fingerprint returns a value that changes when the given file, or any file in the given directory tree, is written or replaced. It
+// uses ctime because copy programs can preserve mtime.
 func fingerprint(root string) string {
 	if target, err := filepath.EvalSymlinks(root); err == nil {
 		root = target

@@ -45,12 +45,13 @@ type record struct {
 	// Layers lists the image's layers, lowest first.
 	Layers   []*layer
 	LastUsed time.Time
-	// HighOwner caches container.Image.HighOwner. It is nil until the image's files have been searched.
+	// HighOwner describes a file in the image whose user or group ID is above 65535, or is "" if there is no such file. It caches
+	// container.Image.HighOwner, and is nil until the image's files have been searched.
 	HighOwner *string
 
 	users int
-	// searching is locked while the image's files are searched for HighOwner. Pods that start at the same time then need only one
-	// search. Lock it before Store.mu.
+	// searching is locked while Store.highOwner searches the image's files. Pods that start at the same time therefore share one search. If
+	// you need both locks, lock searching before Store.mu.
 	searching sync.Mutex
 }
 

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// If a pull is interrupted, the store keeps its unpacked layers and its partial downloads, so that the next pull can continue. They are
-// not in the index, so they do not survive a restart of the agent.
+// If a pull is interrupted, the store keeps the unpacked layers and the partial downloads, so that the next pull can continue. These layers
+// and downloads are not in the index, so they do not survive a restart of the agent.
 const (
-	// keepFor limits how long the store keeps the layers and downloads of an interrupted pull. It is much longer than the longest time
-	// until the next pull, which is a pod's longest back-off plus the longest Retry-After.
+	// keepFor limits how long the store keeps the layers and downloads of an interrupted pull. The next pull comes much earlier than that: at
+	// the latest after a pod's longest back-off plus the longest pause that a registry can demand with Retry-After.
 	keepFor = time.Hour
-	// maxKeptDownloads limits the open files of kept downloads.
+	// maxKeptDownloads limits how many downloads of interrupted pulls the store keeps, because each of them has an open file.
 	maxKeptDownloads = 128
 )
 
@@ -28,7 +28,8 @@ func (s *Store) keepLayers(layers []*layer) {
 	}
 }
 
-// takeKept removes the given layers from s.keptLayers. It returns those that were kept, and the caller must release them.
+// takeKept removes the given layers from s.keptLayers, the layers that interrupted pulls have left. It returns the layers that it found
+// there. Each of them still has a reference, which the caller must drop with Store.release.
 func (s *Store) takeKept(layers []*layer) (taken []*layer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,8 +54,9 @@ func (s *Store) keepDownload(d *download) bool {
 	return keep
 }
 
-// resumeLocked looks for a kept download of the same blob, and moves its file to the new download d. Both downloads must have the same
-// access keys, because the finished layer gets the keys of d.
+// resumeLocked lets the new download d continue an interrupted download of the same blob, if the store has kept one. It moves the partial
+// file to d. Both downloads must have the same access list (download.keys). Otherwise, bytes that were fetched with one credential would
+// become available to the users of another, because the finished layer gets the list of d.
 func (s *Store) resumeLocked(d *download) {
 	for kept := range s.keptDownloads {
 		if kept.key == d.key && slices.Equal(kept.keys, d.keys) {
@@ -66,7 +68,7 @@ func (s *Store) resumeLocked(d *download) {
 	}
 }
 
-// dropKept deletes the layers and downloads that have been kept for at least the given time, and reports whether there were any.
+// dropKept deletes the layers and downloads that interrupted pulls left at least the given time ago. It reports whether it found any.
 func (s *Store) dropKept(age time.Duration) bool {
 	var layers []*layer
 	var downloads []*download

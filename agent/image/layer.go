@@ -59,8 +59,8 @@ func (s *Store) retainChain(diffIDs []string) []*layer {
 	var layers []*layer
 	chainID := ""
 	for _, diffID := range diffIDs {
-		// In the OCI specification, the lowest layer's chain ID is simply its diff ID (content digest). Here it is hashed too, so
-		// that an attacker cannot craft one layer with the same chain ID as a stack of other layers.
+		// In the OCI specification, the lowest layer's chain ID is simply its diff ID (the digest of its content). This code hashes that diff ID
+		// once more. Otherwise, an attacker could craft one layer whose diff ID equals the chain ID of a stack of other layers.
 		chainID = digestOf([]byte(chainID + " " + diffID))
 		layers = append(layers, s.retainLocked(&layer{ChainID: chainID}))
 	}
@@ -96,8 +96,8 @@ func (s *Store) canReuse(l *layer, keys access) bool {
 // unpackTop unpacks the last layer in chain. It adds the given access keys to layer.Access, so that later pulls with these keys
 // can reuse the layer.
 //
-// If the layer is already stored but the keys give no access to it, the caller must prove that it has the content. unpackTop then
-// unpacks blob to verify it, and discards the new copy.
+// The layer may already be stored, while layer.Access does not allow the given keys. The caller must then prove that it has the layer's
+// content. So unpackTop unpacks blob to verify its digest, and discards the new copy.
 func (s *Store) unpackTop(ctx context.Context, chain []*layer, blob unpack.Blob, diffID string, keys access) error {
 	lower, l := chain[:len(chain)-1], chain[len(chain)-1]
 	select {

@@ -48,7 +48,8 @@ type pull struct {
 	ref      registry.Reference
 	session  *registry.Session
 	progress func(container.PullProgress)
-	// keys are added to the access lists of the downloaded layers. A later pull may reuse these layers if it has one of the keys.
+	// keys contains the ID of the pull secret and the repository's name, or "*" (everyone) if the pull uses no pull secret. These keys are
+	// added to layer.Access of each downloaded layer. A later pull may reuse the layer if it has one of the keys.
 	keys access
 
 	meta *metadata
@@ -109,9 +110,9 @@ func (p *pull) run(ctx context.Context, version string, dryRun *room) (_ contain
 	return s.commit(ctx, p.meta, layers, name)
 }
 
-// simulate is the dry run of a pull. It fails with ENOSPC if the pull needs more space than r has. A manifest does not list the unpacked
-// sizes of the layers, so simulate downloads the layers and measures them without storing them. It assumes the worst case, in which all
-// downloads end before the first layer is unpacked.
+// simulate is the dry run of a pull. It fails with ENOSPC if the pull needs more disk space than r describes. A manifest does not list the
+// unpacked sizes of the layers, so simulate downloads the layers and measures them without storing them. It assumes the worst case for disk
+// space: all compressed layers are on disk before the first layer is unpacked.
 func (p *pull) simulate(ctx context.Context, layers []*layer, r *room) error {
 	var missing []v1.Descriptor
 	for i, blob := range p.meta.blobs {
@@ -133,8 +134,8 @@ func (p *pull) simulate(ctx context.Context, layers []*layer, r *room) error {
 	return nil
 }
 
-// heldKeys returns the access keys that allow this pull to reuse stored layers. The repository's name counts as a key, because
-// the registry has just granted access to that repository.
+// heldKeys returns the keys that are compared with layer.Access to decide whether this pull may reuse a stored layer. They include the
+// repository's name, because the registry has just granted this pull access to that repository.
 func (p *pull) heldKeys() access { return append(access{p.ref.Repository()}, p.keys...) }
 
 // startDownloads starts a download for each missing layer, or shares a download that is already running. It returns the indexes

@@ -27,8 +27,8 @@ const (
 	// minUnused is how long an image must be unused before garbage collection may delete it. This gives the agent time to start a
 	// container after Find or Pull has returned the image.
 	minUnused = 2 * time.Minute
-	// overshootBytes is how far pulls may write into the disk space that must stay free (see unpack.CheckSpace). This can happen because
-	// each writer checks the space only once per MiB.
+	// overshootBytes is how much of the reserved disk space pulls may use by accident. Pulls must leave that space free (see
+	// unpack.CheckSpace), but each writer checks the free space only once per MiB.
 	overshootBytes = 16 << 20
 	// shortIDLength is the minimum number of hexadecimal digits in an abbreviated image ID.
 	shortIDLength = 12
@@ -123,9 +123,11 @@ func (s *Store) diskUse() float64 {
 
 // CollectIfFull deletes unused images if more than 85% of the disk's bytes or inodes are in use. It stops at 80%.
 //
-// The collection is postponed while a pull or an import is writing. That image may turn out to be too large, and its space is then freed
-// anyway. There is one exception. Images never use the space that must stay free, so if that space is in use, something else is filling
-// the disk. The collection then runs immediately.
+// CollectIfFull postpones the deletion while a pull or an import is writing. The new image may turn out to be too large, and the
+// failed pull or import then frees its space anyway.
+//
+// There is one exception. Images always leave a reserve of disk space free (see unpack.CheckSpace). If even that reserve is in use,
+// something other than images is filling the disk, and CollectIfFull does not postpone the deletion.
 func (s *Store) CollectIfFull() (postponed bool) {
 	postponed = s.writers.Load() > 0 && unpack.CheckSpace(s.layersDir, -overshootBytes) == nil
 	if !postponed && s.diskUse() > highPercent {

@@ -58,7 +58,7 @@ type Store struct {
 	// deleteLeftovers deletes incomplete files that the previous agent left behind. Only the first call has an effect. It can be
 	// slow, so it is not called by New, but by Run and before a pull or import.
 	deleteLeftovers func()
-	// writers counts the running calls of withSpace.
+	// writers counts the pulls and imports that may be writing to the disk. It is the number of running calls of withSpace.
 	writers atomic.Int32
 
 	// writeMu serializes changes to the index, in memory and on disk. Lock it before mu. Unlike mu, it stays locked while the
@@ -67,14 +67,15 @@ type Store struct {
 
 	mu    sync.Mutex
 	index index
-	// dirty means that index has changes that are not yet saved in index.json.
+	// dirty is true if Store.index has changes that are not yet saved in index.json.
 	dirty bool
 	// layers contains every layer that a stored image or a running pull needs. The key is layer.ChainID.
 	layers    map[string]*layer
 	downloads map[downloadKey][]*download
-	// keptLayers and keptDownloads contain what interrupted pulls have left for the next pull (see kept.go). Each value is the time at
-	// which the entry was added.
-	keptLayers    map[*layer]time.Time
+	// keptLayers contains the unpacked layers that interrupted pulls have left for the next pull (see kept.go).
+	// Each value is the time at which the layer was added.
+	keptLayers map[*layer]time.Time
+	// keptDownloads contains the downloads that interrupted pulls have left. Each value is the time at which the download was added.
 	keptDownloads map[*download]time.Time
 }
 
@@ -155,8 +156,8 @@ func (s *Store) Find(ctx context.Context, name string, auth []container.DockerCo
 	return img, err
 }
 
-// highOwner returns the value for container.Image.HighOwner. It searches the image's files when the image is first used, and caches the
-// result in the image's record.
+// highOwner describes a file in the image whose user or group ID is above 65535, for container.Image.HighOwner. It returns "" if there is
+// no such file. It searches the files when the image is first used, and caches the result in the image's record.
 func (s *Store) highOwner(ctx context.Context, id string) string {
 	s.mu.Lock()
 	rec := s.index.Images[id]

@@ -1,8 +1,9 @@
-// Package lease maintains the deadlines until which a node's fenced pods may run.
+// Package lease maintains the deadlines until which a node's fenced pods may run. A fenced pod must never run
+// twice, so it is killed when its node's lease expires.
 //
-// It numbers the sessions and records when each renewal is sent. When the coordinator acknowledges a renewal, it writes new
-// deadlines to the fence page, a piece of shared memory with one slot per pod. Each supervisor reads its slot and kills its pod
-// before the deadline. The rules are in internal/fence.
+// The package numbers the agent's sessions with the coordinator, and records when each lease renewal is sent. When the coordinator
+// acknowledges a renewal, the package writes new deadlines to the fence page, a piece of shared memory with one slot per pod. Each pod's
+// parent process, the supervisor, reads its slot and kills the pod before the deadline. The rules are in internal/fence.
 package lease
 
 import (
@@ -21,7 +22,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
-// MaxSlots is the maximum number of fenced pods on a node. Each needs a slot in the [Page], where slot 0 is the header.
+// MaxSlots is the maximum number of fenced pods (pods that must never run twice) on a node. Each of them needs a slot for its lease
+// deadline in the shared memory [Page]. Slot 0 is the header of that memory, so pods use the slots 1 to MaxSlots.
 const MaxSlots = 1023
 
 // ackWait limits how long Lease.Slot waits for a new pod's first lease deadline. The pod gets that deadline when the coordinator
@@ -30,22 +32,24 @@ const ackWait = time.Second
 
 // Errors returned by Slot.
 var (
-	// ErrNotAssigned means that the current session has not assigned the pod with this epoch. It is also returned if the lease
-	// expires too soon to start the pod.
+	// ErrNotAssigned means that the coordinator has not assigned the pod to this node in the current session, or has done so with another
+	// epoch (the revision of the pod's placement). It is also returned if the lease expires too soon to start the pod.
 	ErrNotAssigned = errors.New("not assigned by the current session")
-	// ErrNoSlot means that the node already has MaxSlots fenced pods.
+	// ErrNoSlot means that all slots for lease deadlines in shared memory are in use. The node already has MaxSlots pods that need one.
 	ErrNoSlot = fmt.Errorf("all %d slots of the fence page are taken", MaxSlots)
 )
 
-// Page is the fence page: shared memory that holds the lease deadline of each fenced pod in a numbered slot. Times are readings
-// of CLOCK_BOOTTIME. supervisor.MappedPage implements it.
+// Page is shared memory that stores the lease deadline of each fenced pod (a pod that must never run twice) in a numbered slot. It is also
+// called the fence page. Times are readings of CLOCK_BOOTTIME. supervisor.MappedPage implements the interface.
 type Page interface {
-	// Assign reserves a slot for the binding with the given epoch, and clears the slot's deadline. If epoch is 0, it frees the slot.
+	// Assign reserves a slot for a pod, and clears the slot's deadline. The pod is identified by its epoch, the revision at which it was
+	// placed on this node. If epoch is 0, Assign frees the slot.
 	Assign(slot int, epoch int64)
 	SetDeadline(slot int, at time.Duration)
 	// Deadline returns the lease deadline of the pod in the given slot. It returns 0 if the slot is not reserved for the given epoch.
 	Deadline(slot int, epoch int64) time.Duration
-	// Armed returns the latest time at which the slot's kill timer can fire. It returns 0 if the supervisor has not set that timer.
+	// Armed returns the latest time at which the kill timer of the slot's pod can fire. The pod's supervisor process sets that timer from the
+	// lease deadline. Armed returns 0 if the timer is not set.
 	Armed(slot int) time.Duration
 	// Latest returns the latest time that the methods Deadline and Armed report for any pod.
 	Latest() time.Duration
@@ -57,7 +61,8 @@ type Config struct {
 	Dir string
 	// Here identifies the machine's current boot and the location of the data directory. Here.DataDirID is ignored.
 	Here fence.Incarnation
-	// Page returns the shared memory with the lease deadlines. A new guard replaces this memory, but only if no supervisor is running.
+	// Page returns the shared memory with the lease deadlines. The result can change: if the node's guard process, which owns this memory,
+	// restarts while no pod's supervisor is running, it creates new memory.
 	Page func() Page
 	// Now reads CLOCK_BOOTTIME.
 	Now func() time.Duration
@@ -65,7 +70,8 @@ type Config struct {
 
 type fencedPod struct {
 	slot int
-	// page is the shared memory in which the pod got a slot for its lease deadline. It may be outdated after a guard restart.
+	// page is the shared memory in which the pod got a slot for its lease deadline. It may differ from the current Config.Page, because the
+	// process that owns the memory (the guard) may create new memory when it restarts.
 	page Page
 }
 
@@ -154,7 +160,8 @@ func (l *Lease) save(session int64) error {
 	return atomicfile.Rewrite(l.path(), b, 0o600, true)
 }
 
-// Hello begins a new session and returns its number. The number is higher than all earlier ones and is synced to disk.
+// Hello begins a new session with the coordinator, and returns the session's number. The number is higher than
+// all earlier session numbers, and is synced to disk.
 func (l *Lease) Hello() (int64, error) {
 	l.mu.Lock()
 	next := l.session + 1
@@ -169,14 +176,16 @@ func (l *Lease) Hello() (int64, error) {
 	return next, nil
 }
 
-// Sent records the send time of renewal n, and must be called before sending. The Hello message is renewal 0.
+// Sent records the time at which lease renewal number n is sent. Call it before sending the renewal. The Hello
+// message, which opens a session, is renewal number 0.
 func (l *Lease) Sent(session int64, n uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.holder.Sent(session, n, l.cfg.Now())
 }
 
-// Acked handles the acknowledgement of lease renewal n. The assigned pods may then run until ttl after that renewal was sent.
+// Acked handles the coordinator's acknowledgement of lease renewal number n. The new deadline of the assigned pods is
+// the time at which that renewal was sent, plus ttl.
 func (l *Lease) Acked(session int64, n uint64, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -204,8 +213,9 @@ func (l *Lease) putLocked(b fence.Binding, h *fencedPod) {
 	}
 }
 
-// Assign records that the given session has assigned these fenced pods to the node. If full is true, they replace all earlier
-// assignments. A new pod gets a lease deadline only when the coordinator acknowledges a later renewal.
+// Assign records that the coordinator has assigned the given fenced pods (pods that must never run twice) to this node in the given
+// session. If the parameter full is true, these pods replace all earlier assignments. A new pod gets its first lease deadline only
+// when the coordinator acknowledges a later renewal.
 func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -215,7 +225,8 @@ func (l *Lease) Assign(session int64, full bool, bindings []fence.Binding) {
 	}
 }
 
-// Withdraw removes bindings from the session's assignments. Renewals then no longer extend the lease deadlines of those pods.
+// Withdraw records that the given pods are no longer assigned to this node in the given session. Lease renewals
+// then no longer extend the deadlines of these pods.
 func (l *Lease) Withdraw(session int64, bindings []fence.Binding) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -294,7 +305,7 @@ func (l *Lease) Adopt(uid string, epoch int64, slot int) {
 	page := l.cfg.Page()
 	h := &fencedPod{slot: slot, page: page}
 	if page.Deadline(slot, epoch) == 0 && page.Armed(slot) == 0 {
-		// The pod's slot in shared memory is empty. Clearing h.page makes putLocked reserve the slot again.
+		// The pod's slot in shared memory is empty. Clear h.page, so that the next call of putLocked reserves the slot again.
 		h.page = nil
 	}
 	l.taken[slot] = true
@@ -325,7 +336,8 @@ func (l *Lease) Release(uid string, epoch int64) {
 	l.forgetLocked()
 }
 
-// forgetLocked drops the bindings that are no longer assigned to this node. It keeps those that still have a slot in the [Page].
+// forgetLocked removes the pods that are no longer assigned to this node from l.holder. It keeps a pod that still has a slot for its lease
+// deadline in shared memory, until Release frees that slot.
 func (l *Lease) forgetLocked() {
 	for _, b := range l.holder.Unassigned() {
 		if l.slots[b] == nil {
@@ -334,8 +346,9 @@ func (l *Lease) forgetLocked() {
 	}
 }
 
-// Longest returns the longest time that a fenced pod on this node can still run if the lease is not renewed. It also reads the
-// deadlines and kill timers in shared memory, which covers pods started before an agent restart.
+// Longest returns how long a fenced pod (a pod that is killed when the lease expires) can still run on this node at
+// most, if the lease is not renewed. It also reads the deadlines and kill timers in shared memory, so the result
+// includes pods that started before an agent restart.
 func (l *Lease) Longest() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -101,8 +101,8 @@ type file struct {
 	Pods map[string]uint16 `json:"pods"`
 }
 
-// Open returns an allocator with the stored allocations. A corrupt file is logged and ignored, because Claim restores the
-// addresses of running pods.
+// Open returns an allocator with the stored allocations. If the file is corrupt, Open logs that and starts without allocations. This is
+// safe, because the agent registers the address of each running pod again with Allocator.Claim.
 func Open(cfg Config, log *slog.Logger) (*Allocator, error) {
 	if cfg.Node < 0 || cfg.Node > MaxNode {
 		return nil, fmt.Errorf("node number %d: must be 0 to %d", cfg.Node, MaxNode)
@@ -177,7 +177,7 @@ func (a *Allocator) Pods() map[string]netip.Addr {
 	return out
 }
 
-// nth returns the pod address with index n. It skips the network address and the node's address.
+// nth returns the n-th pod address in cidr, counted from 1. It skips the network address (.0) and the node's address (.1).
 func nth(cidr netip.Prefix, n uint16) netip.Addr {
 	b := cidr.Addr().As4()
 	b[3] += byte(n + 1) // cannot overflow, because the last byte of the network address is 0

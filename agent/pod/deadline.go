@@ -10,8 +10,9 @@ import (
 // zero t has no effect.
 func (m *Machine) AssumeStartTime(t time.Time) { m.status.StartTime = wall(t) }
 
-// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason and message. If the deadline is still in
-// the future, it sets plan.Recheck to that time. The start time is part of the Checkpoint, so the deadline survives a restart of the agent.
+// enforceDeadline fails a pod that has exceeded activeDeadlineSeconds, with the kubelet's reason and message. If the
+// deadline is still in the future, enforceDeadline sets plan.Recheck to the deadline. The pod's start time is saved in the
+// Checkpoint, so the deadline survives a restart of the agent.
 func (m *Machine) enforceDeadline(now time.Time, w *Desired, plan *Plan) {
 	limit := w.Pod.Spec.ActiveDeadline
 	if limit == 0 || m.evictedMessage != "" || m.status.Phase.Final() || w.stopping() || m.finished(w) {

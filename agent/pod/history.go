@@ -11,7 +11,8 @@ import (
 // Machine.AddDetails, which adds the data to the container's history.
 type DetailRequest struct {
 	Container, Instance string
-	// Probe selects the probe whose last attempts are needed. Zero asks for the container's last measured memory use instead.
+	// Probe is the kind of probe whose last attempts are requested. If Probe is zero, the request is for
+	// the container's last measured memory use instead.
 	Probe spec.ProbeKind
 }
 
@@ -52,7 +53,7 @@ func (c *container) recordTermination(in *Instance) {
 	}
 	c.Stop = nil
 	c.needsMemoryUsage = in.Reason == spec.ReasonOOMKilled
-	// Copy the slice, because a Checkpoint may share the old one.
+	// Append the record, and keep only the newest MaxTerminationRecords. Copy the slice first, because a Checkpoint may share the old slice.
 	c.Terminations = append(slices.Clone(c.Terminations[max(0, len(c.Terminations)-spec.MaxTerminationRecords+1):]), end)
 }
 

@@ -30,7 +30,7 @@ type pull struct {
 	imageID string
 	// failedAt is when the last pull failed.
 	failedAt time.Time
-	// delay is the time from failedAt to the next pull. It is 0 before the first failure.
+	// delay is the back-off between failedAt and the next pull. It is 0 before the first failure.
 	delay    time.Duration
 	progress string
 }
@@ -40,7 +40,8 @@ func (c *container) needsImage(w *Desired, sc *spec.Container) bool {
 	return w.RunImages && sc.Image != "" && c.pull.imageID == ""
 }
 
-// recovering reports whether the container has to start because of a failover, an expired lease or a lost sandbox.
+// recovering reports whether the container has to start because of a problem with a node. There are three cases: the pod has moved here in
+// a failover, the node's lease has expired, or the pod's sandbox was lost.
 func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	if w.Failover && now.Sub(m.status.StartTime) < failoverRecovery {
 		return true
@@ -54,8 +55,8 @@ func (m *Machine) recovering(now time.Time, w *Desired, c *container) bool {
 	return !c.needsBackoff() && !c.reset()
 }
 
-// keepsOrder reports whether the containers after c in the spec must wait for c's image pull. They wait only until c first starts in
-// the sandbox, or until a pull or start of c fails.
+// keepsOrder reports whether later containers in the pod's spec must wait while the image of container c is pulled. They wait so that
+// containers start in spec order. They stop waiting once c has started in this sandbox, or once a pull or a start of c has failed.
 func (c *container) keepsOrder(s *Observed) bool {
 	return !c.inSandbox(s) && c.waiting.Reason == "" && (c.Instance == nil || c.Instance.Reason != ReasonStartError)
 }

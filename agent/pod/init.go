@@ -62,7 +62,7 @@ func (m *Machine) finished(w *Desired) bool {
 	})
 }
 
-// markEnding marks the sidecars of a finished pod, so that they do not restart.
+// markEnding checks whether the pod's work is over. If so, it sets the flag "ending" on the sidecars, so that they do not restart.
 func (m *Machine) markEnding(w *Desired) {
 	over := m.finished(w)
 	for _, c := range m.containers {
@@ -117,8 +117,8 @@ func (m *Machine) due(now time.Time, w *Desired, s *Observed, plan *Plan) (due [
 	return due
 }
 
-// needsBackoff reports whether back-off applies to the container's next start. It does not apply if:
-//   - the lease expired,
+// needsBackoff reports whether the restart back-off applies to the container's next start. It does not apply if:
+//   - the container was killed because the node's lease expired,
 //   - another container triggered RestartAllContainers, or
 //   - a completed init container runs again in a new sandbox.
 func (c *container) needsBackoff() bool {

@@ -15,10 +15,11 @@ const (
 	// retryFirst is the first delay before a failed action is retried. The delay doubles after each failure, up to retryMax.
 	retryFirst = time.Second
 	retryMax   = 30 * time.Second
-	// retryFenced is the retry delay for an action that was refused because the node's lease had expired or was about to.
+	// retryFenced is the delay before an action is retried if the node's lease was the reason for its failure. A pod that must never run twice
+	// can't start while the lease has expired or is about to expire.
 	retryFenced = 200 * time.Millisecond
-	// extraReadinessInterval is the interval between extra readiness probes of an unready container. A change of the pod's state
-	// also triggers such a probe.
+	// extraReadinessInterval is how often an unready container gets an extra readiness probe, in addition to the probe's own period.
+	// A change of the pod's state also triggers an extra probe.
 	extraReadinessInterval = time.Minute
 	// sandboxKillDelay is how long a container may keep running after its grace period before the whole sandbox is removed.
 	sandboxKillDelay = 5 * time.Second
@@ -51,7 +52,8 @@ type Machine struct {
 	containers map[string]*container
 	status     spec.PodStatus
 	stopped    bool
-	// fenced means that the node's lease has expired. The pod cannot run until the coordinator assigns it to this node again.
+	// fenced is true if the pod was killed because the node's lease (its time-limited right to run the pod) expired. The pod
+	// cannot run until the coordinator assigns it to this node again.
 	fenced bool
 	// fencedSandbox is the creation time of the sandbox that was killed when the lease expired. It prevents the Machine from
 	// handling the same expiry twice.
@@ -66,10 +68,11 @@ type Machine struct {
 	rebuild bool
 	// resetting is true while a RestartAllContainers action is still stopping containers. No container may start during that time.
 	resetting bool
-	// unassigned marks a pod of the failover class "fenced" that the agent loaded from disk at startup. The pod gets no new sandbox
-	// until the coordinator assigns it again.
+	// unassigned is true if the pod must never run twice (failover class "fenced"), and the agent has only loaded it from disk at startup. The
+	// pod gets no new sandbox until the coordinator assigns it to this node again.
 	unassigned bool
-	// deadSandbox is the creation time of the last sandbox whose supervisor died. It limits the events about that to one per sandbox.
+	// deadSandbox is the creation time of the last sandbox whose supervisor process died. It ensures that each
+	// dead sandbox causes only one SupervisorDied event.
 	deadSandbox time.Time
 	// stopSince is when the pod began to terminate, either on request or because its regular containers finished.
 	stopSince time.Time
@@ -113,10 +116,10 @@ const (
 type container struct {
 	ContainerCheckpoint
 	role role
-	// ending is set for a sidecar whose pod has finished.
+	// ending is true if the container is a sidecar and the pod's work is over. The sidecar then does not restart.
 	ending bool
-	// restored is the container's status from before the agent restarted. It is ignored once the container has a new instance
-	// (rule 11.3).
+	// restored is the container's status from before the agent restarted. It is ignored once the container
+	// itself has restarted (rule 11.3 of docs/probes.md).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
@@ -125,9 +128,10 @@ type container struct {
 	stopping string
 	// deadline is when the grace period of the stopping instance ends.
 	deadline time.Time
-	// deferredSince is when the container began to wait for the restart limiter. It is zero if the container is not waiting.
+	// deferredSince is when the container, after a liveness failure, began to wait for the coordinator's permission to
+	// restart. It is zero if the container is not waiting.
 	deferredSince time.Time
-	// deferralReported is true once an event has reported that the restart is deferred.
+	// deferralReported is true once an event has reported that the container is waiting for permission to restart.
 	deferralReported bool
 	// stillDeferred is true if the current call of Decide has found that the restart must keep waiting.
 	stillDeferred bool
@@ -157,9 +161,9 @@ type verdict struct {
 	unhealthy bool
 }
 
-// New returns the state machine for a pod. The machine resumes from the checkpoint m, which is nil for a new pod. The optional
-// map holds each container's restart count from the pod's previous nodes. If assigned is false, the pod gets no sandbox until
-// Reassigned is called.
+// New returns the state machine for a pod. The machine resumes from the checkpoint m, which is nil for a new pod.
+// restartCounts may be nil; it holds each container's restart count from the pod's previous nodes. If the parameter assigned
+// is false, the pod gets no sandbox until Reassigned is called.
 func New(p *spec.Pod, m *Checkpoint, restartCounts map[string]int32, assigned bool) *Machine {
 	mc := &Machine{containers: map[string]*container{}, inflight: map[int]Action{}, unassigned: !assigned, changed: true}
 	for i, sc := range p.Spec.AllContainers() {
@@ -213,8 +217,9 @@ func (m *Machine) Checkpoint() Checkpoint {
 	return mem
 }
 
-// Reassigned allows the pod to start again after the node's lease has expired. Call it only when the pod is assigned in a session
-// that began after the lease expired.
+// Reassigned tells the Machine that the coordinator has assigned the pod to this node again. A pod that was killed
+// because the node's lease expired may then start again. For such a pod, the assignment must come from a session (a
+// connection to the coordinator) that began after the lease expired.
 func (m *Machine) Reassigned() {
 	m.unassigned = false
 	if m.fenced {
@@ -342,7 +347,8 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	output := excerpt.Truncate(n.Output, maxText)
 	title := n.Kind.Title()
 	warn := func(reason, message string) {
-		if m.stopSince.IsZero() { // probes are expected to fail while the pod terminates
+		// Record no warning while the pod terminates, because probes are expected to fail then.
+		if m.stopSince.IsZero() {
 			m.event(spec.EventWarning, reason, message, n.Container)
 		}
 	}
@@ -359,7 +365,8 @@ func (m *Machine) Probe(n ProbeReport) (changed bool) {
 	case spec.OutcomeInconclusive:
 		errored = v.errored
 	}
-	if (v.errored == "") != (errored == "") { // keep the first message, so that repeated errors cause no status updates
+	// Update the message only when the probe begins or stops having errors. Repeated errors then cause no status updates.
+	if (v.errored == "") != (errored == "") {
 		v.errored = errored
 		changed = true
 	}
@@ -568,7 +575,8 @@ func (c *container) nextAttempt() int32 {
 	return c.Instance.Attempt + 1
 }
 
-// expired reports whether the newest instance was killed because the lease expired. The restart policy does not apply to such an exit.
+// expired reports whether the container's newest instance was killed because the node's lease expired.
+// The restart policy does not apply to such an exit.
 func (c *container) expired() bool {
 	return c.exited() && c.Instance.Reason == ReasonLeaseExpired
 }
@@ -695,7 +703,8 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		switch {
-		case c.role != regular: // a sidecar (rule 9.2), since other init containers have no probes
+		// Only a sidecar can fail a probe here, because other init containers have no probes (rule 9.2 of docs/probes.md).
+		case c.role != regular:
 			if kind != 0 {
 				m.stop(now, w, sc, c, kind, grace(w, sc, kind), fmt.Sprintf("Init container %s failed %s probe", sc.Name, kind), plan)
 			}
@@ -828,7 +837,8 @@ func (m *Machine) act(plan *Plan, a Action) {
 	plan.Actions = append(plan.Actions, a)
 }
 
-// pending reports whether an action of kind k is in progress for the named container. If name is empty, any action of that kind counts.
+// pending reports whether an action of kind k is in progress for the named container. If name is empty, it
+// checks the actions of all containers and of the sandbox.
 func (m *Machine) pending(k ActionKind, name string) bool {
 	for _, a := range m.inflight {
 		if a.Kind == k && (name == "" || a.Container == name) {
@@ -887,7 +897,8 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	m.changed = false
 }
 
-// started reports whether the container counts as started. Each new instance must pass the startup probe itself (rules 7.1 and 11.3).
+// started reports whether the container is running, has finished its postStart hook and has passed its startup probe, if it has them. After
+// each restart, the container must pass the startup probe again (rules 7.1 and 11.3 of docs/probes.md).
 func (c *container) started(sc *spec.Container) bool {
 	switch {
 	case !c.running(), c.waitsForHook(sc):

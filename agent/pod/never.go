@@ -46,7 +46,8 @@ func (m *Machine) failInterrupted(w *Desired, s *Observed) {
 	m.event(kind, reason, m.evictedMessage, "")
 }
 
-// completed reports whether the containers have exited by themselves, so that their exit codes decide the phase.
+// completed reports whether the pod's containers have finished by themselves, and were not lost in a reboot or with the pod's
+// supervisor. If so, their exit codes decide the pod's phase.
 func (m *Machine) completed(p *spec.Pod) bool {
 	for _, c := range m.containers {
 		if in := c.Instance; in != nil && c.role != sidecar && (in.Reason == ReasonSupervisorDied || in.Reason == ReasonUnknown) {

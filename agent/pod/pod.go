@@ -16,7 +16,7 @@ type Desired struct {
 	Stop bool
 	// Blocked prevents the creation of a sandbox. It is true while an earlier instance of the pod is still stopping on this node.
 	Blocked bool
-	// Limiter is the state of the Deployment's restart limiter.
+	// Limiter says whether a container may restart now after a liveness failure. The coordinator limits such restarts per Deployment.
 	Limiter Limiter
 	// RunImages means that this node supports container images, not only host programs. An image pull must then precede each
 	// container start.
@@ -52,7 +52,8 @@ type Observed struct {
 	Dead bool
 	// DeadReason is ReasonLeaseExpired or ReasonSupervisorDied if Dead is true.
 	DeadReason string
-	// Fence is how a fenced pod's deadline is enforced: "kernel" or "best-effort".
+	// Fence applies to a pod that must never run twice. It says how the pod is killed when the
+	// node's lease expires: "kernel" or "best-effort".
 	Fence string
 	IP    string
 	// Instances has the newest instance of each container.
@@ -85,7 +86,7 @@ const (
 	ReasonEvicted = "Evicted"
 	// ReasonDeadlineExceeded means that the pod was active for longer than its activeDeadlineSeconds.
 	ReasonDeadlineExceeded = "DeadlineExceeded"
-	// ReasonRestartDeferred is the event reason for a deferred restart.
+	// ReasonRestartDeferred is the event reason for a restart after a liveness failure that must wait for the coordinator's permission.
 	ReasonRestartDeferred = "RestartDeferred"
 	// ReasonNodeShutdown means that the pod is not ready because its node shuts down.
 	ReasonNodeShutdown = "NodeShutdown"
@@ -104,8 +105,8 @@ type ProbeReport struct {
 	Outcome  spec.Outcome
 	// Output is the attempt's output or error message, at most 1 KiB.
 	Output string
-	// Verdict is the probe's state after thresholds. It is ResultUnknown until the instance reaches a success or failure
-	// threshold, and becomes unknown again when the agent restarts.
+	// Verdict is the probe's state after successThreshold and failureThreshold are applied. It is ResultUnknown until the instance reaches one
+	// of these thresholds, and becomes unknown again when the agent restarts.
 	Verdict spec.Result
 }
 
@@ -160,9 +161,10 @@ const (
 	CannotStart
 	// Misconfigured means that something the container needs, such as a volume, is missing or not allowed. The action is retried.
 	Misconfigured
-	// UnusableImage means that the image lacks a command or its user. The action is retried.
+	// UnusableImage means that the image has no command to run, or that the image's user is not in its /etc/passwd. The action is retried.
 	UnusableImage
-	// Fenced means that a fenced pod cannot start, because the node's lease has too little time left. The action is retried shortly.
+	// Fenced means that the pod cannot start, because the node's lease has too little time left. This applies only to pods that must never run
+	// twice (failover class "fenced"). The action is retried shortly.
 	Fenced
 	// Other is any other error. The action is retried.
 	Other
@@ -215,7 +217,8 @@ type Probe struct {
 	// ReportFirst makes the prober report the first verdict for an instance, even if it equals the probe's initial state. For a
 	// liveness probe, the initial state is success.
 	ReportFirst bool
-	// Deferred means that the container's restart is deferred, so the probe keeps running after a failure.
+	// Deferred is true if the container has failed its liveness probe, but must wait for the coordinator's permission
+	// to restart. The probe keeps running during the wait.
 	Deferred bool
 }
 
@@ -286,8 +289,8 @@ type ContainerCheckpoint struct {
 	// MustRestart is the ID of an instance that muster has stopped, for example after a failed probe. The container restarts
 	// regardless of that instance's exit code (rule 8.1).
 	MustRestart string
-	// Reset identifies the last instance that was replaced by the action RestartAllContainers. The value is Instance.Attempt + 1,
-	// or 0 if no instance was replaced.
+	// Reset identifies the container's last instance that had to restart because of a restart rule with the action RestartAllContainers. The
+	// value is that instance's Attempt + 1, or 0 if there was no such instance.
 	Reset int32 `json:",omitempty"`
 	// CausedReset is true if this container's exit triggered RestartAllContainers.
 	CausedReset bool `json:",omitempty"`

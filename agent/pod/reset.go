@@ -23,7 +23,7 @@ const (
 	restartingAllText   = "another container's exit restarts all containers of the pod"
 )
 
-// reset reports whether RestartAllContainers is replacing the newest instance.
+// reset reports whether the container's newest instance must be replaced because a restart rule has triggered RestartAllContainers.
 func (c *container) reset() bool { return c.Instance != nil && c.Reset == c.Instance.Attempt+1 }
 
 func hasResetRule(c *spec.Container) bool {

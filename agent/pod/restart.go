@@ -8,7 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The restart back-off (rule 8.5 of docs/probes.md) and the minimum grace period (rule 8.3).
+// These constants define the restart back-off (rule 8.5 of docs/probes.md) and the minimum grace period (rule 8.3). The back-off starts
+// at BackoffFirst, and doubles with each restart up to BackoffMax.
 const (
 	BackoffFirst = 10 * time.Second
 	BackoffMax   = 300 * time.Second

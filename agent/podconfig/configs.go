@@ -36,7 +36,7 @@ type configs struct {
 // ErrConfigsUnknown means that a ConfigMap or Secret is needed before the first full ConfigUpdate.
 var ErrConfigsUnknown = errors.New("not yet received from the coordinator")
 
-// Configure updates ConfigMaps and Secrets for all later calls. It does not block.
+// Configure updates the cache of ConfigMaps and Secrets. Later calls of the Builder's methods use the new data. Configure does not block.
 func (b *Builder) Configure(c ConfigUpdate) {
 	b.configs.mu.Lock()
 	defer b.configs.mu.Unlock()
@@ -104,8 +104,8 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 	if c == nil {
 		return 0, fmt.Errorf("resourceFieldRef: there is no container %q", name)
 	}
-	// If the container has no limit, the result is the node's allocatable amount. muster does not store requests for ephemeral storage, so
-	// such a request has Kubernetes' default, which is the limit.
+	// If the container has no limit for a resource, use the node's allocatable amount as the limit. muster does not store requests for
+	// ephemeral storage. For that request, use the container's limit, which is the default in Kubernetes.
 	r := &c.Resources
 	node := &b.Node
 	amount := map[string]int64{
@@ -126,8 +126,8 @@ func (b *Builder) resource(p *spec.Pod, ref *spec.ResourceRef, own string) (int6
 	return int64(float64(amount) * 1000 / float64(divisor)), nil
 }
 
-// Files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by path. It fails if a required
-// object or key is missing. The error wraps ErrConfigsUnknown if that is not known yet.
+// Files returns the content of a ConfigMap, Secret, downward API or projected volume, sorted by path. It fails if a required object or key
+// is missing. If the coordinator has not sent the ConfigMaps and Secrets yet, the error wraps ErrConfigsUnknown.
 func (b *Builder) Files(p *spec.Pod, f *spec.Files) ([]container.File, error) {
 	byPath := map[string]container.File{}
 	mode := func(m *int32) fs.FileMode {

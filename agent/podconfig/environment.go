@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// reserved lists the environment variables that pods may not set. The guard uses them to identify a pod's processes.
+// reserved lists the environment variables that pods may not set. muster sets them itself, and the node's
+// guard process uses them to find the processes of a pod.
 var reserved = []string{"MUSTER_EPOCH", "MUSTER_POD_UID", "MUSTER_POD_DIR", "MUSTER_SANDBOX"}
 
 // variables adds the environment variables that $(NAME) can refer to, and returns the envFrom keys that it skipped. Later sources

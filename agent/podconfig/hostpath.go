@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// hostPathTypes has the file type that each type of hostPath requires, and its name.
+// hostPathTypes maps each type of hostPath volume to the file type that the path must have, and to a name of that file type for errors.
 var hostPathTypes = map[string]struct {
 	mode fs.FileMode
 	name string
@@ -28,8 +28,8 @@ var hostPathTypes = map[string]struct {
 	"BlockDevice": {fs.ModeDevice, "block device"},
 }
 
-// hostPath checks or creates a hostPath volume, and returns the fields Source and Within of its mount. If mapped is true, a new path
-// belongs to the root of the pod's user namespace.
+// hostPath checks or creates the path of a hostPath volume. It returns the values for the fields Source and Within of container.Mount. Pass
+// mapped=true if the container runs in the pod's user namespace. A newly created path is then owned by that namespace's root user.
 func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, err error) {
 	if !filepath.IsAbs(v.HostPath) || slices.Contains(strings.Split(v.HostPath, "/"), "..") {
 		return "", "", errors.New("must be an absolute path without ..")
@@ -47,7 +47,9 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 		if within, err = b.allowed(source, real); err != nil {
 			return "", "", err
 		}
-		if b.Node.Isolation != container.IsolationNone { // without mounts, the container uses the path as it is written
+		// Mount the path with its symbolic links resolved. A node without isolation makes no mounts, so there the
+		// container uses the path as it is written in the spec.
+		if b.Node.Isolation != container.IsolationNone {
 			source = real
 		}
 	}
@@ -70,10 +72,11 @@ func (b *Builder) hostPath(v *spec.Volume, mapped bool) (source, within string, 
 	return source, within, err
 }
 
-// allowed fails unless the node allows pods to mount a host path. real is that path with its symbolic links resolved.
+// allowed returns an error unless the node allows pods to mount the given host path. The parameter real is
+// the same path with its symbolic links resolved.
 //
-// It returns the outermost allowed directory that contains real. If real is itself the outermost entry of --host-path-allow, it returns "".
-// No pod can mount the parent of such a path, so no pod can replace the path with a link.
+// The result is the outermost entry of --host-path-allow that contains the resolved path. If the resolved path is itself that entry, the
+// result is "". In that case no pod can mount the parent directory, so no pod can replace the path with a link.
 func (b *Builder) allowed(path, real string) (within string, err error) {
 	for _, entry := range resolveAllowed(b.Node.HostPathAllow) {
 		if contains(entry, real) && (within == "" || len(entry) < len(within)) {
@@ -96,8 +99,8 @@ func (b *Builder) allowed(path, real string) (within string, err error) {
 	return within, nil
 }
 
-// create creates a directory with its parents, or an empty file. top is a directory above path. create never follows a symbolic link to a
-// place outside top.
+// create creates a directory with its parents, or an empty file. The parameter top is a directory above path, and create never follows a
+// symbolic link to a place outside that directory. If mapped is true, the root user of the pod's user namespace becomes the owner.
 func create(path, top string, isDir, mapped bool) error {
 	if isDir {
 		if err := os.MkdirAll(top, 0o755); err != nil {
@@ -128,8 +131,8 @@ func create(path, top string, isDir, mapped bool) error {
 	if !mapped {
 		return nil
 	}
-	// Another pod may have the parent directory mounted, and may just have replaced the new directory with an existing one. The owner of
-	// that directory must not change. So change the owner only if the opened directory is empty, and is not reached through a link.
+	// Another pod may have the parent directory mounted. That pod could just have replaced the new directory with an existing directory, whose
+	// owner must not change. So change the owner only if the opened directory is empty, and was not reached through a link.
 	if isDir {
 		if _, err := f.Readdirnames(1); err != io.EOF || !isAt(f, root, name) {
 			return nil
@@ -158,7 +161,7 @@ func readPublic(path, top string) string {
 	return string(data)
 }
 
-// isAt reports whether name is the open file f, and not a link to it.
+// isAt reports whether the path "name" in the directory "root" is the open file f itself. It returns false for a symbolic link to f.
 func isAt(f *os.File, root *os.Root, name string) bool {
 	opened, _ := f.Stat()
 	found, _ := root.Lstat(name)
@@ -176,8 +179,8 @@ func contains(dir, path string) bool {
 // maxLinks limits the symbolic links in one path, as Linux does.
 const maxLinks = 40
 
-// resolve follows the symbolic links in an absolute path, and returns the result as real. The path need not exist. linkDirs lists the
-// directories that contain the followed links. If the path has too many links, real is "".
+// resolve returns an absolute path with all its symbolic links resolved. The path need not exist. linkDirs lists the directories that
+// contain the followed links. If the path has too many links, resolve returns "".
 func resolve(path string) (real string, linkDirs []string) {
 	real = "/"
 	for rest := path; rest != ""; {
@@ -215,8 +218,8 @@ func resolveAllowed(allow []string) (trusted []string) {
 	isAllowed := func(dir string) bool {
 		return slices.ContainsFunc(all, func(entry string) bool { return contains(entry, dir) })
 	}
-	// podsCanChange checks dir and each of its parents that pods may mount. A directory is safe only if root owns it, and if neither its
-	// group nor other users may write to it.
+	// podsCanChange reports whether a pod could change the content of dir. It checks dir and its parents, as far as pods may mount them. A
+	// directory is safe only if the root user owns it, and if neither its group nor other users may write to it.
 	podsCanChange := func(dir string) bool {
 		for ; isAllowed(dir); dir = filepath.Dir(dir) {
 			if st := new(unix.Stat_t); unix.Lstat(dir, st) != nil || st.Uid != 0 || st.Mode&0o022 != 0 {
@@ -256,15 +259,18 @@ var unmappedFileSystems = []uint32{
 // owner or group may not exist in the container's user namespace. Or the container may run as a user other than root, to whom the path's
 // mode denies access.
 type foreignPath struct {
-	// owner and remedy are parts of a sentence for the user.
+	// owner is text for the user that says who owns the path. remedy is text that says how to give the container access.
 	owner, remedy string
 	// denied is "read", "write to" or "connect to" if the path's mode denies that access, and otherwise empty.
 	denied string
 	isDir  bool
 }
 
-// foreign checks the source of a mount. It returns a description if the source is a foreignPath, and otherwise nil. For a container that
-// has no user namespace, it checks only claims, and only if the container does not run as root.
+// foreign checks whether the owner of a mounted host path may keep the container from using that path. If so,
+// it describes the problem. Otherwise it returns nil.
+//
+// If the container has no user namespace, foreign checks only the volumes of PersistentVolumeClaims, and
+// only if the container does not run as the root user.
 func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m container.Mount) *foreignPath {
 	oneUser := b.Node.Isolation == container.IsolationUser
 	st := new(unix.Stat_t)
@@ -302,8 +308,8 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 		uid, gid = ids.of(cfg.UID), ids.of(cfg.GID)
 		foreign = !ids.has(st.Uid) || !ids.has(st.Gid)
 		permitted = noACL == nil || ids.permits(cfg.UID, append([]int{cfg.GID}, cfg.Groups...), st, need)
-		// If the path's owner exists in the user namespace, the container's root can access the path regardless of its mode. Another user
-		// can't do that without DAC_OVERRIDE, even if muster has created the path.
+		// The container's root user can access a path regardless of its mode, if the path's owner exists in the user namespace. Other users need
+		// the capability DAC_OVERRIDE for that. Without it, report a mode that denies access, even if muster has created the path.
 		overridesMode := cfg.UID == 0 || slices.Contains(cfg.AddCapabilities, "DAC_OVERRIDE")
 		if !permitted && !overridesMode {
 			foreign = true
@@ -312,7 +318,8 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 			out.remedy = fmt.Sprintf("add %d to supplementalGroups, or ", group)
 		}
 	}
-	// A program may deliberately restrict the mode of its own files in a claim, so do not report those.
+	// Do not report a file in a PersistentVolumeClaim that belongs to the container's own user. The program
+	// may have restricted the file's mode deliberately.
 	isOwnFileInClaim := m.Claim && int(st.Uid) == uid
 	if !foreign || isOwnFileInClaim {
 		return nil
@@ -332,7 +339,7 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	return out
 }
 
-// maxCheckedFiles limits how many files of a claim are checked at each start of a container.
+// maxCheckedFiles limits how many files of a PersistentVolumeClaim are checked for access problems at each start of a container.
 const maxCheckedFiles = 100
 
 // deniedInClaim returns a file in a mounted claim that the container can't access, or nil if it finds none. The top directory of a claim is
@@ -359,7 +366,7 @@ func (b *Builder) deniedInClaim(p *spec.Pod, cfg *container.ContainerConfig, m c
 type diskIDs struct {
 	// shifted is true if the file system does not support ID-mapped mounts. Every ID is then stored with container.FirstMappedID added.
 	shifted bool
-	// unchanged is true for a container without a user namespace.
+	// unchanged is true if the container has no user namespace. Its IDs are then stored on disk without translation.
 	unchanged bool
 }
 
@@ -369,7 +376,7 @@ func idsOf(path string) diskIDs {
 	return diskIDs{shifted: unix.Statfs(path, &disk) == nil && slices.Contains(unmappedFileSystems, uint32(disk.Type))}
 }
 
-// of returns the ID on disk of a container's ID.
+// of converts a user or group ID inside the container to the ID that is stored on disk.
 func (d diskIDs) of(id int) int {
 	if !d.unchanged && (d.shifted || id == 0) {
 		return container.FirstMappedID + id
@@ -386,8 +393,8 @@ func (d diskIDs) has(onDisk uint32) bool {
 	return id < spec.UserNamespaceIDs && d.of(id) == int(onDisk)
 }
 
-// permits reports whether the mode of a foreign file allows an access by a container's user. need has the required permission bits, such as
-// unix.W_OK. permits ignores capabilities, because they have no effect on a foreign file.
+// permits reports whether the mode of a file allows an access by a container's user. The parameter need has the required permission bits,
+// such as unix.W_OK. permits ignores capabilities, because they have no effect on a file whose owner is outside the user namespace.
 func (d diskIDs) permits(user int, groups []int, st *unix.Stat_t, need uint32) bool {
 	unknown := func(id uint32) bool { return !d.shifted && id != 0 && !d.has(id) }
 	mode := st.Mode

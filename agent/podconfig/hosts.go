@@ -35,7 +35,8 @@ func hostname(p *spec.Pod) string {
 	return names[len(names)-1]
 }
 
-// podNames returns the names of a pod's address. The first is the result of "hostname -f". If it has a domain, the short name follows.
+// podNames returns the host names that /etc/hosts lists for the pod's address. The first name is what "hostname -f" prints in the pod. If
+// that name includes a domain, the second name is the short form without the domain.
 func podNames(p *spec.Pod) []string {
 	name := cmp.Or(p.Spec.HostnameOverride, p.Spec.Hostname, p.Name)
 	name = strings.TrimRight(name[:min(len(name), maxHostname)], "-.")
@@ -45,8 +46,8 @@ func podNames(p *spec.Pod) []string {
 	return []string{fmt.Sprintf("%s.%s.%s.svc.%s", name, p.Spec.Subdomain, p.Namespace, spec.ClusterDomain), name}
 }
 
-// hosts returns the content of a pod's /etc/hosts. With hostNetwork it begins with a copy of nodeFile. The comments are the
-// kubelet's, because programs search for them to detect that they run in a pod.
+// hosts returns the content of a pod's /etc/hosts. If the pod uses hostNetwork, the content begins with a copy of nodeFile. The comment
+// lines in the result are the same as the kubelet's, because some programs search for them to detect that they run in a pod.
 func hosts(p Pod, nodeFile string) (string, error) {
 	var b strings.Builder
 	if p.Spec.HostNetwork {

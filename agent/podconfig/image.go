@@ -18,19 +18,20 @@ const (
 	// defaultPath is the value of PATH if the image does not set that variable. Docker and containerd use the same default.
 	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 	passwdFile  = "/etc/passwd"
-	// maxImageGroups and maxImageVolumes limit the user groups and volumes that an image adds to a container. Real images have a
-	// few of each.
+	// maxImageGroups limits the groups that an image gives to the container's user. maxImageVolumes limits the volumes that
+	// an image declares. Real images have only a few of each.
 	maxImageGroups, maxImageVolumes = 1024, 64
 )
 
 // UnusableImageError means that an image lacks something that its container needs, such as a command. The container's status then has the
-// reason CreateContainerError. Kubernetes shows the same reason, because there containerd finds these errors.
+// reason CreateContainerError. Kubernetes shows the same reason for these errors.
 type UnusableImageError string
 
 func (e UnusableImageError) Error() string { return string(e) }
 
-// applyImage completes cfg with an image's defaults, following the kubelet and containerd. The caller must first fill in Argv,
-// Env, WorkingDir and StopSignal from the pod's spec. The default of HOME stays empty, because it depends on the mounts.
+// applyImage completes cfg with an image's defaults, following the kubelet and containerd. The caller must first fill in
+// Argv, Env, WorkingDir and StopSignal from the pod's spec. If nothing sets HOME, applyImage leaves it empty. The caller
+// fills it in later, because a mount may replace /etc/passwd.
 func applyImage(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Container, img *container.ImageConfig) error {
 	if len(sc.Command) == 0 {
 		entrypoint := img.Entrypoint
@@ -94,7 +95,8 @@ func applyImageUser(cfg *container.ContainerConfig, p *spec.Pod, sc *spec.Contai
 	if gid := cmp.Or(cs.RunAsGroup, ps.RunAsGroup); gid != nil {
 		cfg.GID = int(*gid)
 	}
-	groups := []int{cfg.GID} // include the primary group, so that a setgid program cannot drop it
+	// List the primary group as a supplemental group too. Otherwise a process could leave that group by running a setgid program.
+	groups := []int{cfg.GID}
 	for f := range entries(img.Group) {
 		if gid, ok := parseID(f[2]); ok && u.name != "" && slices.Contains(strings.Split(f[3], ","), u.name) {
 			groups = append(groups, gid)

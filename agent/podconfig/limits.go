@@ -38,7 +38,9 @@ func oomScoreAdj(s *spec.PodSpec, c *spec.Container, capacityBytes int64) int {
 		return 1000
 	}
 	request := c.Resources.Requests.MemoryBytes
-	if c.Sidecar() { // a sidecar must not be killed before the containers that need it
+	// The OOM killer must not kill a sidecar before the containers that need it. So treat the sidecar's memory request as
+	// at least the smallest request of the regular containers.
+	if c.Sidecar() {
 		request = max(request, slices.MinFunc(s.Containers, func(a, b spec.Container) int {
 			return cmp.Compare(a.Resources.Requests.MemoryBytes, b.Resources.Requests.MemoryBytes)
 		}).Resources.Requests.MemoryBytes)

@@ -33,13 +33,13 @@ type Node struct {
 	AllowPrivileged bool
 	// HostPathAllow lists the files and directory trees that pods may mount as a hostPath without AllowPrivileged.
 	HostPathAllow []string
-	// MissingCapabilities is as in spec.NodeInfo.
+	// MissingCapabilities lists the Linux capabilities that this node can't give to containers; see spec.NodeInfo.
 	MissingCapabilities []string
 	// MusterDirs returns muster's data directories on this machine. Unless AllowPrivileged is true, pods cannot see or mount
 	// these directories, and cannot run as the user who owns them. MusterDirs may be nil.
 	MusterDirs func() []string
-	// ServerStopped reports whether a path in MusterDirs is the data directory of a server that does not run. Pods may run as the
-	// owner of such a directory if the node can hide it. ServerStopped may be nil.
+	// ServerStopped reports whether a path in MusterDirs is the data directory of a muster server that is not running. Pods may run as the
+	// owner of such a directory if the node can hide the directory from them. ServerStopped may be nil.
 	ServerStopped func(dir string) bool
 	// HostPolicy restricts the containers that run a host program.
 	HostPolicy spec.HostPolicy
@@ -50,8 +50,8 @@ type Node struct {
 	Isolation string
 	// PodNetwork gives each pod a network namespace.
 	PodNetwork bool
-	// Capacity is the node's CPU and memory. Allocatable is the part that all pods together may use. If a container has no limit for
-	// a resource, the downward API reports that part as its limit.
+	// Capacity is the node's total CPU and memory. Allocatable is the part of Capacity that all pods together may use. If a container has no
+	// limit for a resource, the downward API reports the allocatable amount as the container's limit.
 	Capacity, Allocatable spec.ResourceList
 	// Storage is the allocatable ephemeral storage in bytes. Only the downward API uses it.
 	Storage int64
@@ -61,9 +61,9 @@ type Node struct {
 	PodPIDs int64
 	// DNS returns the HOST:PORT of the agent's DNS server, or "" while it is not listening. It may be nil.
 	DNS func() string
-	// Volumes has the directories of claims. If it is nil, a container that mounts a claim does not start.
+	// Volumes manages the directories of PersistentVolumeClaims on this node. If it is nil, a container that mounts a claim does not start.
 	Volumes *volume.Store
-	// Shared has the directories of shared claims. It may be nil.
+	// Shared manages the directories of the PersistentVolumeClaims that all nodes share. It may be nil.
 	Shared *volume.Shared
 	// Resolv returns the content of a pod's /etc/resolv.conf. It may be nil.
 	Resolv func(*spec.Pod) string
@@ -82,7 +82,8 @@ type Builder struct {
 
 // Sandbox returns the configuration of a pod's sandbox. It fails if the pod requests a privilege that the node does not allow.
 //
-// The result has the node's address. The caller replaces it if the pod gets its own, and sets FenceSlot and Inherit.
+// The field IP of the result is the node's address. If the pod gets its own address, the caller must replace that field.
+// The caller also sets the fields FenceSlot and Inherit.
 func (b *Builder) Sandbox(p *spec.Pod, ref container.PodRef) (container.PodConfig, error) {
 	if err := b.refusePrivileges(p); err != nil {
 		return container.PodConfig{}, err
@@ -114,7 +115,7 @@ type Pod struct {
 	Dirs container.Dirs
 	// ServiceLinks are the environment variables that describe Services, as "NAME=value".
 	ServiceLinks []string
-	// Volumes identifies the directories of the pod's claims.
+	// Volumes identifies the directories of the pod's PersistentVolumeClaims.
 	Volumes []spec.AssignedVolume
 }
 

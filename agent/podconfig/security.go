@@ -26,8 +26,8 @@ func (b *Builder) applySecurity(p *spec.Pod, sc *spec.Container, cfg *container.
 	cfg.AddCapabilities = cs.AddCapabilities
 	cfg.DropCapabilities = cs.DropCapabilities
 	cfg.ReadOnlyRoot = cs.ReadOnlyRootFilesystem
-	// Privilege escalation means that a set-user-ID program can make the process root. Inside the pod's user namespace, that is no more
-	// than the pod could get with runAsUser: 0. So it is allowed there if the container asks for it.
+	// Privilege escalation means that a set-user-ID program can make the process run as the root user. Inside the pod's user namespace, the
+	// pod could get the same rights with runAsUser: 0. So a container in a user namespace may escalate if its spec asks for that.
 	inUserNamespace := sc.Image != "" && b.userNamespace(p)
 	mayEscalate := b.Node.AllowPrivileged || inUserNamespace
 	wantsToEscalate := b.Node.AllowPrivileged
@@ -123,7 +123,8 @@ func (b *Builder) sysctls(p *spec.Pod) (all []string, err error) {
 		case s.OfNetwork() && !b.Node.PodNetwork:
 			return nil, fmt.Errorf("sysctl %s: this node has no pod network", s.Name)
 		case s.Dotted() == "net.ipv4.ping_group_range" && b.userNamespace(p):
-			// The supervisor writes the value outside the user namespace, where the pod's groups have other IDs.
+			// The value is a range of group IDs in the pod. The pod's supervisor process writes the value from outside the user namespace,
+			// where these groups have other IDs. So translate the range.
 			var low, high int64
 			if _, err := fmt.Sscan(s.Value, &low, &high); err == nil && 0 <= low && low <= min(high, spec.UserNamespaceIDs-1) {
 				s.Value = fmt.Sprint(container.FirstMappedID+low, container.FirstMappedID+min(high, spec.UserNamespaceIDs-1))
@@ -155,7 +156,7 @@ type identity struct {
 }
 
 // refuseOwners fails if the user or one of the groups owns a directory in dirs, or owns the admin credentials (client.yaml) in that
-// directory. Root (ID 0) is checked elsewhere.
+// directory. It ignores the root user and group (ID 0), which are checked elsewhere.
 func refuseOwners(dirs []string, user identity, groups []identity) error {
 	for _, dir := range dirs {
 		for _, path := range []string{dir, filepath.Join(dir, "client.yaml")} {
@@ -210,8 +211,8 @@ func (b *Builder) refusePrivileges(p *spec.Pod) error {
 
 // Warnings returns the events to record when a container starts with cfg, the result of Container. Only Reason and Message are set.
 //
-// The scheduler does not place a pod on a node that can't grant the pod's rights. But the node may have been upgraded or reconfigured after
-// the pod was placed. The pod then gets a warning, and still starts, because a right that has no effect does no harm.
+// A pod may request rights, such as capabilities, and the scheduler places it only on a node that can grant them. But the node may have
+// been upgraded or reconfigured since then. The pod then gets a warning and still starts, because a right that has no effect does no harm.
 func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image, cfg *container.ContainerConfig) (all []spec.Event) {
 	info := spec.NodeInfo{PrivilegedPods: b.Node.AllowPrivileged, Isolation: b.Node.Isolation, MissingCapabilities: b.Node.MissingCapabilities}
 	rights := info.Rights()

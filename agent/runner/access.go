@@ -15,7 +15,8 @@ import (
 // This file serves users' requests for logs, exec and port forwarding. Its methods only read the Runner's state, and hold no lock while
 // they call the runtime.
 
-// newestLocked returns the pod with the given UID, or ErrNotFound. If this node has several epochs of the pod, it returns the highest.
+// newestLocked returns the pod with the given UID, or ErrNotFound. A pod gets a higher epoch each time it is placed on a node. If this node
+// has several entries for the pod, newestLocked returns the entry with the highest epoch.
 func (r *Runner) newestLocked(uid string) (newest *podEntry, err error) {
 	for _, pe := range r.pods {
 		if pe.ref.UID == uid && pe.pod != nil && (newest == nil || newest.ref.Epoch < pe.ref.Epoch) {
@@ -42,7 +43,7 @@ func (r *Runner) Dial(ctx context.Context, uid string, port int) (container.Conn
 	return r.deps.Runtime.Dial(ctx, pe.ref, port)
 }
 
-// containerStatus returns the status of a container in the pod's newest epoch on this node.
+// containerStatus returns the status of a container. If the pod was placed on this node several times, it uses the latest placement.
 func (r *Runner) containerStatus(uid, name string) (spec.ContainerStatus, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -25,8 +25,8 @@ type action struct {
 	want pod.Desired
 }
 
-// beginLocked starts the action's goroutine. An action that may run a lifecycle hook first cancels any postStart or preStop hook that
-// the instance is still running. A preStop hook can be running if the grace period was shortened during termination.
+// beginLocked starts the action's goroutine. Before a RunPostStart or StopContainer action, it cancels any lifecycle hook that is still
+// running in the container. That can be a preStop hook, because shortening the grace period causes a second StopContainer action.
 func (a *action) beginLocked() {
 	switch a.Kind {
 	case pod.PullImage:
@@ -206,8 +206,8 @@ func (a *action) ensureSandbox(ctx context.Context) (container.Pod, error) {
 	if what := firstLimit(s); what != "" && !r.cfg.Limits {
 		a.event(spec.EventWarning, "LimitsNotEnforced", "%s is not enforced: the agent on this node cannot create cgroups", what)
 	}
-	// Take a start slot only after Lease.Slot, which may wait for a lease renewal. Otherwise a waiting pod would count against the
-	// limit on concurrent starts, and delay other pods.
+	// Call r.starts.do only after Lease.Slot, which may wait until the node's lease is renewed. Otherwise a waiting pod would count
+	// against the limit on concurrent starts, and delay other pods.
 	var sandbox container.Pod
 	err = r.starts.do(ctx, func() error {
 		sandbox, err = r.deps.Runtime.EnsurePod(ctx, cfg)

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Assign applies assignments without waiting for the runtime. It ignores assignments from an outdated session.
+// Assign applies the coordinator's list of pods for this node, or a change to that list. It does not wait for the runtime. It ignores the
+// input if a newer session (connection to the coordinator) has already sent assignments.
 func (r *Runner) Assign(set Assignments) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -24,8 +25,8 @@ func (r *Runner) Assign(set Assignments) {
 	r.session = set.Session
 	r.mayPrune = !set.RetainData
 	r.releasedVolumes = set.ReleasedVolumes
-	// Wake the goroutines that delete the data of deleted claims. For shared claims, they must also run if the list has become empty, while
-	// the node still reports claims as deleted.
+	// Wake the goroutines that delete the data of deleted PersistentVolumeClaims. Also wake them if the list is empty, but the node still
+	// reports shared claims as deleted. They must then update that report.
 	if len(r.releasedVolumes)+len(r.cfg.Shared.State().Deleted) > 0 {
 		wake.Notify(r.localClaimsChanged)
 		wake.Notify(r.sharedClaimsChanged)
@@ -38,8 +39,9 @@ func (r *Runner) Assign(set Assignments) {
 		named[ref] = true
 		if pe := r.assignLocked(ref, a); pe != nil {
 			touched[pe] = true
-			// Stop older epochs of this pod, because it cannot start while they run. The same is true of older pods with the same
-			// name. Those are normally stopped below, but SpareOthers would keep them running.
+			// Stop this pod's earlier placements on this node (those with a lower epoch), because the pod cannot start while
+			// they run. Older pods with the same name block it too. The last loop over r.pods normally stops those, but not if
+			// SpareOthers is set, so stop them here in that case.
 			for _, o := range r.pods {
 				if !o.removed && o.precedes(pe) && (o.ref.UID == ref.UID || set.SpareOthers) {
 					o.removed = true
@@ -135,6 +137,6 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 	return pe
 }
 
-// Reopen returns a channel that is notified when the agent should open a new session. This happens when a fenced pod was killed
-// because the lease expired. Such a pod may start again only after a new session assigns it.
+// Reopen returns a channel that is notified when the agent should open a new session with the coordinator. This happens when a pod was
+// killed because the node's lease expired. Such a pod may start again only after a new session assigns it.
 func (r *Runner) Reopen() <-chan struct{} { return r.reopen }

@@ -14,13 +14,14 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// claimInterval is the shortest time between two measurements of the claims' sizes.
+// claimInterval is the shortest time between two measurements of the disk usage of PersistentVolumeClaims.
 const claimInterval = time.Minute
 
 // claimLoop deletes the data of deleted claims, and warns of claims that exceed their size. It returns when ctx ends.
 //
-// It handles either the shared claims or the local ones. Each storage class needs its own goroutine, because a call to a shared
-// directory may hang. A notification on the channel changed makes it look for deleted claims immediately.
+// It handles the claims in the shared directory if the parameter shared is true, and otherwise the claims on this node's
+// disk. Each kind needs its own goroutine, because a call to the shared directory may hang. A notification on the channel
+// "changed" makes claimLoop look for deleted claims immediately.
 func (r *Runner) claimLoop(ctx context.Context, shared bool, changed chan struct{}) {
 	if r.cfg.Volumes == nil {
 		return
@@ -70,8 +71,8 @@ func (r *Runner) removeReleased(shared bool) (done bool) {
 	return done && err == nil
 }
 
-// mayUseLocked reports whether a process may still use the claim with the given UID. In case of doubt, it returns true. The claims of a pod
-// without a state file are unknown, and so are those of pods that the runtime has not listed yet.
+// mayUseLocked reports whether a process may still use the PersistentVolumeClaim with the given UID. It also returns true if the answer is
+// unknown. That is the case if a pod has no state file, or if the runtime has not listed all pods yet.
 func (r *Runner) mayUseLocked(uid string) bool {
 	for _, pe := range r.pods {
 		if !pe.stopped && (pe.pod == nil || pe.hasClaim(uid)) {
@@ -117,7 +118,8 @@ func (r *Runner) warn(ref container.PodRef, reason, message string) {
 	}
 }
 
-// claimUsage returns the total usage of the given claims on the disk that has the pods' data. That is zero if claims have their own disk.
+// claimUsage returns how much space and how many inodes the given claims use on the disk that stores the pods' data. The
+// result is zero if claims are stored on a separate disk.
 func (r *Runner) claimUsage(ctx context.Context, claims []spec.AssignedVolume) (sum container.DiskUsage) {
 	if r.cfg.Volumes.OwnDisk() {
 		return sum
@@ -138,7 +140,8 @@ func (pe *podEntry) unflushed() bool {
 	return (pe.stopped || pe.status.Phase.Final()) && !pe.flushed && slices.ContainsFunc(pe.claims, shared)
 }
 
-// flushLocked starts to flush the writes of an unflushed pod, and reports its status when that is done.
+// flushLocked does nothing unless the pod has ended and the kernel may still cache its writes to a shared volume. It then flushes these
+// writes in the background, and afterwards queues the pod's status for the coordinator.
 func (r *Runner) flushLocked(pe *podEntry) {
 	if pe.flushing || !pe.unflushed() {
 		return

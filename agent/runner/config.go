@@ -4,8 +4,9 @@
 // resulting actions through the container runtime. Actions run in separate goroutines, so a stuck pod does not block others. The
 // runner gets the runtime's list of pods every five seconds, and whenever the runtime signals a change.
 //
-// Each pod's state is saved on disk, so a restarted agent can manage its pods without a coordinator. The state of a stopped pod
-// is kept until the pod is no longer assigned. Without a coordinator, the runner also releases deferred restarts itself (limiter.go).
+// Each pod's state is saved on disk, so a restarted agent can manage its pods without a coordinator. The state of a stopped pod is kept
+// until the pod is no longer assigned. A restart after a liveness failure may need the coordinator's permission. While no coordinator is
+// connected, the runner gives that permission itself (limiter.go).
 //
 // runner.go has the main loops, assign.go the input, status.go the output, actions.go the runtime calls and state.go the persistence.
 // probes.go passes the pods' probes to the prober, volumes.go writes the files of volumes, and claims.go maintains claims. access.go serves
@@ -36,7 +37,8 @@ const (
 	// retryInterval is the pause before retrying a failed write of a state file. It is also the polling interval of a pod that waits
 	// for an older pod with the same UID or name to stop.
 	retryInterval = time.Second
-	// resyncInterval is the minimum pause before a Runtime.List result runs the state machine of an unchanged pod again.
+	// resyncInterval limits how often the state machine of an unchanged pod runs. A new list of pods from the runtime runs
+	// that state machine only if it has not run for this long.
 	resyncInterval = 4 * time.Second
 	// minRecheck is the minimum delay before a timer runs a pod's state machine again. It prevents busy loops.
 	minRecheck = 10 * time.Millisecond
@@ -59,7 +61,7 @@ const (
 	spaceInterval = 100 * time.Millisecond
 	// storageInterval is the pause between measurements of a pod's disk usage, unless the free space shrinks quickly.
 	storageInterval = 10 * time.Second
-	// limitHitInterval is how often the runner checks whether pods have hit a limit.
+	// limitHitInterval is how often the runner checks whether pods have hit their limit for memory, processes or log output.
 	limitHitInterval = 3 * time.Second
 	// maxEntries limits the tracked pods, including finished and stopping ones. Further assignments are refused.
 	maxEntries = 2 * container.MaxPods
@@ -79,7 +81,8 @@ type Config struct {
 	StateDir string
 	// HostIP is the node's initial address; see SetHostIP.
 	HostIP string
-	// AllowCloudMetadata lets the probes and hooks of a pod with its own network connect to spec.MetadataServices.
+	// AllowCloudMetadata lets probes and hooks connect to the metadata services of cloud providers (spec.MetadataServices). The setting
+	// matters only for pods that have their own network namespace.
 	AllowCloudMetadata bool
 	// HostAddress means that all pods use the node's IP address.
 	HostAddress bool
@@ -105,7 +108,8 @@ type Deps struct {
 	// AllowsProbeHost reports whether the probes and hooks of a pod with its own network may connect to a loopback address of the
 	// node. It is required if Config.PodNetwork is true.
 	AllowsProbeHost func(netip.Addr) bool
-	// Lease is the node's lease. If it is nil, fenced pods are refused.
+	// Lease is the node's time-limited right to run pods that must never run twice (failover class
+	// "fenced"). If Lease is nil, the Runner refuses such pods.
 	Lease        Lease
 	Prober       Prober
 	ProbeReports *ProbeReports
@@ -122,13 +126,14 @@ type Deps struct {
 	Failed func()
 	// Space returns the capacity of the pods' file system, or zero values if it is unknown.
 	Space func() datadir.Space
-	// CollectImages deletes unused images if the disk is almost full. While an image pull may be the cause of the shortage, it deletes
-	// nothing, and returns true. It is optional.
+	// CollectImages deletes unused images if the disk is almost full. If an image pull may be the reason why the disk is full,
+	// CollectImages deletes nothing and returns true. The function is optional.
 	CollectImages func() (postponed bool)
 	// HTTPHook sends the request of an httpGet lifecycle hook. If it is nil, such hooks fail.
 	HTTPHook func(ctx context.Context, a *spec.HTTPAction, address string, ports []spec.Port, dial attempt.DialFunc) error
 	Log      *slog.Logger
-	// FlushShared blocks until the kernel has no cached writes for the shared directory. It is needed only for pods with shared claims.
+	// FlushShared blocks until the kernel has written all cached data to the directory that the nodes share. It is needed only for
+	// pods that have a PersistentVolumeClaim in that directory.
 	FlushShared func()
 }
 
@@ -170,36 +175,39 @@ type Assignment struct {
 	StopReason string
 	// Restarts has each container's restart count from earlier nodes. It may be nil.
 	Restarts map[string]int32
-	// LimitRestarts means that the pod's Deployment has a restart limiter.
+	// LimitRestarts is true if the pod needs the coordinator's permission to restart after a liveness failure. This keeps
+	// the pods of a Deployment from restarting all at once.
 	LimitRestarts bool
-	// Finished means that the pod ran to completion in this epoch. It must not start again, even if the node has lost its state files.
+	// Finished is true if the pod has already run to completion under this assignment. The pod must not start
+	// again, even if the node has lost its state files.
 	Finished bool
 	// MayHaveStarted means that the pod has restartPolicy Never and may already have run. It must not start again, even if the
 	// node has lost its state files.
 	MayHaveStarted bool
 	// Failover means that the pod has moved here from another node.
 	Failover bool
-	// Restored means that the pod got this epoch because the store was restored from a snapshot. The pod has not moved, so it keeps the
-	// volumes of its earlier epoch.
+	// Restored is true if the pod got a new Epoch only because the cluster's store was restored from a snapshot. The pod has not
+	// moved, so it keeps the volumes that it already has on this node.
 	Restored bool
-	// StartTime is when the pod's active deadline began to count, on any node. It is zero if that has not happened.
+	// StartTime is the time from which the pod's activeDeadlineSeconds counts. The pod may have been on another node then.
+	// StartTime is zero if the deadline has not begun to count.
 	StartTime time.Time
-	// Volumes identifies the directories of the pod's claims.
+	// Volumes identifies the directories of the pod's PersistentVolumeClaims.
 	Volumes []spec.AssignedVolume
 }
 
 // Assignments is either the complete list of a node's pods or a change to that list.
 type Assignments struct {
-	// Session is the number of the session that delivered the assignments.
+	// Session is the number of the connection to the coordinator that delivered the assignments. Later connections have higher numbers.
 	Session int64
 	// Full means that Assigned lists all of the node's pods, so any other pods must stop.
 	Full bool
-	// SpareOthers keeps pods running that are not in Assigned, even if Full is set. It does not apply to fenced pods. The
-	// unlisted pods stop when later assignments arrive without SpareOthers.
+	// SpareOthers keeps pods running that are not in Assigned, even if Full is set. It does not apply to pods that must never run twice
+	// (failover class "fenced"). The unlisted pods stop when later assignments arrive without SpareOthers.
 	SpareOthers bool
 	// RetainData keeps the volumes and logs of pods that are not assigned, until later assignments arrive without RetainData.
 	RetainData bool
-	// ReleasedVolumes has the UIDs of all deleted claims whose data the node must delete.
+	// ReleasedVolumes has the UIDs of all deleted PersistentVolumeClaims whose data the node must delete.
 	ReleasedVolumes []string
 	Assigned        []Assignment
 	Removed         []container.PodRef

@@ -16,7 +16,7 @@ import (
 const (
 	// keptAttempts is the number of recent probe attempts that are examined to explain why a container was killed.
 	keptAttempts = 32
-	// logLines and logBytes limit the log excerpt.
+	// logLines limits the number of log lines that are shown for a terminated container. logBytes limits their total size.
 	logLines = 5
 	logBytes = 4 << 10
 )

@@ -10,8 +10,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// limiterState is what the agent knows about the restart limiter for one pod. It records whether the coordinator allows the pod
-// to restart. It also keeps the agent's last report to the coordinator.
+// limiterState is one pod's state in the restart limiter, which keeps liveness probes from restarting too many pods of a Deployment at
+// once. It records whether the coordinator allows the pod to restart. It also keeps the agent's last report to the coordinator.
 type limiterState struct {
 	spec.RestartPermit
 	on bool
@@ -93,8 +93,8 @@ func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	}
 }
 
-// Disconnected records that the session has ended. Pods that the restart limiter has allowed to restart may still do so. Until
-// the next session, the Runner allows deferred restarts without the coordinator, at a slow rate.
+// Disconnected records that the connection to the coordinator has ended. Pods that already have permission to restart after a liveness
+// failure keep it. Until the next connection, the Runner itself gives that permission to other waiting pods, at a slow rate.
 func (r *Runner) Disconnected() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -103,7 +103,8 @@ func (r *Runner) Disconnected() {
 	}
 }
 
-// releaseDeferredLocked allows deferred restarts while no coordinator is connected. It allows one restart per Deployment in each
+// releaseDeferredLocked handles the pods that have failed a liveness probe and wait for the coordinator's permission to
+// restart. While no coordinator is connected, it gives that permission itself. It allows one restart per Deployment in each
 // ReleaseAfter interval, and chooses the pod that has waited longest.
 func (r *Runner) releaseDeferredLocked(now time.Time) {
 	if r.disconnectedAt.IsZero() {
@@ -161,8 +162,9 @@ func (r *Runner) syncLimiterLocked(pe *podEntry) {
 	}
 }
 
-// restartReport builds the pod's report for the restart limiter. It leaves w.Ago unset, and instead returns the time of the last
-// liveness restart as last. changed is true if w or last has not been sent to the coordinator yet.
+// restartReport builds the pod's report for the coordinator's restart limiter. It leaves the report's field Ago unset.
+// Instead, the second result is the time of the last restart after a liveness failure. The third result is true if the
+// report or that time has not been sent to the coordinator yet.
 func (pe *podEntry) restartReport() (w spec.RestartReport, last time.Time, changed bool) {
 	s := pe.machine.Restarts()
 	w = spec.RestartReport{

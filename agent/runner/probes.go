@@ -87,8 +87,9 @@ func (r *Runner) checkProbeCostLocked(pe *podEntry, now time.Time) (warnings []p
 	return warnings
 }
 
-// dialerLocked returns the function that connects to the host of a pod's probes and hooks. It returns nil if the pod shares the
-// node's network, because such a pod reaches everything that the agent reaches.
+// dialerLocked returns the dial function for a pod's probes and hooks that set the field "host". That function restricts access to
+// cloud metadata services and to the node's loopback addresses. dialerLocked returns nil if the pod shares the node's network, because
+// such a pod can already reach everything that the agent can reach.
 func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
 	if !r.cfg.PodNetwork || pe.pod.Spec.HostNetwork {
 		return nil
@@ -97,7 +98,8 @@ func (r *Runner) dialerLocked(pe *podEntry) attempt.DialFunc {
 		host, portText, _ := net.SplitHostPort(address)
 		port, _ := strconv.Atoi(portText)
 		ip, err := netip.ParseAddr(host)
-		// Validation allows only IP addresses and "localhost". Linux treats the unspecified address as loopback.
+		// Validation allows only IP addresses and "localhost" as the host, so a parse error means "localhost". Treat that name as 127.0.0.1. Do
+		// the same for the unspecified address (0.0.0.0 or ::), because Linux connects it to loopback.
 		ip = ip.WithZone("").Unmap()
 		if err != nil || ip.IsUnspecified() {
 			ip = netip.AddrFrom4([4]byte{127, 0, 0, 1})

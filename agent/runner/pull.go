@@ -20,8 +20,8 @@ import (
 const (
 	// urgentPullTimeout limits how long a failover waits for the registry if the node already has the image.
 	urgentPullTimeout = 500 * time.Millisecond
-	// A pull's progress is first reported after progressFirst, and then at intervals of progressEvery. Each report causes a write
-	// to etcd.
+	// progressFirst is the time from the start of an image pull to its first progress report. progressEvery is the interval
+	// between later reports. Each report causes a write to etcd.
 	progressFirst, progressEvery = time.Second, 5 * time.Second
 	// imagePoll is the polling interval after a failed pull. Each poll checks whether the image has appeared on the node or the
 	// pull secrets have changed.

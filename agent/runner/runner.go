@@ -40,7 +40,7 @@ type Runner struct {
 	mu   sync.Mutex
 	ctx  context.Context // the context of Run; nil before Run
 	pods map[container.PodRef]*podEntry
-	// session is the number of the newest session that has sent assignments.
+	// session is the number of the newest connection to the coordinator that has delivered assignments.
 	session int64
 	// listing counts the calls of Runtime.List, including one that is in progress.
 	listing uint64
@@ -49,24 +49,25 @@ type Runner struct {
 	removed []container.PodRef
 	// complete is true once a call of Runtime.List has returned all pods.
 	complete bool
-	// releasedVolumes has the UIDs of the deleted claims whose data the node must delete.
+	// releasedVolumes has the UIDs of the deleted PersistentVolumeClaims whose data the node must delete.
 	releasedVolumes []string
 	// mayPrune is true if the Runner may delete the data of pods that are not assigned to this node. It is false until the first
 	// assignments arrive, and while they have the flag RetainData.
 	mayPrune bool
-	// pruning is true while the data of such pods is being deleted.
+	// pruning is true while the Runner is deleting the data of pods that are not assigned to this node.
 	pruning     bool
 	diskFailed  bool
 	statusQueue []*podEntry
-	// disconnectedAt is when the last session ended, or when the agent started. It is zero while connected.
+	// disconnectedAt is when the last connection to the coordinator ended, or when the agent started. It is zero while the agent is connected.
 	disconnectedAt time.Time
-	// releasedAt is when the Runner last allowed a deferred restart on its own, because no coordinator was connected. The key is
-	// the Deployment's UID.
+	// releasedAt is when the Runner itself last allowed a pod to restart after a liveness failure, because no coordinator was connected to
+	// give that permission. The key is the UID of the pod's Deployment.
 	releasedAt map[string]time.Time
 	shutdown   pod.Shutdown
 }
 
-// podEntry is the Runner's state for one pod at one epoch. It is guarded by Runner.mu.
+// podEntry is the Runner's state for one placement of a pod on this node. The pod's UID and the epoch identify the placement; a later
+// placement has a higher epoch. A podEntry is guarded by Runner.mu.
 //
 // When a pod leaves the node, its entry goes through these states in order:
 //
@@ -74,7 +75,7 @@ type Runner struct {
 //	leaving    stop or removed is set, or the pod is being deleted; the state machine stops the pod
 //	stopped    stopped is set: the pod has no processes, and will never start any
 //	saved      stopSaved is set: the state file records the stop
-//	forgotten  the entry is no longer in Runner.pods; this also needs removed
+//	forgotten  the entry is no longer in Runner.pods; this happens only if the flag removed is set
 //
 // The Runner reports a pod as stopped to the coordinator only from the state "saved" on. A restarted agent therefore never starts a pod
 // that the coordinator believes to be stopped.
@@ -88,11 +89,13 @@ type podEntry struct {
 	failover   bool
 	stop       bool
 	stopReason string
-	// claims identifies the directories of the pod's claims.
+	// claims identifies the directories of the pod's PersistentVolumeClaims.
 	claims []spec.AssignedVolume
-	// flushing is set when flushLocked starts to flush the pod's writes to a shared claim, and flushed when that has finished.
+	// flushing is true once flushLocked has started to flush the pod's cached writes to a shared volume.
+	// flushed is true once that flush has finished.
 	flushing, flushed bool
-	// restored is Assignment.Restored. It does not change once the pod has a state machine.
+	// restored is true if the pod was assigned again only because the cluster's store was restored from a snapshot; see
+	// Assignment.Restored. It does not change once the pod has a state machine.
 	restored bool
 	// removed means that the pod is no longer assigned to this node. The Runner forgets the pod after it has stopped.
 	removed bool
@@ -112,12 +115,13 @@ type podEntry struct {
 	stopped bool
 	// stopSaved means that the state file records the pod as stopped. Only then may the agent report the stop to the coordinator.
 	stopSaved bool
-	// leaseExpired means that the pod was killed because its lease expired.
+	// leaseExpired is true if the pod was killed because the node's lease expired.
 	leaseExpired bool
-	// expiredInSession is the number of the session during which the lease expired. Only an assignment from a later session lets the pod
-	// start again.
+	// expiredInSession is the number of the session (connection to the coordinator) during which the node's lease expired. Only an
+	// assignment from a later session lets the pod start again.
 	expiredInSession int64
-	// slot is the pod's slot in the fence page, or 0 if it has none.
+	// slot is the pod's index in the fence page, or 0 if the pod has none. The fence page is shared memory with the
+	// lease deadlines of the pods that must never run twice.
 	slot int
 	// decided is when the pod's state machine last ran.
 	decided time.Time
@@ -143,8 +147,8 @@ type podEntry struct {
 	// images maps each container to the image from its latest pull.
 	images map[string]*container.Image
 
-	// dirty means that the state file is out of date, and saving that a goroutine is writing it. After a failed write, the next one waits
-	// until saveAfter.
+	// dirty is true if the pod's state file is out of date. saving is true while a goroutine is writing that file. After a
+	// failed write, the next write waits until the time saveAfter.
 	dirty, saving bool
 	saveAfter     time.Time
 	// saved, if not nil, receives the result of the next write of the pod's state file.
@@ -386,13 +390,14 @@ func sameObserved(a, b *pod.Observed) bool {
 		a.DeadReason == b.DeadReason && a.Fence == b.Fence && a.IP == b.IP && slices.Equal(a.Instances, b.Instances)
 }
 
-// precedes reports whether this pod must stop before the given pod can start. Of two pods with the same UID or name, the one with
-// the lower epoch must stop first.
+// precedes reports whether this pod must stop before the given pod can start. If two entries have the same pod UID or name, the entry that
+// was placed on the node earlier (the lower epoch) must stop first.
 func (pe *podEntry) precedes(next *podEntry) bool {
 	return pe.ref.Epoch < next.ref.Epoch && pe.sameUIDOrName(next)
 }
 
-// sameUIDOrName reports whether two entries belong to the same pod, or to pods with the same name. The name of an orphan is unknown.
+// sameUIDOrName reports whether two entries belong to the same pod, or to pods with the same name. If an entry has no pod
+// spec, its name is unknown, and only the UIDs are compared.
 func (pe *podEntry) sameUIDOrName(other *podEntry) bool {
 	if pe.ref.UID == other.ref.UID {
 		return true
@@ -400,8 +405,8 @@ func (pe *podEntry) sameUIDOrName(other *podEntry) bool {
 	return pe.pod != nil && other.pod != nil && pe.pod.Key() == other.pod.Key()
 }
 
-// blocked reports whether pe must wait for an older binding with the same pod UID or name to stop. An older pod that is no longer
-// assigned also blocks pe if they share a claim.
+// blocked reports whether the pod pe can't start yet, because an older pod on this node has not stopped. An older pod blocks pe if it has
+// the same UID or name. It also blocks pe if it is no longer assigned and both use the same PersistentVolumeClaim.
 func (r *Runner) blocked(pe *podEntry) bool {
 	for _, o := range r.pods {
 		if o.stopped {
@@ -558,7 +563,8 @@ func (r *Runner) releaseLocked(pe *podEntry) {
 func (r *Runner) releaseAddressLocked(pe *podEntry) {
 	for _, o := range r.pods {
 		if o != pe && o.ref.UID == pe.ref.UID && !o.stopped {
-			return // another binding of the pod still uses the address
+			// Another entry for the same pod has not stopped, and still uses the address.
+			return
 		}
 	}
 	r.deps.Addresses.Release(pe.ref.UID)

@@ -13,8 +13,8 @@ const (
 	reportTimeout = 2 * time.Second
 	// drainDelay is the wait after the pods have become unready. It gives all nodes time to stop sending them new connections.
 	drainDelay = time.Second
-	// moveDelay is the wait after the pods have stopped. It gives the coordinator time to request a permanent stop of the pods that it can
-	// move to other nodes.
+	// moveDelay is the wait after the pods have stopped for the shutdown. During this time, the coordinator can ask the node to give
+	// up pods permanently, so that it can move them to other nodes.
 	moveDelay = 2 * time.Second
 	// removeTimeout is added to the grace period. It gives sidecars time to exit, and the runtime time to remove the sandboxes.
 	removeTimeout = 10 * time.Second
@@ -25,9 +25,9 @@ const (
 // Shutdown stops all pods because the machine shuts down, and reports whether they have stopped. The pods first become unready, so
 // that they leave their Services. They then stop as for a deletion, with a grace period of at most maxGrace. No pod starts afterwards.
 //
-// The pods keep their bindings and their data, and the next agent starts them again. If the coordinator wants to move a pod, it uses the
-// normal procedure: it requests a stop, and the Runner confirms that stop. Shutdown leaves time for this exchange, but it also works
-// without a coordinator.
+// The pods stay assigned to this node and keep their data. The agent starts them again after the reboot. If the coordinator
+// wants to move a pod, it uses the normal procedure: it requests a stop, and the Runner confirms that stop. Shutdown leaves time
+// for this exchange, but it also works without a coordinator.
 func (r *Runner) Shutdown(ctx context.Context, maxGrace time.Duration) (stopped bool) {
 	reported := func(pe *podEntry) bool {
 		acknowledged := !pe.queued && pe.unacked == 0

@@ -25,7 +25,7 @@ const maxStateBytes = 2 << 20
 // stateVersion is the format version of state files.
 const stateVersion = 2
 
-// record is the content of a binding's state file. Its JSON names must not change, because the file outlives an upgrade.
+// record is the content of a pod's state file. Its JSON names must not change, because a newer agent reads the file after an upgrade.
 type record struct {
 	Version       int
 	Ref           container.PodRef
@@ -120,7 +120,8 @@ func (r *Runner) load() error {
 			r.deps.Log.Info("pod waits to be assigned again", "pod", rec.Pod.Key().String(), "epoch", rec.Ref.Epoch)
 		}
 	}
-	for _, pe := range r.pods { // the previous agent may have exited before it released these addresses
+	// Release the addresses of pods that have ended. The previous run of the agent may have exited before it released them.
+	for _, pe := range r.pods {
 		if pe.stopped || pe.status.Phase.Final() {
 			r.releaseAddressLocked(pe)
 		}

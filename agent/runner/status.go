@@ -36,9 +36,9 @@ func (pe *podEntry) reportedStatus() spec.ReportedStatus {
 	return s
 }
 
-// All returns the status of every local pod, and empties the queue that [Runner.Next] reads. It first waits up to firstListWait
-// for the container runtime to list its pods. If that list is still not complete, the second result is false, and some running
-// pods may be missing.
+// All returns the status of every local pod, and empties the queue that [Runner.Next] reads. It first waits up to
+// firstListWait for the container runtime to list its pods. If the runtime has not listed all pods by then, the result
+// complete is false, and some running pods may be missing.
 func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, complete bool) {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()
@@ -59,8 +59,9 @@ func (r *Runner) All(ctx context.Context) (statuses []spec.ReportedStatus, compl
 	return statuses, r.complete
 }
 
-// LocalPods returns the bindings on this node. A fenced pod is marked Live if its lease has not expired. Any other pod is marked
-// Live if its sandbox is running. LocalPods first waits up to firstListWait for the runtime to list all pods.
+// LocalPods lists the pods on this node, each with its UID and epoch. A fenced pod (one that must never run twice) is marked
+// Live if its lease has not expired. Any other pod is marked Live if its sandbox is running. LocalPods first waits up to
+// firstListWait for the container runtime to list all pods.
 func (r *Runner) LocalPods(ctx context.Context) []spec.LocalPod {
 	wake.WaitAtMost(ctx, r.listedOnce, firstListWait)
 	r.mu.Lock()

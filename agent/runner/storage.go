@@ -21,22 +21,24 @@ type storageUser struct {
 	ref   container.PodRef
 	spec  *spec.PodSpec
 	class spec.FailoverClass
-	// limits and claims are nil unless the pod is active.
+	// limits schedules the checks of the pod's storage limits. claims lists the pod's volume claims. Both are nil unless the pod is active.
 	limits *limitCheck
 	claims []spec.AssignedVolume
 }
 
 // limitCheck schedules the checks of a pod's storage limits. Only the goroutine of evictLoop uses it, so it needs no lock.
 type limitCheck struct {
-	// The next check normally happens at the time latest. If headroom becomes negative, it happens sooner, but not before earliest.
+	// earliest is the time before which no check happens. latest is the time of the next regular check. Between these two times, a
+	// check happens only if headroom becomes negative.
 	earliest, latest time.Time
-	// headroom is the number of bytes that the pod can certainly still write without exceeding a limit. A check sets it to the distance to
-	// the nearest limit. Every byte that the disk then loses is subtracted, because this pod may have written it.
+	// headroom is the number of bytes that the pod can certainly still write without exceeding a limit. A check sets it to the
+	// distance to the nearest limit. When the disk's free space shrinks afterwards, headroom shrinks by the same amount,
+	// because this pod may have written those bytes.
 	headroom int64
 }
 
-// evictLoop evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because
-// that is cheap, and measures pods only when necessary. Measuring can be slow, so it works on snapshots of the pods, without r.mu.
+// evictLoop evicts pods that exceed their storage limits or fill the disk, until ctx ends. It reads the free space often, because that is
+// cheap, and measures pods only when necessary. Measuring can be slow, so evictLoop works on snapshots of the pods and does not hold r.mu.
 func (r *Runner) evictLoop(ctx context.Context) {
 	var shortages [len(signals)]shortage
 	var last datadir.Space
@@ -91,8 +93,9 @@ func nextMeasurement(begun time.Time, pause time.Duration) time.Time {
 	return time.Now().Add(max(pause, 20*time.Since(begun)))
 }
 
-// checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the pod, then
-// containers. It only measures pods that have a limit. lost is how many bytes the disk has lost since the last call.
+// checkLimits evicts the pod if a check is due and the pod exceeds a limit. Like the kubelet, it checks volumes, then the
+// pod, then containers. It only measures pods that have a limit. The parameter lost is the number of bytes by which the
+// disk's free space has shrunk since the last call.
 func (r *Runner) checkLimits(ctx context.Context, u storageUser, lost int64) {
 	c := u.limits
 	begun := time.Now()
@@ -143,8 +146,8 @@ func (r *Runner) runningInstances(ref container.PodRef) []pod.Instance {
 	return nil
 }
 
-// evict ends a pod permanently and deletes its volumes and logs. It kills the containers without a grace period, because they could
-// fill the disk in that time. A finished pod only loses its data.
+// evict ends a pod permanently and deletes its volumes and logs. It kills the containers without a grace period, because they could fill
+// the disk in that time. If the pod has already finished, evict only deletes its data.
 func (r *Runner) evict(ctx context.Context, ref container.PodRef, why string) {
 	r.mu.Lock()
 	pe := r.pods[ref]

@@ -90,7 +90,8 @@ func (r *Runner) volumeLoop(ctx context.Context) {
 			if err == nil || ctx.Err() != nil || errors.Is(err, container.ErrNotFound) || errors.Is(err, podconfig.ErrConfigsUnknown) {
 				continue
 			}
-			r.wg.Go(func() { r.warnOfFailedMount(ctx, x.pe, err) }) // the volume keeps its old files
+			// The update has failed, so the volume keeps its old files. Warn the user with an event.
+			r.wg.Go(func() { r.warnOfFailedMount(ctx, x.pe, err) })
 		}
 	}
 }
@@ -111,8 +112,9 @@ func (r *Runner) warnOfFailedMount(ctx context.Context, pe *podEntry, err error)
 	}
 }
 
-// pruneLocked deletes the volumes and logs of the pods that have left this node. retained lists the pods for which the runtime has data,
-// but no sandbox. Apart from an eviction, only this function deletes a pod's data, so the data survives for as long as the pod is assigned.
+// pruneLocked deletes the volumes and logs of the pods that have left this node. The parameter retained lists the pods that have no sandbox
+// any more, but still have data on the disk. Only this function and an eviction delete a pod's data. So without an eviction, the data
+// survives for as long as the pod is assigned to this node.
 func (r *Runner) pruneLocked(retained []container.PodRef) {
 	if !r.mayPrune || r.pruning || len(retained) == 0 {
 		return

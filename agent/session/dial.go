@@ -22,7 +22,8 @@ const (
 	// handshakeTimeout limits the whole connection setup. It is long because TLS handshakes are slow while all agents reconnect, and a
 	// retry would only add load.
 	handshakeTimeout = time.Minute
-	// The agent sends a ping after pingAfter without data. The coordinator's kernel must acknowledge all data within ackTimeout.
+	// pingAfter is how long a connection may be without data before the agent sends a gRPC ping. ackTimeout is how long the coordinator's
+	// kernel may take to acknowledge sent data. After ackTimeout, the connection fails.
 	pingAfter, ackTimeout = 10 * time.Second, 5 * time.Second
 	// nodePingTimeout is how long a node waits for the response to a ping. If the coordinator's kernel acknowledges the ping but no
 	// response comes, the coordinator is probably overloaded. Reconnecting would add a TLS handshake for each node to that load, so the
@@ -40,12 +41,13 @@ const (
 
 // dial opens a TCP connection that fails if sent data is not acknowledged within ackTimeout.
 //
-// If gRPC gets a *net.TCPConn, it overwrites that socket option with its own ping timeout. To prevent this, dial wraps the connection in
-// another type.
+// dial sets the socket option TCP_USER_TIMEOUT. If gRPC gets a *net.TCPConn, gRPC overwrites this option with its own ping timeout. To
+// prevent this, dial wraps the connection in another type.
 func dial(ctx context.Context, address string) (net.Conn, error) {
 	dialer := &net.Dialer{Timeout: connectTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
 		return socket.Control(func(fd uintptr) {
-			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(ackTimeout.Milliseconds())) // pings are the fallback
+			// Ignore an error. Without this option, gRPC's pings still detect a dead connection.
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(ackTimeout.Milliseconds()))
 		})
 	}}
 	conn, err := dialer.DialContext(ctx, "tcp", address)
@@ -55,11 +57,12 @@ func dial(ctx context.Context, address string) (net.Conn, error) {
 	return struct{ net.Conn }{conn}, nil
 }
 
-// DialOptions returns the options for the connection of a node or an outpost, except credentials.
+// DialOptions returns the gRPC options for an agent's connection to a coordinator, except for the credentials. The parameter outpost is
+// true for an agent that runs no pods and only probes the targets of checks.
 func DialOptions(outpost bool) []grpc.DialOption {
 	pings := keepalive.ClientParameters{Time: pingAfter, Timeout: nodePingTimeout}
-	// An outpost often connects through a proxy. The proxy's kernel acknowledges data even if the coordinator is gone, so only a ping can
-	// detect that. Use the short timeout for it.
+	// An outpost (an agent that only probes) often connects through a proxy. The proxy's kernel acknowledges data even if the coordinator is
+	// gone. Only an unanswered ping then shows that the coordinator is gone, so use the short timeout for pings.
 	if outpost {
 		pings.Timeout = ackTimeout
 	}
@@ -70,7 +73,7 @@ func DialOptions(outpost bool) []grpc.DialOption {
 			MinConnectTimeout: handshakeTimeout,
 		}),
 		grpc.WithKeepaliveParams(pings),
-		grpc.WithIdleTimeout(0), // a standby connection has no calls
+		grpc.WithIdleTimeout(0), // keep idle connections open: those to the other coordinators have no calls until one leads
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(8 << 20)),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 	}
@@ -85,8 +88,9 @@ func Connect(ctx context.Context, l *locator.Locator, lastErr error) (locator.Co
 
 // leaderSearch looks for another leader while a response from the current leader is overdue. It is safe for concurrent use.
 //
-// It is in one of three states. While it is idle, asked is zero. The method expect makes it wait: asked is set, and timer runs. When the
-// timer fires, it searches, and holds the lock searching. The method answered makes it idle again, from either state.
+// A leaderSearch is idle, waiting or searching. While it is idle, the field asked is zero. The method expect starts the wait: it sets
+// asked and starts the timer. When the timer fires, the search runs and holds the mutex named searching. The method answered ends the wait
+// or the search, and the leaderSearch is idle again.
 type leaderSearch struct {
 	ctx     context.Context
 	locator *locator.Locator
@@ -106,8 +110,9 @@ type leaderSearch struct {
 	stop       context.CancelFunc // ends the latest search
 }
 
-// expect records that the agent waits for a response from the leader with the given term. If the response does not arrive within the
-// timeout, the search begins. While an earlier request is still unanswered, expect does nothing.
+// expect records that the agent waits for a response from the leader. The parameter term identifies that leader's period of
+// leadership, and may be empty. If the response does not arrive within the timeout, the search for another leader begins. While an
+// earlier request is still unanswered, expect does nothing.
 func (l *leaderSearch) expect(term string, timeout time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -134,8 +139,9 @@ func (l *leaderSearch) run() {
 	}
 }
 
-// answered records that the leader has responded, and ends any search. ttl is the TTL of the node's lease. The wait before the next search
-// grows with this response's delay, but only up to a third of ttl. The rest of the lease remains for a change of the leader.
+// answered records that the leader has responded, and ends any search. ttl is the TTL of the node's lease. The wait before
+// the next search grows with this response's delay, but only up to a third of ttl. This limit leaves the agent enough time
+// to find a new leader before the lease expires.
 func (l *leaderSearch) answered(ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -37,7 +37,8 @@ func (o *connection) interact(ctx context.Context, ask *agentv1.Ask) {
 		in.receive(stream)
 		cancel()
 	})
-	_ = w.send(&agentv1.InteractRequest{}) // the first message carries only the request ID
+	// The first message carries only the request ID, which w.send adds.
+	_ = w.send(&agentv1.InteractRequest{})
 	switch q := ask.GetQuestion().(type) {
 	case *agentv1.Ask_Exec:
 		err = o.exec(ctx, q.Exec, in, w)
@@ -138,7 +139,8 @@ type inbox struct {
 
 	mu  sync.Mutex
 	buf []byte
-	err error // returned by Read once buf is empty
+	// err is the error that Read returns once buf is empty.
+	err error
 }
 
 // receive buffers the client's input, which the coordinator forwards. It returns when the stream ends, or when the unread input

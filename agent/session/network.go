@@ -20,7 +20,7 @@ type Network struct {
 	ClusterCIDR netip.Prefix
 	// Nodes lists the other nodes that have a pod CIDR, sorted by name.
 	Nodes []spec.NetworkNode
-	// AllowProbeHosts is the coordinator's --allow-probe-host.
+	// AllowProbeHosts has the address ranges from the coordinator's flag --allow-probe-host.
 	AllowProbeHosts []netip.Prefix
 }
 
@@ -33,9 +33,12 @@ type networkParts struct {
 	podCIDR, clusterCIDR netip.Prefix
 	probeHosts           []netip.Prefix
 	nodes                map[string]spec.NetworkNode
-	began                bool   // a message with the Full flag has arrived
-	open                 bool   // more messages of the current update will follow
-	digest               uint64 // 0 unless the last update was applied completely
+	// began is true once a message with the Full flag has arrived.
+	began bool
+	// open is true if more messages of the current update will follow.
+	open bool
+	// digest is the coordinator's hash of the network state. It is 0 unless the last update was applied completely.
+	digest uint64
 }
 
 // gather applies one part of a network update, and reports whether it was the last part.

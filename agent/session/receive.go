@@ -22,7 +22,8 @@ import (
 type received struct {
 	pods    map[string]receivedPod // by UID
 	network networkParts
-	// For Services, ConfigMaps and Secrets, only digests are kept here. The data itself is in the components that use it.
+	// services is the digest of the received Services. configs is the digest of the received ConfigMaps and Secrets. The objects
+	// themselves are stored in the components that use them.
 	services, configs uint64
 }
 
@@ -110,7 +111,8 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		case *agentv1.ConnectResponse_StatusAck:
 			o.deps.Pods.Acked(podRefs(m.StatusAck.GetCommitted()), podRefs(m.StatusAck.GetNotYours()))
 		case *agentv1.ConnectResponse_Ask:
-			go o.serveRequest(ctx, m.Ask) // no limit is needed here, because the coordinator limits concurrent requests
+			// The number of these goroutines needs no limit here, because the coordinator limits its concurrent requests.
+			go o.serveRequest(ctx, m.Ask)
 		}
 	}
 }
@@ -123,8 +125,9 @@ func podRefs(pbs []*agentv1.PodRef) []container.PodRef {
 	return out
 }
 
-// gather adds the assignments from one message to *set. The coordinator may split an update into several messages. gather also
-// records the number that identifies each probe on the wire. known has the pods whose digests were in Hello.
+// gather adds the assignments from one message to *set. The coordinator may split an update into several messages. gather also records
+// the number that identifies each probe on the wire. The map named known has the pods from earlier sessions, by digest. For such a
+// pod, the coordinator may send only the digest.
 func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, known map[uint64]*spec.Pod) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -197,7 +200,7 @@ func mergeServices(u *spec.ServiceUpdate, pb *agentv1.Services) {
 		u.Services = map[spec.ObjectName]*spec.ServiceRoute{}
 	}
 	u.Full = pb.GetFull()
-	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // the coordinator has validated it
+	u.CIDR, _ = netip.ParsePrefix(pb.GetCidr()) // ignore the error, because the coordinator has validated the CIDR
 	for _, s := range pb.GetServices() {
 		name, route := wire.NamedServiceFromProto(s)
 		u.Services[name] = route

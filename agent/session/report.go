@@ -49,8 +49,8 @@ func (o *connection) report(ctx context.Context, g *errgroup.Group) error {
 	return nil
 }
 
-// withoutStored filters out the statuses that the coordinator has already stored, and returns the rest. No acknowledgement will arrive for
-// the filtered statuses, so it acknowledges them to the runner itself.
+// withoutStored filters out the statuses that the coordinator has already stored, and returns the rest. The filtered statuses are not sent,
+// so the coordinator will not acknowledge them. withoutStored therefore acknowledges them to the runner.
 func (o *connection) withoutStored(statuses []spec.ReportedStatus) (rest []spec.ReportedStatus) {
 	var stored []container.PodRef
 	o.mu.Lock()
@@ -106,7 +106,8 @@ func (o *connection) sendStatuses(ctx context.Context, statuses []spec.ReportedS
 	return nil
 }
 
-// reportRestarts sends the restart state of every pod to which the restart limiter applies. After that, it sends each change.
+// reportRestarts sends the restart state of every pod whose Deployment limits how many pods the liveness probes may restart at a time.
+// After the first report, it sends each change.
 func (o *connection) reportRestarts(ctx context.Context) error {
 	for all := true; ; all = false {
 		reports, err := o.deps.Pods.NextRestarts(ctx, all)

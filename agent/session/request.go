@@ -60,7 +60,7 @@ func (o *connection) serveRequest(ctx context.Context, ask *agentv1.Ask) {
 	w.end(err)
 }
 
-// testPaths tests the paths to another machine, and sends the report.
+// testPaths tests whether this node can reach another machine over the network, and sends the report to the coordinator.
 func (o *connection) testPaths(ctx context.Context, w *responseWriter, pb *agentv1.PathTest) error {
 	test, err := wire.PathTestFromProto(pb)
 	if err != nil {

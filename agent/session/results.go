@@ -13,8 +13,8 @@ import (
 const (
 	// maxQueuedAttempts limits the number of unsent probe attempts. If the queue is full, the oldest attempts are dropped and counted.
 	maxQueuedAttempts = 16384
-	// maxChanges is the number of probe verdicts at which a message is full. Each has less than 3 KiB of text, so the message stays
-	// below the coordinator's limit of 4 MiB.
+	// maxChanges is the number of probe verdicts at which a message is full. Each verdict has less than 3 KiB of text, so the message
+	// stays below the coordinator's limit of 4 MiB.
 	maxChanges = 1000
 )
 
@@ -28,8 +28,9 @@ type Results struct {
 	// changed is notified when there is something to send that can't wait for the next lease renewal.
 	changed chan struct{}
 
-	mu       sync.Mutex
-	attempts []observed // ring buffer, oldest at head
+	mu sync.Mutex
+	// attempts is a ring buffer. Its oldest element is at the index head.
+	attempts []observed
 	head     int
 	dropped  uint64
 	// verdicts has the unsent states of each probe, oldest first.
@@ -45,7 +46,8 @@ func NewResults() *Results {
 func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a.Output = "" // output is only sent together with a verdict
+	// Drop the attempt's output. The coordinator gets a probe's output only together with a verdict.
+	a.Output = ""
 	if len(r.attempts) < maxQueuedAttempts {
 		r.attempts = append(r.attempts, observed{id, a})
 		return
@@ -78,11 +80,14 @@ func (r *Results) resync(states func() []spec.ProbeState) {
 	unsent := r.verdicts
 	r.verdicts = map[spec.ProbeID][]spec.ProbeState{}
 	r.mu.Unlock()
-	all := states() // the prober calls SetState under its own lock, so r.mu must not be held here
+	// Call states without holding r.mu, to avoid a deadlock. states takes the prober's lock, and the prober holds that
+	// lock when it calls SetState, which takes r.mu.
+	all := states()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range all {
-		if len(r.verdicts[s.ID]) == 0 { // otherwise a newer state was queued concurrently
+		// If SetState has queued a state for this probe while r.mu was unlocked, that state is newer than s. Skip s in that case.
+		if len(r.verdicts[s.ID]) == 0 {
 			unsent[s.ID] = appendState(unsent[s.ID], s)
 		}
 	}
@@ -105,7 +110,7 @@ func (r *Results) hasVerdicts() bool {
 	return len(r.verdicts) > 0
 }
 
-// batch moves the queued probe attempts into a message. If the argument is true, it also moves the queued verdicts. It drops the
+// batch moves the queued probe attempts into a message. If the parameter verdicts is true, it also moves the queued verdicts. It drops the
 // results of pods that are no longer assigned, and returns nil if there is nothing to send.
 func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	o.mu.Lock()
@@ -152,8 +157,9 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 	return wire.ResultsToProto(&out)
 }
 
-// passes reports whether a probe has no attempt yet, or is successful and its latest attempt succeeded. For such a probe, it is enough to
-// tell the coordinator that the state is unchanged. Any other probe is sent in full, because users need the output of its latest attempt.
+// passes reports whether a probe is in one of two cases: it has no attempt yet, or both its verdict and its latest attempt are successes.
+// If the coordinator already has the verdict of such a probe, the agent reports only "unchanged". The state of any other probe is always
+// sent in full, because users need the output of its latest attempt.
 func passes(s *spec.ProbeState) bool {
 	if s.Last == nil {
 		return true

@@ -12,22 +12,24 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// previous describes the last session that finished its full sync. While the agent has no new session, it can keep renewing the lease of
-// this one, and that still extends the deadlines of its fenced pods.
+// previous describes the last session that finished its full sync (the first exchange of all pods and statuses).
+// Until a new session opens, the agent can keep renewing the lease of that old session. These renewals keep the pods
+// running that would be killed when the lease expires.
 type previous struct {
 	session int64
 	// renewals is the number of the last renewal that was sent for the session.
 	renewals   uint64
 	renewEvery time.Duration
-	// fenced means that the agent ended the session itself, because a fenced pod can restart only in a new session.
+	// fenced is true if the agent ended the session itself, in order to restart a pod whose lease had expired.
+	// Such a pod can restart only in a new session.
 	fenced bool
 }
 
 // resume keeps the node's lease valid while the agent waits for permission to open a new session.
 //
-// A new leader can't serve the full syncs of all agents at once, so it gives them turns. Until its turn, the agent renews the lease of its
-// previous session. resume returns nil when the turn has come, and the turn lasts until ctx ends. It also returns nil if there is no
-// previous session, or if the coordinator refuses to resume it.
+// Each new session begins with a full sync of all pods. A new leader can't serve the full syncs of all agents at once, so the agents take
+// turns. Until its turn, the agent renews the lease of its previous session. resume returns nil when the turn has come, and the turn lasts
+// until ctx ends. It also returns nil if there is no previous session, or if the coordinator refuses to resume it.
 //
 // resume fails if the coordinator is gone or too slow. The next call then resumes the same session.
 func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient, search *leaderSearch) error {
@@ -51,15 +53,17 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 	}
 	p := &s.previous
 	hello := s.hello(p.session)
-	// The leader grants a turn only in the response to a renewal. Agents that got their responses at the same moment would keep renewing at
-	// the same moments, and the turns in between would go unused. So each agent renews at its own random offset in the interval.
+	// The leader lets only a few agents at a time open a session, and grants such a turn only in the response to a renewal. If all
+	// agents renewed at the same moments, the leader could not grant any turn between those moments. So each agent renews at its
+	// own random offset within the renewal interval.
 	offset := rand.N(time.Hour).Truncate(renewalGrid)
 	for {
 		p.renewals++
 		s.deps.Lease.Sent(p.session, p.renewals)
 		search.expect("", s.responseTimeout())
 		urgent := p.fenced || len(s.deps.Pods.Reopen()) > 0 || s.deps.Results.hasVerdicts()
-		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent}) // Recv returns the cause
+		// Ignore an error from Send. If the stream is broken, Recv below returns the cause.
+		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent})
 		hello = nil
 		resp, err := stream.Recv()
 		if err != nil {
@@ -73,6 +77,7 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 			s.deps.Log.Info("lease resumed", "session", p.session)
 			return nil
 		}
-		wake.SleepToPhase(ctx, p.renewEvery, offset) // if ctx ends, Recv fails
+		// Wait for the next renewal. If ctx ends during the wait, the next Recv fails and ends the loop.
+		wake.SleepToPhase(ctx, p.renewEvery, offset)
 	}
 }

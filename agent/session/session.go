@@ -1,4 +1,5 @@
-// Package session maintains an agent's connection to the leading coordinator. It reconnects when that breaks, or when another leads.
+// Package session maintains an agent's connection to the leading coordinator. It reconnects when the connection breaks,
+// or when another coordinator becomes the leader.
 //
 // A session has two gRPC streams: one for lease renewals and small batches of probe results, and one for everything else. It begins with a
 // full sync, in which the coordinator sends all assignments and the agent reports all its pods. The two sides compare digests, and skip the
@@ -59,21 +60,21 @@ const (
 	welcomeTimeout = time.Minute
 	// fullSyncTimeout limits the time from the Welcome message until all assignments have arrived.
 	fullSyncTimeout = 15 * time.Second
-	// minRetry and maxRetry are the initial and maximum back-off before a reconnect. The agent waits a random time between zero
-	// and the back-off.
+	// minRetry is the first back-off before a reconnect. maxRetry is the longest back-off. The agent waits a
+	// random time between zero and the current back-off.
 	minRetry, maxRetry = 100 * time.Millisecond, 5 * time.Second
 	// stableAfter is how long a session must last before the back-off is reset. This avoids frequent reconnects, each of which
 	// costs a disk sync and a write to the store.
 	stableAfter = 5 * time.Second
-	// quickRetry is the longest back-off while no coordinator can be reached, or one has temporarily refused a session. It is short
-	// because the lease is running out.
+	// quickRetry is the longest back-off in two cases: no coordinator can be reached, or a coordinator has temporarily refused a session. It
+	// is short because the agent must reconnect before the node's lease expires.
 	quickRetry = 500 * time.Millisecond
 	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
 	// during this time.
 	restartTime = 30 * time.Second
 	// renewalGrid aligns the renewals of all agents: each agent renews when its wall clock is at a multiple of this time. The renewals then
-	// arrive in groups, and a renewal costs the coordinator much less if it is already awake. If the agents' clocks differ, the saving is
-	// smaller, but nothing else changes.
+	// arrive in groups. This saves the coordinator much CPU time, because it wakes up once for a whole group. If the agents' clocks differ,
+	// the saving is smaller, but nothing else changes.
 	renewalGrid = 50 * time.Millisecond
 	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
 	// 4 KiB. Larger batches are sent on the main stream.
@@ -129,7 +130,8 @@ type Events interface {
 	Next(ctx context.Context, n int) ([]spec.Event, error)
 }
 
-// Witness is the part of membership.Membership that a session uses. The methods are documented on that type.
+// Witness tests for the coordinator whether this node can reach other nodes. It is the part of membership.Membership that a session
+// uses. The methods are documented on that type.
 type Witness interface {
 	TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport
 	TakeSuspect() string
@@ -138,7 +140,8 @@ type Witness interface {
 // Welcome is the coordinator's first message in a session.
 type Welcome struct {
 	ClusterID string
-	// NextGossipKey is the key that will replace GossipKey. It is nil unless the key is being rotated.
+	// GossipKey is the current key for the gossip between the nodes. NextGossipKey is the key that will replace
+	// it, and is nil unless the key is being rotated.
 	GossipKey, NextGossipKey []byte
 	GossipSeeds              []string
 }
@@ -153,8 +156,8 @@ type Config struct {
 	NodeInfoChanged <-chan struct{}
 	// AddressLost is notified when the node's IP address is removed from the machine. The session then ends. The channel may be nil.
 	AddressLost <-chan struct{}
-	// Locator learns the addresses of the coordinators, and looks for another leader if the current one stops responding. The function Dial
-	// must use the same Locator. It may be nil.
+	// Locator learns the addresses of the coordinators, and looks for another leader if the current one stops responding. The function in the
+	// field Dial must use the same Locator. The field Locator may be nil.
 	Locator *locator.Locator
 	// Connected is called with the local address of each connection, before NodeInfo. It may be nil.
 	Connected func(local netip.Addr)
@@ -162,8 +165,9 @@ type Config struct {
 	Dial func(ctx context.Context, lastErr error) (locator.Conn, error)
 	// Welcomed is called at the start of each session. It must not block.
 	Welcomed func(Welcome)
-	// GossipRun and GossipInvited are documented on membership.Membership, as RunToConfirm and AcceptInvitation. They must not block,
-	// and may be nil.
+	// GossipRun is Membership.RunToConfirm, whose result the agent sends with each lease renewal. GossipInvited is
+	// Membership.AcceptInvitation, and is called when the leader invites this node to join the gossip through an address.
+	// Both functions must not block, and may be nil.
 	GossipRun     func() string
 	GossipInvited func(address string)
 	// RevokedUsers receives the revoked certificates of users, if there are any. It must not block, and may be nil.
@@ -191,7 +195,8 @@ type Deps struct {
 	Usage Usage
 	// Images is nil on a node that does not run images.
 	Images container.Images
-	// Standby receives the images to pull in advance for a failover. It is called only if Images is set, and must not block.
+	// Standby receives the images that this node should pull in advance, because their pods may move here when another node fails. It is
+	// called only if Images is set, and must not block.
 	Standby func([]prepull.Image)
 	Log     *slog.Logger
 }
@@ -206,9 +211,11 @@ type Session struct {
 	// spread is the period, in nanoseconds, over which the agents spread their reconnects after they have lost the leader. The leader sends
 	// it, and it grows with the size of the fleet.
 	spread atomic.Int64
-	// previous is zero if no session can be resumed. Only Run and the goroutine that sends renewals access it.
+	// previous describes the last session, whose lease the agent renews until a new session opens. It is zero if there is no such lease. Only
+	// Run and the goroutine that sends renewals access it.
 	previous previous
-	// received lasts from one session to the next. Run reads it, and only the receiving goroutine changes it.
+	// received has the data from the coordinator that the agent keeps from one session to the next. Run reads
+	// it, and only the receiving goroutine changes it.
 	received received
 
 	mu      sync.Mutex
@@ -226,16 +233,19 @@ func (s *Session) Up() (bool, error) {
 	return s.up, s.lastErr
 }
 
-// nodes estimates the number of nodes in the fleet from s.spread.
+// nodes estimates the number of nodes in the fleet. It uses s.spread, the period over which the agents spread their
+// reconnects, because that period grows with the fleet.
 func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
 
-// responseTimeout returns how long the agent waits for the leader's response before it looks for another leader. It applies while the agent
-// opens a session. The whole fleet may be reconnecting to that leader, so the timeout includes the full spread.
+// responseTimeout returns how long the agent waits for the leader's response before it looks for another leader. It applies while the
+// agent opens a session. All other agents may be reconnecting to the same leader. So the timeout includes s.spread, the whole period
+// over which the agents spread their reconnects.
 func (s *Session) responseTimeout() time.Duration { return maxSilence + time.Duration(s.spread.Load()) }
 
-// renewalTimeout is like responseTimeout, but applies to a renewal in an open session. It includes only half of the spread. When a leader
-// stops responding, its successor waits for that long, and then begins to serve. If the agent waited longer, it would use up its lease
-// although the successor is ready.
+// renewalTimeout returns how long the agent waits for the response to a lease renewal before it looks for another leader. It
+// includes half of s.spread, the period over which the agents spread their reconnects. The reason is that a new leader waits
+// for the same time after the old leader stops responding, and then begins to serve. With a longer timeout, the agent would use
+// up its lease although the new leader is ready.
 func (s *Session) renewalTimeout() time.Duration {
 	return maxSilence + time.Duration(s.spread.Load())/2
 }
@@ -286,7 +296,7 @@ func (s *Session) Run(ctx context.Context) error {
 
 // stagger returns a random delay before the agent reconnects. When the leader of a large fleet fails, all agents lose it at the same
 // moment, and must not all reconnect at once. Even the shortest delay is above zero, because the coordinators need their CPUs for the
-// election first. In all other cases, stagger returns 0.
+// election first. stagger returns 0 if the fleet is small, or if err does not mean that the leader is gone.
 func (s *Session) stagger(err error) time.Duration {
 	if !leaderGone(err) || s.nodes() < locator.LargeFleet {
 		return 0
@@ -295,8 +305,9 @@ func (s *Session) stagger(err error) time.Duration {
 	return spread/4 + rand.N(spread)
 }
 
-// leaderGone reports whether err means that the connection to the leader, or the leader's term, has ended. Such errors have the code
-// Unavailable. A sealed lease has that code too, but does not count, because the leader still works.
+// leaderGone reports whether err means that the connection to the leader has broken, or that this coordinator no longer leads. Such errors
+// have the code Unavailable. The leader also returns that code when it has sealed the node's lease (it refuses further renewals).
+// leaderGone returns false for that error, because the leader still works.
 func leaderGone(err error) bool {
 	return status.Code(err) == codes.Unavailable && reason.Of(err) != reason.LeaseSealed
 }
@@ -321,7 +332,9 @@ var (
 func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	_, lastErr := s.Up()
 	if reason.Of(lastErr) == reason.Revoked {
-		s.received = received{} // a deleted node drops its Services and routes
+		// The node was deleted from the cluster, and the agent then drops its Services and routes. Forget their digests too, so
+		// that the next session receives all data again.
+		s.received = received{}
 	}
 	conn, err := s.cfg.Dial(ctx, lastErr)
 	if err != nil {
@@ -357,7 +370,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if remote, ok := peer.FromContext(stream.Context()); ok && s.cfg.Connected != nil {
 		s.cfg.Connected(remote.LocalAddr.(*net.TCPAddr).AddrPort().Addr().Unmap())
 	}
-	// Hello syncs a file to disk, so call it only after the connection has succeeded.
+	// Lease.Hello is slow, because it syncs the new session number to the disk. So call it only after the connection has succeeded.
 	number, err := s.deps.Lease.Hello()
 	if err != nil {
 		return false, fmt.Errorf("save the session number: %w", err)
@@ -428,7 +441,7 @@ func (s *Session) release(conn locator.Conn, cause error) {
 	s.cfg.Locator.Release(conn)
 }
 
-// hello returns the part of Hello that identifies a session.
+// hello returns a Hello message with only the fields that identify the agent and the session.
 func (s *Session) hello(number int64) *agentv1.Hello {
 	self := s.cfg.Incarnation
 	return &agentv1.Hello{
@@ -465,20 +478,22 @@ type connection struct {
 	// endTurn tells the leader that this agent has finished its full sync, so that the next agent can begin. See Session.resume.
 	endTurn context.CancelFunc
 
-	sending chan struct{} // locks stream.Send, which is not safe for concurrent use
-	// sendingResults keeps the batches of verdicts in order.
+	// sending is a lock for stream.Send, which is not safe for concurrent use.
+	sending chan struct{}
+	// sendingResults is held while probe results are sent, so that the verdicts arrive in order.
 	sendingResults sync.Mutex
 
-	// assigned is notified when assignments arrive. It triggers an immediate lease renewal, because a new fenced pod can start
-	// only after a renewal.
+	// assigned is notified when assignments arrive. It triggers an immediate lease renewal, because a new pod that needs the lease
+	// (a fenced pod) can start only after a renewal.
 	assigned chan struct{}
 
-	mu      sync.Mutex
-	synced  bool // the complete list of assignments has arrived in this session
+	mu sync.Mutex
+	// synced is true once the complete list of assignments has arrived in this session.
+	synced  bool
 	handles map[spec.ProbeID]uint32
-	// storedStatuses and storedVerdicts contain the digests of the pod statuses and probe verdicts that the coordinator had when the
-	// session began. Their keys are pod UIDs and probe handles. The first report about a pod or probe compares with the digest, and then
-	// deletes it.
+	// storedStatuses has the digests of the pod statuses that the coordinator had when the session began, by pod UID. storedVerdicts has
+	// the same for probe verdicts, by the probe's number in handles. The agent uses each digest once, to check whether its first report
+	// about the pod or probe contains anything new.
 	storedStatuses map[string]uint64
 	storedVerdicts map[uint32]uint64
 }

@@ -19,7 +19,7 @@ type syscallList struct {
 }
 
 type plannedSyscall struct {
-	// op describes the call in error messages. It is empty if the call may fail.
+	// op describes the call in error messages. If op is empty, a failure of the call is ignored.
 	op   string
 	trap uintptr
 	args [5]uintptr

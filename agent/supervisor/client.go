@@ -180,7 +180,7 @@ func (e *ExecConn) Exec(ctx context.Context, req ExecRequest) (ExecReply, error)
 
 // Close closes the connection, which kills the command if it is still running.
 func (e *ExecConn) Close() error {
-	// The supervisor must see the end of the connection before the command's terminal hangs up. Close alone does not guarantee that,
+	// The supervisor must see the end of the connection before the command's terminal hangs up. Close alone does not guarantee this order,
 	// because a forked child of this process may still have a copy of the descriptor. CloseWrite ends the connection for all copies.
 	_ = e.conn.CloseWrite()
 	return e.conn.Close()

@@ -30,8 +30,8 @@ type commandHeader struct {
 	tty, timerSlack uintptr
 	// strings is the offset of the first string. Every word between the field dir and this offset is a pointer.
 	strings uintptr
-	// dir points to the working directory. argv, env and files point to the three lists. files has the paths at which to look for the
-	// program, in order.
+	// dir points to the path of the working directory. argv points to the list of arguments, and env to the list of environment variables.
+	// files points to the list of paths at which to look for the program, in order.
 	dir, argv, env, files uintptr
 }
 
@@ -97,9 +97,9 @@ func (c *command) startError(p *controlPacket) error {
 	return newError(CodeCannotStart, "exec "+strconv.Quote(c.argv[0])+": "+errno.Error())
 }
 
-// execute replaces the calling process with the command in the given file, and never returns. It first sends ctlMain to the socket. If
-// the command can't start, it also sends the cause and exits. If the supervisor has closed the socket, the command does not start. See
-// init.go for the rules of nosplit functions.
+// execute replaces the calling process with the command in the given file, and never returns. It first sends the packet ctlMain to the
+// socket, which gives the supervisor the command's PID. If the command can't start, it also sends the cause and exits. If the supervisor
+// has closed the socket, the command does not start. See init.go for the rules of nosplit functions.
 //
 //go:nosplit
 //go:norace
@@ -120,8 +120,8 @@ func (s *initState) execute(file, socket uintptr) {
 		s.check(socket, ctlBadCommand, errno)
 	}
 	_, errno = raw(unix.SYS_CHDIR, c.dir, 0, 0, 0, 0)
-	// The container's user may lack the permission to enter the working directory. That is no error if tryWorkingDir has already entered
-	// the directory as root. In that case, the current directory is not "/".
+	// The container's user may lack the permission to enter the working directory (EACCES). Ignore that error if tryWorkingDir has already
+	// entered the directory as the root user. The current directory shows whether it has: after a success, the current directory is not "/".
 	if errno != unix.EACCES || inRoot() {
 		s.check(socket, ctlBadDir, errno)
 	}
@@ -173,7 +173,7 @@ func (s *initState) check(socket uintptr, kind byte, errno syscall.Errno) {
 }
 
 // exitUnusable handles a command whose file exists, but can't be executed in this container. It prints the cause and exits with 1. The
-// command therefore counts as started, as it does with runc 1.1.
+// supervisor then sees a command that started and failed, and not a start error. runc 1.1 behaves in the same way.
 //
 //go:nosplit
 //go:norace

@@ -55,8 +55,8 @@ type initConfig struct {
 	pids          pidNamespace
 	hostname      string
 	workDir, temp string
-	// timerSlack is how long the kernel may delay the timers of the container's commands, in nanoseconds. The container's init process
-	// uses the constant TimerSlack instead.
+	// timerSlack is how long the kernel may delay the timers of the container's commands, in nanoseconds. The field does not apply to the
+	// container's init process, which uses the constant TimerSlack.
 	timerSlack int
 }
 

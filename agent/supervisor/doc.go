@@ -1,8 +1,9 @@
 // Package supervisor implements the process that runs the containers of one pod, and the [Client] through which the agent controls it.
 //
 // A supervisor outlives the agent, so pods survive agent restarts. It starts and reaps containers, writes their logs, and records
-// their exit codes. For a fenced pod it also arms a POSIX timer that kills the supervisor, and with it the pod, when the node's
-// lease expires (fence.go). It has no restart policy: agent/container/process sends it requests over a Unix socket (wire.go).
+// their exit codes. A fenced pod (one that must never run twice) must stop when the node's lease expires. For such a pod, a POSIX
+// timer kills the supervisor at that time, and the pod dies with it (fence.go). A supervisor has no restart policy:
+// agent/container/process sends it requests over a Unix socket (wire.go).
 //
 // A pod consists of these processes:
 //
@@ -34,17 +35,18 @@
 //
 // # A separate process is PID 1
 //
-// A PID namespace ends when its PID 1 exits, so a small process, the holder, has that role. It starts with the first container and
-// dies with the supervisor. With shareProcessNamespace, it also reaps orphans, and containers see it as /pause. The init process of
-// the first container can't be PID 1, because its exit would kill the other containers. The supervisor can't be PID 1 either: the
-// fence relies on a timer that kills the supervisor, and the kernel ignores that timer's signal for a PID 1. Decision 46 explains
-// why pods without shareProcessNamespace have a holder too.
+// A PID namespace ends when its PID 1 exits, so a small process, the holder, has that role. It starts with the first container and dies
+// with the supervisor. With shareProcessNamespace, it also reaps orphans, and containers see it as /pause. The init process of the first
+// container can't be PID 1, because its exit would kill the other containers. The supervisor can't be PID 1 either: a timer must kill
+// the supervisor when the node's lease expires, and the kernel ignores that timer's signal for a PID 1. Decision 46 explains why pods
+// without shareProcessNamespace have a holder too.
 //
 // # Finding leftover processes
 //
 // A pod without a PID namespace can leave processes behind. [KillPod] finds them by the environment variable MUSTER_POD_DIR, which a
-// manifest can't override. Its value is a path that identifies the node, the pod's UID and the epoch. The UID alone is not enough,
-// because a pod keeps its UID when it moves. With several agents on one machine, the cleanup could then kill the pod's new instance.
+// manifest can't override. Its value is a path that identifies the node, the pod's UID and the epoch (a number that grows each time the pod
+// is placed on a node). The UID alone is not enough, because a pod keeps its UID when it moves. With several agents on one machine, the
+// cleanup could then kill the pod's new instance.
 //
 // # Files of a pod
 //

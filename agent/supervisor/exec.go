@@ -23,7 +23,8 @@ import (
 const (
 	// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
 	maxExecs = 64
-	// maxDrains limits the output pipes of one container that stay open for background jobs (see release). Further pipes are closed.
+	// maxDrains limits how many output pipes of finished execs stay open in one container. Such a pipe stays open while a background job of
+	// the exec can still write to it (see instance.release). Further pipes are closed.
 	maxDrains = 2 * maxExecs
 )
 
@@ -96,8 +97,8 @@ func (in *instance) exec(req *ExecRequest, conn int) (ExecReply, error) {
 		return ExecReply{}, err
 	}
 	reply, err := run.wait(&out, &errs)
-	// When a container ends, its execs are killed too. Report that the container has ended, so that this does not count as a failed
-	// probe.
+	// When a container ends, its execs are killed too. Report that the container has ended, so that the
+	// killed exec does not count as a failed probe.
 	if reply.ExitCode == 128+int32(unix.SIGKILL) && in.mainHasExited() {
 		return ExecReply{}, in.errEnded()
 	}
@@ -228,8 +229,8 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 			run.kill()
 			return ExecReply{}, os.NewSyscallError("ppoll", err)
 		}
-		// Kill the command if it has timed out or the connection has closed. A timeout counts only if the poll started after the
-		// deadline. This last poll detects a command that exited while the supervisor was stalled.
+		// Kill the command if it has timed out or the connection has closed. The command has timed out only if a poll that started after the
+		// deadline still shows no exit. This extra poll avoids a false timeout if the supervisor was stalled while the command exited.
 		timedOut := n == 0 && run.timeout > 0 && left <= 0
 		disconnected := n > 0 && wait[1].Revents != 0
 		if timedOut || disconnected {
@@ -275,7 +276,8 @@ func (run *execProcess) read() (pid int, status exitStatus, err error) {
 // command's marker in their environment. It cannot find a daemon that has detached itself and replaced its environment. Such a
 // daemon runs until the container exits.
 func (run *execProcess) kill() {
-	// The command may not have started yet. After this call it can't send ctlMain, so it never starts.
+	// The command may not have started yet. It executes only after it has sent the packet ctlMain on this socket. Shut the socket down, so
+	// that this send fails and the command never starts.
 	unix.Shutdown(run.socket, unix.SHUT_RD)
 	pid, _, _ := run.read()
 	if pid == 0 {
@@ -324,7 +326,8 @@ type capture struct {
 	r, w  int
 	limit int
 	data  []byte
-	ended bool // all writers have closed the pipe
+	// ended is true once all writers have closed the pipe.
+	ended bool
 }
 
 func (c *capture) open(limit int) error {

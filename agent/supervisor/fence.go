@@ -13,7 +13,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// guardTimeout is how long to wait for the guard's response, which gives access to the lease deadlines in shared memory.
+// guardTimeout is how long to wait for a response from the guard, a small process on each node that outlives the agent. The response gives
+// access to the shared memory with the lease deadlines.
 const guardTimeout = 5 * time.Second
 
 // podFence stops a pod at its lease deadline. The state machine fence.Supervisor decides what to do, and podFence does it. While
@@ -31,7 +32,7 @@ type podFence struct {
 // startFence maps the shared memory with the lease deadlines, and sets a timer that kills the pod at its deadline. It fails with
 // CodeFenced if the lease ends in less than fence.MinTimeToStart.
 //
-// When the lease is about to expire, another goroutine calls expired once. That function should stop the containers.
+// When the lease is about to expire, another goroutine calls the callback named expired, once. That callback should stop the containers.
 func startFence(dataDir string, rec *PodRecord, expired func()) (*podFence, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
@@ -60,8 +61,8 @@ func (f *podFence) deadline() time.Duration {
 	return f.page.Deadline(f.slot, f.epoch)
 }
 
-// advance runs the state machine fence.Supervisor and performs its steps. It returns the first step whose action is fence.Wait or
-// fence.Term. It reads the lease deadline again before every step.
+// advance runs the state machine fence.Supervisor and performs its steps. It stops at the first step that the caller must perform, and
+// returns that step: fence.Wait (sleep) or fence.Term (stop the containers). It reads the lease deadline again before every step.
 func (f *podFence) advance() (fence.Step, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -91,7 +92,8 @@ func (f *podFence) mayStart() error {
 	return nil
 }
 
-// run keeps the kill timer in sync with the lease deadline. If the lease is about to expire, it calls expired and returns.
+// run keeps the kill timer in sync with the lease deadline. If the lease is about to expire, run
+// calls the callback named expired and returns.
 func (f *podFence) run(expired func()) {
 	for {
 		step, err := f.advance()

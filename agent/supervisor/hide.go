@@ -44,7 +44,7 @@ func within(path, dir string) bool {
 // hider hides muster's own directories from a container, including when they are reachable through bind mounts.
 type hider struct {
 	dirs []location
-	// data records which paths in dirs are muster data directories. For these, the hider also hides bind mounts of
+	// data[path] is true if that path in dirs is a muster data directory. For a data directory, the hider also hides bind mounts of its
 	// subdirectories. The pod's own directory stays visible.
 	data map[string]bool
 	pod  location
@@ -93,9 +93,9 @@ func (h *hider) outermost(path string) string {
 	return path
 }
 
-// hideInVolumes hides muster's own directories inside the volumes that come from the host. To do this, it mounts these volumes
-// temporarily under the directory scratch. It must not work at their final mount paths, because the image and the pod's other containers
-// control those paths.
+// hideInVolumes hides muster's own directories inside the volumes that come from the host. To do this, it mounts these volumes temporarily
+// under the directory that the parameter scratch names. It would be unsafe to do the work at the volumes' final mount paths, because the
+// image and the pod's other containers control those paths.
 func (h *hider) hideInVolumes(mounts []openMount, scratch string) (err error) {
 	staged := map[string]*openMount{}
 	for i, m := range mounts {

@@ -16,15 +16,18 @@ import (
 // dies, the kernel kills the holder and therefore every process of the pod. The holder runs outside the pod's cgroups, so CPU
 // limits cannot delay this.
 //
-// It is started when a container starts and no holder is running.
+// The holder is started when a container starts and no holder is running.
 type holder struct {
-	pid          int // 0 if not running; guarded by pod.mu
-	lifeline     int // one end of a socket pair; closing it makes the holder process exit
+	// pid is the holder's PID, or 0 if no holder is running. pod.mu protects this field.
+	pid int
+	// lifeline is one end of a socket pair. Closing it makes the holder process exit.
+	lifeline     int
 	podNS        int // descriptor of the pod's PID namespace
 	supervisorNS int // descriptor of the supervisor's PID namespace
 }
 
-// pausePath and pauseName are the command line and the name of a PID 1 that containers can see, as in Kubernetes.
+// Containers can see the helper process that is PID 1 of their namespace. pausePath is the command line of that process, and pauseName is
+// its name. The values are the same as in Kubernetes.
 const (
 	pausePath = "/" + pauseName
 	pauseName = "pause"
@@ -32,8 +35,8 @@ const (
 
 // fork calls start(), which must create a container's setup process. Call fork only on the main thread.
 //
-// The new process normally runs in the pod's PID namespace. If the containers share that namespace, they would see the process there, so
-// it runs outside.
+// The new process normally runs in the pod's PID namespace. If the parameter shared is true, the containers use that namespace too and
+// would see the setup process. In that case, the process runs outside the namespace.
 func (h *holder) fork(self []string, shared bool, start func() (int, error)) (int, error) {
 	if h.pid == 0 {
 		if err := h.open(self, shared); err != nil {
@@ -65,8 +68,8 @@ func (h *holder) open(self []string, shared bool) (err error) {
 	if h.supervisorNS, err = unix.Open("/proc/self/ns/pid", unix.O_RDONLY|unix.O_CLOEXEC, 0); err != nil {
 		return os.NewSyscallError("open own PID namespace", err)
 	}
-	// Start the holder, which is PID 1 of the pod's PID namespace. If the containers share the namespace, the holder must reap
-	// orphans. Otherwise it has no work, so ptrace keeps it stopped to save memory.
+	// Start the holder, which is PID 1 of the pod's PID namespace. If the containers share the namespace, the holder must reap orphans. If
+	// they do not share it, the holder has no work, so ptrace keeps it stopped to save memory.
 	argv := holdArgv(self)
 	if shared {
 		argv = []string{pausePath}

@@ -106,9 +106,9 @@ func (i *Image) asRoot(f func() error) error {
 	return errors.Join(err, unix.Prctl(unix.PR_SET_SECUREBITS, 0, 0, 0, 0))
 }
 
-// mount mounts the image on dir with overlayfs, and changes the working directory to the new mount. The writable layer is also
-// stored in dir, which belongs to one container instance. If i.Users is set, users must be a file descriptor of the matching user
-// namespace.
+// mount mounts the image on dir with overlayfs, and changes the working directory to the new mount. The writable layer
+// is also stored in dir, which belongs to one container instance. If i.Users is set, the parameter users must be a
+// file descriptor of the matching user namespace.
 func (i *Image) mount(dir string, isolation Isolation, users int) error {
 	if i.Users.Size > 0 {
 		layers, err := cloneTree(&Mount{Source: i.LayerDir})
@@ -180,10 +180,10 @@ func (c *initConfig) mountDev() error {
 	if err := unix.Mount("tmpfs", "dev", "tmpfs", unix.MS_NOSUID, "mode=755,size=64m"); err != nil {
 		return err
 	}
-	// No device cgroup limits the container. If the container may create device files, the mount flag nodev must therefore be set on all
-	// its writable file systems, including /dev. To keep the standard devices usable, each of them becomes a separate mount without that
-	// flag. The same applies if the container has no PID namespace of its own, because another container can then create device files
-	// here through /proc/PID/root.
+	// No device cgroup limits the container, so a device file that the container creates could give access to the host's devices. If the
+	// container may create such files, all its writable file systems need the mount flag nodev, including /dev. Each standard device then
+	// becomes a separate mount without nodev, so that it stays usable. The flag is also needed if the container has no PID namespace of its
+	// own: another container could then create device files here through /proc/PID/root.
 	mayMknod := c.isolation == IsolationFull && !c.mapped() && (c.DropCapabilities&(1<<unix.CAP_MKNOD) == 0 || c.pids != pidsOfContainer)
 	for _, name := range devices {
 		if err := c.makeDevice("dev/"+name, mayMknod); err != nil {
@@ -285,14 +285,15 @@ func (c *syscallList) protectProc() {
 	}
 }
 
-// volumeMounts mounts the volumes and creates the directories that the container expects. The image must already be the root.
+// volumeMounts mounts the volumes and creates the directories that the container expects. The image must
+// already be the root directory of this process.
 func (c *initConfig) volumeMounts(mounts []openMount) error {
 	if err := mkdirSticky(privateTmp); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	for _, dir := range c.Image.Volumes {
 		err := makePath(dir, true, maxLinks)
-		// The root becomes read-only below. Make dir a separate mount, so that it stays writable.
+		// With ReadOnlyRoot, the end of this function makes the root file system read-only. Make dir a separate mount, so that it stays writable.
 		if err == nil && c.ReadOnlyRoot {
 			err = unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, "")
 		}
@@ -332,8 +333,8 @@ func mkdirSticky(dir string) error {
 // maxLinks limits the symbolic links in one path, as Linux does.
 const maxLinks = 40
 
-// makePath creates a directory or an empty file at path if nothing exists there. It also creates missing parent directories. If
-// path is a dangling symbolic link, it creates the link's target, as containerd does.
+// makePath creates a directory or an empty file at path if nothing exists there. It also creates missing parent directories. If path is a
+// dangling symbolic link, it creates the link's target, as containerd does. The parameter links limits how many such links it follows.
 func makePath(path string, isDir bool, links int) error {
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		return err

@@ -24,20 +24,21 @@ import (
 // initPlan lists the system calls that start a container. The init process forks its first child while it still has privileges,
 // because only a process in the container's PID namespace can mount the container's /proc.
 type initPlan struct {
-	// flags are for clone(2).
+	// flags has the flags for the clone(2) call that creates the init process.
 	flags uintptr
-	// enter runs in the init process before it forks.
+	// enter lists the calls that the init process makes before it forks its first child.
 	enter syscallList
-	// mounts runs in the first child.
+	// mounts lists the calls with which the first child of the init process mounts /proc.
 	mounts syscallList
-	// confine drops the privileges. It runs in both processes.
+	// confine lists the calls that drop privileges. Both the init process and its first child make them.
 	confine syscallList
-	// pause and awaitPause are empty if the first child is the main process. Otherwise, the first child runs the calls in pause and
-	// becomes the pause process (see becomePause). The init process runs the calls in awaitPause, and then forks the main process.
+	// pause lists the calls that turn the first child into the pause process, which is PID 1 of a container without an image (see
+	// becomePause). awaitPause lists the calls with which the init process waits for the pause process, before it forks the main process. Both
+	// lists are empty if the first child is the main process itself.
 	pause, awaitPause syscallList
 	// pauseReady is a pipe that the pause process closes after it has mounted /proc.
 	pauseReady [2]int
-	// command runs in the main process, before it executes commandFile.
+	// command lists the calls that the container's main process makes before it executes commandFile.
 	command     syscallList
 	commandFile int
 	// null is a descriptor of the container's /dev/null.
@@ -53,8 +54,8 @@ type initPlan struct {
 
 // initState contains all data that the main loop of a container's init process uses. It lives in a separate mapping outside the Go heap.
 type initState struct {
-	// children has the PID of each child. The array index is the descriptor of the socket on which the child's exit is reported. For the
-	// main process, that is initCtlFD.
+	// children has the PID of each child. The array index is the descriptor of the socket on which the child's exit is reported.
+	// For the main process, the index is initCtlFD.
 	children [4 * maxExecs]int32
 	// signalTo is the PID to which signals are forwarded.
 	signalTo uintptr
@@ -75,7 +76,7 @@ type initState struct {
 		files  execFiles
 	}
 	result resultPacket
-	// title has the addresses of the first and last byte of the command line.
+	// title has the addresses of the first and last byte of this process's command line, which ps shows.
 	title     [2]uintptr
 	noSignals uint64
 	pageSize  uintptr
@@ -117,8 +118,8 @@ func newInitState(maps string, null int) (*initState, error) {
 	return s, nil
 }
 
-// excludeFromFork speeds up fork by setting MADV_DONTFORK on the address ranges far above the Go heap. Those ranges contain the
-// Go allocator's metadata. It returns the other ranges. The last argument is any address in the Go heap.
+// excludeFromFork speeds up fork by setting MADV_DONTFORK on the address ranges far above the Go heap. Those ranges contain the Go
+// allocator's metadata. It returns the other ranges. The parameter heap is any address in the Go heap.
 func excludeFromFork(ranges [][2]uintptr, heap uintptr) [][2]uintptr {
 	const maxHeap = 1 << 30
 	return slices.DeleteFunc(ranges, func(r [2]uintptr) bool {
@@ -225,8 +226,8 @@ func (s *initState) forkHidden() (uintptr, syscall.Errno) {
 	return pid, errno
 }
 
-// becomePause prepares the first child to be PID 1 of a container without an image. It reaps orphans and forwards signals to
-// the main process, so that a program of the host behaves as it does on the host.
+// becomePause prepares the first child to be PID 1 of a container without an image. That process reaps orphans and forwards signals to the
+// main process, so that a program of the host behaves as it does on the host.
 //
 //go:nosplit
 //go:norace
@@ -448,7 +449,7 @@ func raw(trap, a1, a2, a3, a4, a5 uintptr) (uintptr, syscall.Errno) {
 //go:nosplit
 func address[T any](p *T) uintptr { return uintptr(unsafe.Pointer(p)) }
 
-// at is the inverse of address, for memory outside the Go heap.
+// at converts an address to a pointer. Use it only for memory outside the Go heap.
 //
 //go:nosplit
 func at[T any](address uintptr) *T { return (*T)(unsafe.Add(nil, address)) }

@@ -35,13 +35,14 @@ type instance struct {
 	log *logFile
 	// conf is set before the instance starts, and does not change afterwards.
 	conf *initConfig
-	// execs counts the exec connections, and drains counts the output pipes that background jobs of execs keep open.
+	// execs counts the open connections on which the agent runs commands in this container. drains counts the output pipes of finished
+	// commands that stay open, because a background job can still write to them.
 	execs, drains atomic.Int32
 	// oomFile is the cgroup file that counts OOM kills.
 	oomFile string
 	// oomBefore is the value of the cgroup's OOM kill counter when this container instance started.
 	oomBefore int64
-	// started is closed when the start has succeeded, or has failed with startErr.
+	// started is closed when the start has succeeded or failed. After a failure, startErr has the cause.
 	started  chan struct{}
 	startErr error
 	// done is closed when the instance has exited and rec is final.
@@ -56,18 +57,22 @@ type instance struct {
 	stopSignal syscall.Signal
 
 	// The remaining fields are guarded by pod.mu.
-	starting bool // the command has not started yet
+	// starting is true until the container's command has started.
+	starting bool
 	// previous is the container's previous instance, or nil. The supervisor keeps reporting it until the new instance has
 	// started.
 	previous *instance
 	// setup is the PID of the process that sets up the container. The init process inherits this number as its Unix session ID
 	// and process group ID.
-	setup          int
-	pid            int // PID of the init process; 0 before that process is ready, and after it is reaped
-	main           int // PID of the command; after its exit, another process may have this PID
-	killed         bool
-	status         exitStatus
-	statusReported bool // the init process has reported the command's exit status
+	setup int
+	// pid is the PID of the init process. It is 0 before that process is ready, and after it is reaped.
+	pid int
+	// main is the PID of the container's command. After the command has exited, another process may have this PID.
+	main   int
+	killed bool
+	status exitStatus
+	// statusReported is true once the init process has reported the command's exit status.
+	statusReported bool
 	stopRequested  bool
 	stored         bool
 }
@@ -187,8 +192,9 @@ func (in *instance) launch(cfg StartConfig) error {
 	return nil
 }
 
-// throttle pauses the reading of an output pipe, unless the container has exited. behind means that the last read filled the whole
-// buffer, so the container writes faster than the supervisor reads. throttle then sets rec.LogThrottled, at most once per minute.
+// throttle pauses the reading of an output pipe, unless the container has exited. The parameter behind is true if the last
+// read filled the whole buffer, which shows that the container writes faster than the supervisor reads. In that case, throttle
+// sets rec.LogThrottled, at most once per minute.
 func (in *instance) throttle(pause time.Duration, behind bool) {
 	select {
 	case <-in.exited:
@@ -221,8 +227,8 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
-	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. Without it, a busy Go runtime wakes every 20 µs.
-	// The container's own commands use p.timerSlack instead.
+	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. The setup process inherits the slack. Without the slack, a
+	// busy Go runtime wakes every 20 µs. The container's own commands use p.timerSlack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
 	argv := append(slices.Clip(p.self), "init", p.data, p.rec.UID)
 	p.mu.Lock()
@@ -350,7 +356,8 @@ func (in *instance) watch() {
 	switch {
 	case p.fenced:
 		r.Reason = ReasonLeaseExpired
-	// Any process of the container may have been killed for lack of memory. As in containerd, the exit code does not matter.
+	// Report OOMKilled if the kernel has killed any process of the container for lack of memory. As in
+	// containerd, this applies even if the exit code is 0.
 	case oomKills(in.oomFile) > in.oomBefore:
 		r.Reason = ReasonOOMKilled
 	case r.ExitCode == 0:
@@ -365,7 +372,8 @@ func (in *instance) watch() {
 	close(in.done)
 	p.mu.Unlock()
 	select {
-	case p.forks <- func() {}: // wake the main loop, which retries if the state file could not be written
+	// Send an empty function to wake the supervisor's main loop. If the write of the state file has failed, that loop retries it.
+	case p.forks <- func() {}:
 	case <-time.After(time.Second):
 	}
 	dirtree.RemoveAll(filepath.Join(InstanceDir(r.Name, r.Instance), tmpDir))
@@ -475,7 +483,7 @@ func (in *instance) cgroupProcesses() (pids []int) {
 }
 
 // membersLocked returns the processes of a running container in a shared PID namespace. The parent PID can't identify them, because the
-// holder adopts the orphans of all containers. So membersLocked reads the container's cgroup. If there is no cgroup, it returns the
+// pod's PID 1 adopts the orphans of all containers. So membersLocked reads the container's cgroup. If there is no cgroup, it returns the
 // candidates that are in the container's mount namespace.
 func (in *instance) membersLocked(candidates []int) []int {
 	if pids := in.cgroupProcesses(); pids != nil {

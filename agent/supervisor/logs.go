@@ -24,11 +24,12 @@ const (
 	LogBurst = 2 * MaxLogFile
 	// entryCost is the maximum number of bytes that the log format adds to a line.
 	entryCost = 40
-	// readCost is the number of bytes that each read of a pipe adds to the count for LogRate. This also limits a container that makes
-	// many small writes.
+	// readCost is a fixed number of bytes that each read of a pipe counts against LogRate, in addition to the bytes that were read. LogRate
+	// therefore also limits a container that makes many small writes.
 	readCost = 1 << 10
-	// DiscardFactor sets the limit for the output of execs that the supervisor discards. Discarding takes less work than logging, so the
-	// limit is DiscardFactor times LogRate and LogBurst. It is counted separately, so that a flood of logs does not delay probes.
+	// DiscardFactor sets the rate limit for output that the supervisor reads from execs, such as probes, and then discards. Discarding takes
+	// less work than logging, so the rate and the burst are DiscardFactor times LogRate and LogBurst. Discarded output has its own budget,
+	// so that a flood of logs does not delay probes.
 	DiscardFactor = 8
 )
 
@@ -57,8 +58,8 @@ type logStream struct {
 	throttle func(pause time.Duration, behind bool)
 }
 
-// maxFinalReads limits how often a container's output pipe is read after the read deadline. The limit is high enough for a full
-// pipe of the default size, 64 KiB.
+// maxFinalReads limits how often a container's output pipe is read after the read deadline has passed. This number of reads is enough to
+// empty a full pipe of the default size, 64 KiB.
 const maxFinalReads = 3
 
 // consume copies a pipe to the log until EOF or the pipe's read deadline. After the deadline it still reads the buffered data,

@@ -15,14 +15,15 @@ func init() {
 	if len(os.Args) > 1 && os.Args[1] == Subcommand {
 		runtime.LockOSThread()
 	}
-	// The holder of a shared PID namespace has only "/pause" as its command line, so it can't be selected by a subcommand.
+	// If a pod's containers share a PID namespace, this binary also runs as their PID 1. Its command line is then only "/pause",
+	// without a subcommand, so detect that case here.
 	if len(os.Args) == 1 && os.Args[0] == pausePath {
 		os.Exit(runHolder())
 	}
 }
 
-// Main runs a subcommand of the supervisor binary and returns its exit status. self is the part of the command line before args,
-// such as {"muster", "pod-supervisor"}. Child processes execute /proc/self/exe with the same prefix.
+// Main runs a subcommand of the supervisor binary and returns its exit status. The parameter self is the part of the command line before
+// args, such as {"muster", "pod-supervisor"}. Child processes execute /proc/self/exe with the same prefix.
 //
 //	pod DATA POD_DIR            supervise a pod; report "ok" or an error on file descriptor 3
 //	init DATA POD_UID           set up a container instance and fork its init process

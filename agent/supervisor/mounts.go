@@ -51,7 +51,8 @@ func hostMounts(c *initConfig) error {
 	}
 	scratch := pods
 	if fi, err := os.Stat(privateTmp); err == nil && fi.IsDir() {
-		// The pods directory may be below /tmp, where the private /tmp hides it. So use the private /tmp as scratch space.
+		// ensureMountPoint below needs an existing directory for temporary mounts. The directory of all pods may be below /tmp, and the private
+		// /tmp would then hide it. So use the private /tmp itself.
 		scratch = privateTmp
 		if err := attachTree(tmp, privateTmp); err != nil {
 			return errors.New("mount private /tmp: " + err.Error())
@@ -126,7 +127,8 @@ func (c *initConfig) openMount(m Mount) (openMount, error) {
 	return openMount{Mount: m, tree: fd, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}, err
 }
 
-// arrange sorts the mounts by path depth, so that /a comes before /a/b. It also creates the mount points of nested mounts.
+// arrange sorts the mounts by path depth, so that /a comes before /a/b. If one mount lies inside another,
+// arrange also creates the inner mount's mount point.
 func (c *initConfig) arrange(mounts []openMount) error {
 	cache := map[string]string{"/": "/", ".": "."}
 	for i := range mounts {

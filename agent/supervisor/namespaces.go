@@ -63,9 +63,9 @@ func setSysctls(all []string, flags int) error {
 	return nil
 }
 
-// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ping, as containerd 2 does. Even
-// root needs these settings if it runs in a user namespace. The function ignores read-only sysctls, which are normal if the agent
-// itself runs in a container.
+// allowLowPortsAndPing lets all users in the pod's network namespace bind ports below 1024 and use ping, as containerd 2 does.
+// Even the root user needs these settings if it runs in a user namespace. The function ignores read-only sysctls, which are
+// normal if the agent itself runs in a container.
 func allowLowPortsAndPing() error {
 	for name, value := range map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": "0 2147483647"} {
 		err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0)
@@ -123,8 +123,8 @@ func MountMemory(dir string, size int64) error {
 	return nil
 }
 
-// UnmountVolumes unmounts the memory volumes in a pod's directory, which frees their content. It ignores errors, because most
-// volumes are not mounted. A mount that remains makes the removal of the directory fail.
+// UnmountVolumes unmounts the memory volumes in a pod's directory, which frees their content. It ignores errors, because most volumes are
+// not mounted. A real failure is noticed later, because the pod's directory then can't be removed.
 func UnmountVolumes(podDir string) {
 	volumes, _ := os.ReadDir(filepath.Join(podDir, VolumesDir))
 	for _, v := range volumes {

@@ -37,15 +37,17 @@ const (
 
 // pod is the state of a supervisor process.
 type pod struct {
-	self  []string
-	data  string
-	rec   PodRecord
-	fence *podFence // nil for a pod that is not fenced
+	self []string
+	data string
+	rec  PodRecord
+	// fence kills the pod when the node's lease expires. It is nil for a pod that may keep running without a lease.
+	fence *podFence
 	// forks receives functions that must run on the main thread. Containers are forked on that thread because it never exits. If
 	// the forking thread exited, the kernel would send the child its parent death signal (PR_SET_PDEATHSIG).
-	forks      chan func()
-	read       readBuffer
-	timerSlack int // the timer slack of containers, in ns
+	forks chan func()
+	read  readBuffer
+	// timerSlack is how long the kernel may delay the timers of the containers' commands, in nanoseconds.
+	timerSlack int
 	conns      chan struct{}
 	users      []uintptr // descriptors of the pod's user namespaces; see userNamespaces
 
@@ -62,8 +64,8 @@ type pod struct {
 
 func runPod(self []string, data, dir string) int {
 	ready := os.NewFile(3, "ready")
-	// No signal except SIGKILL ends a supervisor that has containers. The signals must not be set to SIG_IGN, because containers
-	// would inherit that.
+	// Catch these signals, so that they do not end a supervisor that has containers. Do not ignore them with SIG_IGN instead,
+	// because the containers would inherit that setting.
 	chld := make(chan os.Signal, 1)
 	caught := make(chan os.Signal, 1)
 	term := make(chan os.Signal, 1)
@@ -159,7 +161,8 @@ func newPod(self []string, data, dir string) (*pod, *net.UnixListener, error) {
 	return p, l, nil
 }
 
-// stopForFence marks the pod as fenced, and sends the stop signal to all containers. It is called when the lease is about to expire.
+// stopForFence is called when the node's lease is about to expire. It sends the stop signal to all containers, and sets
+// p.fenced so that no container can start again.
 func (p *pod) stopForFence() {
 	p.mu.Lock()
 	p.fenced = true
@@ -236,8 +239,8 @@ func (p *pod) orphans() iter.Seq[int] {
 	self := os.Getpid()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// The search starts from the supervisor and, if it runs, the holder. Never start from PID 0: unrelated processes have PPID 0 if
-	// their parent is in another PID namespace.
+	// The search starts from the supervisor, and from the pod's PID 1 (the holder) if that process is running. Never start from PID 0:
+	// unrelated processes have PPID 0 if their parent is in another PID namespace.
 	above := map[int]bool{self: true}
 	if p.holder.pid > 0 {
 		above[p.holder.pid] = true
@@ -423,7 +426,8 @@ func (p *pod) start(cfg StartConfig) (ContainerRecord, error) {
 		pod: p, started: make(chan struct{}), done: make(chan struct{}), exited: make(chan struct{}),
 		rec:    ContainerRecord{Name: cfg.Name, Instance: cfg.Instance, Attempt: cfg.Attempt, Running: true, Started: time.Now()},
 		stored: true, starting: true, stopSignal: cmp.Or(syscall.Signal(cfg.StopSignal), unix.SIGTERM),
-		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}), // used if no other exit status becomes known
+		// The status is "killed by SIGKILL" until the real exit status becomes known.
+		status: statusOf(syscall.WaitStatus(unix.SIGKILL), &syscall.Rusage{}),
 	}
 	in.rec.FallbackToLogs = cfg.FallbackToLogs
 	if cfg.Image != nil {
@@ -496,8 +500,8 @@ func (p *pod) markerEnv(image *Image) []string {
 }
 
 const (
-	// TimerSlack is how long the kernel may delay the wakeups of muster's own processes in a pod. It reduces the number of
-	// wakeups. It does not delay the fence, because POSIX timers have no slack.
+	// TimerSlack is how long the kernel may delay the wakeups of muster's own processes in a pod. It reduces the number of wakeups. It does
+	// not delay the timer that kills a pod when its lease expires, because POSIX timers have no slack.
 	TimerSlack = 10 * time.Millisecond
 	// EnvTimerSlack names an environment variable of the supervisor. It sets the timer slack of containers (see
 	// PR_SET_TIMERSLACK), in nanoseconds. If it is unset, containers inherit the slack that the supervisor started with.

@@ -28,8 +28,8 @@ func CloseInheritedOnExec() {
 	}
 }
 
-// descendants returns the PIDs of the live processes in all that are marked, or that descend from a marked process. It also adds these
-// descendants to marked.
+// descendants searches the given list of processes. It returns the PIDs of the live processes that are in the set named marked, or that
+// descend from a process in that set. It also adds these descendants to the set.
 func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 	for grown := true; grown; {
 		grown = false
@@ -48,8 +48,8 @@ func descendants(all []proc.Stat, marked map[int]bool) (pids []int) {
 	return pids
 }
 
-// killUntilNone repeatedly calls find and kills the processes that it returns. It reports whether all were gone within the time
-// limit. It requires two empty results in a row, because a single call can miss a process that is forking.
+// killUntilNone repeatedly calls the function find, and kills the processes that find returns. It reports whether all were gone within the
+// time limit. It requires two empty results in a row, because a single call can miss a process that is forking.
 func killUntilNone(limit time.Duration, find func() iter.Seq[int]) bool {
 	end := time.Now().Add(limit)
 	wait := time.Millisecond

@@ -43,9 +43,11 @@ type PodRecord struct {
 	Epoch           int64
 	Namespace, Name string
 	Hostname, IP    string
-	// FenceSlot is the index of the pod's lease deadline in the node's [MappedPage], or 0 if the pod is not fenced.
+	// FenceSlot is the index of the pod's lease deadline in the node's [MappedPage], or 0 if the pod may
+	// keep running after the node's lease has expired.
 	FenceSlot int
-	// Grace is the pod's termination grace period. When the node's lease expires, a fenced pod gets at most fence.MaxTermLead to stop.
+	// Grace is the pod's termination grace period. If the pod must stop because the node's lease
+	// expires, the period is limited to fence.MaxTermLead.
 	Grace     time.Duration
 	Created   time.Time
 	Isolation Isolation
@@ -107,13 +109,15 @@ type MemoryDir struct {
 	Size int64
 }
 
-// ProcessRecord identifies the process of a supervisor, a guard or an agent, even if its PID is reused.
+// ProcessRecord identifies one process, even if its PID is reused later. It is used for muster's own processes: a
+// pod's supervisor, and a node's agent and guard.
 type ProcessRecord struct {
 	PID int
 	// StartTime is in clock ticks since the boot (field 22 of /proc/PID/stat).
 	StartTime uint64
 	BootID    string
-	// Fence is FenceKernel or FenceBestEffort for a fenced pod, and empty otherwise.
+	// Fence is the way in which the pod is killed when the node's lease expires: FenceKernel or FenceBestEffort. It is
+	// empty if the pod may keep running without a lease.
 	Fence string
 	// Version is the supervisor's protocol version.
 	Version int
@@ -140,8 +144,8 @@ type ContainerRecord struct {
 	// LogThrottled is when the container's output last had to wait for the pod's LogRate, or zero. It is updated at most once per
 	// minute, and is not stored on disk.
 	LogThrottled time.Time
-	// Change is the value of the counter State.Changes just after this instance started. The instance may be missing from a State
-	// whose counter is lower. Only the response to [Client.Start] sets this field.
+	// Change is the value of the counter State.Changes just after this instance started. A State with a lower counter is older than the start,
+	// so it may not list this instance yet. Only the response to [Client.Start] sets this field.
 	Change int64
 	// Image is the image ID, or empty for a host command.
 	Image string
@@ -159,11 +163,12 @@ const (
 	ReasonSupervisorDied = "SupervisorDied"
 )
 
-// The ways in which a fenced pod is killed when its lease expires.
+// A fenced pod must never run twice, so it is killed when the node's lease expires. These constants name the ways of killing it.
 const (
 	// FenceKernel means that the kernel kills all processes of the pod.
 	FenceKernel = "kernel"
-	// FenceBestEffort means that processes may survive the supervisor, and the guard has to find and kill them.
+	// FenceBestEffort means that processes may survive the supervisor, and must be found and killed one by one. The node's guard, a
+	// small process that outlives the agent, does that.
 	FenceBestEffort = "best-effort"
 )
 

@@ -71,8 +71,9 @@ func setUp() error {
 	if err := c.joinCgroups(&plan.enter); err != nil {
 		return err
 	}
-	// A host program uses the host's devices for its input. Open them before creating the mounts, because afterwards a symlink in a
-	// volume could lead to any file of the host. An image has its own devices, so the order is reversed.
+	// A host program uses the host's devices for its input. Open them before creating the mounts, because afterwards a symlink in
+	// a volume could lead to any file of the host. A container with an image uses its own devices, which exist only after the
+	// mounts. For such a container, reverse the two steps.
 	steps := []func(*initPlan) error{c.openInput, c.isolate}
 	if c.Image != nil {
 		slices.Reverse(steps)
@@ -101,9 +102,9 @@ func (c *initConfig) planPIDs(plan *initPlan) {
 	init := &plan.enter
 	switch c.pids {
 	case pidsOfContainer:
-		// The init process is PID 1 of a namespace that contains the container's namespace, so the container dies with it. The parent
-		// death signal kills the init process when the supervisor dies. Switching the user clears this signal, but that happens only
-		// with IsolationFull. In that mode, the death of the holder kills the container anyway.
+		// The init process is PID 1 of a namespace that contains the container's namespace, so the container dies with it. The parent death
+		// signal kills the init process when the supervisor dies. Switching the user clears this signal, but that happens only with
+		// IsolationFull. In that mode, the pod's PID 1 dies with the supervisor, and the kernel then kills the container anyway.
 		plan.flags |= unix.CLONE_NEWPID
 		init.add("set parent death signal", unix.SYS_PRCTL, unix.PR_SET_PDEATHSIG, int(unix.SIGKILL))
 		init.add("make a PID namespace", unix.SYS_UNSHARE, unix.CLONE_NEWPID)
@@ -177,7 +178,8 @@ func (c *initConfig) isolate(plan *initPlan) error {
 		}
 		return nil
 	}
-	if c.hostname != "" && c.isolation == IsolationUser { // with IsolationFull, the supervisor has set the hostname
+	// Set the hostname only with IsolationUser. With IsolationFull, the supervisor has already set it.
+	if c.hostname != "" && c.isolation == IsolationUser {
 		if err := unix.Sethostname([]byte(c.hostname)); err != nil {
 			return errors.New("set host name " + c.hostname + ": " + err.Error())
 		}
@@ -185,7 +187,8 @@ func (c *initConfig) isolate(plan *initPlan) error {
 	if err := stopPropagation(); err != nil {
 		return err
 	}
-	// Mount a new /proc, unless the container is in the host's PID namespace and the agent is not root. The kernel forbids that case.
+	// Mount a new /proc. Skip this if the container is in the host's PID namespace and the agent does not run as
+	// root, because the kernel then forbids the mount.
 	if c.pids != pidsOfNode || c.isolation == IsolationFull {
 		plan.mounts.add("mount /proc", unix.SYS_MOUNT, "proc", "/proc", "proc", noExecFlags, 0)
 	}
@@ -229,7 +232,8 @@ func (c *initConfig) confine(child *syscallList) error {
 	if err := c.installSeccomp(child); err != nil {
 		return err
 	}
-	if c.isolation != IsolationUser { // with IsolationUser, the ID mapping already selects the user
+	// With IsolationUser, no switch is needed, because the ID mapping of the user namespace already selects the user.
+	if c.isolation != IsolationUser {
 		c.switchUser(child)
 	}
 	return c.setCapabilities(child)
@@ -279,7 +283,7 @@ func (c *initConfig) switchUser(child *syscallList) {
 	child.add("switch to user "+strconv.Itoa(c.UID), unix.SYS_SETRESUID, c.UID, c.UID, c.UID)
 }
 
-// setCapabilities adds system calls that drop capabilities in the forked child. As after execve, root keeps only the bounding
+// setCapabilities adds system calls that drop capabilities in the forked child. As after execve, the root user keeps only the bounding
 // set, and other users keep only the ambient set.
 func (c *initConfig) setCapabilities(child *syscallList) error {
 	header := &unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}

@@ -14,8 +14,8 @@ type Isolation string
 
 // The isolation levels, from strongest to weakest.
 const (
-	// IsolationFull requires root. Each pod has UTS and IPC namespaces, and a network namespace if the node has a pod network.
-	// Each container has PID and mount namespaces, so all its processes die with it.
+	// IsolationFull requires an agent that runs as root. Each pod has UTS and IPC namespaces, and a network namespace if the node has a pod
+	// network. Each container has PID and mount namespaces, so all its processes die with it.
 	IsolationFull Isolation = "full"
 	// IsolationUser gives each container PID, mount and UTS namespaces inside a user namespace that maps only the agent's user.
 	IsolationUser Isolation = "user"

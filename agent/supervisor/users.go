@@ -64,13 +64,13 @@ func (p *pod) userNamespaces(c *StartConfig) ([]uintptr, error) {
 	return p.users, nil
 }
 
-// owner returns the host UID that owns this supervisor's user namespaces. The UID is above the range r. It includes the supervisor's
-// PID, so no other running pod has the same one.
+// owner returns the host UID that owns this supervisor's user namespaces. The UID is above the range r. It is computed from the
+// supervisor's PID, so no other running pod has the same UID.
 func (r IDRange) owner() int { return r.First + 2*r.Size + os.Getpid() }
 
 // newUserNamespaceOf is like newUserNamespace, but the namespace belongs to the given user. The kernel has limits per user for some
-// objects, such as inotify instances and watches. It counts the objects in a user namespace for the namespace's owner. If root were the
-// owner, a pod could use up the limits of the node's root user.
+// objects, such as inotify instances and watches. Objects that are created in a user namespace count against the limits of the namespace's
+// owner. If the node's root user were the owner, a pod could use up that user's limits.
 func newUserNamespaceOf(owner int, self []string, ids []syscall.SysProcIDMap) (fd int, err error) {
 	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP: keep the capabilities when the user changes
 	done := make(chan struct{})

@@ -130,7 +130,7 @@ type StartConfig struct {
 	Attempt    int32
 	Argv, Env  []string
 	WorkingDir string
-	// UID and GID select the container's user and group. The value -1 means the supervisor's own ID.
+	// UID is the ID of the container's user, and GID is the ID of its group. The value -1 selects the supervisor's own ID.
 	UID, GID int
 	Mounts   []Mount
 	// Groups are supplemental groups.
@@ -162,7 +162,8 @@ type StartConfig struct {
 	FallbackToLogs bool
 	// OOMScoreAdj is the oom_score_adj of the container's processes.
 	OOMScoreAdj int
-	// Stdin and TTY select the standard streams of the main process, as in container.ContainerConfig.
+	// Stdin is true if the main process's standard input is an open, empty pipe instead of /dev/null. TTY is true if all three
+	// standard streams of the main process are a terminal.
 	Stdin, TTY bool
 }
 
@@ -184,7 +185,7 @@ type Image struct {
 	LayerDir string
 	// Layers lists the subdirectories of LayerDir that form this image, top layer first. It must not be empty.
 	Layers []string
-	// Volumes are paths that stay writable under a read-only root.
+	// Volumes lists the paths that stay writable even if the container's root file system is read-only.
 	Volumes []string
 	// PodDir is the container path at which the pod's WorkDir is mounted.
 	PodDir string
@@ -202,7 +203,7 @@ func (i *Image) fields() []any {
 // Mount is a bind mount of a host file or directory.
 type Mount struct {
 	Source, Target string
-	// Within, if set, is a directory that contains Source. Source must still be inside it after symlinks are resolved.
+	// Within is empty, or the path of a directory that contains Source. The mount fails if a symlink in Source leads out of that directory.
 	Within string
 	// SubPath selects a path below Source. It must not escape from Source, and is created if it is missing.
 	SubPath  string
@@ -260,7 +261,8 @@ func (r *ExecReply) fields() []any {
 
 // State is a pod's state as reported by its supervisor.
 type State struct {
-	// Fence is FenceKernel or FenceBestEffort for a fenced pod, and empty otherwise.
+	// Fence is the way in which the pod is killed when the node's lease expires: FenceKernel or FenceBestEffort. It is
+	// empty if the pod may keep running without a lease.
 	Fence string
 	// Fenced is true once the pod is being stopped because its lease expired. No container can start after that.
 	Fenced bool

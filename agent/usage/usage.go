@@ -39,7 +39,7 @@ type Config struct {
 	// Node is the node's name. A hash of the name decides when in each interval the node measures, so that nodes do not all
 	// report at the same time.
 	Node string
-	// Machine and Self return the usage of the machine and of this process.
+	// Machine returns the usage of the whole machine. Self returns the usage of this process.
 	Machine, Self func() Reading
 	// Probes returns statistics on the probes that ran late. Each call covers the time since the previous call. Probes may be nil.
 	Probes func() spec.ProbeLateness
@@ -54,10 +54,11 @@ type Meter struct {
 	// previous contains the samples of the last measurement. Only the method Run accesses it.
 	previous readings
 
-	mu       sync.Mutex
-	newest   spec.NodeUsage
-	number   uint64
-	measured chan struct{} // closed at the next measurement
+	mu     sync.Mutex
+	newest spec.NodeUsage
+	number uint64
+	// measured is closed and replaced when the next measurement is complete.
+	measured chan struct{}
 }
 
 // readings has the raw samples of one measurement.
@@ -136,7 +137,8 @@ func (m *Meter) Memory(uid, name string) (memory int64, at time.Time) {
 	return 0, time.Time{}
 }
 
-// containerTimeout limits the measurement of one container, so that a stuck supervisor does not block the others.
+// containerTimeout limits the measurement of one container, so that one pod's stuck supervisor process does not
+// block the measurement of the other containers.
 const containerTimeout = 500 * time.Millisecond
 
 // measure reads the CPU and memory counters, and publishes the usage since the previous call.

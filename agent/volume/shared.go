@@ -36,8 +36,8 @@ const (
 
 var idContent = regexp.MustCompile(`^([A-Z2-7]{26})\n(?:(\d+)\n)?$`)
 
-// directFileSystems lists the types of local file systems. All their users share one kernel, so no write can wait in the cache of a
-// network client. The last entry is ZFS.
+// directFileSystems lists the types of local file systems. All processes that use such a file system run on one kernel. So a write is
+// visible to all of them immediately, and can't wait in the cache of a network client. The last entry is ZFS.
 var directFileSystems = []uint32{
 	unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, 0x2fc12fc1,
 }
@@ -53,8 +53,9 @@ type Shared struct {
 	state spec.SharedStorage
 }
 
-// NewShared returns a Shared for the directory dir. seen is the path of a file on the node's own disk. That file records that the node
-// has already found an ID in dir. The function changed is called when the result of State has changed, and must not block.
+// NewShared returns a Shared for the directory dir. The parameter seen is the path of a file on the node's own disk. That file
+// records that the node has already found the shared directory's ID file in dir. The function changed is called when the
+// result of State has changed, and must not block.
 func NewShared(dir, seen string, changed func()) *Shared {
 	s := &Shared{dir: dir, seen: seen, changed: changed, state: spec.SharedStorage{Problem: dir + " has not answered yet"}}
 	s.store.Dir = filepath.Join(dir, "volumes")
@@ -64,7 +65,7 @@ func NewShared(dir, seen string, changed func()) *Shared {
 	return s
 }
 
-// State returns the value for spec.NodeInfo.Shared. It never blocks.
+// State returns the latest known state of the shared directory, which the node reports in spec.NodeInfo.Shared. It never blocks.
 func (s *Shared) State() spec.SharedStorage {
 	if s == nil {
 		return spec.SharedStorage{}
@@ -199,13 +200,14 @@ func (s *Shared) Sync() {
 		return
 	}
 	if dir, err := os.Open(s.dir); err == nil {
-		// Ignore a write error. A pod that needs to know about it gets it from its own fsync.
+		// Ignore a write error here. A pod that must know whether its data was written calls fsync, which returns the error to that pod.
 		_ = unix.Syncfs(int(dir.Fd()))
 		dir.Close()
 	}
 }
 
-// Remove deletes the data of the claims with the given UIDs. State then reports these claims, and no others, as deleted.
+// Remove deletes the data of the claims with the given UIDs. Afterwards, the list Deleted in the result of State has
+// only the UIDs from this call whose data is gone.
 func (s *Shared) Remove(uids []string) (err error) {
 	if s == nil {
 		return nil
@@ -214,7 +216,8 @@ func (s *Shared) Remove(uids []string) (err error) {
 	was := s.State()
 	for _, uid := range uids[:min(len(uids), spec.MaxNodeVolumes)] {
 		if !slices.Contains(was.Deleted, uid) {
-			// The last check of the directory has failed. Do not access the directory, because the call could hang.
+			// An empty ID means that the last check of the directory has failed. In that case, do not
+			// access the directory, because the call could hang.
 			if was.ID == "" {
 				return errors.New(was.Problem)
 			}

@@ -1,6 +1,6 @@
-// Package volume manages the directories of volume claims. A [Store] has the claims on the node's disk, and [Shared] has those that all
-// nodes can use. The package never replaces a missing directory with an empty one. It deletes a directory only on request, and
-// agent/runner decides when to request that.
+// Package volume manages the directories of volume claims. A [Store] has the claims on the node's disk, and [Shared] has the claims
+// that all nodes can use. The package never replaces a missing directory with an empty one. It deletes a directory only on request,
+// and agent/runner decides when to request that.
 package volume
 
 import (
@@ -24,10 +24,11 @@ import (
 
 // Store has one directory per claim, named by the claim's UID. Its methods are safe for concurrent use.
 type Store struct {
-	// Dir contains the directories. An admin may mount another file system there.
+	// Dir is the parent of the claims' directories. An admin may mount another file system there.
 	Dir string
-	// Ledger is a directory that records which claims have had data in Dir. It has one file per claim, which contains the claim's name.
-	// Ledger must be outside Dir. If the file system of Dir is not mounted, the store can then notice that data is missing.
+	// Ledger is a directory that records which claims have had data in Dir. It has one file per claim, which contains the
+	// claim's name. Ledger must be outside Dir. The ledger then stays readable when the file system of Dir is not mounted,
+	// so the store can notice that data is missing.
 	Ledger string
 	// Changed is called when the result of List has changed. It must not block.
 	Changed func()
@@ -66,7 +67,7 @@ func (s *Store) OwnDisk() bool {
 	return syscall.Stat(s.Dir, &dir) == nil && syscall.Stat(filepath.Dir(s.Dir), &parent) == nil && dir.Dev != parent.Dev
 }
 
-// List returns the value for spec.NodeInfo.Volumes.
+// List maps the UID of each claim that has a directory here to the claim's name. The node reports the result in spec.NodeInfo.Volumes.
 func (s *Store) List() map[string]string { return s.list(spec.MaxNodeVolumes) }
 
 func (s *Store) list(limit int) map[string]string {
@@ -145,8 +146,9 @@ func (s *Store) ensure(path, claim string, v spec.AssignedVolume, root int) erro
 	return errors.Join(atomicfile.SyncParent(s.Ledger), atomicfile.WriteDurable(entry, []byte(claim+"\n"), 0o600))
 }
 
-// checkNoEarlierData fails if a shared directory has the data of another claim with the same name. This can happen after the cluster was
-// restored from an older snapshot. For claims on the node's disk, the leader does this check.
+// checkNoEarlierData fails if the shared directory has the data of a claim with the same name but another UID. Such data can
+// exist after the cluster was restored from an older snapshot. The function checks nothing for claims on the node's own disk,
+// because the leading coordinator checks those claims.
 func (s *Store) checkNoEarlierData(claim, uid string) error {
 	if !s.shared {
 		return nil
@@ -187,8 +189,8 @@ const groupDirBits = fs.ModeSetgid | 0o770
 // maxDepth limits how deep giveTree descends, because each level needs open files.
 const maxDepth = 256
 
-// giveToGroup lets a group read and write all files below path. If always is false and the top directory already has the right group and
-// mode, it does nothing. It changes the top directory last, so that the next call repeats an interrupted run.
+// giveToGroup lets a group read and write all files below path. If the parameter always is false and the top directory already has the
+// right group and mode, it does nothing. It changes the top directory last, so that the next call repeats an interrupted run.
 func giveToGroup(path string, gid int, always bool) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -207,8 +209,8 @@ func giveToGroup(path string, gid int, always bool) error {
 	return giveTree(root, ".", gid, 0)
 }
 
-// giveTree gives the named file in dir to a group. If the file is a directory, its content is changed first. Running pods may delete
-// files at any time, so a missing file is no error.
+// giveTree sets the group of the named file in dir to gid, and lets that group read and write the file. For a directory, it first does the
+// same for all files below it. Running pods may delete files at any time, so a missing file is no error.
 func giveTree(dir *os.Root, name string, gid, depth int) error {
 	info, err := dir.Lstat(name)
 	bits := fs.FileMode(0o660)

@@ -1,5 +1,6 @@
-// Command muster-supervisor is the small binary that runs as a pod's supervisor, a container's init process, or a node's guard.
-// The agent starts it, so users do not need to run it. See agent/supervisor and agent/guard.
+// Command muster-supervisor is the small binary that runs as a pod's supervisor, a container's init process, or a node's guard. The
+// guard outlives the agent, so that a dead agent can be distinguished from a dead machine. The agent starts it, so users do not need to
+// run it. See agent/supervisor and agent/guard.
 package main
 
 import (

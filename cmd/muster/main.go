@@ -1,6 +1,16 @@
 //go:build !manuals
 
-// Package cli is their common base. Package config reads the settings of long-running commands from files and the
+// Command muster is the single binary of muster. Its subcommands are in the packages below this directory:
+//
+//   - client: apply, get, logs and the other commands that use a cluster
+//   - server: coordinator and agent
+//   - setup: init, join, doctor and reset, which prepare a machine
+//   - ui: the web page
+//   - dev: a whole cluster on one machine
+//   - load: loadtest
+//   - operator: the operator of the Helm chart
+//
+// Package cli is the base of all commands. Package config reads the settings of long-running commands from files and the
 // environment. Package tuning adjusts the heap and the timers of server processes. Package teardown ends these
 // processes for "muster reset" and "muster dev".
 package main

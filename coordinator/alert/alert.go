@@ -49,7 +49,7 @@ type Deps struct {
 	Log   *slog.Logger
 }
 
-// Alerter runs the rules and notifies the receivers during one term. It is safe for concurrent use.
+// Alerter runs the rules and notifies the receivers while this coordinator is the leader. It is safe for concurrent use.
 type Alerter struct {
 	cfg    Config
 	deps   Deps
@@ -58,13 +58,13 @@ type Alerter struct {
 	names   []string
 	backlog *backlog.Writer[rules.Key]
 	started time.Time
-	// startDelay is the time before the first notification of the term.
+	// startDelay is how long this Alerter waits before it sends its first notification. It is 0 except after a restore from a snapshot.
 	startDelay time.Duration
 
 	mu      sync.Mutex
 	records map[rules.Key]*record
-	// loaded has the records as they were in the store when the term began. A record that is still the same is not written again. An
-	// entry is removed when its key is written.
+	// loaded has the encoded records that this Alerter read from the store at its start. It is used to skip the write of a
+	// record that has not changed. An entry is removed when its record is written.
 	loaded map[rules.Key][]byte
 	// evaluated is when the rules last finished.
 	evaluated time.Time
@@ -139,8 +139,8 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	for key, state := range e.Changed {
 		a.queueLocked(key, state)
 	}
-	// The receivers may have changed since the last term. The new ones get the firing alerts only now, after the rules have run, because
-	// the same change of the settings may have ended some of these alerts.
+	// The receivers may have changed since the previous leader ran. Queue the firing alerts for the new receivers only now, after the first
+	// run of the rules. The change of the settings that added a receiver may also have ended some of these alerts.
 	if first {
 		a.rerouteLocked()
 	}
@@ -152,8 +152,8 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	clear(e.Changed)
 }
 
-// route implements rules.Evaluation.Route. An unknown name is replaced by the default receiver. If there is no default receiver, it is
-// replaced by all receivers.
+// route returns the names of the existing receivers for an alert that asks for the given names. An unknown name is replaced by the default
+// receiver. If there is no default receiver, an unknown name is replaced by all receivers. route implements rules.Evaluation.Route.
 func (a *Alerter) route(wanted []string) (names []string) {
 	if len(wanted) == 0 {
 		wanted = []string{rules.DefaultReceiver}

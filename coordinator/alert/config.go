@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// DefaultRepeatInterval is the same as in Alertmanager.
+	// DefaultRepeatInterval is the default time between two reminders of a firing alert. Alertmanager has the same default.
 	DefaultRepeatInterval = 4 * time.Hour
 	minRepeatInterval     = 10 * time.Second
 	// maxExternalURL limits the length of Config.ExternalURL in bytes. Every link begins with it, and a chat message has little room.

@@ -19,14 +19,15 @@ const (
 	// receiver takes.
 	failingAfter      = 2 * time.Minute
 	heartbeatInterval = time.Minute
-	// The heartbeat stops when a notification has waited for maxWait, or the rules have not finished for maxStuck.
+	// The heartbeat (a periodic call to an outside watchdog) must stop if alerts would not reach a person. maxWait is how long a notification
+	// may stay undelivered before the heartbeat stops. maxStuck is how long the rules may go without finishing a run before it stops.
 	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
 	// stoppedPause is the time between two tests of whether a stopped heartbeat can continue.
 	stoppedPause = 10 * time.Second
 )
 
-// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, a retry, a reminder or a
-// heartbeat stores it only if the result changes between success and failure.
+// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, the result of a retry, a reminder
+// or a heartbeat is stored only if the receiver changes between success and failure.
 type health struct {
 	LastSuccess, FailingSince time.Time
 	Error                     string
@@ -77,8 +78,8 @@ func (a *Alerter) setRetrying(q *queue, retrying bool) {
 	}
 }
 
-// failingReceiversLocked is the rule for the alert NotificationsFailing. A failed test message alone does not begin the alert. The test
-// is not retried, so nothing would end the alert when the receiver recovers.
+// failingReceiversLocked is the rule for the alert NotificationsFailing. A failed test message alone does not begin the alert. A test is
+// not retried, so if it began the alert, nothing would end the alert when the receiver recovers.
 func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 	if first {
 		for key := range e.Firing {
@@ -134,8 +135,9 @@ func (a *Alerter) heartbeatProblem() string {
 		return stopped + "the rules for alerts are stuck"
 	}
 	for key, r := range a.records {
-		// Without a receiver, NotificationsFailing can only be about a heartbeat. It must not stop the heartbeat, because only a
-		// successful heartbeat ends it.
+		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no person. The
+		// exception is NotificationsFailing, which can then only be about a failed heartbeat. Only a successful
+		// heartbeat ends that alert, so stopping the heartbeat would keep it firing forever.
 		if len(a.names) == 0 && key.Name != rules.NotificationsFailing {
 			return stopped + "alerts fire and there is no receiver"
 		}
@@ -193,7 +195,8 @@ func (a *Alerter) Warnings() (warnings []string) {
 	return warnings
 }
 
-// Test sends a test message to the receivers with a name, or to all if it is empty. Error is set for those that did not accept it.
+// Test sends a test message to the receivers that have the given name. If the name is empty, it sends to all receivers. In
+// the result, Error is set for each receiver that did not accept the message.
 func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
 	queues := slices.DeleteFunc(slices.Clone(a.queues), func(q *queue) bool { return name != "" && !q.hasName(name) })
 	results := make([]ReceiverStatus, len(queues))

@@ -57,7 +57,8 @@ func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *
 		}
 		own := *cfg
 		own.Heartbeats = nil
-		own.ClusterAlerts = false // only the leader reports failing receivers
+		// Turn off the alert NotificationsFailing for this local Alerter. Only the leader reports failing receivers.
+		own.ClusterAlerts = false
 		deps := Deps{Rules: []func(*rules.Evaluation){evaluate}, Store: file, Log: log}
 		_ = newAlerter(own, deps, maps.Values(file.records)).Run(running) // it never fails
 		restart()

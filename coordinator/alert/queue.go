@@ -15,16 +15,18 @@ import (
 )
 
 const (
-	// maxFlush limits how long a notification waits until its alert is stored.
+	// maxFlush limits how long a notification waits for its alert to be written to the store. After that time, it is sent anyway.
 	maxFlush = 2 * time.Second
-	// briefLifetime is how long a test, or an alert that has already ended, fires in Alertmanager. Alertmanager passes an alert on
-	// only after its group_wait, which is usually 30 s.
+	// briefLifetime is how long Alertmanager treats a test alert, or an alert that has already ended, as firing. Such an alert must fire for a
+	// while, because Alertmanager passes an alert on only after its group_wait, which is usually 30 s.
 	briefLifetime = 2 * time.Minute
-	// maxRecords is the number of stored alerts above which the ended ones are dropped for a failing receiver.
+	// maxRecords limits the number of stored alerts. Above this limit, an ended alert no longer waits for a
+	// failing receiver: its notification to that receiver is dropped.
 	maxRecords = 3 * check.MaxClusterTargets
 )
 
-// queue is the state of one destination. It has no list of notifications. They are the records whose Deliveries have the queue's id.
+// queue is the delivery state of one destination. It does not contain the notifications. They are in Alerter.records: a
+// record belongs to this queue if its map Deliveries has the queue's id as a key.
 type queue struct {
 	*receiver.Receiver
 	id string
@@ -34,21 +36,21 @@ type queue struct {
 	invalid error
 	// woken is notified when an alert has changed, or a test of the receiver has succeeded.
 	woken chan struct{}
-	// relayed means that another coordinator has delivered the last message.
+	// relayed is true if the last message was delivered through another coordinator, because the leader could not connect to the receiver.
 	relayed atomic.Bool
 
 	// Only the queue's goroutine uses these fields.
 	schedule delivery.Schedule
 	// backoff is delivery.Pause.Backoff of the last attempt, or 0 if it has succeeded.
 	backoff time.Duration
-	// refusals counts how often the receiver has refused each state of an alert in a message of its own.
+	// refusals counts, for each alert, how often the receiver has refused a message that contained only that alert.
 	refusals map[*rules.Alert]int
 
 	// Alerter.mu guards these fields.
 	health
-	// retrying means that an attempt of this term has failed, and that more will follow.
+	// retrying is true if a delivery by this leader has failed, and will be retried.
 	retrying bool
-	// dropped counts the ended alerts that the receiver has never got.
+	// dropped counts the ended alerts whose notification was given up, because the receiver kept failing.
 	dropped int
 }
 
@@ -69,8 +71,9 @@ type notification struct {
 
 // alertFor returns the alert as a receiver gets it.
 //
-// An alert may have ended before Alertmanager has got its start. Alertmanager would not pass it on, and the outage would stay unknown.
-// So such an alert gets an end in the future, and fires there for briefLifetime.
+// An alert may end before Alertmanager has received it as firing. If alertFor returned the real end time,
+// Alertmanager would not pass the alert on, and no person would learn of the outage. So such an alert gets an
+// end time in the future, and fires in Alertmanager for briefLifetime.
 func (n notification) alertFor(q *queue) *rules.Alert {
 	if q.Kind != receiver.Alertmanager || n.Begun || n.Alert.Firing() {
 		return n.Alert
@@ -129,8 +132,8 @@ func (q *queue) pauseAfter(ctx context.Context, failure *receiver.Error) {
 	}
 }
 
-// due returns the notifications that a receiver should get now. If there are none, next is when to call it again. It also finishes the
-// deliveries that have expired.
+// due returns the notifications that a receiver should get now. If there are none, the result next is the time at which to call due again.
+// due also marks a delivery as finished if the receiver needs nothing more about an ended alert.
 func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -48,7 +48,7 @@ type stored struct {
 
 var healthKey = rules.Key{Name: "receivers"}
 
-// await notes that a receiver lacks the latest state.
+// await records that the receiver with this id has yet to get the latest state of the alert.
 func (r *record) await(id string) {
 	r.Deliveries[id] = r.Deliveries[id].Await(time.Now())
 }
@@ -59,7 +59,8 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	old := r.Alert
 	r.Alert = state
 	begins := old == nil || !old.Firing()
-	// A change of only the last hop is not sent. It must not count as a change here either, or it would delay a chat's message.
+	// Update r.changed only for a change that receivers get. They get no message if only the annotation last_hop (the last router that
+	// answers) has changed. A message to a chat waits for a quiet time after r.changed, so such a change would only delay the message.
 	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) {
 		r.changed = time.Now()
 	}
@@ -95,9 +96,9 @@ func differs(a, b *rules.Alert) bool {
 
 // recordLocked returns the record for a new state of an alert, and creates it if needed.
 //
-// Receivers identify an alert by its labels. If the labels have changed, they see two alerts, and the old one needs an end. So the old
-// record is ended and moved to its replacedKey, where it stays until that end is delivered. If the old labels return before then, the
-// record moves back.
+// Receivers identify an alert by its labels. If the labels have changed, receivers see two alerts, and must be told that the
+// old alert has ended. So the old record is ended and moved to another key (see replacedKey). It stays there until its end
+// is delivered. If the old labels return before then, the record moves back.
 func (a *Alerter) recordLocked(key rules.Key, state *rules.Alert) *record {
 	if r := a.records[key]; r != nil {
 		if maps.Equal(r.Alert.Labels, state.Labels) {
@@ -124,7 +125,7 @@ func replacedKey(key rules.Key, state *rules.Alert) rules.Key {
 	return key
 }
 
-// addReceivers queues an alert for those of its receivers that have never had it.
+// addReceivers queues an alert for each receiver that should get the alert and has not got it yet.
 func (a *Alerter) addReceivers(r *record) {
 	for _, q := range a.queues {
 		if _, known := r.Deliveries[q.id]; !known && a.routed(r, q) {
@@ -147,8 +148,8 @@ func (a *Alerter) markLocked(r *record) {
 	}
 }
 
-// rerouteLocked adapts the loaded records to the receivers of this term. A new receiver gets the firing alerts. It also gets the ended
-// alerts that were waiting for a removed receiver, because it may be the same receiver with a corrected URL.
+// rerouteLocked adapts the loaded records to the receivers that are configured now. A new receiver gets the firing alerts. It also gets the
+// ended alerts that were waiting for a removed receiver, because the new receiver may be the removed one with a corrected URL.
 func (a *Alerter) rerouteLocked() {
 	orphans := 0
 	for _, r := range a.records {
@@ -237,8 +238,8 @@ func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Dura
 
 // commit implements backlog.Owner.Commit.
 func (a *Alerter) commit(ctx context.Context, txn store.Txn) (int64, error) {
-	// The facts must be stored before the alerts. If the next leader found facts that are older than an alert, it would end the alert or
-	// begin it again.
+	// First store the facts that the rules have read, such as the verdicts of checks. Only then store the alerts. If the next leader found
+	// facts that are older than an alert, it would wrongly end the alert or begin it again.
 	if a.deps.Flush != nil {
 		a.deps.Flush(ctx)
 	}

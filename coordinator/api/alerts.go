@@ -118,7 +118,7 @@ func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 	return append(warnings, a.deps.Alerter.Warnings()...)
 }
 
-// lacksReceiver reports whether a check would send alerts, and the cluster has no receiver.
+// lacksReceiver reports whether the cluster has a check that sends alerts, but no receiver for them.
 func (a *API) lacksReceiver() bool {
 	for c := range store.AllOf[*check.Check](a.deps.Cache.View(), store.Checks) {
 		if sendsAlerts(c) {

@@ -88,13 +88,15 @@ type Sessions interface {
 
 // Leader schedules and moves pods. Package leader implements it.
 type Leader interface {
-	// Frozen returns the reason why failover is frozen, or "" if it is not.
+	// Frozen returns the reason why failover is frozen, or "" if it is not. Frozen means that the leader moves no pods off lost
+	// nodes, because the fault may be its own.
 	Frozen() string
 	// Resume unfreezes failover and reports whether it was frozen.
 	Resume() bool
 	// Move moves a pod to another node. If acceptRisk is true, the pod moves even if its old instance may still be running.
 	Move(ctx context.Context, pod spec.ObjectName, acceptRisk bool) error
-	// Forget removes the binding of a deleted pod. It does not wait until the pod is known to have stopped.
+	// Forget removes the binding (the record that puts a pod on a node) of a deleted pod. It does not
+	// wait until the pod is known to have stopped.
 	Forget(ctx context.Context, pod spec.ObjectName) error
 	// ExplainMove returns the reason why a pod fits on no other node, or "" if it can move.
 	ExplainMove(pod *fleet.Pod) string
@@ -129,11 +131,11 @@ type Deps struct {
 	Alerter   Alerter
 	Sessions  Sessions
 	Leader    Leader
-	// ResumeRestarts lets the restart limiter continue with the deferred restarts of the Deployment with this UID. It reports
-	// whether any restarts were deferred.
+	// ResumeRestarts allows the waiting restarts of the Deployment with this UID, and reports whether any were waiting. Restarts wait (are
+	// "deferred") because liveness probes may restart only half of a Deployment's pods at a time.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// AgentsReturning reports whether agents are still reconnecting after the term has begun. It may be nil.
+	// AgentsReturning reports whether agents are still reconnecting after this coordinator has become the leader. It may be nil.
 	AgentsReturning func() bool
 	// Warnings returns the problems of other components, for GetStatus.
 	Warnings func() []string

@@ -27,7 +27,8 @@ import (
 // These constants are the default and the maximum of ListCheckResultsRequest.limit.
 const defaultCheckResults, maxCheckResults = 50, 2000
 
-// checks returns the standard methods of Checks. Their status is computed from the votes in memory.
+// checks returns the standard API methods for Checks. The status of a check is computed from the nodes'
+// probe results, which are kept in memory.
 func (a *API) checks() *resource {
 	return &resource{
 		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
@@ -37,8 +38,8 @@ func (a *API) checks() *resource {
 	}
 }
 
-// checkWithStatus returns a function for resource.withStatus. The status has the uptime over the most recent period of the length since.
-// 0 selects the usual 30 days.
+// checkWithStatus returns a function for resource.withStatus. The parameter since is the length of the period for the uptime in the status.
+// That period ends now. 0 selects the default of 30 days.
 func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object) kind.Message {
 	return func(_ *store.View, object spec.Object) kind.Message {
 		c := object.(*check.Check)
@@ -50,7 +51,8 @@ func (a *API) checkWithStatus(since time.Duration) func(*store.View, spec.Object
 	}
 }
 
-// keepsCheckSpec implements resource.keepsSpec. It lets users pause and label a stored check whose spec this build would refuse.
+// keepsCheckSpec implements resource.keepsSpec. An older version of muster may have stored a check whose spec this version refuses. Users
+// can still pause and label such a check, as long as they leave its spec unchanged.
 func (a *API) keepsCheckSpec(object spec.Object) bool {
 	c := object.(*check.Check)
 	old, _, exists := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: c.Namespace, Name: c.Name})
@@ -97,7 +99,7 @@ func warnOfLostHistory(_ kind.Request, old, object spec.Object, resp *kind.Respo
 		"spec.targets: this edit deletes the history of "+what+"; an edit that replaces only one URL by another keeps it")
 }
 
-// checkProblems returns the errors and warnings about a check that depend on other objects.
+// checkProblems validates a check against the other objects in the cluster, and returns errors and warnings.
 func (a *API) checkProblems(object spec.Object) (problems []validation.FieldError) {
 	c := object.(*check.Check)
 	warn := func(path, message string) {
@@ -159,7 +161,7 @@ func (a *API) checkWarning(service *spec.Service) []validation.FieldError {
 	message := ""
 	c, _, ok := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
 	s := service.Spec
-	// A new Service has no address yet, so use one from the same range.
+	// The call of Accepts below needs the Service's cluster IP. A new Service has none yet, so use an address from the range of cluster IPs.
 	s.ClusterIP = cmp.Or(s.ClusterIP, a.cfg.ServiceCIDR.Addr().String())
 	refused := func(url string) bool {
 		// The error is ignored, because the targets of a stored check are valid.
@@ -183,7 +185,8 @@ type checkService struct {
 	*API
 }
 
-// targetFilter selects targets in two steps, because the name of a check is much cheaper to get than the state of a target.
+// targetFilter selects targets in two steps. The function name first filters by the check's name, which is cheap. The function lookup then
+// gets and filters the state of each remaining target, which is expensive.
 type targetFilter struct {
 	name   func(spec.ObjectName) bool
 	lookup func(verdict.TargetID) *check.TargetStatus // returns nil unless the target exists and matches
@@ -368,7 +371,7 @@ func (s *checkService) WatchCheckResults(
 	})
 }
 
-// checkToRun returns the stored check that a request names, or the check that it contains.
+// checkToRun returns the check for a request. The request either has the name of a stored check, or contains a whole check.
 func (s *checkService) checkToRun(req *musterv1.RunCheckRequest) (*check.Check, error) {
 	if (req.GetCheck() == nil) == (req.GetName() == "") {
 		return nil, invalid("check", "exactly one of check and name is required")

@@ -78,8 +78,9 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	return resp, nil
 }
 
-// nodeWarning returns a warning about the nodes for which cause returns a text. It counts them, and describes the first one. It skips
-// nodes that don't renew their lease, and returns nil if no node has the problem.
+// nodeWarning returns one warning about all nodes that have a problem, or nil if there are none. A node has the problem if
+// the function cause returns a text for it. The warning has the number of these nodes, and the cause for the first one. Nodes
+// that don't renew their lease are skipped.
 func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo) string) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool {
 		return !n.Verdict().Renews() || n.Info == nil || cause(n.Info) == ""
@@ -91,7 +92,8 @@ func nodeWarning(nodes []*fleet.Node, problem string, cause func(*spec.NodeInfo)
 	return []string{fmt.Sprintf("%s on %d of %d nodes; on %s, %s", problem, len(affected), len(nodes), first.Name, cause(first.Info))}
 }
 
-// partitionWarning names the Partitioned nodes, and adds the cause of the first one's verdict. It returns nil if there is none.
+// partitionWarning returns a warning about the Partitioned nodes, or nil if there are none. Such a node reaches the coordinator, but the
+// other nodes can't reach it. The warning names the nodes, and gives the cause for the first one.
 func partitionWarning(nodes []*fleet.Node) []string {
 	affected := slices.DeleteFunc(slices.Clone(nodes), func(n *fleet.Node) bool { return n.Verdict() != spec.VerdictPartitioned })
 	if len(affected) == 0 {

@@ -42,7 +42,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 			f.Events = append(f.Events, *e)
 		}
 	}
-	// The event about data that was left on a node expires, but the data stays. So create the event again from the claim's state.
+	// When a pod moves and leaves a claim's data on its old node, an event reports that. The event expires, although the data is still there.
+	// So build the event again from the claim's state.
 	for _, claim := range p.Spec.Claims() {
 		if warning := s.claimWarning(p.Namespace, claim); warning != "" {
 			f.Events = append(f.Events, spec.Event{Reason: spec.ReasonDataLeftBehind, Message: warning, LastTime: f.Now})
@@ -163,7 +164,8 @@ func (a *API) whyNotMoved(p *fleet.Pod) string {
 	return ""
 }
 
-// whyStaysPartitioned explains why a pod keeps running on a Partitioned node. It returns "" if the pod moves.
+// whyStaysPartitioned explains why a pod keeps running on a Partitioned node (one that the other nodes
+// can't reach). It returns "" if the pod moves.
 func (a *API) whyStaysPartitioned(p *fleet.Pod) string {
 	if p.Stop != nil {
 		return ""

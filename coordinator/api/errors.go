@@ -37,7 +37,7 @@ var (
 	ErrNodeInUse = errors.New("node is in use")
 	// ErrNotFrozen means that Resume was called although failover is not frozen.
 	ErrNotFrozen = errors.New("failover is not frozen")
-	// ErrNotDeferred means that Resume was called for a Deployment without deferred restarts.
+	// ErrNotDeferred means that Resume was called for a Deployment in which no container waits for permission to restart.
 	ErrNotDeferred = errors.New("no restarts are deferred")
 	// ErrWatchTooSlow means that a client fell behind and must resume its watch.
 	ErrWatchTooSlow = errors.New("watch too slow")

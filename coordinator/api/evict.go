@@ -117,8 +117,8 @@ func (s *API) currentView(ctx context.Context) (*store.View, error) {
 	return s.deps.Cache.View(), nil
 }
 
-// checkMovable is for a pod that must be moved, because no owner would replace it. It returns an error if the pod can't be moved.
-// failingOver is true if the pod is already leaving a lost node.
+// checkMovable returns an error if a pod can't be moved to another node. It is called to evict a pod that no owner would replace. The
+// result failingOver is true if the pod's node is lost, so that a failover is already moving the pod.
 func (s *podService) checkMovable(v *store.View, p *fleet.Pod, counted *disruption.Pod) (failingOver bool, err error) {
 	n, _ := fleet.LookupNode(v, p.Node())
 	switch {

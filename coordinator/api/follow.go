@@ -91,8 +91,8 @@ func checkHasProbe(p *fleet.Pod, container string, kind musterv1.ProbeKind) erro
 	return invalid("pod", fmt.Sprintf("pod %s has no %s: there is nothing to follow", p.Key(), what))
 }
 
-// waitForProbesToEnd waits until the pod finishes, is deleted or loses its original binding. It returns a message that explains
-// what happened, or "" if ctx is done first.
+// waitForProbesToEnd waits until the pod finishes, is deleted, or is moved or assigned to its node again. It returns a message that
+// explains what happened, or "" if ctx is done first.
 func (s *probeService) waitForProbesToEnd(ctx context.Context, original *fleet.Pod) string {
 	var timeout <-chan time.Time
 	for {

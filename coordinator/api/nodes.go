@@ -50,7 +50,8 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	return pb
 }
 
-// connected reports whether a node's agent has a session. An outpost has none, so its stream of votes counts instead.
+// connected reports whether a node's agent is connected. An ordinary agent is connected if it has a session. An outpost (an agent that only
+// probes checks) never has a session. It is connected if the stream for its probe results is open.
 func (s *nodeService) connected(n *fleet.Node) bool {
 	if s.deps.Sessions.Connected(n.Name) {
 		return true
@@ -188,12 +189,12 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 			return nil, fmt.Errorf("metadata.labels: %w: only an admin may change the labels of an outpost", trust.ErrDenied)
 		}
 		info := *n.Info
-		// Move all labels from the node's info to the Node object, so that an admin can also remove those that came from the token.
+		// Move all labels from the node's info to the Node object. An admin can then also remove the labels that came from the join token.
 		info.Labels = nil
 		writes = append(writes, store.Write{Key: store.Key{Family: store.NodeInfo, Name: n.Name}, Value: &info})
 	case n.Outpost() && old != nil:
-		// The request does not change the labels, according to the cache. The cache may lag behind an admin's change, so keep the stored
-		// labels.
+		// According to the cache, the request does not change the labels. But the cache may not show an admin's latest change yet. Keep the
+		// labels from the store, so that this request can't undo such a change.
 		node.Labels = old.Labels
 	case n.Info != nil:
 		// Don't store labels that the agent already reports with the same value. A stored copy would override later changes by the agent.
@@ -269,7 +270,8 @@ func (s *nodeService) DeleteNode(ctx context.Context, req *musterv1.DeleteNodeRe
 	return &musterv1.DeleteNodeResponse{}, s.deleteOldBindings(ctx, name)
 }
 
-// deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new pod waits for them.
+// deleteOldBindings deletes the old bindings of Deployment pods on a deleted node, so that no new pod waits for them. An old binding
+// records that an earlier instance of a pod may still run on a node.
 //
 // Any other pod keeps its old binding until a user accepts the risk of a second instance. The old instance may still be
 // running, and its replacement would have the same name.

@@ -16,7 +16,8 @@ func (a *API) notices() *resource {
 	return &resource{
 		API: a, kind: kind.Notice, warn: a.noticeProblems, statusInMemory: true,
 		beforeWrite: func(req kind.Request, old, object spec.Object, _ *kind.Response) {
-			// A user may have ended the current window early. Applying the manifest again must not undo that.
+			// A user may have ended the current maintenance window early, which sets this annotation. Keep the annotation when the manifest is
+			// applied again, or the window would reopen.
 			if old != nil && req.AllowMissing {
 				keepAnnotations(old, object, spec.AnnotationResumed)
 			}
@@ -41,7 +42,7 @@ func countSelected(v *store.View, n *check.Notice) (count int32) {
 	return count
 }
 
-// noticeProblems returns the errors and warnings about a notice that depend on other objects or on the time.
+// noticeProblems validates a notice against the other objects and the current time, and returns errors and warnings.
 func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldError) {
 	n := object.(*check.Notice)
 	v := a.deps.Cache.View()

@@ -62,8 +62,9 @@ func truncatePage[T any](items []T, key func(*T) string, n int) (page []T, next 
 	return items[:n], base64.RawURLEncoding.EncodeToString([]byte(key(&items[n-1])))
 }
 
-// convertPage converts a page of items to messages. If they exceed maxPageBytes, it ends the page early and replaces next, the token
-// of the next page. The first item is always included. Every paged list must use it.
+// convertPage converts a page of items to messages, and returns them with the token of the next page. That token is usually the
+// parameter next. If the messages exceed maxPageBytes, the page ends early and gets a new token. The first item is always
+// included. Every paged list must use convertPage.
 func convertPage[T any, M proto.Message](items []T, key func(*T) string, next string, convert func(i int) M) ([]M, string) {
 	var page []M
 	size := 0

@@ -164,8 +164,8 @@ func (a *API) pods() *resource {
 	return &resource{API: a, kind: kind.Pod, beforeWrite: a.preparePod, afterWrite: a.completePodResponse}
 }
 
-// preparePod warns if a new pod fits on no node. In an update, it drops a nodeName that only repeats the scheduler's choice, because
-// Kubernetes accepts such an update.
+// preparePod warns if a new pod fits on no node. It also handles an update that sets nodeName to the node on which the scheduler has
+// already placed the pod. Kubernetes accepts such an update, so preparePod clears nodeName and warns, and the update succeeds.
 func (a *API) preparePod(req kind.Request, old, object spec.Object, resp *kind.Response) {
 	pod := object.(*spec.Pod)
 	if old == nil && !req.ValidateOnly {

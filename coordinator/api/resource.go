@@ -26,8 +26,8 @@ type resource struct {
 
 	// warn returns warnings that depend on the state of the cluster.
 	warn func(spec.Object) []validation.FieldError
-	// keepsSpec reports whether an update leaves the stored spec unchanged. Errors in that spec then become warnings, because an earlier
-	// build has accepted it.
+	// keepsSpec reports whether an update leaves the stored spec unchanged. Validation errors in that spec then become warnings, because an
+	// earlier version of muster has accepted the spec.
 	keepsSpec func(spec.Object) bool
 	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)

@@ -31,7 +31,8 @@ func surgeWarnings(v *store.View, w spec.Workload, pod *spec.Pod) []string {
 	return []string{strategy + ". Otherwise an update can never finish: the old pod stays until the new one is ready, but " + conflict}
 }
 
-// twinConflict returns why two copies of a pod can't run at the same time, or "". It ignores claims that do not exist yet.
+// twinConflict returns why two copies of a pod can't run at the same time, or "" if they can. It ignores
+// PersistentVolumeClaims that do not exist yet.
 func twinConflict(v *store.View, pod *spec.Pod, sameNode bool) string {
 	for _, name := range pod.Spec.Claims() {
 		claim, exists := fleet.LookupClaim(v, pod.Namespace, name)

@@ -112,8 +112,9 @@ func (s sentObjects) update(name spec.ObjectName, current *version) kind.Respons
 // run sends the existing objects and then their changes, until ctx is done or the client falls too far behind. If the request resumes an
 // earlier watch, only the changes are sent.
 //
-// If a client stops reading, send blocks without a time limit. Such a client must not hold on to much memory. So run keeps no view of the
-// store during a send, and frees the sent objects as soon as the cache drops the subscription.
+// If a client stops reading, the function send blocks without a time limit. Such a client must not keep much memory in
+// use. So run holds no view of the store while it sends. When the cache drops the subscription of a slow client, run also
+// frees its record of the sent objects at once.
 func (w watcher) run(ctx context.Context, cache *store.Cache, req kind.Request, send func(kind.Response) error) (err error) {
 	interest := store.Interest{Families: w.families, Namespace: req.Namespace}
 	last := req.Revision // the client has all changes up to this revision
@@ -203,15 +204,16 @@ func (w watcher) responses(v *store.View, req kind.Request, changes []store.Chan
 	return out
 }
 
-// After a takeover, all agents reconnect, and the leader needs its CPU time to renew their leases before they expire. So large watches
-// are slowed down in that time. A watch sends its first freeMessages at full speed, and then pacedMessages per pacePause. Only the
-// watches of pods, probes and events are large enough to need this.
+// After a change of the leader, all agents reconnect. The new leader needs its CPU time to renew their leases before they expire, so it
+// slows down large watches. A watch sends its first freeMessages messages at full speed. After that, it sleeps for pacePause after every
+// pacedMessages messages. Only the watches of pods, probes and events are large enough to need this.
 const (
 	freeMessages, pacedMessages = 2000, 100
 	pacePause                   = 100 * time.Millisecond
 )
 
-// paced wraps the send function of one watch, and slows it down while returning reports true. returning may be nil.
+// paced wraps the send function of one watch. The wrapper slows the watch down while agents are reconnecting to a new leader. The function
+// returning reports whether they are. It may be nil.
 func paced[M any](ctx context.Context, returning func() bool, send func(M) error) func(M) error {
 	sent := 0
 	return func(m M) error {

@@ -52,8 +52,8 @@ func (a *API) workloads(k *kind.Kind) *resource {
 	return r
 }
 
-// beforeWorkloadWrite completes an applied workload, and adds warnings. If the pods need new host ports or rights and fit on no node, a
-// warning gives the reason.
+// beforeWorkloadWrite keeps the stored fields that an applied manifest omits (see keepUnappliedFields), and adds warnings. If the pods need
+// new host ports or rights and fit on no node, a warning gives the reason.
 func (a *API) beforeWorkloadWrite(req kind.Request, stored, object spec.Object, resp *kind.Response) {
 	w := object.(spec.Workload)
 	was := &spec.PodSpec{}

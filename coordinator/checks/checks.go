@@ -35,22 +35,25 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// syncPause is the shortest time between two reactions to changes of the store. Many nodes that join together are handled at once.
+// syncPause is the shortest time between two reactions to changes of the store. If many nodes join together, the
+// pause lets one reaction handle them all.
 const syncPause = 50 * time.Millisecond
 
 // Deps are the components that Checks uses.
 type Deps struct {
 	Store store.Store
 	Cache *store.Cache
-	// Caller returns the node or outpost in the certificate of a gRPC call. It fails if the certificate is revoked.
+	// Caller returns the identity of the agent that makes a gRPC call, from its certificate. It fails if the certificate is revoked.
 	Caller func(context.Context) (identity.Principal, error)
-	// Register stores the description of an outpost, and adds its labels.
+	// Register stores the description of an outpost (an agent that only probes checks), and adds the outpost's labels.
 	Register func(ctx context.Context, node string, info *spec.NodeInfo) error
 	// Changed is called with the checks in which a target was removed or may have a new verdict. It may call the methods of Checks.
 	Changed func(checks map[spec.ObjectName]bool)
-	// Returning reports whether a node renews its lease, and waits for its turn to open a session. It may be nil.
+	// Returning reports whether a node is about to reconnect. Such a node still renews its lease, but must wait for its turn to
+	// open a new session. Returning may be nil.
 	Returning func(node string) bool
-	// LastRun is when the cluster last had a leader. If it is zero, the time before this term is not recorded as a gap.
+	// LastRun is when the cluster last had a leader. The time since then is recorded as a gap in the monitoring. If
+	// LastRun is zero, no such gap is recorded.
 	LastRun time.Time
 	// History configures the series of latencies. With the zero value, no series are kept and the stored ones are deleted.
 	History series.Config
@@ -66,33 +69,34 @@ type Checks struct {
 	woken, transitioned chan struct{}
 	// scraping is a semaphore for ServeHTTP.
 	scraping chan struct{}
-	// live has the new attempts, for Tail.
+	// live passes each new probe attempt to the callers of Tail.
 	live feed.Feed[verdict.TargetID, check.Result]
-	// backlog stores the records of targets, and the gaps.
+	// backlog writes the changed records of targets to the store. It also writes the list of gaps (times in which no coordinator ran).
 	backlog *backlog.Writer[verdict.TargetID]
-	// frames stores the frames of latencies. skipping is true while the store has no room for them.
+	// frames writes the latency history to the store. One frame has the latencies of all targets for one interval. skipping is
+	// true while the store has no room for frames.
 	frames   *backlog.Writer[int]
 	skipping atomic.Bool
 
 	mu       sync.Mutex
 	table    *verdict.Table
 	calendar calendar
-	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which one did, or zero.
+	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a coordinator ran, or zero if that is unknown.
 	gaps    []verdict.Gap
 	lastRun time.Time
-	// synced has the state of each family at the last sync. Each view contains only its own family, so it does not keep other old records
-	// in memory.
+	// synced has, for each family (type of store record), the view that syncLocked last read. Each view contains only its own family, so it
+	// does not keep other old records in memory.
 	synced  map[store.Family]*store.View
 	streams map[string]*stream
-	// recordedURLs has the URLs that had a stored record when this term began, by the UID of their check. syncCheck deletes an entry when
-	// it has passed the check to the table.
+	// recordedURLs has the URLs that had a stored record when this coordinator became the leader, by the UID of their check. syncCheck deletes
+	// an entry when it has passed the check to the table.
 	recordedURLs map[string][]string
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
-	// outposts has the last time at which each outpost was connected. For one that has not connected yet, it has the time at which this
-	// coordinator first saw it in the store.
+	// outposts has the last time at which each outpost (an agent that only probes checks) was connected. If an outpost has not connected yet,
+	// the value is the time at which this coordinator first saw it in the store.
 	outposts map[string]time.Time
-	// streamRates limits the new streams of each outpost.
+	// streamRates limits how often each outpost may open a new stream.
 	streamRates map[string]*rate.Limiter
 	// unreported has the changed checks that Deps.Changed has not been told about yet.
 	unreported map[spec.ObjectName]bool
@@ -170,14 +174,16 @@ func (c *Checks) Run(ctx context.Context) error {
 // the table, because votes wait while it runs.
 func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) { c.doFor(nil, f) }
 
-// doFor is like Do, for the work of one stream. A sync can visit all nodes and targets, so it is too slow for every message. doFor
-// therefore syncs only if the table does not know the stream yet, or if a maintenance window has changed. Run does the other syncs.
+// doFor is like Do, but is meant for the messages of one agent's stream. Do first copies the store's changes to the table (syncLocked).
+// That can visit all nodes and targets, which is too slow for every message. So doFor does it only if the table does not know the stream
+// yet, or if a maintenance window has changed. Run copies all other changes.
 func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	c.noteGapLocked(now)
-	// A window may open between two ticks, and a vote that arrives then must already see the pause.
+	// A maintenance window may open between two ticks of Run. Sync in that case too, so that the check is
+	// already paused when the next vote is applied.
 	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) {
 		c.syncLocked(now)
 	}
@@ -200,7 +206,7 @@ func (c *Checks) Target(id verdict.TargetID) (target *check.TargetStatus, check 
 	return target, check
 }
 
-// Serving is like verdict.Table.Serving.
+// Serving returns the IPv4 addresses among a check's targets, and whether each may get traffic. See verdict.Table.Serving.
 func (c *Checks) Serving(name spec.ObjectName) (serving map[netip.Addr]bool) {
 	c.Do(func(table *verdict.Table, _ time.Time) { serving = table.Serving(name) })
 	return serving
@@ -241,7 +247,8 @@ func (c *Checks) syncLocked(now time.Time) {
 		for chk := range store.AllOf[*check.Check](view, store.Checks) {
 			if slices.ContainsFunc(notices, func(n *check.Notice) bool { return n.Selects(chk) }) {
 				checks[chk.Key()] = true
-				// The check's status names the notice that pauses it, and that can change without a transition.
+				// The check's status has the name of the notice that pauses the check. That name can change while the check stays paused, and the table
+				// does not report such a change. So report it here.
 				c.unreported[chk.Key()] = true
 				wake.Notify(c.transitioned)
 			}
@@ -300,7 +307,8 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	if stream != nil {
 		update.Connected = stream.opened
-		// The stored status of an outpost lags behind its stream, so an open stream is enough.
+		// An outpost (an agent that only probes checks) is ready as soon as its stream is open. Its stored status is ignored,
+		// because that status is updated only later.
 		update.Ready = healthy || node.Outpost()
 	} else {
 		update.Lost = node.Verdict() == spec.VerdictLost
@@ -326,7 +334,8 @@ func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time
 	}
 	known := c.table.Check(name) != nil
 	stored := func(url string) *check.TargetRecord {
-		// An edit has added this URL. If the store has a record for it, that is left from an earlier time and is about to be deleted.
+		// The table already has the check, so an edit has just added this URL. Ignore any stored record for the URL. Such a record is from an
+		// earlier use of the URL, and is about to be deleted.
 		if known {
 			return nil
 		}

@@ -20,10 +20,12 @@ import (
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
-// sample reports one value of a target, with additional labels as pairs of name and value.
+// sample is a function that writes one value of a metric for a target. The argument labels has additional
+// labels: a name, then its value, and so on.
 type sample func(value float64, labels ...string)
 
-// family is a gauge. values is called for each target.
+// family describes one Prometheus metric of the type gauge. Its function values is called for each
+// target, and reports that target's samples.
 type family struct {
 	name, help string
 	values     func(*check.TargetStatus, sample)
@@ -108,8 +110,9 @@ func ofVotes(value func(*check.NodeVote) float64) func(*check.TargetStatus, samp
 
 var labelValue = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// reservedLabel matches the label names that these metrics or Prometheus use themselves. It also matches such names with the prefix
-// "exported_". Otherwise a renamed label could collide with another label of the check.
+// reservedLabel matches the label names that these metrics or Prometheus use themselves. A check's label with such a name gets the
+// prefix "exported_". The pattern also matches names that already have this prefix. Otherwise a check with the labels "job" and
+// "exported_job" would get "exported_job" twice.
 var reservedLabel = regexp.MustCompile(`^(exported_)*(check|instance|namespace|node|phase|reason|verdict|job|le|quantile|__.*)$`)
 
 // formatLabels returns the labels of a check, each after a comma. As in Prometheus, a reserved name gets the prefix "exported_".
@@ -167,7 +170,8 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		for i, target := range targets {
 			family.values(target, func(value float64, more ...string) {
 				write(family.name, labels[i], checkLabels[target.Check])
-				for pair := range slices.Chunk(more, 2) { // these values have no special characters
+				// The label values need no escaping, because they have no special characters.
+				for pair := range slices.Chunk(more, 2) {
 					write(",", pair[0], `="`, pair[1], `"`)
 				}
 				write("} ")

@@ -11,7 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// window is the open or the next window of a notice.
+// window is a period in which a notice (a maintenance or an incident) is active. It is the current period, or the
+// next one if the notice is not active now.
 type window struct {
 	notice *check.Notice
 	check.NoticeStatus
@@ -29,7 +30,7 @@ func (w window) nextChange() time.Time {
 type calendar struct {
 	// windows is sorted by the start.
 	windows []window
-	// updated is the time of the last update, and expires is when the next window opens or closes. Both use the wall clock.
+	// updated is the time of the last update. expires is when the next window opens or closes. Both use the wall clock.
 	updated, expires time.Time
 }
 
@@ -68,8 +69,8 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 	return slices.AppendSeq(changed, maps.Keys(old))
 }
 
-// pause returns the check with its effective pause. That combines the check's own pause with the open maintenance windows that select it. A
-// later window extends the pause if it opens before or when the pause ends.
+// pause returns the check with the time until which it is really paused. A check can be paused by a user, and by the open maintenance
+// windows that select it. A future window extends the pause if it opens no later than the end of the pause.
 func (c *calendar) pause(chk *check.Check) *check.Check {
 	until, by := chk.PausedUntil(), ""
 	for _, w := range c.windows {

@@ -20,14 +20,15 @@ import (
 )
 
 const (
-	// outpostGrace is how long an outpost may be without a stream before it is shown as Unreachable.
+	// outpostGrace is how long an outpost (an agent that only probes checks) may be disconnected before it is shown as Unreachable.
 	outpostGrace = 10 * time.Second
-	// helloTimeout and maxHello limit an outpost's first message.
+	// helloTimeout limits the wait for an outpost's first message. maxHello limits the size of that message, in bytes.
 	helloTimeout, maxHello = 15 * time.Second, 64 << 10
-	// maxField limits each text of that message that is stored, in bytes. The longest honest one is a version with a commit hash.
+	// maxField limits the version, OS and architecture in an outpost's first message, in bytes. The longest
+	// legitimate value is a version with a commit hash.
 	maxField = 100
-	// Each new stream of an outpost can cause a write and new assignments. So an outpost may open streamBurst streams at once, and then one
-	// in each streamPause.
+	// streamBurst is the number of streams that an outpost may open in quick succession. After that, it may open one stream per streamPause.
+	// The limit exists because each new stream can cause a store write and a reassignment of targets.
 	streamBurst, streamPause = 5, 5 * time.Second
 	// A hostile outpost could keep the table locked by sending messages without a break. So after each message, its stream waits for
 	// messagePause, plus reportPause for each report in the message. An honest agent pauses twice as long between its messages.
@@ -59,7 +60,8 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	ctx, cancel := context.WithTimeout(call.Context(), helloTimeout)
 	defer cancel()
 	received := make(chan *agentv1.VoteRequest, 1)
-	go func() { // it ends with the call
+	// This goroutine does not leak, because Recv fails when the gRPC call ends.
+	go func() {
 		message, _ := call.Recv()
 		received <- message
 	}()
@@ -89,8 +91,8 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	})
 }
 
-// judgeOutposts stores the node verdicts of outposts until ctx ends. Package leader ignores outposts, so their verdict depends only on
-// whether they have a stream.
+// judgeOutposts stores whether each outpost (an agent that only probes checks) is Ready or Unreachable, until ctx ends. Package leader does
+// that for other nodes, but ignores outposts. An outpost's verdict depends only on whether it has an open stream.
 func (c *Checks) judgeOutposts(ctx context.Context) {
 	for {
 		if !wake.Sleep(ctx, 250*time.Millisecond) {

@@ -16,10 +16,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxEvidence limits the end of a ping's body that is kept, in bytes.
+// maxEvidence is the number of bytes that are kept from the end of a ping's body.
 const maxEvidence = 256
 
-// Evidence returns the end of a ping's body, which viewers may see. It hides the token, because a job's log often contains the ping URL.
+// Evidence returns the end of a ping's body, which is often the job's log. It replaces the secret token in the text, because a log often
+// contains the ping URL, and users with read-only access can see the result.
 func Evidence(body []byte, token string) string {
 	text := strings.ReplaceAll(string(body), token, "TOKEN")
 	if len(text) > maxEvidence {
@@ -28,7 +29,7 @@ func Evidence(body []byte, token string) string {
 	return strings.Clone(excerpt.OneLine(strings.ToValidUTF8(text, "")))
 }
 
-// TokenOf returns check.HashToken of a check's token. It is empty if the check has no valid one.
+// TokenOf returns the hash (check.HashToken) of a push check's token. It returns "" if the check has no valid token.
 func TokenOf(view *store.View, c *check.Check) string {
 	if settings := c.Spec.Probe.Push; settings != nil {
 		key := store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: settings.SecretName}
@@ -66,9 +67,10 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 	if err != nil {
 		return err
 	}
-	// Pings that arrive together share a commit.
+	// Wait until the changed records of all push checks are stored. Pings that arrive together then share one commit.
 	err = c.backlog.FlushSome(ctx, func(id verdict.TargetID) bool { return check.HandlerOf(id.URL) == check.HandlerPush })
-	// A full store is no error for the job. The ping has its effect in memory, as votes do.
+	// If the store is full, still report success to the job. The ping has already been applied in
+	// memory, and the verdict is computed from there.
 	if errors.Is(err, store.ErrFull) {
 		return nil
 	}

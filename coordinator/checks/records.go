@@ -20,21 +20,23 @@ import (
 const (
 	// flapPause is the shortest time between two writes of a flapping target.
 	flapPause = time.Minute
-	// maxRecordBytes limits the size of a stored record; see fit. The outages don't count, and add at most 20 KiB.
+	// maxRecordBytes limits the size of a target's stored record; see the function fit. The list of outages is not
+	// included in this limit, and adds at most 20 KiB.
 	maxRecordBytes = 8 << 10
-	// minGap is the shortest time without a leader that counts as a gap. A shorter one changes no verdict, because the agents keep probing.
+	// minGap is the shortest time without a leader that is recorded as a gap in the monitoring. A shorter time changes no
+	// verdict, because the agents keep probing.
 	minGap = verdict.Grace
-	// minPingGap is how long a leader must stand still before a ping counts as possibly lost. The client runitor waits that long for a
-	// response.
+	// minPingGap is how long the leader must have been frozen or suspended before it assumes that pings of push checks may have been lost. The
+	// ping client runitor waits that long for a response.
 	minPingGap = 5 * time.Second
 	// maxGaps limits the stored gaps.
 	maxGaps = 1000
 )
 
-// gapsKey has the intervals in which no coordinator ran, as JSON.
+// gapsKey is the key of the record that lists the gaps, as JSON. A gap is an interval in which no coordinator ran.
 var gapsKey = store.Key{Family: store.Config, Name: "checkgaps"}
 
-// gapsID stands for gapsKey in the backlog. No target has this ID.
+// gapsID is the ID with which Checks.backlog is told to write the record at gapsKey. It is the zero TargetID, which no real target has.
 var gapsID verdict.TargetID
 
 func recordKey(id verdict.TargetID) store.Key {
@@ -95,7 +97,8 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
 }
 
-// fit drops the oldest paths of a record, and then the oldest votes and previous URLs, until it has at most maxRecordBytes.
+// fit shrinks a record until it has at most maxRecordBytes. It first drops the traced network paths from the transitions, oldest first. If
+// that is not enough, it drops their votes and the messages that name previous URLs.
 func fit(record *check.TargetRecord) *check.TargetRecord {
 	fits := func() bool {
 		withoutOutages := *record
@@ -144,7 +147,8 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	// Use the wall clock, because the monotonic clock stands still while the machine is suspended.
 	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true}
 	c.lastRun = gap.To
-	// A ping may be lost in any change of the leader, however short. Nothing is synced yet at the first call of a term.
+	// A ping may be lost in any change of the leader, however short. So a new leader always notes a gap for pings. It does so in its first
+	// call, which is the only call in which c.synced is empty.
 	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 {
 		c.table.NotePingGap(push.Gap{From: gap.From, To: gap.To})
 	}
@@ -155,7 +159,8 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	for _, old := range c.gaps[max(0, len(c.gaps)+1-maxGaps):] {
 		switch {
 		case old.To.After(gap.From):
-			// The previous term ended before it stored the time of its last run. So the new gap overlaps the old one, and they are merged.
+			// The new gap overlaps a stored one, so merge them. This happens if the previous leader stored its gap, but stopped
+			// before it stored the time of its last run.
 			gap.From = spec.Earlier(old.From, gap.From)
 		case now.Sub(old.To) <= check.KeptDays*spec.Day:
 			kept = append(kept, old)

@@ -16,20 +16,21 @@ import (
 )
 
 const (
-	// MaxTrialTargets limits the targets of a trial that traces, or whose check is not stored.
+	// MaxTrialTargets limits the targets of a trial (a single run of a check on a user's request). The limit applies only if the trial traces
+	// network paths, or if its check is not stored.
 	MaxTrialTargets = 20
 	// maxTrialAttempts limits the attempts of all running trials.
 	maxTrialAttempts = 1000
 	// trialMargin is how much longer than the check's timeout a trial waits for a node's attempts.
 	trialMargin = 3 * time.Second
-	// trialTraceWait is how long a trial waits for paths after the attempts. It is enough for 30 hops that each need two packets. Try adds
-	// a second for each target, because a node starts only one trace a second.
+	// trialTraceWait is how long a trial waits for the traced network paths after the probe attempts have ended. It is enough for 30 hops that
+	// each need two packets. Try adds a second for each target, because a node starts only one trace a second.
 	trialTraceWait = time.Minute
 )
 
 // Errors of Try.
 var (
-	// ErrTooManyTrials means that the running calls of Try leave no room for the attempts of another one.
+	// ErrTooManyTrials means that this call of Try and the running calls together would exceed maxTrialAttempts.
 	ErrTooManyTrials = errors.New("too many checks are being tried at a time")
 	// ErrCannotTry means that no node may probe the check, or that this one call would need more than maxTrialAttempts.
 	ErrCannotTry = errors.New("cannot probe")
@@ -37,22 +38,23 @@ var (
 
 // TryOptions are the options of Try.
 type TryOptions struct {
-	// AllNodes selects every node that may probe the check. Trace adds a path to each result.
+	// AllNodes is true to probe from every node that may probe the check, and not only from the usual ones. Trace is true to
+	// add the traced network path to each result.
 	AllNodes, Trace bool
 }
 
 // trial is one node's part of a call of Try, for one target. Checks.mu guards its result.
 type trial struct {
 	check.Result
-	// handle is 0 if the node is not connected.
+	// handle identifies the request to the node and its response. It is 0 if the node is not connected.
 	handle uint64
-	// traces means that the node was asked for a path.
+	// traces is true if the node was asked to trace its network path to the target.
 	traces bool
 	// woken is notified for each accepted report.
 	woken chan struct{}
 }
 
-// accept takes the first attempt, and the first path if one was requested.
+// accept records a node's report. It keeps only the first probe attempt, and the first network path if a trace was requested.
 func (t *trial) accept(report check.VoteReport) {
 	if t.Attempt == nil {
 		t.Attempt = report.Attempt

@@ -21,7 +21,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxSecretBytes limits the values of Secrets that a node gets with one check. Values beyond it count as missing.
+// maxSecretBytes limits the total size of the Secret values that a node gets with one check. A value that does not
+// fit is not sent, as if it did not exist.
 const maxSecretBytes = 1 << 20
 
 var (
@@ -29,8 +30,9 @@ var (
 	errReplaced = status.Error(codes.Aborted, "a newer stream of this node has opened")
 )
 
-// stream is the state of one agent's Vote call. The fields checks, triggers and trials have the work that is not sent yet, and Checks.mu
-// guards them. For a changed check, only its name waits there. So a slow agent gets only the latest state.
+// stream is the state of one agent's Vote call. The fields checks, triggers and trials have the work that is not sent yet, and
+// Checks.mu guards them. The field checks has only the names of the changed checks. Their content is read when it is sent, so
+// a slow agent gets only the latest state.
 type stream struct {
 	node   string
 	opened time.Time
@@ -93,9 +95,10 @@ func (c *Checks) removeStream(stream *stream) {
 	}
 }
 
-// keepSending sends the node's checks, and then changes, triggers and trials. It returns as soon as the stream ends.
+// keepSending first sends all checks of the node. After that it sends changed checks, requests to probe a target now (triggers), and
+// requests for single runs (trials). It returns as soon as the stream ends.
 func (c *Checks) keepSending(call agentv1.VoterService_VoteServer, stream *stream) {
-	// Many nodes may connect together. Wait until Run has seen them all, so that the first ones don't get all targets.
+	// Many nodes may connect together. Wait until Run has seen them all. Otherwise the first nodes would be assigned all targets.
 	wake.Sleep(stream.ctx, 2*syncPause)
 	sent := make(chan struct{}, 1)
 	for full := true; stream.ctx.Err() == nil; full = false {
@@ -166,13 +169,15 @@ func (s *stream) takeRequests() (requests []*agentv1.VoteResponse) {
 	return requests
 }
 
-// assignment converts a node's part of a check. It adds only those values of Secrets that the check names.
+// assignment builds the message that gives a node a check and the targets to probe. From each Secret, it includes
+// only the values that the check refers to.
 func (c *Checks) assignment(check *check.Check, targets []verdict.AssignedTarget) *agentv1.CheckAssignment {
 	assignment := &agentv1.CheckAssignment{Uid: check.UID, Probe: wire.CheckProbeToProto(&check.Spec.Probe), Secrets: map[string][]byte{}}
 	for _, target := range targets {
 		assignment.Targets = append(assignment.Targets, &agentv1.AssignedTarget{Handle: target.Handle, Url: target.URL, Urgent: target.Urgent})
 	}
-	// Use the Secrets of the last sync. A newer value may belong to a newer version of the check, with other nodes or targets.
+	// Read the Secrets from the same view of the store as the table's checks. A newer Secret value may be meant for a newer version of the
+	// check, and must not be sent to the old version's nodes or targets.
 	view := c.synced[store.Secrets]
 	size := 0
 	for _, ref := range check.Spec.Probe.SecretKeys() {
@@ -200,7 +205,8 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "%v", err)
 		}
-		// Wait only if the message has come too early. A timer after every message would double the wake-ups.
+		// Messages of outposts (agents that only probe checks) are rate-limited. Sleep only if this message has come before restUntil. Sleeping
+		// after every message would wake this goroutine twice as often.
 		if rest := time.Until(restUntil); rest > 0 {
 			wake.Sleep(stream.ctx, rest)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// maxTail limits the attempts that wait for one call of Tail.
+// maxTail limits the probe attempts that are buffered for one caller of Tail.
 const maxTail = 2000
 
 // ErrTooSlow means that a Watch has fallen behind by more targets than a cluster can have.
@@ -26,7 +26,8 @@ type Watch struct {
 	checks *Checks
 	match  func(spec.ObjectName) bool
 	woken  chan struct{}
-	// changed is nil after an overflow. Checks.mu guards it.
+	// changed has the targets that have changed since the last call of Next. It is nil if the reader has
+	// fallen too far behind. Checks.mu guards it.
 	changed map[verdict.TargetID]bool
 }
 
@@ -84,7 +85,8 @@ func (c *Checks) reportChanges(ctx context.Context) {
 		c.unreported = map[spec.ObjectName]bool{}
 		c.mu.Unlock()
 		c.deps.Changed(changed)
-		// The record of a flapping target is written late, so the watchers of checks can't wait for that write.
+		// Notify the watchers of these checks now. A store write would notify them too, but the write for a
+		// flapping target is delayed by up to flapPause.
 		c.deps.Cache.Touch(store.Checks, maps.Keys(changed))
 	}
 }

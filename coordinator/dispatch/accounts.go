@@ -13,15 +13,16 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// These limits apply to one outpost at one coordinator. All connections of the outpost share them.
+// An outpost is an agent that only probes the targets of checks. These limits apply to one outpost at one
+// coordinator. All connections of the outpost share them.
 const (
 	// maxOutpostConns limits the open connections. An outpost may search for the leader under two addresses of this coordinator,
 	// and renew its certificate at the same time. A connection above the limit closes the oldest one.
 	maxOutpostConns = 4
-	// outpostRate is in bytes per second, for both directions together. It is enough for about 10,000 reports.
+	// outpostRate limits an outpost's traffic, in bytes per second for both directions together. It is enough for about 10,000 reports.
 	outpostRate = 2 << 20
-	// callCost is the number of bytes that each call takes from the rate limit, and ioCost is the same for each read or write.
-	// Without them, an outpost could send any number of empty calls or messages.
+	// callCost is the number of bytes that each gRPC call takes from the rate limit. ioCost is the number of extra bytes that each read or
+	// write takes. Without these costs, an outpost could send any number of empty calls or messages.
 	callCost, ioCost = outpostRate / 16, 512
 )
 
@@ -100,7 +101,7 @@ type peerConn struct {
 	principal identity.Principal
 	ctx       context.Context
 	abort     context.CancelFunc
-	// budget is nil unless the peer is an outpost.
+	// budget limits the traffic, in bytes per second. It is nil unless the peer is an outpost (an agent that only probes checks).
 	budget *rate.Limiter
 }
 

@@ -35,9 +35,9 @@ func (d *Dispatch) sendPods(stream connectStream, s *session, full bool) error {
 
 // sendAssignments sends the changes to the node's pods, or all pods if full is true. It returns the node's pods, sorted by UID.
 func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.View, full bool) ([]fleet.Pod, error) {
-	// After a restore, the recovery leaves some pods out of the assignments, and tells the agent to keep their data. Read its
-	// state before the pods, because it may end between the two reads. In the other order, the message could leave a pod out and
-	// also allow the agent to delete that pod's data.
+	// After a restore from a snapshot, some pods are left out of the assignments for a while, and the agent is told to keep their data. Read
+	// the state of this recovery before the pods, because the recovery may end between the two reads. In the other order, the message could
+	// leave a pod out and also allow the agent to delete that pod's data.
 	var spare, retain bool
 	if d.deps.Restored != nil {
 		spare = d.deps.Restored.SpareOthers(v)
@@ -130,8 +130,8 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 }
 
 // addDigests adds the digests of a pod's stored status and probe verdicts to its assignment. A reconnecting agent compares them
-// with its own state. The digest of the status stays valid, because an earlier session of the node can no longer write: its
-// writes are conditional on the old lease.
+// with its own state. An earlier session of the node can't change the stored status afterwards. Its writes require the node's old
+// lease record, which the new session has replaced.
 func (d *Dispatch) addDigests(a *agentv1.Assignment, s *session, p *fleet.Pod) {
 	if status := p.Current(); status != nil {
 		a.StatusDigest = wire.StatusDigest(status)

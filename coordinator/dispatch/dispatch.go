@@ -52,7 +52,7 @@ import (
 
 // Config contains the cluster settings that agents receive.
 type Config struct {
-	// Owner identifies the term.
+	// Owner identifies the current term, which is one period of a coordinator's leadership.
 	Owner string
 	// ClusterID identifies the cluster.
 	ClusterID string
@@ -66,12 +66,11 @@ type Config struct {
 	AllowProbeHosts []netip.Prefix
 	// ServiceCIDR is the network of cluster IPs.
 	ServiceCIDR netip.Prefix
-	// GossipKey encrypts gossip messages. NextGossipKey is nil except during a rotation.
+	// GossipKey encrypts gossip messages. NextGossipKey is the key that will replace it, and is nil except during a key rotation.
 	GossipKey, NextGossipKey []byte
 	// GossipSeeds returns the HOST:PORT addresses at which agents can join the gossip.
 	GossipSeeds func() []string
-	// InviteToGossip is called for each renewal, and its result is sent to the agent. See membership.Membership.Invite. It may be
-	// nil.
+	// InviteToGossip is called for each lease renewal, and its result is sent to the agent. See membership.Membership.Invite. It may be nil.
 	InviteToGossip func(node, run string) (address string)
 	// Coordinators returns the API addresses of all coordinators. It may be nil.
 	Coordinators func() []string
@@ -96,7 +95,7 @@ type Authority interface {
 	// Readmit issues a new certificate to a node that has joined before. The node must prove that it has the private key of its
 	// last certificate.
 	Readmit(ctx context.Context, node string, last, csr []byte) (cert, ca []byte, err error)
-	// TokenLabels returns the labels of the token with which an outpost has joined.
+	// TokenLabels returns the labels of the token with which an outpost (an agent that only probes checks) has joined.
 	TokenLabels(ctx context.Context, node string) (map[string]string, error)
 	// Rotate issues a new certificate to the calling node.
 	Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error)
@@ -132,7 +131,8 @@ type Deps struct {
 	StandbyImages func(node string) []spec.StandbyImage
 	// Delivered is called when a session has sent a pod with this epoch to the agent for the first time. It must not block.
 	Delivered func(uid string, epoch int64)
-	// Suspected is called when a node reports that another has missed its gossip probes. It must not block, and may be nil.
+	// Suspected is called when the node reporter says that the node suspect has not answered its
+	// gossip probes. It must not block, and may be nil.
 	Suspected func(reporter, suspect string)
 	Log       *slog.Logger
 }

@@ -19,7 +19,8 @@ const gateBatch = 128
 type Gate struct {
 	tickets chan struct{}
 	passed  atomic.Uint64
-	pipe    *os.File // set before the first ticket
+	// pipe is the write end of the pipe. Run sets it before it lets the first caller pass.
+	pipe *os.File
 }
 
 // NewGate returns a Gate that is shut until Run is called.

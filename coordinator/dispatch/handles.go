@@ -46,8 +46,8 @@ func (h *handles) undeclare(uid string, epoch int64) {
 	h.pods = slices.DeleteFunc(h.pods, func(d handleRange) bool { return d.uid == uid && d.epoch == epoch })
 }
 
-// find returns the range that contains a handle, and the handle's offset in that range. The range is nil if the handle is unknown.
-// If near is not nil, it is tried first.
+// find returns the range that contains a handle, and the handle's offset in that range. The range is nil if the handle is unknown. The
+// parameter near may be nil. Otherwise, find checks that range first, to avoid a search.
 func (h *handles) find(number uint32, near *handleRange) (*handleRange, int) {
 	if near == nil || number < near.first || number-near.first >= uint32(len(near.probes)) { //nolint:gosec // a pod has few probes
 		i := sort.Search(len(h.pods), func(i int) bool { return h.pods[i].first > number }) - 1

@@ -27,7 +27,7 @@ const (
 	ConnectionTimeout = 20 * time.Second
 	// maxAgents limits the size of Handshakes.agents. It is larger than the number of nodes in any supported cluster.
 	maxAgents = 20_000
-	// maxUnauthAge limits the lifetime of a connection without a client certificate.
+	// maxUnauthAge limits the lifetime of a connection that has no valid client certificate.
 	maxUnauthAge = time.Minute
 	// raftWriteTimeout limits a write to another member of the embedded etcd. It is the value that etcd uses.
 	raftWriteTimeout = 5 * time.Second
@@ -66,8 +66,8 @@ type Handshakes struct {
 	agents *lru.Cache[string, struct{}]
 	// knownSlots limits the concurrent handshakes of agents that have connected before.
 	knownSlots slots
-	// unknownSlots limits the concurrent handshakes of agents that are new to this server. A handshake that has waited for
-	// maxWait proceeds without a slot, unless many nodes have connected in that time.
+	// unknownSlots limits the concurrent handshakes of agents that are new to this server. After waiting for maxWait, a handshake usually
+	// proceeds without a slot. It keeps waiting only if many nodes have connected in that time (see awaitSlot).
 	unknownSlots           slots
 	maxWait                time.Duration
 	unauth, outposts, raft *connListener
@@ -122,7 +122,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	conn := h.limit.Add(raw)
 	secure, info, err := h.handshake(conn)
 	if err != nil {
-		conn.Release() // stop counting the connection toward the limit; gRPC closes it, unless it is dispatched
+		// Stop counting the connection toward the memory limit. gRPC closes the connection, unless err is ErrConnDispatched.
+		conn.Release()
 		return nil, nil, err
 	}
 	peer := &peerConn{Conn: secure, info: info}
@@ -146,8 +147,8 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		}
 		return peer, info, nil
 	}
-	// An outpost is not added to h.agents. It could connect with many different server names, and push all real agents out of
-	// that cache.
+	// The peer is an outpost, an agent that only probes checks. Do not add its server name to h.agents. It could connect with many different
+	// server names, and push all real agents out of that cache.
 	h.outposts.offer(peer)
 	return nil, nil, credentials.ErrConnDispatched
 }
@@ -176,7 +177,8 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		if err == nil {
 			defer release()
 		}
-		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil { // time spent in the queue does not count
+		// Set a new deadline, so that the time in the queue does not count toward ConnectionTimeout.
+		if err := conn.SetDeadline(time.Now().Add(ConnectionTimeout)); err != nil {
 			return nil, credentials.TLSInfo{}, err
 		}
 	}
@@ -235,7 +237,8 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 // TLS handshake, so serve them with the credentials from Diverted.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
 
-// Outposts is like Unauthenticated, for the connections of outposts.
+// Outposts returns a listener for the connections of outposts, the agents that only probe checks. These connections have already completed
+// the TLS handshake, so serve them with the credentials from Diverted.
 func (h *Handshakes) Outposts() net.Listener { return h.outposts }
 
 // Raft returns a listener for the connections of other members of the embedded etcd. They have completed the TLS handshake with a

@@ -36,7 +36,7 @@ type routeTable struct {
 	digest uint64
 	// networks is the view of the nodes' pod CIDRs from which the table was built.
 	networks *store.View
-	// changed lists the nodes that differ from the table with the digest "previous".
+	// changed lists the nodes whose routes differ from the previous table. The field previous is the digest of that table.
 	changed  []string
 	previous uint64
 }

@@ -16,8 +16,9 @@ type bindingID struct {
 	epoch int64
 }
 
-// oldBindings returns the node's bindings that have ended but may still have running processes. It omits the bindings of earlier
-// agents that used a different data directory, because the current agent cannot check their processes.
+// oldBindings returns the node's old bindings. An old binding records that a pod was on the node, and that its
+// processes may still run there. The result omits the bindings of earlier agents with a different data directory,
+// because the current agent cannot check their processes.
 func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 	v := d.deps.Cache.View()
 	if err := d.waitIndexed(s.ctx, v.Revision()); err != nil {
@@ -41,7 +42,7 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 }
 
 // deleteOldBindings deletes the records of bindings that have ended. Call it only after the processes of these bindings have exited,
-// because fenced pods may start as soon as the records are gone.
+// because the records block pods that must never run twice. Such a pod may start as soon as the records are gone.
 func (d *Dispatch) deleteOldBindings(ctx context.Context, old []store.Key) error {
 	for part := range slices.Chunk(old, store.MaxOps) {
 		var txn store.Txn

@@ -17,13 +17,14 @@ import (
 )
 
 const (
-	// maxTurns limits how many resumed agents do a full sync at the same time. Renewals and Raft messages then wait behind only a
-	// few syncs. Urgent agents have a second pool of the same size.
+	// maxTurns limits how many reconnecting agents do a full sync at the same time. The permission for such a sync is
+	// called a turn. With this limit, lease renewals and Raft messages wait behind only a few syncs. Urgent agents (see
+	// turns.take) have a second pool of the same size.
 	maxTurns = 16
-	// crowdRate is the number of resumed leases per second above which only urgent agents get a turn. Resuming comes first,
-	// because a lease expires if it is late, and a sync does not.
+	// crowdRate is a rate of agents per second that return after a leader change and renew their leases. Above this rate, only urgent agents
+	// may start a full sync. The renewals come first, because a late renewal lets a lease expire, while a sync can wait.
 	crowdRate = 100
-	// maxTurnPause limits how long crowdRate can delay the turn of one agent.
+	// maxTurnPause limits how long an agent's full sync is delayed because agents return faster than crowdRate.
 	maxTurnPause = 10 * time.Second
 )
 
@@ -42,8 +43,8 @@ func newTurns() *turns {
 	return &turns{ordinary: make(slots, maxTurns), urgent: make(slots, maxTurns), arrivals: rate.NewLimiter(crowdRate, crowdRate)}
 }
 
-// take tries to give the node a turn. It returns a function that ends the turn, or nil if the node must wait. In a small cluster,
-// every node gets a turn at once. waited is how long the agent has already waited.
+// take tries to give the node a turn, which is the permission to do a full sync. It returns a function that ends the turn, or nil if the
+// node must wait. In a small cluster, every node gets a turn at once. waited is how long the agent has already waited.
 func (t *turns) take(v *store.View, node string, urgent bool, waited time.Duration) (end func()) {
 	if v.Len(store.NodeLeases) < locator.LargeFleet {
 		return func() {}
@@ -80,13 +81,15 @@ func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) er
 	arrived := time.Now()
 	ack, err := d.deps.Leases.Resume(hello)
 	if errors.Is(err, lease.ErrSealed) {
-		// Do not call Leases.Closed here. The session may belong to another agent, which is still connected.
+		// The lease can't be renewed for this session. Return without calling Leases.Closed, because the session may
+		// belong to another agent that is still connected.
 		return resumeError(hello, err)
 	}
 	defer d.deps.Leases.Closed(hello.Node, hello.Session)
 	req := first
 	for {
-		// After lease.ErrUncertain, the response has no TTL, so it does not extend the lease.
+		// err is lease.ErrUncertain if this coordinator may no longer be the leader. The response
+		// then has no TTL, so it does not extend the lease.
 		resp := &agentv1.ResumeLeaseResponse{}
 		if err == nil {
 			resp.Ttl = durationpb.New(ack.TTL)

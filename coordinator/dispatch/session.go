@@ -106,7 +106,7 @@ type session struct {
 type sentPod struct {
 	name            spec.ObjectName
 	epoch, revision int64
-	// accountRevision is fleet.Pod.AccountRevision.
+	// accountRevision is the revision of the ServiceAccount from which the pod has its pull secrets, or 0.
 	accountRevision int64
 	// claimRevisions is the sum of the revisions of the pod's claims.
 	claimRevisions int64
@@ -163,7 +163,7 @@ func onOwnStack(f func() error) error {
 	return <-done
 }
 
-// open fills in s, admits it, and sends the agent its complete state.
+// open fills in s, registers it as the node's current session, and sends the agent its complete state.
 func (d *Dispatch) open(stream connectStream, s *session) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
@@ -195,8 +195,8 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	d.admit(s)
 	log.Info("session opened", "revision", opened.Revision)
 
-	// Wait until the cache contains this session's lease. With an older cache, the agent could be assigned a fenced pod that has
-	// already moved.
+	// Wait until the cache contains this session's lease. With an older cache, the agent could be assigned a pod that has already moved
+	// to another node, and that must never run twice.
 	if err := d.deps.Cache.Wait(ctx, opened.Revision); err != nil {
 		return fmt.Errorf("wait for revision %d: %w", opened.Revision, err)
 	}
@@ -234,8 +234,9 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	if err := d.sendServices(stream, s, s.services, true); err != nil {
 		return err
 	}
-	// Load the node's old bindings, so that handleStatuses can delete those that the agent does not report. This is safe because the
-	// session never assigns an old binding, so the agent cannot start its pod later.
+	// Load the node's old bindings, the records of pods that have left the node but may still run there. If the agent does
+	// not report such a pod, handleStatuses deletes the record. This is safe because the session never assigns an old
+	// binding, so the agent cannot start that pod later.
 	if s.unreportedOldBindings, err = d.oldBindings(s); err != nil {
 		return err
 	}
@@ -351,12 +352,13 @@ func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "hello.info: %v", err)
 	}
-	info.Outpost = false // only the certificate makes a node an outpost
+	// Ignore what the agent claims here. Only its certificate decides whether it is an outpost (an agent that only probes checks).
+	info.Outpost = false
 	return d.Register(ctx, node, info)
 }
 
-// Register stores a node's info if it has changed. For a new node, it also creates the Node object. A record from a snapshot is
-// always stored again, so that the leader can tell which nodes have connected since the restore.
+// Register stores a node's info if it has changed. For a new node, it also creates the Node object. If the stored info was restored from a
+// snapshot, Register writes it even without a change, so that the leader can tell which nodes have connected since the restore.
 func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInfo) (err error) {
 	key := store.Key{Family: store.NodeInfo, Name: node}
 	var rec store.Record
@@ -393,7 +395,8 @@ func (d *Dispatch) Register(ctx context.Context, node string, info *spec.NodeInf
 	}
 }
 
-// outpostLabels returns the labels in an outpost's stored info. A new outpost gets its name and the labels of its token.
+// outpostLabels returns the labels of an outpost (an agent that only probes checks). A known outpost keeps its stored labels. A new outpost
+// gets a hostname label and the labels of its join token.
 func outpostLabels(ctx context.Context, authority Authority, node string, stored store.Record) (map[string]string, error) {
 	if info, ok := stored.Value.(*spec.NodeInfo); ok && info.Outpost {
 		return info.Labels, nil
@@ -529,7 +532,7 @@ func isBoundTo(v *store.View, node string, ref spec.ObjectRef) bool {
 	return ref.Kind == "Pod" && ok && b.Node == node
 }
 
-// Renew implements AgentService. Renewals have a separate stream and need no store access, so other traffic cannot delay them.
+// Renew implements AgentService. Lease renewals have a separate stream and need no store access, so other traffic cannot delay them.
 func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 	node, err := d.deps.Authority.Caller(stream.Context())
 	if err != nil {
@@ -554,8 +557,8 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetSynced(), r.GetLongest().AsDuration())
 		switch {
 		case errors.Is(err, lease.ErrUncertain):
-			// This coordinator may no longer lead, so it must not acknowledge the renewal. Keep the stream open: either the term
-			// ends, or a later renewal gets a response.
+			// This coordinator may no longer lead, so it must not acknowledge the renewal. Keep the stream open. Either the leadership
+			// ends soon, or a later renewal gets a response.
 		case err != nil:
 			s.cancel(fmt.Errorf("%w: %w", errLease, err))
 			return fmt.Errorf("renew lease of node %s: %w", node, err)

@@ -44,8 +44,9 @@ type statusQueue struct {
 	order []spec.ObjectName
 	ready chan struct{}
 
-	// limit restricts how often a pod's status is written, and deferred contains the statuses that it has delayed. Only the
-	// goroutine that writes this queue's statuses uses the two fields.
+	// limit restricts how often a pod's status is written.
+	// deferred contains the statuses that wait because of this limit.
+	// Only the goroutine that writes this queue's statuses uses these two fields.
 	limit    writeLimit
 	deferred map[spec.ObjectName]pendingStatus
 }
@@ -71,8 +72,9 @@ func (q *statusQueue) add(p pendingStatus, newer bool) {
 	switch {
 	case !ok:
 		q.order = append(q.order, p.name)
-	// A Stopped status is final, so it wins over other statuses of the same epoch. The field "from" always comes from the newer
-	// status, because the older status's session may be closed. A write for a closed session would fail.
+	// The queue already has a status of this pod. If both statuses have the same epoch and one is Stopped, keep that
+	// one, because Stopped is final. Always keep the session (p.from) of the newer status. The older session may be
+	// closed, and a write for a closed session would fail.
 	case newer && same && old.report.Stopped:
 		p.report = old.report
 	case !newer && same && p.report.Stopped:
@@ -234,7 +236,7 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 	var verdicts []*probes.Unstored // for each write, the changes of verdicts that it includes, or nil
 	for _, p := range batch {
 		q := d.statuses.of(p.name)
-		// If a status of this pod was deferred, p is either that status or a newer one.
+		// The write limit may have deferred a status of this pod. Drop that entry, because p is either the same status or a newer one.
 		delete(q.deferred, p.name)
 		if p.notYours(v) {
 			answer(p, false)
@@ -258,7 +260,8 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 		}
 		lease, ok := d.deps.Leases.Revision(p.from.node, p.from.number)
 		if !ok {
-			p.from.cancel(errLease) // the agent resends the status in its next session
+			// This session no longer has the node's lease, so end it. The agent resends the status in its next session.
+			p.from.cancel(errLease)
 			continue
 		}
 		txn := store.Txn{
@@ -304,9 +307,11 @@ func (d *Dispatch) writeBatch(ctx context.Context, batch []pendingStatus) bool {
 			}
 			if _, rev, _ := store.Get[*spec.NodeLease](v, store.Key{Family: store.NodeLeases, Name: p.from.node}); rev != leases[i] {
 				if now, ok := d.deps.Leases.Revision(p.from.node, p.from.number); ok && now != leases[i] {
-					d.statuses.of(p.name).putBack(p) // retry: the lease changed during the write, but still belongs to this session
+					// The lease record has changed during the write, but still belongs to this session. Retry the write.
+					d.statuses.of(p.name).putBack(p)
 				} else {
-					p.from.cancel(errLease) // the agent resends the status in its next session
+					// This session no longer has the node's lease, so end it. The agent resends the status in its next session.
+					p.from.cancel(errLease)
 				}
 				continue
 			}

@@ -12,14 +12,15 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// A changed verdict usually changes the pod's status too, and writeBatch stores both in one transaction. writeVerdicts stores the
-// other changes. docs/probes.md states the limits below.
+// A verdict is the state of a probe after its thresholds. A changed verdict usually changes the pod's status too, and writeBatch stores
+// both in one transaction. writeVerdicts stores the remaining changes of verdicts. docs/probes.md documents the limits below.
 const (
 	// statusWait is how long a changed verdict waits for the pod's next status, so that one transaction can store both.
 	statusWait = 100 * time.Millisecond
 	// verdictTick is the interval at which waiting verdicts and deferred statuses are written.
 	verdictTick = 250 * time.Millisecond
-	// A pod's probes may cause writeBurst writes at once, and then one per writeInterval.
+	// writeBurst is the number of store writes that a pod's probes may cause without a pause.
+	// writeInterval is the minimum time between the pod's further writes.
 	writeBurst, writeInterval = 10, time.Second
 )
 
@@ -32,8 +33,8 @@ func (l writeLimit) allows(pod spec.ObjectName) bool {
 	return time.Until(l[pod]) <= (writeBurst-1)*writeInterval
 }
 
-// count takes a token for a write. Some writes cannot be delayed, so the pod may have no token left. Its wait for the next token
-// then starts again.
+// count takes one token from the pod's bucket for a write. Some writes cannot be delayed, and happen even if the bucket is empty. The pod
+// must then wait a full writeInterval for its next token.
 func (l writeLimit) count(pod spec.ObjectName) {
 	l[pod] = time.Now().Add(min(max(time.Until(l[pod]), 0)+writeInterval, writeBurst*writeInterval))
 }
@@ -77,8 +78,8 @@ func (d *Dispatch) writeVerdicts(ctx context.Context, q *statusQueue) {
 	}
 }
 
-// writeVerdictBatch writes the probe records of up to store.MaxOps pods. Each write is conditional on the pod, but not on its
-// binding. The last verdicts from a lost node are therefore stored even if the pod has already moved.
+// writeVerdictBatch writes the probe records of up to store.MaxOps pods. Each write requires that the pod's own record is unchanged, but
+// not that the pod is still on the same node. The last verdicts from a lost node are therefore stored even if the pod has already moved.
 func (d *Dispatch) writeVerdictBatch(ctx context.Context, q *statusQueue, batch []*probes.Unstored) error {
 	v := d.deps.Cache.View()
 	var txns []store.Txn
@@ -116,7 +117,8 @@ func (d *Dispatch) writeVerdictBatch(ctx context.Context, q *statusQueue, batch 
 	return nil
 }
 
-// markReported records that the session has delivered all verdicts. An agent sends them before its first statuses.
+// markReported records that the agent has sent the verdicts of all its probes in this session. Call it when pod statuses arrive, because an
+// agent sends all verdicts before its first statuses.
 func (d *Dispatch) markReported(s *session) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -126,8 +128,9 @@ func (d *Dispatch) markReported(s *session) {
 	}
 }
 
-// updateStaleLocked marks a node's verdicts as stale, unless its session has delivered them and the node renews its lease.
-// The session alone is not enough, because it stays open for a while after a machine has lost power.
+// updateStaleLocked decides whether the probe verdicts from a node are stale. They are current only if the agent has
+// sent them in its open session, and the node renews its lease. An open session alone is not enough, because it stays
+// open for a while after a machine has lost power.
 func (d *Dispatch) updateStaleLocked(node string) {
 	s := d.sessions[node]
 	status, _, known := store.Get[*spec.NodeStatus](d.deps.Cache.View(), store.Key{Family: store.NodeStatus, Name: node})

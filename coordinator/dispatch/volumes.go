@@ -11,9 +11,9 @@ import (
 // volumesOf returns the directories of a pod's claims, and the sum of the claims' revisions.
 //
 // The result also says whether the agent may create a missing directory. For a local claim, two things must hold: the claim's
-// first pod was bound to this same agent, and no restore has happened since then. Otherwise the data may exist elsewhere, and the
-// pod would start without it. For a shared claim, creation is always allowed here, because the shared directory itself records
-// which claims have had data.
+// first pod was bound to this same agent, and no restore from a snapshot has happened since then. Otherwise the data may exist
+// elsewhere, and the pod would start without it. For a shared claim, creation is always allowed here, because the shared
+// directory itself records which claims have had data.
 func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spec.AssignedVolume, revisions int64) {
 	for _, name := range p.Spec.Claims() {
 		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && (c.Volume.Node == s.node || c.Spec.Shared()) {
@@ -65,7 +65,7 @@ func releasedIn(v *store.View) *releasedVolumes {
 	return &all
 }
 
-// on returns the UIDs for a node. r may be nil.
+// on returns the UIDs of the deleted claims whose data the node must delete. r may be nil.
 func (r *releasedVolumes) on(node string) []string {
 	if r == nil {
 		return nil

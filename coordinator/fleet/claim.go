@@ -8,9 +8,10 @@ import (
 // Claim combines a volume claim with the location of its data.
 type Claim struct {
 	*spec.PersistentVolumeClaim
-	// Record is the claim's record.
+	// Record is the store record from which the claim was read.
 	Record *store.Record
-	// Volume is nil, and VolumeRevision is 0, until a pod with the claim is bound.
+	// Volume records where the claim's data is. It is nil until a pod that uses the claim is bound to a node.
+	// VolumeRevision is the revision of that record, or 0.
 	Volume         *spec.PersistentVolume
 	VolumeRevision int64
 }

@@ -38,11 +38,12 @@ type Pod struct {
 	AccountRevision int64
 	// Binding is nil if the pod is not bound to a node.
 	Binding *spec.Binding
-	// Epoch is the binding's revision, or 0 if there is no binding.
+	// Epoch is the store revision of Binding, or 0 if there is no binding. It increases each time the pod is bound to a node.
 	Epoch int64
 	// Stop is set if the leader has told the agent to stop the pod on its current node.
 	Stop *spec.Stop
-	// Reported is the last status from an agent, or nil. It may belong to an earlier epoch; see Current.
+	// Reported is the last status from an agent, or nil. It may be from an earlier binding of the
+	// pod, for example on another node. See Current.
 	Reported         *spec.ReportedStatus
 	ReportedRevision int64
 	// Revision is the highest revision of all the pod's records.
@@ -171,7 +172,7 @@ func (n *Node) Outpost() bool { return n.Info != nil && n.Info.Outpost }
 // InNetwork reports whether the node is part of the host-gw pod network.
 func (n *Node) InNetwork() bool { return n.Info != nil && n.Info.Network == spec.NetworkHostGW }
 
-// Verdict returns the leader's verdict on the node, or "" if there is none yet.
+// Verdict returns the leader's verdict on the node's health, such as Ready or Lost, or "" if there is none yet.
 func (n *Node) Verdict() spec.Verdict {
 	if n.Status == nil {
 		return ""

@@ -17,7 +17,9 @@ type Index struct {
 	View *store.View
 	// Pods is sorted by namespace and name.
 	Pods []*Pod
-	// Nodes and Outposts are sorted by name. Outposts are kept apart, so that failover and placement never see them.
+	// Nodes contains the ordinary nodes, sorted by name.
+	// Outposts contains the agents that only probe checks, sorted by name. They have their own list,
+	// so that failover and placement never see them.
 	Nodes, Outposts []*Node
 	// ByNode groups the bound pods by node name.
 	ByNode map[string][]*Pod
@@ -41,7 +43,8 @@ type Index struct {
 	unrecorded map[string]Directory
 	// claimUsers is the cache of ClaimUsers, or nil.
 	claimUsers map[spec.ObjectName][]*Pod
-	// states and phases are the last result of CountPods, or nil after a change.
+	// states caches the number of pods in each PodState, for CountPods.
+	// phases caches the number of pods in each phase. Both maps are nil after a change.
 	states, phases map[string]int32
 }
 
@@ -133,7 +136,7 @@ func (s *Index) CountPods() (states, phases map[string]int32) {
 	return s.states, s.phases
 }
 
-// NodesAndOutposts returns both, sorted by name.
+// NodesAndOutposts returns the entries of s.Nodes and s.Outposts in one list, sorted by name.
 func (s *Index) NodesAndOutposts() []*Node {
 	return slices.SortedFunc(slices.Values(slices.Concat(s.Nodes, s.Outposts)), func(a, b *Node) int { return cmp.Compare(a.Name, b.Name) })
 }

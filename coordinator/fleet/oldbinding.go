@@ -43,8 +43,9 @@ func (p *Pod) StayReason() string {
 
 // ConsentReason explains why a bound pod needs the user's consent to leave a lost node. It returns "" if no consent is needed.
 //
-// A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not bound as
-// "fenced". Such a pod keeps running after the node's lease has expired. A pinned pod can't leave at all.
+// A pod needs consent if its failover class is "stay". It also needs consent if it must not run twice, but was not
+// started with the class "fenced". Only pods of that class are killed when the node's lease expires. A pod that is
+// tied to its node (see Pinned) can't leave at all.
 func (p *Pod) ConsentReason() string {
 	why := ""
 	switch class, current := p.FailoverClass(), p.Binding.Class; {

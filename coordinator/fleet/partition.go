@@ -6,7 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// PartitionStayReason explains why a bound pod keeps running on a Partitioned node. It returns "" if the pod may move.
+// PartitionStayReason explains why a bound pod keeps running on a Partitioned node, which the other nodes
+// can't reach. It returns "" if the pod may move.
 func (p *Pod) PartitionStayReason() string {
 	switch {
 	case p.OwnerRules().PerNode:

@@ -5,12 +5,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// WorkloadKind names the families in which one kind of workload is stored.
+// WorkloadKind names the families (key prefixes in the store) under which one kind of workload is stored.
 type WorkloadKind struct {
 	// Name is the OwnerRef.Kind of the workload's pods.
 	Name string
-	// Objects is the family of the workloads themselves, which users write. The leader writes the other two. Status has the
-	// status of each workload. History has its earlier templates, and is "" for a kind that keeps none.
+	// Objects is the family of the workloads themselves, which users write.
+	// Status is the family of their statuses, which the leader writes.
+	// History is the family of their earlier templates, which the leader also writes. It is "" for a kind without a history.
 	Objects, Status, History store.Family
 }
 

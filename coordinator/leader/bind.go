@@ -64,7 +64,8 @@ func (t *loop) bind(now time.Duration, v *store.View, candidates []candidate) ti
 	claimed := map[string]bool{}
 	for i, c := range candidates {
 		overBudget := c.from != "" && budget == 0
-		// An exclusive claim gets only one new user in each round. The other users wait until that binding is stored.
+		// For some claims, the first pod that is bound decides where other pods can use the claim (see claims.Set.Exclusive). Bind only one pod
+		// with such a claim in this call. The other pods wait until that binding is stored.
 		claimTaken := slices.ContainsFunc(c.claims.Exclusive(), func(uid string) bool { return claimed[uid] })
 		if overBudget || claimTaken {
 			continue
@@ -183,7 +184,8 @@ func (t *loop) finishBind(c choice, epoch int64, err error) *failover.Move {
 	t.mu.Unlock()
 	kind := spec.EventNormal
 	left := ""
-	// A pod with a reported status has run before, so it is moving too. Its move has no record if the previous leader began it.
+	// A pod with a reported status has run before, so it is moving even if the variable move is nil. That variable
+	// is nil if the previous leader began the move.
 	if move != nil || p.Reported != nil {
 		left = dataLeftBehind(p.Spec)
 		if left != "" {
@@ -243,7 +245,8 @@ func (t *loop) newMove(now time.Duration, c candidate, to string) *failover.Move
 		m.Wall = time.Now().Add(cmp.Or(heard, suspected) - now)
 	}
 	if c.pod.Binding.Class == spec.Fast {
-		m.Fenced = m.Judged // pods of the class "fast" do not wait for the fence
+		// A pod of the class "fast" moves without waiting until its old instance is dead, so this phase takes no time.
+		m.Fenced = m.Judged
 	}
 	return m
 }

@@ -13,9 +13,9 @@ import (
 
 // claimsOf looks up a pod's claims, and decides what they mean for its placement.
 //
-// Some shared claims may be used by only one node at a time, so their other users can block the pod. The callback fenced reports
-// whether such a user can no longer write, although it is still bound. These users do not block the pod, and are returned in
-// leaving.
+// Some shared claims may be used by only one node at a time, so other pods that use such a claim can block p. The
+// callback fenced reports whether such a pod can no longer write, although it is still bound to its node. These pods do
+// not block p, and are returned in the result leaving.
 func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) bool) (_ claims.Set, leaving []*fleet.Pod) {
 	found := map[string]*claims.Claim{}
 	for _, name := range p.Spec.Claims() {
@@ -26,7 +26,8 @@ func (l *Leader) claimsOf(f *fleet.Index, p *spec.Pod, fenced func(*fleet.Pod) b
 		c := describeClaim(f, stored)
 		found[name] = c
 		for _, user := range f.ClaimUsers(c.Key()) {
-			// The other users of a claim for many nodes matter only for its deletion. Skip them, because there may be thousands.
+			// If many nodes may use the claim at once, its other pods matter only while the claim is being deleted. Skip
+			// them otherwise, because there may be thousands.
 			usersIrrelevant := c.Spec.ManyNodes() && !c.Deleting()
 			if user.Key() == p.Key() || usersIrrelevant {
 				continue
@@ -93,7 +94,7 @@ func (t *loop) warnAboutEarlierData(v *store.View) {
 // claimNodes returns the nodes that an agent has registered.
 func claimNodes(f *fleet.Index) iter.Seq[claims.Node] {
 	return func(yield func(claims.Node) bool) {
-		// The error can be ignored, because a coordinator does not start if this record is damaged.
+		// Ignore the error. It means that the record of the last restore is damaged, and a coordinator does not start in that case.
 		snapshot, _, _, _ := restore.Load(f.View)
 		for _, n := range f.Nodes {
 			node := claimNode(n)

@@ -82,7 +82,8 @@ func (l *Leader) Move(ctx context.Context, name spec.ObjectName, acceptRisk bool
 		return err
 	}
 	n, _ := fleet.LookupNode(v, p.Node())
-	// A pinned pod can't move. The exception is a pod that runs once on a lost node, because Move only marks that pod as Failed.
+	// A pod that is tied to its node can't move. One case is still allowed: a pod with restartPolicy Never on a lost node. Move does not
+	// really move that pod, but only marks it as Failed.
 	onlyFails := p.RunsOnce() && n.Verdict() == spec.VerdictLost
 	if p.Pinned() && !onlyFails {
 		return fmt.Errorf("pod %s %w", name, ErrPinned)

@@ -31,8 +31,8 @@ func (o *dryRunner) nodes(omit ...spec.ObjectName) (nodes []placement.Node) {
 	return nodes
 }
 
-// request converts a pod for placement, with the current state of its claims. If the pod is bound, the other users of its claims are
-// assumed to move too.
+// request converts a pod for placement, with the current state of its claims. If the pod is bound, other pods on its node may use the same
+// claims. request assumes that these pods move too, so that they do not block the pod.
 func (l *Leader) request(p *spec.Pod) (_ placement.Pod, set claims.Set) {
 	if len(p.Spec.Claims()) > 0 {
 		l.deps.Fleet.Read(func(f *fleet.Index) {
@@ -84,8 +84,8 @@ func (l *Leader) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return all
 }
 
-// DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources.
-// It treats a missing claim as a new one, because a dry run has not stored the claims from the same file.
+// DryRun returns the node that a pod would be bound to now. If no node fits, it returns the reason. It does not reserve any resources. It
+// treats a missing claim as a new one, because the claim may be in the same manifest as the pod, and a dry run stores nothing.
 func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 	request, set := l.request(p)
 	if set.Blocked != "" {

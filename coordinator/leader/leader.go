@@ -8,16 +8,16 @@
 // A write succeeds only if this coordinator is still the leader, and if the records that the decision used are unchanged. A
 // conflict is harmless, because the competing write triggers another pass.
 //
-// loop.go contains the loop and the steps of a pass. nodes.go collects the signals of nodes and seals their leases. polls.go polls
-// silent nodes, and paths.go tests healthy ones. pods.go decides which pods need a node, and bind.go writes the bindings.
-// commands.go and dryrun.go serve API requests. lag.go measures the coordinator's own delay.
+// loop.go contains the loop and the steps of a pass. nodes.go collects the signals of nodes and seals the leases of lost nodes (refuses
+// further renewals). polls.go polls silent nodes, and paths.go tests healthy ones. pods.go decides which pods need a node, and bind.go
+// writes the bindings. commands.go and dryrun.go serve API requests. lag.go measures the coordinator's own delay.
 //
 // # Old bindings
 //
-// Only a pod that was bound as "fenced" has a deadline on its node. A "fast" pod on a lost node can run indefinitely. If a user edited or
-// recreated that pod as "fenced", it could run twice. So if an old instance may still run, the leader keeps its binding as
-// bindings/NS/NAME@EPOCH. While that record exists, no pod of that name is bound as "fenced". The record is removed when the agent with
-// the same data directory reports that the pod is gone, or when a user accepts the risk.
+// Only a pod that was bound with the failover class "fenced" is killed when its node's lease expires. A "fast" pod on a lost node can run
+// indefinitely. If a user edited or recreated that pod as "fenced", it could run twice. So if an old instance may still run, the leader
+// keeps its binding as bindings/NS/NAME@EPOCH. While that record exists, no pod of that name is bound as "fenced". The record is removed
+// when the agent with the same data directory reports that the pod is gone, or when a user accepts the risk.
 //
 // Three alternatives were rejected:
 //   - Restarting a pod when its class changes. No other annotation restarts a pod, and most nodes are never lost.
@@ -64,12 +64,12 @@ const (
 	// the loop to half of a CPU.
 	minPause = 20 * time.Millisecond
 	// restFactor limits the CPU time for scanning the nodes. After a pass, the loop pauses restFactor times as long as the scan
-	// took, so the scans use at most a tenth of a CPU. restFactorInDoubt applies while the coordinator may be overloaded (see
-	// failover.Plan.Doubt), and limits them to a fortieth. This is the case after a leader change, for example, when all agents
-	// rewrite their leases.
+	// took, so the scans use at most a tenth of a CPU.
+	// restFactorInDoubt replaces restFactor while the coordinator may be overloaded (see failover.Plan.Doubt), for example after a leader
+	// change, when all agents rewrite their leases. The scans then use at most a fortieth of a CPU.
 	restFactor, restFactorInDoubt = 9, 39
-	// maxRest limits the pause that results from restFactor. If the process stalls during a scan, the scan seems to take very
-	// long.
+	// maxRest limits the pause that results from restFactor. If the process stalls during a scan, the scan seems to take very long. Without
+	// the limit, the pause would then be very long too.
 	maxRest = 500 * time.Millisecond
 	// resyncInterval is how often the leader reconciles everything even if nothing has changed.
 	resyncInterval = 10 * time.Second
@@ -80,8 +80,8 @@ const (
 	pollsPerSecond = 1000
 	// pollBurst is the number of node polls that may start at once.
 	pollBurst = 500
-	// pollCostInDoubt slows the polls down while the coordinator may be overloaded (see failover.Plan.Doubt). Each poll then
-	// counts as this many toward pollsPerSecond, which allows 20 polls per second.
+	// pollCostInDoubt slows the polls down while the coordinator may be overloaded (see failover.Plan.Doubt). One poll of a silent node then
+	// counts as this many polls toward pollsPerSecond. That leaves 20 polls per second.
 	pollCostInDoubt = 50
 	// avoidFor is how long a moved or evicted pod is kept away from its previous node.
 	avoidFor = 30 * time.Second
@@ -94,7 +94,8 @@ type Leases interface {
 	Activity(node string) lease.Activity
 }
 
-// WitnessFunc asks the node named witness to run a test, and returns its report. After an error, the report is empty.
+// WitnessFunc asks the node named witness to test the network paths to another machine, and returns
+// its report. After an error, the report is empty.
 type WitnessFunc func(ctx context.Context, witness string, test *spec.PathTest) (spec.PathReport, error)
 
 // Events records events. *event.Recorder implements it.
@@ -110,7 +111,7 @@ type Config struct {
 	LeaseTTL time.Duration
 	// PodCIDR is the pool from which nodes get their pod CIDRs. See package podnet.
 	PodCIDR netip.Prefix
-	// LastLeader is when the previous leader was last heard from, on the clock Now. It is 0 if that is unknown.
+	// LastLeader is when the previous leader was last heard from, on the clock that Config.Now reads. It is 0 if that is unknown.
 	LastLeader time.Duration
 	// Now reads a monotonic clock. It must be the clock that Leases uses.
 	Now func() time.Duration
@@ -118,24 +119,27 @@ type Config struct {
 
 // Deps contains the dependencies of a Leader.
 type Deps struct {
-	// Store must refuse writes after the term has ended.
+	// Store must refuse writes once this coordinator is no longer the leader.
 	Store store.Store
 	Cache *store.Cache
 	// Fleet is the index of pods and nodes that is used for API requests. The leader loop has a separate index.
 	Fleet  *fleet.SharedIndex
 	Leases Leases
-	// TestPaths runs a test from this machine.
+	// TestPaths tests the network paths from the coordinator's own machine to a node.
 	TestPaths func(ctx context.Context, test *spec.PathTest) spec.PathReport
-	// AskInSession asks a witness through its session, and works only if the witness has NodeInfo.TestsPaths. AskByGossip asks it
-	// through the gossip. That works with any agent, but only for tests of the mode TestPoll.
+	// AskInSession asks a node to run a network test, and sends the request over the node's session. It
+	// works only if the node has NodeInfo.TestsPaths.
+	// AskByGossip sends the request by gossip. It works with any agent, but only for tests of the mode TestPoll.
 	AskInSession, AskByGossip WitnessFunc
 	// GossipName and GossipAddress identify this coordinator in the gossip.
 	GossipName, GossipAddress string
-	// HasOlderCoordinator reports whether another coordinator could not read the verdict Partitioned from the store.
+	// HasOlderCoordinator reports whether another coordinator may run a version that is too old to
+	// read the node verdict Partitioned from the store.
 	HasOlderCoordinator func() bool
 	// Member returns the gossip state of a node, or "" if it is unknown.
 	Member func(node string) string
-	// Certain reports whether the coordinator may acknowledge renewals now. MeasureLag counts all other time as lag.
+	// Certain reports whether this coordinator is sure that it still leads, and so may acknowledge lease renewals. MeasureLag counts
+	// the time in which Certain returns false as lag.
 	Certain func() bool
 	// QueueBehindAgents blocks for as long as an agent's message currently waits to be read. MeasureLag uses it to measure that
 	// delay.
@@ -157,7 +161,7 @@ type Deps struct {
 	// FenceStorage revokes a lost node's access to the shared directory. It must be idempotent. It is nil if no command for that
 	// is configured.
 	FenceStorage func(ctx context.Context, node, address string) error
-	// Restored tracks the waiting period after a restore from a snapshot, during which fenced pods are not bound. It may be nil.
+	// Restored tracks the waiting period after a restore from a snapshot, in which pods that must never run twice get no node. It may be nil.
 	Restored *restore.Recovery
 	// Suffix returns a random suffix for the name of a new pod.
 	Suffix  func() string
@@ -186,7 +190,7 @@ const (
 	OutcomeLeadershipLost = "unled"
 )
 
-// Leader runs the control loop for one term. Its methods are safe for concurrent use.
+// Leader runs the control loop for one period of leadership (a term). Its methods are safe for concurrent use.
 type Leader struct {
 	cfg    Config
 	deps   Deps
@@ -205,9 +209,11 @@ type Leader struct {
 	riskAccepted map[int64]bool          // by epoch: true if a user has accepted that the pod may run twice
 	avoid        map[spec.ObjectName]avoided
 	standby      map[string][]spec.StandbyImage // by node
-	suspects     map[string]string              // by reporter; see Suspect
-	splitGroups  string                         // see Split
-	splitNodes   []string
+	// suspects maps a node to the node that has failed to answer its gossip probes. See Suspect.
+	suspects map[string]string
+	// splitGroups describes the groups into which a network fault has divided the nodes, or is "". See Split.
+	splitGroups string
+	splitNodes  []string
 }
 
 type avoided struct {
@@ -216,7 +222,7 @@ type avoided struct {
 	until time.Duration
 }
 
-// New returns a Leader. The cache must have all writes of earlier terms.
+// New returns a Leader. The cache must have all writes of earlier leaders.
 func New(cfg Config, deps Deps) *Leader {
 	return &Leader{
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},

@@ -33,11 +33,12 @@ type loop struct {
 	nextPoll     int                       // index of the node at which pollNodes continues
 	index        fleet.Index
 	nodeCache    nodeCache
-	// described has the records from which each entry of signals was built. An entry is built again if its node's records differ
-	// from these. At describedUntil, all entries are built again.
+	// described contains, for each entry of signals, the node records from which the entry was built. An
+	// entry is built again if these records change.
+	// describedUntil is the time at which all entries are built again, even without a change.
 	described      []fleet.Node
 	describedUntil time.Duration
-	// evacuating is the number of Partitioned nodes whose pods may move.
+	// evacuating is the number of nodes whose pods may move because the other nodes can't reach them (verdict Partitioned).
 	evacuating int
 	// totalLag is the reading of the lagMeter in the last pass.
 	totalLag time.Duration
@@ -119,8 +120,9 @@ func (l *Leader) Run(ctx context.Context) error {
 // the nodes. It calls reconcile only if something has changed or a deadline has passed.
 func (t *loop) pass(notified bool) time.Duration {
 	v := t.deps.Cache.View()
-	// Read the clock after the cache. If v shows a newly sealed lease, the wait for its expiry starts at this time. With a time from
-	// before the seal, the wait would end too early and a fenced pod could run twice.
+	// Read the clock after the cache. v may show that a node's lease was just sealed (closed to further renewals). The
+	// wait for that lease to expire then starts at this time. With a time from before the seal, the wait would end too
+	// early, and a single-instance pod could run twice.
 	now, totalLag := t.lag.read()
 	t.index.Update(v)
 	t.scanNodes(now, totalLag-t.totalLag)
@@ -166,7 +168,7 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.evictShutDown(nodes, perNode)
 	t.due = min(t.due, t.sealLeases(now, nodes, perNode))
 	t.due = min(t.due, t.reconcileWorkloads(now, v))
-	// This must follow reconcileWorkloads, which decides which pods a rollout keeps on their nodes.
+	// Call evictPartitioned after reconcileWorkloads, which decides which pods must stay on their nodes during a rollout.
 	t.evictPartitioned(nodes, perNode)
 	t.due = min(t.due, t.evictTainted(now, nodes, perNode))
 	t.due = min(t.due, t.reconcilePods(now, v))
@@ -175,8 +177,9 @@ func (t *loop) reconcile(now time.Duration, v *store.View) {
 	t.trackMoves(now)
 }
 
-// afterRestore runs while the cluster recovers from a snapshot. It gives a new epoch to each restored pod that its agent has not
-// reported (see restore.Recovery.Rewrites). It ends the recovery when the remaining waiting time reaches 0.
+// afterRestore runs while the cluster recovers from a snapshot. If an agent has not reported a restored pod,
+// afterRestore writes the pod's binding again, which gives it a new epoch (see restore.Recovery.Rewrites). It ends the
+// recovery when the remaining waiting time reaches 0.
 //
 // The first result is when to call afterRestore again. If the second result is true, the caller must skip the rest of this
 // reconciliation.

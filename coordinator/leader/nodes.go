@@ -108,8 +108,9 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		activity := t.deps.Leases.Activity(n.Name)
 		s.Connected, s.Resumed = activity.Connected, activity.Resumed
 		s.LeaseExpired, s.RestartGrace = activity.Expired, activity.RestartGrace
-		// When a machine shuts down, its session ends in the same way as when only the agent restarts. But the machine will not
-		// be back within the agent grace, so this does not count as an exit of the agent.
+		// AgentExited lets the pods stay on the node for a while, because the agent is expected to return. A shutdown of the
+		// machine ends the session in the same way as an exit of the agent. But the machine will not return within
+		// Config.AgentGrace, so do not set AgentExited for a shutdown.
 		shuttingDown := n.Info != nil && n.Info.ShuttingDown
 		s.AgentExited = activity.Exited && !shuttingDown
 		s.Member = t.deps.Member(n.Name)
@@ -123,8 +124,8 @@ func (t *loop) collectSignals(now, lag time.Duration) failover.Input {
 		}
 		t.network.tracker.Observe(t.network.nodes[i], now, s.LastSeen, factsOf(now, n, s))
 	}
-	// Pass the test results to the tracker only now. It discards the failed tests of nodes that no longer renew, so it must first
-	// have the facts about all nodes.
+	// Pass the results of the network tests to the tracker only after the loop above. The tracker discards failed tests of nodes that have
+	// stopped renewing their leases, so it must first have the current facts about all nodes.
 	t.updateConnectivity()
 	evacuating := 0
 	for i, state := range t.network.nodes {
@@ -239,7 +240,7 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 	}
 }
 
-// reportPaths records an event if the cause of the node's blocked paths has changed, or if all paths work again.
+// reportPaths records an event if network paths to the node are blocked for a new reason, or if all paths work again.
 func (t *loop) reportPaths(n *fleet.Node, paths *spec.NodePaths) {
 	before := ""
 	if n.Status != nil {
@@ -257,8 +258,9 @@ func (t *loop) reportPaths(n *fleet.Node, paths *spec.NodePaths) {
 	}
 }
 
-// sealLeases starts to seal the lease of each lost node that has fenced pods. It returns when to call sealLeases again, at the
-// latest when the next sealed lease expires.
+// sealLeases starts to seal (refuse further renewals of) the lease of each lost node with pods that must never run
+// twice. These pods can move once the sealed lease has expired. sealLeases returns the time at which to call it again,
+// at the latest when the next sealed lease expires.
 func (t *loop) sealLeases(now time.Duration, nodes []*fleet.Node, perNode map[string][]*fleet.Pod) time.Duration {
 	recheck := now + resyncInterval
 	var names []string

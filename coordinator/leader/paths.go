@@ -18,20 +18,24 @@ import (
 )
 
 const (
-	// roundsPerSecond limits the tests of healthy nodes. After a takeover, all nodes are due at once.
+	// roundsPerSecond limits the rate of rounds. A round tests all network paths to one healthy node. The limit matters after a leader
+	// change, when all nodes are due for a round at once.
 	roundsPerSecond = 50
-	// roundTimeout and questionTimeout limit the wait for a witness. Each is one second longer than the witness's test may take.
+	// roundTimeout limits the wait for a node that tests all network paths to another node.
+	// questionTimeout limits the wait for a node that tests whether any path to another node works.
+	// Each timeout is one second longer than the test may take.
 	roundTimeout, questionTimeout = 3 * time.Second, 2 * time.Second
-	// maxQuestions limits the questions of a survey that are in flight.
+	// maxQuestions limits the concurrent requests during a survey, which finds out which nodes can reach each other.
 	maxQuestions = 512
 )
 
-// networkTests runs the rounds and surveys that package connectivity asks for. Only the leader loop calls its methods.
+// networkTests runs the tests that package connectivity asks for. A round tests all paths to one node. A survey finds out which nodes can
+// reach each other. Only the leader loop calls the methods of networkTests.
 type networkTests struct {
 	deps    *Deps
 	now     func() time.Duration
 	tracker *connectivity.Tracker
-	// nodes is in the order of loop.signals.
+	// nodes contains the tracker's state for each node, in the same order as loop.signals.
 	nodes   []*connectivity.Node
 	rate    *rate.Limiter
 	running sync.WaitGroup
@@ -157,7 +161,7 @@ func pathTest(n *fleet.Node, mode spec.PathTestMode, paths ...spec.NodePath) spe
 	return test
 }
 
-// hasPodNetwork reports whether the node is part of the pod network, and passes its self-test.
+// hasPodNetwork reports whether the node is part of the pod network, and its agent has not reported that network as unavailable.
 func hasPodNetwork(n *fleet.Node) bool {
 	return n.InNetwork() && n.Network != nil && n.Info.NetworkUnavailable == ""
 }
@@ -183,7 +187,8 @@ func (l *Leader) Split() (groups string, nodes []string) {
 	return l.splitGroups, l.splitNodes
 }
 
-// updateConnectivity passes the results of tests and the suspicions of gossip to the tracker, and publishes a split.
+// updateConnectivity passes the results of network tests and the failed gossip probes to the tracker. If the nodes have split into groups
+// without a majority, it records that for Leader.Split, and reports it in an event.
 func (t *loop) updateConnectivity() {
 	t.network.collect()
 	groups, nodes := t.network.tracker.Split()

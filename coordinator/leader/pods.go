@@ -34,8 +34,8 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 	var ends []store.Txn
 	for _, p := range t.index.PodsToReconcile(t.plan.Evacuate) {
 		if t.restoring && p.Stopped() && p.Stop == nil && !p.Deleting() && !p.RunsOnce() {
-			// The agent has stopped the pod only because its binding is unconfirmed. Keep the binding, so that the pod stays with
-			// its data. The recovery gives it a new epoch.
+			// The cluster is recovering from a snapshot, and the agent has stopped the pod only because its restored binding is not confirmed yet.
+			// Keep the binding, so that the pod stays on the node that has its data. The recovery writes the binding again, with a new epoch.
 			continue
 		}
 		if p.Deleting() && p.Owner != nil && t.index.DirtyOwners[p.Owner.UID] {
@@ -53,7 +53,7 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 		extraTxn, ok := t.mayLeave(now, p)
 		switch {
 		case p.Deleting() && finished(p) && onLostNode(v, p):
-			// No agent can report the pod as Stopped. That is not needed, because a finished pod has no processes.
+			// The node is lost, so its agent can't report the pod as Stopped. Remove the pod anyway, because a finished pod has no processes.
 			ending = append(ending, p)
 			ends = append(ends, removeTxn(p))
 		case p.Deleting() && p.EndsWithNode() && !nodeExists(v, p):
@@ -160,7 +160,8 @@ func (t *loop) mayLeave(now time.Duration, p *fleet.Pod) (extraTxn store.Txn, ok
 	stays := p.ConsentReason() != ""
 	stranded := failover.Stranded{Class: p.Binding.Class, WantsToStay: stays, Deleting: p.Deleting(), RiskAccepted: accepted}
 	if p.EndsWithNode() && stranded.Class == spec.Stay {
-		// Treat the pod like a "fast" one, so that its deletion does not wait. Its replacement can run only on the same node.
+		// This pod's replacement can run only on the same node. Treat the pod as if it had the failover class "fast", so that
+		// its deletion does not wait for the lost node.
 		stranded.Class = spec.Fast
 	}
 	switch stranded.Departure() {
@@ -189,7 +190,7 @@ func (t *loop) recordHold(p *fleet.Pod) {
 }
 
 func (t *loop) recordWait(p *fleet.Pod) {
-	// Stuck returns "" until the node's verdict is stored. A later pass then records the event.
+	// fleet.Stuck returns "" until the node's verdict Lost is in the store. In that case, a later pass of the loop records the event.
 	if why := fleet.Stuck(t.index.View, p); why != "" {
 		t.deps.Events.Record(podRef(p.Pod), spec.EventWarning, "FailoverWaits", "The pod stays on its lost node: "+why)
 	}

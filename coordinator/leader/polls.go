@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// pollTimeout limits the wait for a witness. Its test takes at most 600 ms.
+	// pollTimeout limits the wait for a witness, a node that tries to reach a silent node for the
+	// leader. The witness's test takes at most 600 ms.
 	pollTimeout = 1500 * time.Millisecond
 	// maxPollInterval limits the back-off between the polls of a Lost node without pods. The interval can be long, because the
 	// leader notices the node's return by its lease renewals, and not by a poll.
@@ -34,15 +35,17 @@ type pollGroup struct {
 type nodePoll struct {
 	mu      sync.Mutex
 	running bool
-	// last is when the last poll began, and interval is the time from then until the next one.
+	// last is when the last poll began.
+	// interval is the minimum time from then until the next poll.
 	last, interval time.Duration
 	guard          failover.GuardResult
 	witnesses      map[string]failover.Witness
-	// responded is the number of witnesses that responded in the last completed poll. It is -1 until the first poll completes.
+	// responded is the number of witnesses (nodes that were asked to test this node) that responded in the last completed
+	// poll. It is -1 until the first poll completes.
 	responded int
 	// responders has the names of the witnesses that responded. The next poll asks them again, and replaces the other witnesses.
 	responders []string
-	// chosenAt is when all witnesses were last chosen afresh, without keeping any of the responders.
+	// chosenAt is when the leader last chose a completely new set of witnesses, without keeping any of the responders.
 	chosenAt time.Duration
 }
 
@@ -62,8 +65,8 @@ func (t *loop) readPoll(now time.Duration, s *failover.Signals) {
 	s.Witnesses = slices.AppendSeq(s.Witnesses[:0], maps.Values(poll.witnesses))
 }
 
-// pollNodes starts contacting the guard and the witnesses of each node in t.plan.Poll. For all other nodes, it discards the
-// results of earlier polls. Polls are rate-limited, so some nodes may have to wait for the next call.
+// pollNodes starts a poll of each node in t.plan.Poll (see startPoll). For all other nodes, it discards the results of earlier polls. Polls
+// are rate-limited, so some nodes may have to wait for the next call.
 func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 	maps.DeleteFunc(t.polls, func(node string, poll *nodePoll) bool {
 		poll.mu.Lock()
@@ -85,7 +88,7 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 		evacuated := s.Stored == spec.VerdictLost && !s.HasPods && !s.StoredFrozen
 		switch {
 		case evacuated && t.plan.Doubt:
-			// Only a few polls are allowed now. Use them for the nodes whose verdict still matters.
+			// The coordinator may be overloaded, so only a few polls are allowed. Skip this node, because it is already Lost and has no pods.
 		case t.polling.rate.TokensAt(clock) < float64(cost):
 			t.plan.Recheck = min(t.plan.Recheck, now+time.Duration(cost)*minPause)
 			return
@@ -96,8 +99,9 @@ func (t *loop) pollNodes(now time.Duration, nodes []*fleet.Node) {
 	}
 }
 
-// startPoll contacts a node's guard and its witnesses in the background. It does nothing and returns false if the node is already
-// being polled or was polled too recently. If backOff is true, each poll doubles the minimum time until the next one.
+// startPoll polls a node in the background. The poll contacts the node's guard (a small process that outlives the agent), and asks other
+// nodes (the witnesses) to test the node too. startPoll does nothing and returns false if the node is already being polled or was polled
+// too recently. If backOff is true, each poll doubles the minimum time until the next one.
 func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.Node, backOff bool) bool {
 	poll := t.polls[n.Name]
 	if poll == nil {
@@ -120,8 +124,8 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 		testPaths: t.deps.TestPaths, askInSession: t.deps.AskInSession, askByGossip: t.deps.AskByGossip,
 		test: pathTest(n, spec.TestPoll, spec.PathGuard, spec.PathGossipUDP, spec.PathGossipTCP),
 	}
-	// Failover may stay frozen only because the chosen witnesses cannot confirm the loss, for example because they are in the
-	// wrong zone. Choose new witnesses from time to time.
+	// Failover is frozen (paused) until other nodes, the witnesses, confirm that this node is lost. The chosen witnesses may be unable to do
+	// so, for example because they are in the wrong zone. So choose new witnesses from time to time.
 	if run.frozen && now-poll.chosenAt >= failover.AskAgainAfter {
 		poll.responders = nil
 	}
@@ -131,8 +135,8 @@ func (t *loop) startPoll(now time.Duration, n *fleet.Node, state *connectivity.N
 	witnesses := t.network.tracker.Witnesses(state, run.wanted, poll.responders)
 	poll.responders = nil
 	for _, w := range witnesses {
-		// While failover is frozen, many nodes are polled, each by many witnesses. To reduce the load, do not ask a witness again
-		// while its last report is still valid.
+		// While failover is frozen (paused), many silent nodes are tested, each by many other nodes (the witnesses). To reduce the load, do not
+		// ask a witness again while its last report is still valid.
 		if report, ok := poll.witnesses[w.Name]; ok && run.frozen && report.Reusable(now) {
 			poll.responders = append(poll.responders, w.Name)
 		} else {
@@ -155,8 +159,8 @@ type pollRun struct {
 	poll  *nodePoll
 	began time.Duration
 	test  spec.PathTest
-	// witnesses lists the witnesses to ask in this poll. wanted is the number that the plan asks for. It also counts those whose
-	// earlier report is reused.
+	// witnesses lists the nodes that this poll asks to test the silent node.
+	// wanted is the number of witnesses that the plan asks for. It includes the witnesses whose earlier report is reused.
 	witnesses []connectivity.Witness
 	wanted    int
 	frozen    bool
@@ -175,8 +179,8 @@ func (r *pollRun) complete(ctx context.Context) {
 	witnesses.Wait()
 	r.record(func(poll *nodePoll) {
 		poll.responded = len(poll.responders)
-		// All witnesses of this poll have responded. Drop the reports from earlier polls that say that the node is alive.
-		// These outdated reports would delay the verdict Lost.
+		// If all witnesses of this poll have responded, drop the reports in which earlier polls found the node alive. These
+		// outdated reports would delay the verdict Lost.
 		if poll.responded >= r.wanted && !r.frozen {
 			maps.DeleteFunc(poll.witnesses, func(_ string, w failover.Witness) bool { return w.At < r.began && !w.Silent() })
 		}

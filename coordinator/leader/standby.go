@@ -13,8 +13,9 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// After the leader has chosen standby nodes, it pauses before it chooses again. The pause is standbyPauseFactor times as long as
-// the work took, and at least standbyPause. The work therefore uses at most 5% of a CPU.
+// A standby node pulls a pod's images in advance, for a later failover. After the leader has chosen these nodes, it
+// pauses before it chooses again. The pause is standbyPauseFactor times as long as the work took, and at least
+// standbyPause. The work therefore uses at most 5% of a CPU.
 const (
 	standbyPause       = 200 * time.Millisecond
 	standbyPauseFactor = 20
@@ -68,8 +69,8 @@ func runsImages(v *store.View) bool {
 	return false
 }
 
-// chooseStandbys chooses and returns a standby node for each set of replicas, and for each pod without an owner. It also updates
-// the lists that StandbyImages returns.
+// chooseStandbys chooses and returns a standby node for each set of replicas, and for each pod without an owner. A standby node pulls the
+// pods' images in advance, for a later failover. chooseStandbys also updates the lists that StandbyImages returns.
 func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]string {
 	var nodes []placement.Node
 	var pods []fleet.Pod
@@ -111,8 +112,8 @@ func (l *Leader) chooseStandbys(previous map[groupKey]string) map[groupKey]strin
 	return chosen
 }
 
-// groupKey identifies a group of pods that share a standby node. Pods with the same owner and template form one group. A pod
-// without an owner forms a group by itself.
+// groupKey identifies a group of pods that share a standby node, which pulls their images in advance. Pods with the same owner and template
+// form one group. A pod without an owner forms a group by itself.
 type groupKey struct{ uid, template string }
 
 type podGroup struct {
@@ -122,8 +123,8 @@ type podGroup struct {
 	newest *fleet.Pod
 }
 
-// groupPods groups pods by owner and template. It skips pods that have not yet started a container from an image. Their image
-// names may be misspelled, so standby nodes should not pull them.
+// groupPods groups pods by owner and template. It skips pods that have not yet started a container from an image. Their image names may be
+// misspelled, so other nodes should not pull these images in advance.
 func groupPods(pods []fleet.Pod) (groups []*podGroup) {
 	byKey := map[groupKey]*podGroup{}
 	for i := range pods {

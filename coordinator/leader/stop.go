@@ -65,9 +65,8 @@ func stopTxn(p *fleet.Pod, reason string) store.Txn {
 	}
 }
 
-// failTxn returns a transaction that marks a pod as Failed, which normally its agent does. The pod's processes must have exited.
-// The pod keeps its binding, as all finished pods do. It is also marked as Stopped, so the coordinator no longer sends it to the
-// agent.
+// failTxn returns a transaction that marks a pod as Failed. Normally, only the agent sets this phase. The pod's processes must have exited.
+// The pod keeps its binding, as all finished pods do. It is also marked as Stopped, so the coordinator no longer sends it to the agent.
 func failTxn(p *fleet.Pod, reason, cause string) store.Txn {
 	name := p.Key()
 	last := p.LastStatus()
@@ -98,8 +97,8 @@ func removeTxn(p *fleet.Pod) store.Txn {
 	return t
 }
 
-// stopThoseThatFit asks the agents to stop each pod in waiting that fits on another node. It first reserves room for the pods
-// that need a node anyway: those in leaving, those without a node, and those on a lost node.
+// stopThoseThatFit asks the agents to stop the pods in the list waiting, but only those that fit on another node. It first reserves room
+// for the pods that need a node anyway. These are the pods in the list leaving, the pods without a node, and the pods on lost nodes.
 func (t *loop) stopThoseThatFit(leaving, waiting []*fleet.Pod, reason string) {
 	if len(waiting) == 0 {
 		return

@@ -29,8 +29,9 @@ type workloadMemo struct {
 // workloadInputs contains a workload's store revisions and the state of its restart limiter. The leader compares these values to
 // detect changes. They do not cover the workload's pods.
 type workloadInputs struct {
-	// object and status are the revisions of the workload and of its status. dependents is the sum of the revisions of its
-	// history records and of the workloads that it owns.
+	// object is the revision of the workload.
+	// status is the revision of its status.
+	// dependents is the sum of the revisions of its history records and of the workloads that it owns.
 	object, status, dependents int64
 	deferred                   string
 	deferralUnknown            bool
@@ -71,8 +72,8 @@ func (w *storedWorkload) revisionKey(hash string) store.Key {
 func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duration {
 	recheck := now + resyncInterval
 	all := t.loadWorkloads(v)
-	// The pods of a newly lost node may move in this pass, before the index shows the node's verdict. Mark the node as changed,
-	// so that the workloads decide first.
+	// The pods of a newly lost node may move in this pass, before the index shows that the node is Lost. Mark the node as changed, so that the
+	// workloads of these pods are reconciled first. A workload may decide to keep a pod on the node.
 	for node := range t.plan.Status {
 		if t.plan.Evacuate[node] != "" {
 			t.index.MarkNodeDirty(node)
@@ -102,7 +103,8 @@ func (t *loop) reconcileWorkloads(now time.Duration, v *store.View) time.Duratio
 	return recheck
 }
 
-// heldByRollout reports whether the pod's workload keeps it on its failed node. "muster move" overrides that.
+// heldByRollout reports whether a pod must stay on its failed node, because the pod's new template may have caused the failure. The pod's
+// workload decides that. The result is false once a user has run "muster move" for the pod.
 func (t *loop) heldByRollout(p *fleet.Pod) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -152,7 +154,7 @@ func (t *loop) workloadInput(v *store.View, w *storedWorkload) workload.Input {
 		Exists: func(o spec.Object) bool { return v.Lookup(store.KeyOf(o)) != nil }, Suffix: t.deps.Suffix, Now: time.Now(),
 		Restoring: t.restoring,
 	}
-	// The error can be ignored, because a term does not start if this record is damaged.
+	// Ignore the error. It means that the record of the last restore is damaged, and a leader does not start in that case.
 	restored, _, _, _ := restore.Load(v)
 	in.RestoreTime = restored.RestoreTime
 	for _, job := range w.owned {

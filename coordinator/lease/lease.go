@@ -1,9 +1,10 @@
-// Package lease is the coordinator's side of node leases. A node may run fenced pods only while its lease is valid.
+// Package lease is the coordinator's side of node leases. A node may run fenced pods (pods that must
+// never run twice) only while its lease is valid.
 //
-// The package opens a lease for each session, and acknowledges renewals without writing to the store. When the leader seals a
-// lease, the package stops acknowledging its renewals. It then stores how long the leader must wait before moving the pods.
-// An agent may resume the lease of its previous session, also with a new leader. Before a graceful shutdown, the
-// package extends all leases (shutdown.go).
+// The package opens a lease for each session of an agent, and acknowledges renewals without writing to the store. Before the leader moves
+// fenced pods, it seals the lease of their node, which means that further renewals are refused. The package then stores how long the leader
+// must wait before it moves the pods. An agent that has lost its connection may continue to renew the lease of its previous session, also
+// with a new leader. Before a graceful shutdown, the package extends all leases (shutdown.go).
 //
 // The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per node.
 package lease
@@ -32,19 +33,19 @@ var (
 
 // Config configures Leases.
 type Config struct {
-	// Grantor identifies the leader's term.
+	// Grantor identifies the leader's term, which is one period of its leadership.
 	Grantor string
-	// Wait is how long earlier leaders may still acknowledge renewals.
+	// Wait is how long after the call of New an earlier leader may still acknowledge renewals.
 	Wait time.Duration
-	// Generation identifies the last restore from a snapshot. Claim is the revision at which the term began. Both limit which
-	// sessions may be resumed: see fence.Grantor.Resume.
+	// Generation identifies the last restore of the store from a snapshot. Claim is the store revision at which this coordinator became the
+	// leader. fence.Grantor.Resume uses both to refuse sessions from before a restore, and leases that a later leader has written.
 	Generation, Claim int64
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a monotonic clock.
 	Now func() time.Duration
-	// Certain reports whether this coordinator may acknowledge a renewal now. A nil function counts as true.
-	// Certain must not block, because Renew calls it while holding a node's lock.
+	// Certain reports whether this coordinator is sure that it still leads. Only then may it acknowledge a renewal. A nil function is treated
+	// as always true. Certain must not block, because Renew calls it while holding a node's lock.
 	Certain func() bool
 }
 
@@ -74,32 +75,33 @@ type Ack struct{ TTL time.Duration }
 type Activity struct {
 	// Ago is the time since the node last opened or renewed its lease.
 	Ago time.Duration
-	// Seen is true if the node has opened or renewed its lease in this term.
+	// Seen is true if the node has opened or renewed its lease since this coordinator became the leader.
 	Seen bool
-	// Connected is true while a session is open or resumed.
+	// Connected is true while the agent has an open session, or has reconnected to renew the lease of its previous session (see Resume).
 	Connected bool
-	// Resumed is true from the resumption of a session until the next session has finished its full sync.
+	// Resumed is true if the agent has lost its session's connection and renews the old lease through Leases.Resume. It becomes false when the
+	// agent has received all its pods in a new session.
 	Resumed bool
 	// Expired is true if the node's lease has certainly expired, even with the worst clock drift. It also accounts for renewals
 	// that earlier leaders have acknowledged.
 	Expired bool
-	// Exited is true if the agent is known to have ended while its machine was still running. Either the agent has announced a
-	// restart, or its session has ended soon after a renewal. Only the node's machine can close a session that quickly. If the
-	// machine had become silent, the coordinator would need many seconds to close the session.
+	// Exited is true if the agent is known to have ended while its machine was still running. Either the agent has announced a restart, or its
+	// session has closed soon after a renewal. A quick close must come from the node's machine: if the machine had failed, the coordinator
+	// would have needed many seconds to notice that and close the session.
 	Exited bool
 	// RestartGrace is the time that remains for a planned restart of the agent. It is 0 if the agent has not announced a restart.
 	RestartGrace time.Duration
 }
 
-// slot is the lease state of one node. Its mutex serializes renewals and seals, so that no renewal is acknowledged after a seal.
-// Never block while holding the mutex.
+// slot is the lease state of one node. The leader can seal a lease, which means that further renewals are refused. The mutex makes sure
+// that no concurrent renewal is acknowledged after that. Never block while holding the mutex.
 type slot struct {
 	mu              sync.Mutex
 	grantor         *fence.Grantor
 	session         int64 // number of the open session, or 0
 	lastSeen        time.Duration
 	seen            bool
-	opened          bool // the node has opened a session in this term
+	opened          bool // true if the node has opened a session with this leader
 	resumed         bool // see Activity.Resumed
 	exited          bool // see Activity.Exited
 	restartDeadline time.Duration
@@ -125,15 +127,15 @@ type Leases struct {
 
 	mu       sync.Mutex
 	slots    map[string]*slot
-	lastOpen time.Duration // when the last session opened, or else when the term began
-	opened   int           // the number of nodes that have opened a session in this term
-	// arrival is the last time at which a node opened or resumed its first session of this term. Until then, it is when the
-	// term began.
+	lastOpen time.Duration // when the last session opened; initially, when this coordinator became the leader
+	opened   int           // the number of nodes that have opened a session with this leader
+	// arrival is the latest time at which any node opened or resumed its first session with this leader. Initially, it is the
+	// time at which this coordinator became the leader.
 	arrival   time.Duration
-	extending bool // shutdown has begun, so newly opened leases are extended too
+	extending bool // true once shutdown has begun; a lease that opens then also gets the longer TTL
 }
 
-// New returns the Leases for a term that has just begun. The cache must have all writes of earlier terms.
+// New returns the Leases for a coordinator that has just become the leader. The cache must contain all writes of earlier leaders.
 func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, error) {
 	if err := fence.CheckTTL(cfg.TTL); err != nil {
 		return nil, err
@@ -287,8 +289,8 @@ func (l *Leases) write(ctx context.Context, node string, rec fence.Record, revis
 // Renew acknowledges a renewal. It does no I/O. If it returns ErrUncertain, the renewal still shows that the node is alive, but
 // the caller must not acknowledge it. After any other error, the session must end.
 //
-// Pass synced=true once the agent has received all its assignments. maxRemaining is the longest time for which any fenced pod on
-// the node may still run.
+// Pass synced=true once the agent has received all pods that are assigned to its node. maxRemaining is the longest time for which any
+// fenced pod on the node may still run without another renewal. A fenced pod is a pod that must never run twice.
 func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining time.Duration) (Ack, error) {
 	s := l.slot(node)
 	s.mu.Lock()
@@ -298,7 +300,8 @@ func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining tim
 	if err != nil {
 		return Ack{}, fmt.Errorf("node %s session %d: %w", node, session, err)
 	}
-	// An agent without its assignments cannot run pods, so its renewals do not make the node Ready.
+	// An agent can't run pods until it has received the list of its pods. Until then, leave lastSeen unchanged, so that
+	// the agent's renewals don't make the node Ready.
 	if synced {
 		s.lastSeen = now
 		s.resumed = false
@@ -314,8 +317,8 @@ func (l *Leases) Renew(node string, session int64, synced bool, maxRemaining tim
 	return Ack{TTL: ttl}, nil
 }
 
-// Resume is like Renew, for a session whose connection has ended. The session may be from an earlier term. After ErrSealed, the agent
-// must open a new session.
+// Resume is like Renew, for a session whose connection has ended. An earlier leader may have opened that session. If Resume returns
+// ErrSealed, the lease can't be renewed any more, and the agent must open a new session.
 func (l *Leases) Resume(h Hello) (Ack, error) {
 	s := l.slot(h.Node)
 	s.mu.Lock()
@@ -352,8 +355,8 @@ func (l *Leases) Revision(node string, session int64) (int64, bool) {
 	return s.grantor.Revision(session)
 }
 
-// promptClose tells an agent's exit from a silent machine. If a session ends within this time after the last renewal, the agent
-// has exited (see Activity.Exited). The value allows for one late renewal.
+// promptClose is used to distinguish an agent that has exited from a machine that has stopped responding. If a session ends within this
+// time after the last renewal, the agent has exited (see Activity.Exited). The value allows for one late renewal.
 const promptClose = 2 * time.Second
 
 // Closed records that a session has disconnected. Its lease stays valid until it expires.
@@ -394,13 +397,14 @@ func (l *Leases) Activity(node string) Activity {
 	return a
 }
 
-// arrivalPerNode gives the agents of a large cluster more time to reconnect to a new leader. If the leader concluded too early
-// that they cannot reach it, it would hand over, and all agents would have to reconnect again.
+// arrivalPerNode is the extra time, per node of the cluster, that agents get to reconnect to a new leader. Without it, the
+// leader of a large cluster could conclude too early that the agents can't reach it. It would then hand over its leadership,
+// and all agents would have to reconnect again.
 const arrivalPerNode = 5 * time.Millisecond
 
-// Renewing counts the nodes that have renewed their leases within the given time. The second result reports whether agents are
-// still connecting. That is the case if a session has opened within the given time. For a node's first session of the term, the
-// time is extended by arrivalPerNode for each node, and by at most a third of the TTL.
+// Renewing counts the nodes that have renewed their leases within the given time. The second result is true if agents are still connecting,
+// which means that a session has opened within the given time. A longer time applies to a node's first session with this leader:
+// arrivalPerNode is added for each node of the cluster, up to a third of the TTL.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	now := l.cfg.Now()
 	for _, s := range l.allSlots() {
@@ -417,13 +421,13 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 }
 
 const (
-	// maxReturnTime limits how long after the start of a term Returning can be true.
+	// maxReturnTime is the longest time after a leader change in which Returning can report that agents are still reconnecting.
 	maxReturnTime = time.Minute
-	// returnPause ends that period early: if no agent has arrived for this time, no further agents are expected.
+	// returnPause lets Returning become false earlier. If no agent has reconnected for this time, no further agents are expected.
 	returnPause = 2 * time.Second
 )
 
-// Returning reports whether agents are still reconnecting after the term has begun.
+// Returning reports whether agents are still reconnecting after this coordinator has become the leader.
 func (l *Leases) Returning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -431,8 +435,8 @@ func (l *Leases) Returning() bool {
 	return now-l.start < maxReturnTime && now-l.arrival < returnPause && l.opened < l.cache.View().Len(store.NodeLeases)
 }
 
-// Run watches the stored leases until ctx is canceled, and seals a lease when the leader asks for it. If a coordinator has
-// extended leases before its shutdown, Run restores their normal TTL.
+// Run watches the stored leases until ctx is canceled. It seals a lease (refuses further renewals) when the leader asks for that. If a
+// coordinator has extended leases before its shutdown, Run restores their normal TTL.
 func (l *Leases) Run(ctx context.Context) error {
 	var lowering sync.WaitGroup
 	defer lowering.Wait()
@@ -458,9 +462,9 @@ func (l *Leases) Run(ctx context.Context) error {
 	return nil
 }
 
-// observe handles a lease record from the store. If the leader has asked to seal the lease, observe stops the acknowledgement of
-// renewals. It then stores how long the lease remains valid, and retries that write on errors. It also seals leases that were
-// granted by earlier leaders.
+// observe handles a lease record from the store. If the leader has asked to seal the lease, observe makes sure that no further
+// renewal is acknowledged. It then stores how long the lease remains valid, and retries that write on errors. This also works
+// for a lease that an earlier leader has granted.
 func (l *Leases) observe(ctx context.Context, r *store.Record) {
 	node := r.Key.Name
 	s := l.slot(node)

@@ -14,9 +14,10 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// ExtendForShutdown raises the lease TTL of all connected nodes to fence.ShutdownTTL, so that fenced pods survive a coordinator
-// restart. It waits until each node has received the new TTL, or until ctx is canceled. It returns the number of nodes that
-// received the new TTL. The caller must keep serving renewals during the call.
+// ExtendForShutdown raises the lease TTL of all connected nodes to fence.ShutdownTTL. A node stops its fenced (single-instance)
+// pods when its lease expires, so the longer TTL lets these pods survive a coordinator restart. The caller must keep serving
+// renewals during the call. ExtendForShutdown waits until each node has received the new TTL, or until ctx is canceled. It
+// returns the number of nodes that have received it.
 //
 // If a node disconnects before it receives the new TTL, it keeps its old TTL. A longer TTL would only delay its failover.
 func (l *Leases) ExtendForShutdown(ctx context.Context) int {
@@ -74,7 +75,8 @@ func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 			return true
 		}
 		if errors.Is(err, store.ErrConflict) {
-			err = l.reload(ctx, node, s) // a concurrent write sealed or reopened the lease, or lowered its TTL
+			// A concurrent write has closed or reopened the lease, or has lowered its TTL. Read the lease and try again.
+			err = l.reload(ctx, node, s)
 		}
 		if err != nil {
 			l.log.Warn("cannot extend lease for shutdown", "node", node, "err", err)

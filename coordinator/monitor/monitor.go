@@ -52,8 +52,8 @@ var help = telemetry.Help{
 	"muster_cronjob_last_success_timestamp_seconds": "Unix time at which a Job of the CronJob last completed, or 0.",
 }
 
-// Register adds the metrics about the cluster's state to m. They are reported only while leads returns true. So Prometheus gets each
-// series from only one coordinator.
+// Register adds the metrics about the cluster's state to m. They are reported only while the callback leads returns true, which means that
+// this coordinator is the leader. So Prometheus gets each series from only one coordinator.
 func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool) error {
 	return m.Observe(help, func(report telemetry.Report) {
 		if !leads() {
@@ -250,7 +250,7 @@ func reportWorkloads(report telemetry.Report, v *store.View) {
 	}
 }
 
-// lastSuccess returns when the CronJob of a Job last succeeded, or zero.
+// lastSuccess returns when the CronJob that owns j last had a successful Job. It returns zero if there is no such CronJob or no success.
 func lastSuccess(v *store.View, j *spec.Job) time.Time {
 	if j.Owner != nil {
 		key := store.Key{Family: store.CronJobState, Namespace: j.Namespace, Name: j.Owner.Name}

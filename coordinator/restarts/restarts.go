@@ -183,7 +183,8 @@ func (t *Table) syncPodLocked(v *store.View, name spec.ObjectName) {
 	if o.pods[name] == is {
 		return
 	}
-	delete(t.byUID, o.pods[name].UID) // the name may have belonged to another pod
+	// An earlier pod with another UID may have had the same name. Remove the entry of that pod.
+	delete(t.byUID, o.pods[name].UID)
 	o.pods[name] = is
 	t.byPod[name] = o.uid
 	t.byUID[p.UID] = name
@@ -220,7 +221,8 @@ func (t *Table) decideLocked(v *store.View, owners []string) {
 		was := o.last.Limiting
 		wasWhy, wasKnown := t.deferralReasonLocked(uid)
 		if !on {
-			if !o.off { // the limit was just disabled, so the nodes may run their deferred restarts
+			// If the limit was just disabled, notify the nodes of all pods, so that they run their deferred restarts.
+			if !o.off {
 				for _, p := range o.pods {
 					nodes[p.Node] = true
 				}
@@ -375,8 +377,8 @@ func (t *Table) Permit(v *store.View, p *fleet.Pod) (spec.RestartPermit, bool) {
 	return spec.RestartPermit{UID: p.UID, Epoch: p.Epoch, ReleaseAfter: settings.ReleaseAfter}, true
 }
 
-// DeferralReason explains why the restarts of a Deployment are deferred, or returns "" if they are not. After a coordinator
-// restart, the answer is not known until the agents have reported.
+// DeferralReason explains why the restarts of a Deployment are deferred, or returns "" if they are not. After a coordinator restart, the
+// second result is false until the agents have reported the state of their pods.
 func (t *Table) DeferralReason(uid string) (why string, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Batcher commits concurrent transactions in one request. A transaction waits only while an earlier request is running, so a single one
-// is not delayed. A Batcher is safe for concurrent use.
+// Batcher commits concurrent transactions in one request. A transaction waits only while an earlier request is running, so an idle Batcher
+// adds no delay. A Batcher is safe for concurrent use.
 type Batcher struct {
 	store Store
 
@@ -77,7 +77,7 @@ func (b *Batcher) take() (batch []*batchedTxn) {
 	b.waiting = slices.DeleteFunc(b.waiting, func(t *batchedTxn) bool {
 		key := t.txn.Then[0].Key
 		switch {
-		case t.ctx.Err() != nil: // its caller has left, so drop it
+		case t.ctx.Err() != nil: // Drop the transaction, because its caller no longer waits for it.
 		case written[key] || len(batch) == MaxOps:
 			return false
 		default:

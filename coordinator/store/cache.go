@@ -26,9 +26,9 @@ const (
 	pages, buckets = 256, 64
 	// maxHistory is the number of changes kept for resuming subscriptions. Only their keys are kept, which takes about 5 MiB.
 	maxHistory = 1 << 15
-	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. Each change counts as Change.Size plus
-	// changeBytes, which allows for a long key. The limit also applies to a subscriber that gets only keys, because it may keep the old
-	// objects in memory until it reads their changes.
+	// maxUnreadBytes limits the total size of the changes that a subscriber has not read. The limit also applies to a subscriber that gets
+	// only keys, because that subscriber may keep the old objects in memory until it reads their changes. changeBytes is added to
+	// Change.Size for each change, to allow for a long key.
 	maxUnreadBytes, changeBytes = 64 << 20, 512
 	// The delay before restarting a failed watch doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
@@ -433,8 +433,8 @@ func (c *Cache) list(ctx context.Context) error {
 	return nil
 }
 
-// fill sets the initial content of the cache. It closes all existing subscriptions, because they receive only changes and would
-// miss the initial records.
+// fill sets the initial content of the cache. It closes all existing subscriptions. They receive only changes, so they would
+// miss the initial records if they stayed open.
 func (c *Cache) fill(v *View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -639,7 +639,8 @@ func (s *Subscription) filter(all []Change) []Change {
 	if first < 0 {
 		return all
 	}
-	var some []Change // do not filter in place, because subscribers share the input slice
+	// Filter into a new slice, because all subscribers share the input slice.
+	var some []Change
 	for i := range all {
 		if i < first || s.interest.matches(&all[i].Key) {
 			some = append(some, all[i])
@@ -701,7 +702,8 @@ func (c Changes) size() (bytes int64) {
 	return bytes
 }
 
-// OnDrop calls f in its own goroutine when the cache drops the subscription. A blocked subscriber can use it to free memory.
+// OnDrop calls f in a new goroutine when the cache drops the subscription. A subscriber that is blocked elsewhere can
+// use f to learn of the drop and free its memory.
 func (s *Subscription) OnDrop(f func()) { context.AfterFunc(s.dropped, f) }
 
 func (s *Subscription) dropLocked() {

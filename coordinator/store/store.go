@@ -39,7 +39,7 @@ var (
 
 // These limits apply to one call of Commit or CommitEach. In the constants' names, "Round" means one such call.
 const (
-	// MaxOps limits the writes in one transaction, and the transactions in one CommitEach.
+	// MaxOps limits the number of writes in one transaction. It also limits the number of transactions in one call of CommitEach.
 	MaxOps = 120
 	// MaxRoundOps is etcd's default for --max-txn-ops. In a commit of n transactions, each transaction may have at most
 	// MaxRoundOps-n writes and at most MaxRoundOps-n conditions.
@@ -64,7 +64,7 @@ const (
 	Nodes        Family = "nodes"       // *spec.Node, written by the user
 	NodeInfo     Family = "nodeinfo"    // *spec.NodeInfo, written by the agent
 	NodeStatus   Family = "nodestatus"  // *spec.NodeStatus, written by the leader
-	NodeLeases   Family = "nodelease"   // *spec.NodeLease, written by package lease and sealed by the leader
+	NodeLeases   Family = "nodelease"   // *spec.NodeLease, written by package lease, and by the leader to stop renewals
 	NodeNetworks Family = "nodenetwork" // *spec.NodeNetwork, written by the leader
 	Deployments  Family = "deployments" // *spec.Deployment, written by the user; the status is in DeployState
 	DeployState  Family = "deploystate" // *spec.DeploymentStatus, written by the leader
@@ -93,7 +93,7 @@ const (
 	Notices              Family = "notices"              // *check.Notice, written by the user
 	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
 	CheckStates          Family = "checkstate"           // *check.TargetRecord, written by package checks
-	CheckSeries          Family = "checkseries"          // *spec.Blob, a frame of latencies, written by package checks
+	CheckSeries          Family = "checkseries"          // *spec.Blob, the latencies of one interval, written by package checks
 	Events               Family = "events"               // *spec.Event, written by agents and the coordinator; kept for 1 h
 	Failovers            Family = "failovers"            // *spec.Failover, written by the leader; the last 1,000 are kept
 	Leader               Family = "leader"               // *spec.Leadership, written by package election
@@ -130,10 +130,10 @@ func KeyOf(o spec.Object) Key {
 	return PodKey(o.(*spec.Pod).Key())
 }
 
-// ClaimKey returns the key of a claim.
+// ClaimKey returns the key of a PersistentVolumeClaim.
 func ClaimKey(n spec.ObjectName) Key { return Key{Claims, n.Namespace, n.Name} }
 
-// VolumeKey returns the key of the record that locates the data of the claim with the given UID.
+// VolumeKey returns the key of the PersistentVolume for the PersistentVolumeClaim with the given UID. That record says where the data is.
 func VolumeKey(uid string) Key { return Key{Family: Volumes, Name: uid} }
 
 // PodKey, BindingKey, StopKey, StatusKey and ProbesKey return the keys of a pod's records.
@@ -143,8 +143,9 @@ func StopKey(n spec.ObjectName) Key    { return Key{Stops, n.Namespace, n.Name} 
 func StatusKey(n spec.ObjectName) Key  { return Key{PodStatuses, n.Namespace, n.Name} }
 func ProbesKey(n spec.ObjectName) Key  { return Key{Probes, n.Namespace, n.Name} }
 
-// OldBindingKey returns the key of an old binding. An old binding is a binding that was replaced or deleted while the pod's
-// processes may still have been running. The record is kept until those processes have certainly exited.
+// OldBindingKey returns the key of an old binding. A binding is the record that puts a pod on a node, and its epoch is the revision at
+// which it was written. An old binding was replaced or deleted while the pod's processes may still have been running. Its record is
+// kept until those processes have certainly exited.
 func OldBindingKey(n spec.ObjectName, epoch int64) Key {
 	return Key{Bindings, n.Namespace, n.Name + "@" + strconv.FormatInt(epoch, 10)}
 }

@@ -41,12 +41,13 @@ const (
 	// nodesOnly is the class of methods that need a node's certificate. Its value must be higher than administer, because a user may
 	// call all classes up to the class of the user's role.
 	nodesOnly
-	// agentsOnly is the class of methods that need the certificate of a node or an outpost.
+	// agentsOnly is the class of methods that need the certificate of a node or an outpost. An outpost is an agent that runs
+	// no pods, and only probes the targets of checks.
 	agentsOnly
 	// coordinatorsOnly is the class of methods that need the certificate of a coordinator.
 	coordinatorsOnly
-	// pings is the class of the method that delivers the pings of push checks. It allows editors, admins and coordinators. These calls
-	// are not audited, because anyone can cause them by sending a ping to a coordinator.
+	// pings is the class of the method PingCheck, which delivers a job's report (a ping) to a push check. Editors, admins and coordinators may
+	// call it. These calls are not audited, because anyone can cause them by sending a ping to a coordinator.
 	pings
 )
 
@@ -221,8 +222,8 @@ func principal(ctx context.Context) identity.Principal {
 // or "anonymous", and callerAddressKey has its network address.
 const callerKey, callerAddressKey = "muster-caller", "muster-caller-address"
 
-// OnBehalf returns a context for forwarding a call. The next coordinator then treats the call as one from the caller in ctx. It accepts
-// such a call only from a coordinator.
+// OnBehalf returns a context for forwarding a call to another coordinator. The receiver treats the call as if it came from the original
+// caller in ctx. The receiver accepts a forwarded call only from a coordinator.
 func OnBehalf(ctx context.Context) context.Context {
 	caller, address := "anonymous", ""
 	if p := principal(ctx); p.Kind != "" {
@@ -261,8 +262,8 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 }
 
 // Screen returns a function that checks a call before gRPC reads its first message. The function refuses revoked certificates, and the
-// calls that a node may not make. It leaves the forbidden calls of users to [Access], because their audit log needs the name of the
-// object from the request.
+// calls that a node may not make. The forbidden calls of users pass this check, and [Access] refuses them later. The reason is that the
+// audit log needs the name of the object, which is in the first message.
 func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method string) (identity.Principal, error) {
 	refused := &telemetry.LineLimiter{}
 	return func(ctx context.Context, method string) (identity.Principal, error) {

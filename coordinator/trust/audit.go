@@ -39,8 +39,8 @@ var auditedFields = []protoreflect.Name{
 	"namespace", "name", "node", "target", "container", "id", "token_id", "role", "allow_second_copy", "accept_risk", "force", "ephemeral",
 }
 
-// requestAttrs returns log attributes that identify the target of a request. The kind comes from the service name. The other
-// attributes come from the request or from the metadata of the object in it.
+// requestAttrs returns log attributes that identify the object on which a request acts. The attribute "kind" comes from the name of the
+// gRPC service. The other attributes come from the request, or from the metadata of an object in the request.
 func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 	var attrs []slog.Attr
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/")

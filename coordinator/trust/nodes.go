@@ -27,8 +27,8 @@ var (
 
 const nodePrefix = "node."
 
-// rejoinPause is the minimum time between two joins under the same name with ephemeral tokens. It gives the first outpost time to connect
-// before a second one can replace it.
+// rejoinPause is the minimum time between two joins under the same name with ephemeral tokens. These tokens are for outposts (agents that
+// only probe checks) without a persistent disk. The pause gives the first outpost time to connect before a second outpost can replace it.
 const rejoinPause = 10 * time.Second
 
 func nodeKey(node string) store.Key { return store.Key{Family: store.Config, Name: nodePrefix + node} }
@@ -49,18 +49,19 @@ type nodeRecord struct {
 	Series int64 `json:"series"`
 	// Expires is the time by which all certificates of a deleted node will have expired. It is zero while a node with this name exists.
 	Expires time.Time `json:"expires,omitzero"`
-	// CA is the identity.Principal.CA of the certificate that the node uses.
+	// CA tells which of the cluster's CAs has signed the certificate that the node uses. The first CA is 0, and each rotation adds 1.
 	CA int `json:"ca,omitempty"`
 	// Deleted is the value that Series got when a node with this name was last deleted. It is zero if that has never happened.
 	Deleted int64 `json:"deleted,omitempty"`
-	// Labels has the labels of the token with which an outpost has joined.
+	// Labels has the labels of the node's join token. Only the tokens of outposts (agents that only probe checks) have labels.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral is true if that token was ephemeral.
+	// Ephemeral is true if the node has joined with an ephemeral token, which is a token for outposts without a persistent disk.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
-// nextSeries returns a higher series number. Storing it revokes the existing certificates of a node or user. The value is based on the
-// current time, so it increases even if the previous value is no longer stored.
+// nextSeries returns a series number that is higher than the given one. Each certificate contains such a number, so storing the
+// result revokes the existing certificates of a node or user. The result is at least the current time in milliseconds. It therefore
+// increases even if the previous number is no longer stored.
 func nextSeries(series int64, now time.Time) int64 { return max(series+1, now.UnixMilli()) }
 
 func (r nodeRecord) write(node string) (store.Write, error) {
@@ -96,7 +97,7 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 // Follow sets the source of the revoked certificates. Call it before serving requests.
 func (a *Authority) Follow(users *Users) { a.users = users }
 
-// CheckRevoked returns ErrRevoked for a node, and identity.ErrRevoked for a user, whose certificate is revoked.
+// CheckRevoked returns an error if the certificate of p is revoked. The error is ErrRevoked for a node, and identity.ErrRevoked for a user.
 func (u *Users) CheckRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode {
 		return u.check(p)
@@ -112,8 +113,8 @@ func revoked(node string) error {
 	return fmt.Errorf("node %s: %w: to join again, pass its agent a new token", node, ErrRevoked)
 }
 
-// VerifyConnection rejects connections with a revoked certificate. Call it for each request, because a connection can
-// outlive its certificate.
+// VerifyConnection rejects a connection whose certificate is revoked. Call it for each request, because a
+// certificate may be revoked while its connection is open.
 func (a *Authority) VerifyConnection(s tls.ConnectionState) error {
 	p, err := identity.FromTLS(&s)
 	if err != nil {
@@ -144,7 +145,8 @@ func (a *Authority) readNode(ctx context.Context, name string) (r nodeRecord, re
 	return r, rec.Revision, exists, err
 }
 
-// TokenLabels returns the labels of the token with which an outpost has joined.
+// TokenLabels returns the labels of the token with which the node has joined. Only the tokens of
+// outposts (agents that only probe checks) have labels.
 func (a *Authority) TokenLabels(ctx context.Context, node string) (map[string]string, error) {
 	r, _, _, err := a.readNode(ctx, node)
 	return r.Labels, err
@@ -155,16 +157,17 @@ func nodeObjects(name string) []store.Key {
 	return []store.Key{{Family: store.Nodes, Name: name}, {Family: store.NodeInfo, Name: name}}
 }
 
-// startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates
-// of the node. startSeries returns the new number, or ErrNodeExists if the node name is in use. A node that has missed a
-// rotation of the CA has no valid certificate, so its name is not in use.
+// startSeries adds a write to t that increases the series number of the node's certificates. This revokes all older certificates of the
+// node. startSeries returns the new number, or ErrNodeExists if the node name is in use. If a node has missed a rotation of the CA, it has
+// no valid certificate left. Its name then counts as free, so that the node can join again.
 func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRecord, t *store.Txn) (series int64, err error) {
 	r, revision, exists, err := a.readNode(ctx, node)
 	if err != nil {
 		return 0, err
 	}
-	// An ephemeral token may replace an outpost only if it has the same labels as that outpost's token. Otherwise the new outpost would
-	// gain the labels of the old one.
+	// An outpost (an agent that only probes checks) without a persistent disk joins again at each start, with an
+	// ephemeral token. It may replace the old outpost of that name only if both tokens have the same labels. Otherwise
+	// the new outpost would gain the labels of the old outpost.
 	replaces := token.Ephemeral && r.Ephemeral && maps.Equal(token.Labels, r.Labels)
 	missedRotation := !a.Rotating() && r.CA != a.generation()
 	mayRejoin := missedRotation && !token.Ephemeral
@@ -178,8 +181,8 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	case exists && !mayRejoin:
 		return 0, fmt.Errorf("%w: to replace it, run \"muster delete node %s\"; otherwise choose another name", ErrNodeExists, node)
 	}
-	// A node that rejoins after a missed rotation keeps the old CA in its record for now. If the response to its join is lost, it then
-	// still counts as having missed the rotation, and can join again.
+	// If the node joins again after it has missed a CA rotation, keep the old CA in its record for now. The response to this join may be lost.
+	// The record then still shows the missed rotation, so the node can join once more.
 	next := nodeRecord{Series: nextSeries(r.Series, a.now()), CA: r.CA, Deleted: r.Deleted, Labels: token.Labels, Ephemeral: token.Ephemeral}
 	if !exists || replaces {
 		next.CA = a.generation()
@@ -195,8 +198,8 @@ func (a *Authority) startSeries(ctx context.Context, node string, token *tokenRe
 	return next.Series, err
 }
 
-// requireUnreachable returns ErrNodeExists unless an outpost is Unreachable. It adds a condition to t, so that t fails if the verdict
-// changes. It reads the stored verdict and not the list of open streams, because a new leader has no streams yet.
+// requireUnreachable returns ErrNodeExists unless the node's stored status is Unreachable. It adds a condition to t, so that t fails if
+// that status changes. The list of connected agents can't replace the stored status, because the list is empty just after a leader change.
 func (a *Authority) requireUnreachable(ctx context.Context, node string, t *store.Txn) error {
 	rec, err := a.store.Get(ctx, store.Key{Family: store.NodeStatus, Name: node})
 	if err != nil && !errors.Is(err, store.ErrNotFound) {

@@ -88,7 +88,7 @@ func (k *SecretKey) Save() error {
 	return nil
 }
 
-// Seal encrypts a Secret that will be stored under the given path. Decrypting it with SecretKey.Open requires the same path.
+// Seal encrypts a Secret. The parameter path is the Secret's key in the store. Open can decrypt the result only with the same path.
 func (k *SecretKey) Seal(path string, plain []byte) (sealed []byte, keyID string, err error) {
 	nonce := make([]byte, k.aead.NonceSize())
 	if _, err := rand.Read(nonce); err != nil {

@@ -26,15 +26,16 @@ import (
 const (
 	MinTTL, MaxTTL, DefaultTTL = time.Minute, 30 * 24 * time.Hour, time.Hour
 	MaxUses, DefaultUses       = 1000, 1
-	// MaxEphemeralTTL is the limit for ephemeral tokens. It is longer than MaxTTL, because an outpost without a persistent disk needs its
-	// token at each start.
+	// MaxEphemeralTTL is the longest TTL of an ephemeral token. Such a token is for outposts (agents that only probe checks) without a
+	// persistent disk. They need the token at each start, so the limit is longer than MaxTTL.
 	MaxEphemeralTTL = caLife
 	// MaxTokens limits the number of unexpired tokens.
 	MaxTokens = 1000
-	// maxLabels limits the labels of a token. They are copied to the outpost's nodeRecord, which is decoded each time its certificate is
-	// checked.
+	// maxLabels limits the number of labels of a token. A join copies the labels to the nodeRecord, and each
+	// check of the node's certificate decodes that record.
 	maxLabels = 64
-	// maxJoinsPerUse limits how often a client may retry a join. A retry needs no certificate, and each one writes to the store.
+	// maxJoinsPerUse limits the joins, including retries, for each allowed use of a token. Without a limit, a client that has no certificate
+	// yet could cause any number of writes to the store.
 	maxJoinsPerUse = 50
 )
 
@@ -79,18 +80,19 @@ type tokenRecord struct {
 	// SecretHash is SHA-256 of the secret.
 	SecretHash []byte `json:"secret_hash"`
 	Revoked    bool   `json:"revoked,omitempty"`
-	// CA is the generation of the CA when the token was created; see identity.Principal.CA. A rotation revokes old tokens by this field.
-	// The CA's hash in the token can't do that, because it is public, and a client could replace it.
+	// CA is the number of the CA that was current when the token was created; see identity.Principal.CA. After a CA rotation,
+	// tokens with an older number are revoked. The CA hash in the token's text can't serve this purpose: the hash is public, so a
+	// client could replace it with the hash of the new CA.
 	CA int `json:"ca,omitempty"`
 	// Users has one entry for each use of the token. An entry is a hash of the client's name and public key. If a client retries
 	// with the same key, the retry does not count as another use.
 	Users []string `json:"users,omitempty"`
 	// Joins counts the joins of nodes, including retries.
 	Joins int `json:"joins,omitempty"`
-	// Labels are given to each outpost that joins with the token.
+	// Labels are given to each outpost (an agent that only probes checks) that joins with the token.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Ephemeral marks a token for outposts without a persistent disk; see Create. Such an outpost has a new key at each start, so the
-	// entries of Users are hashes of only the name.
+	// Ephemeral is true if the token is for outposts without a persistent disk; see Create. Such an outpost has a new key at each start,
+	// so the entries of Users are hashes of only the name.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 }
 
@@ -103,8 +105,9 @@ func tokenKey(id string) store.Key { return store.Key{Family: store.Config, Name
 // Create returns a new token, including its secret. Only a hash of the secret is stored. If the TTL or the number of uses is zero, the
 // default applies. Create also deletes expired tokens.
 //
-// An ephemeral token is for outposts without a persistent disk. An outpost with such a token may replace an Unreachable outpost of the
-// same name, if that one has joined with an ephemeral token and the same labels. Each name counts as one use, however often it joins.
+// An ephemeral token is for outposts (agents that only probe checks) without a persistent disk. A new outpost with such a token may replace
+// an Unreachable outpost of the same name. The old outpost must have joined with an ephemeral token that has the same labels. Each name
+// counts as one use of the token, even if it joins many times.
 func (a *Authority) Create(
 	ctx context.Context, role identity.Role, ttl time.Duration, uses int, labels map[string]string, ephemeral bool,
 ) (string, error) {
@@ -175,7 +178,7 @@ func (a *Authority) List(ctx context.Context) ([]Token, error) {
 		if err != nil || r == nil {
 			continue
 		}
-		// An ephemeral token without uses left still admits the names that have used it.
+		// An ephemeral token stays usable when it has no uses left: an agent that has already joined with it may join again under the same name.
 		admits := r.usesLeft() > 0 || r.Ephemeral
 		if admits && !a.tokenRevoked(r) && a.now().Before(r.Expires) {
 			tokens = append(tokens, Token{
@@ -204,7 +207,7 @@ func (a *Authority) Revoke(ctx context.Context, id string) error {
 // Join exchanges a node token for the certificate of a new node. It also returns the CA certificate. Both are DER-encoded. Join
 // revokes all earlier certificates for that node name.
 //
-// role is RoleNode or RoleOutpost. A token for nodes also admits outposts, which have fewer rights.
+// role is RoleNode or RoleOutpost. A token for nodes also admits outposts (agents that only probe checks), because they have fewer rights.
 //
 // Join counts the use of the token before it signs, so concurrent joins can't use the token too often. A client may retry with
 // the same private key.
@@ -222,7 +225,8 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	p := identity.Principal{Kind: identity.KindNode, Name: node, Role: role}
 	begin := func(token *tokenRecord, t *store.Txn) (err error) {
 		token.Joins++
-		// An ephemeral token is used again at each start of its outpost. rejoinPause limits its joins instead.
+		// Limit the retries, except for an ephemeral token. An agent without a persistent disk uses such a token again at each start,
+		// so rejoinPause limits the rate of its joins instead.
 		if token.Joins > maxJoinsPerUse*token.Uses && !token.Ephemeral {
 			return ErrTokenUsed
 		}
@@ -230,10 +234,10 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 		return err
 	}
 	fits := func(r identity.Role) bool { return r == identity.RoleNode || r == role }
-	// An error is ignored here, because begin reads the record again and reports it.
+	// An error is ignored here. The function begin reads the same record again, and then returns the error.
 	known, _ := parseNode(a.users.view().Lookup(nodeKey(node)))
-	// A retry by the same client is free. The client's identity includes the last deletion of the node, so that a deleted node needs
-	// another use of the token.
+	// who identifies the client, so that its retry does not consume another use of the token. who changes when the node is deleted. So a
+	// deleted node that joins again does consume another use.
 	who := fmt.Sprint(role, "/", node, "/", known.Deleted)
 	if err := a.redeem(ctx, tokenID, secret, who, req, fits, begin); err != nil {
 		return nil, nil, err
@@ -242,9 +246,9 @@ func (a *Authority) Join(ctx context.Context, tokenID, secret, node string, role
 	return cert, a.chain(), err
 }
 
-// JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA certificate. Both are DER-encoded. It
-// calls check if the token is valid, possibly more than once. If check fails, the token stays unused. A client may retry with the
-// same private key.
+// JoinCoordinator exchanges a coordinator's token for a certificate, and also returns the CA certificate. Both are DER-encoded. If
+// the token is valid, JoinCoordinator calls the callback check, possibly more than once. If the callback fails, the token stays
+// unused. A client may retry with the same private key.
 func (a *Authority) JoinCoordinator(
 	ctx context.Context, id, secret, name string, csr []byte, check func() error,
 ) (cert, ca []byte, err error) {
@@ -288,8 +292,8 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 		p.Role = r
 		return r.ForUsers()
 	}
-	// A retry by the same client is free. The client's identity includes the user's series, so that a revoked user needs another use of
-	// the token.
+	// who identifies the client, so that its retry does not consume another use of the token. who contains the user's series number, which
+	// changes when the user is revoked. So a revoked user who logs in again does consume another use.
 	who := fmt.Sprint("user/", name, "/", a.users.All()[name].Series)
 	err = a.redeem(ctx, tokenID, secret, who, req, fits, func(_ *tokenRecord, t *store.Txn) error {
 		return a.updateUser(ctx, name, t, func(u *User) {
@@ -307,7 +311,7 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 	return cert, a.ca.Raw, err
 }
 
-// Rotate issues a new certificate to the calling node. It returns the same as Join.
+// Rotate issues a new certificate to the calling node. Like Join, it also returns the CA certificate. Both are DER-encoded.
 func (a *Authority) Rotate(ctx context.Context, csr []byte) (cert, ca []byte, err error) {
 	if _, err := a.Caller(ctx); err != nil {
 		return nil, nil, err
@@ -423,8 +427,8 @@ func (a *Authority) checkToken(r *tokenRecord, secret string) error {
 	return nil
 }
 
-// tokenRevoked reports whether a token is revoked. An admin can revoke it directly. The end of a rotation also revokes all tokens that
-// were created before the rotation started.
+// tokenRevoked reports whether a token is revoked. An admin can revoke it directly. The end of a CA rotation also revokes all
+// tokens that were created before the rotation started.
 func (a *Authority) tokenRevoked(r *tokenRecord) bool { return r.Revoked || r.CA < a.step/2 }
 
 // updateToken reads a token, passes it to f, and writes it back if f returns true. f may modify the token and extend the
@@ -489,7 +493,8 @@ func (a *Authority) sweep(ctx context.Context) (left int, err error) {
 		if token != nil {
 			obsolete = !a.now().Before(token.Expires)
 		} else if _, ok := NodeOf(rec.Key); ok {
-			node, err := parseNode(&rec) // never delete a damaged node record: it may say that certificates are revoked
+			// Never delete a damaged node record. It may revoke certificates, and these would become valid again.
+			node, err := parseNode(&rec)
 			obsolete = err == nil && !node.Expires.IsZero() && !a.now().Before(node.Expires)
 		}
 		switch {

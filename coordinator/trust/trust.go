@@ -17,10 +17,10 @@
 // not encrypted. The key is a file in the coordinator's data directory, so backups and standby coordinators need a copy. It is not in
 // the store, because a snapshot or an etcd disk would then expose all Secrets.
 //
-// If the file is missing and the store contains Secrets, the coordinator refuses to start. With a new key, the mistake would stay
-// hidden until pods restart. If the file has a different key, Secrets appear without values and with the annotation
-// muster.dev/unreadable, and their pods wait. Applying such a Secret again replaces it. An update without values is refused, because
-// the old key may still be found.
+// If the key file is missing and the store contains Secrets, the coordinator refuses to start. If it created a new key instead, the mistake
+// would stay hidden until pods restart. If the file has a different key, Secrets appear without values and with the annotation
+// muster.dev/unreadable, and their pods wait. Applying such a Secret again replaces it. An update without values is refused: it would
+// overwrite the encrypted values, although the admin may still find the old key.
 //
 // An agent gets only the Secrets of its own pods, and the pull secrets of the pods whose images it pulls in advance. It keeps them in
 // memory. Secret volumes are in memory too, unless the agent runs without root.
@@ -93,13 +93,15 @@ type Authority struct {
 	key    *ecdsa.PrivateKey
 	gossip []byte
 	users  *Users
-	// revision is the store revision of the record from which the keys were loaded. caRecord describes the following fields.
+	// revision is the store revision of the record from which the keys were loaded. The fields after revision hold the state
+	// of a CA rotation. The type caRecord documents them.
 	revision         int64
 	step             int
 	restartsLast     string
 	bridge, previous *x509.Certificate
 	nextGossip       []byte
-	// isCoordinator reports whether a name belongs to a coordinator. Nodes can't use it, because gossip members need unique names.
+	// isCoordinator reports whether a name belongs to a coordinator. A node can't join under
+	// such a name, because gossip members need unique names.
 	isCoordinator func(name string) bool
 }
 
@@ -112,11 +114,14 @@ type caRecord struct {
 	Gossip      []byte `json:"gossip"`
 	// Format is the format of the whole store. It is part of this record, because every cluster writes this record first.
 	Format int `json:"format"`
-	// Step and RestartsLast describe the progress of a rotation; see Authority.Step and Authority.RestartsLast.
+	// Step is the number of starts and ends of CA rotations so far. It is odd during a rotation.
+	// RestartsLast is the ID of the coordinator that should restart last to apply the current step.
 	Step         int    `json:"step,omitempty"`
 	RestartsLast string `json:"restarts_last,omitempty"`
-	// These fields are set only during a rotation. Previous is the old CA's certificate, and Bridge is the new CA's certificate signed by
-	// the old CA; see identity.Credentials. NextGossip replaces Gossip when the rotation finishes.
+	// The next three fields are set only during a CA rotation.
+	// Bridge is the new CA's certificate, signed by the old CA. It is for peers that know only the old CA.
+	// Previous is the old CA's certificate.
+	// NextGossip is the gossip key that replaces Gossip when the rotation finishes.
 	Bridge     []byte `json:"bridge,omitempty"`
 	Previous   []byte `json:"previous,omitempty"`
 	NextGossip []byte `json:"next_gossip,omitempty"`
@@ -125,8 +130,8 @@ type caRecord struct {
 // storeFormat is the format of stores that this build reads and writes.
 const storeFormat = 2
 
-// CheckFormat returns version.ErrFormat if the store has another format. It writes nothing, so call it before the first write. It returns
-// nil for an empty store. It also returns nil if the CA's record is damaged, because Load reports that.
+// CheckFormat returns version.ErrFormat if the store's format is not storeFormat. Call it before the first write to the store. It writes
+// nothing itself. It returns nil for an empty store. It also returns nil if the CA's record is damaged, because Load reports that damage.
 func CheckFormat(ctx context.Context, s Store) error {
 	rec, err := s.Get(ctx, caKey)
 	var r caRecord
@@ -174,12 +179,13 @@ func (a *Authority) createCA(subject pkix.Name) (err error) {
 	return err
 }
 
-// Load replaces the CA with the one in the store. If the store has none, it stores its own. Concurrent callers get the same CA.
+// Load replaces the Authority's CA with the CA in the store. If the store has no CA yet, Load stores the
+// Authority's own CA. Concurrent callers all get the same CA.
 func (a *Authority) Load(ctx context.Context, s Store) error {
 	a.store = s
 	rec, err := s.Get(ctx, caKey)
 	if errors.Is(err, store.ErrNotFound) {
-		// Another caller may store a CA first, so read the result.
+		// Another coordinator may store its CA first, and then save fails. So ignore a conflict, and read which CA is stored.
 		if _, err := a.save(ctx); err != nil && !errors.Is(err, store.ErrConflict) && !errors.Is(err, store.ErrUnknown) {
 			return fmt.Errorf("create the cluster's CA: %w", err)
 		}
@@ -266,7 +272,7 @@ func (a *Authority) decode(rec store.Record) error {
 // CA returns the certificate of the CA that signs new certificates.
 func (a *Authority) CA() *x509.Certificate { return a.ca }
 
-// chain returns the CAs for a server, in the format of identity.NewCredentials.
+// chain returns the concatenated DER certificates of the CAs, as identity.NewCredentials expects them.
 func (a *Authority) chain() []byte {
 	if a.Rotating() {
 		return slices.Concat(a.ca.Raw, a.bridge.Raw, a.previous.Raw)

@@ -25,9 +25,9 @@ var usersKey = store.Key{Family: store.Config, Name: "users"}
 type User struct {
 	// Role is the highest role among the certificates that are not revoked. It is empty if all are revoked.
 	Role identity.Role `json:"role,omitempty"`
-	// Series is the lowest identity.Principal.Series that is not revoked.
+	// Series is the lowest valid series number. A certificate of this user is revoked if its identity.Principal.Series is lower.
 	Series int64 `json:"series,omitempty"`
-	// CA is the identity.Principal.CA of the newest certificate.
+	// CA tells which of the cluster's CAs has signed the newest certificate. The first CA is 0, and each rotation adds 1.
 	CA int `json:"ca,omitempty"`
 	// Expires is when the last certificate expires.
 	Expires time.Time `json:"expires"`
@@ -59,7 +59,7 @@ func parseUsers(rec *store.Record) *userTable {
 	return t
 }
 
-// Users knows whose certificates are revoked, and ends their streams. It is safe for concurrent use.
+// Users tracks which certificates are revoked, and ends the gRPC streams of revoked users. It is safe for concurrent use.
 type Users struct {
 	view   func() *store.View
 	latest atomic.Pointer[userTable]
@@ -71,8 +71,8 @@ type Users struct {
 // NewUsers returns Users that read the given view of the store.
 func NewUsers(view func() *store.View) *Users { return &Users{view: view} }
 
-// Load reads the users directly from a store. The result is used until the view has the record. The view may stay empty for long, because
-// filling it needs a quorum.
+// Load reads the users directly from a store. Users uses the result until its view (the cached copy of the store) has the record. The view
+// may stay empty for a long time, because it is filled only when a majority of the coordinators is up.
 func (u *Users) Load(ctx context.Context, s Store) error {
 	t, err := readUsers(ctx, s)
 	if err == nil {
@@ -130,7 +130,7 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 	revoked, handled := make(chan error, 1), make(chan error, 1)
 	u.streams.Store(revoked, Principal(ctx))
 	defer u.streams.Delete(revoked)
-	// The user may have been revoked just before the stream was registered, and then Run has missed it.
+	// Check the user again. Run ends only registered streams, so it misses a revocation that came just before the registration above.
 	if err := u.check(Principal(ctx)); err != nil {
 		return err
 	}
@@ -143,8 +143,8 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 	}
 }
 
-// Run ends the streams of revoked users until ctx is canceled. It notifies the channel after each change of the users. It fails if
-// their record is damaged.
+// Run ends the streams of revoked users until ctx is canceled. It signals the channel notify after each change of the stored
+// record "users". It fails if that record is damaged.
 func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{}) error {
 	for seen := int64(0); ; {
 		changed := cache.Changed()
@@ -166,8 +166,8 @@ func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{
 	}
 }
 
-// updateUser adds a write to t that stores the changes of the callback. The callback gets the zero User for an unknown name.
-// The write also drops the users whose certificates have expired.
+// updateUser lets the callback modify the named user, and adds a write of the result to t. The callback gets the zero User for an unknown
+// name. The write also drops the users whose certificates have expired.
 func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, change func(*User)) error {
 	table, err := readUsers(ctx, a.store)
 	if err != nil {
@@ -188,8 +188,8 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 }
 
 // RevokeUser revokes all certificates that were issued for a name so far, and returns the revision of that write. It also accepts a name
-// that is not in the list of users. The list lacks the certificates in client.yaml, and after a restore it lacks those that were issued
-// since the snapshot.
+// that is not in the list of users. The reason is that the list is incomplete. It lacks the admin certificates that coordinators write to
+// client.yaml. After a restore, it also lacks the certificates that were issued since the snapshot.
 func (a *Authority) RevokeUser(ctx context.Context, name string) (revision int64, err error) {
 	if err := checkUserName(name); err != nil {
 		return 0, err

@@ -28,7 +28,7 @@ import (
 // maxSize limits the size of a client config, in bytes.
 const maxSize = 1 << 20
 
-// These environment variables select the client config and one of its contexts.
+// PathEnv is the environment variable with the path of the client config. ContextEnv is the variable with the name of the context to use.
 const PathEnv, ContextEnv = "MUSTER_CONFIG", "MUSTER_CONTEXT"
 
 // DefaultPath returns the default location of the client config in a home directory, or "" if home is empty.
@@ -56,8 +56,8 @@ type Context struct {
 	Coordinators []string `yaml:"coordinators,omitempty"`
 	// Learned is called when a connection finds that the cluster's addresses differ from Coordinators. It may be nil.
 	Learned func(coordinators []string) `json:"-" yaml:"-"`
-	// File is the client config from which the context was read, or "". If the cluster refuses the credentials, a connection reads
-	// them again from there.
+	// File is the path of the client config from which the context was read, or "". If the cluster refuses the
+	// credentials, the connection reads them again from this file.
 	File string `json:"-" yaml:"-"`
 	// Namespace is the default namespace of commands. Empty means "default".
 	Namespace string `yaml:"namespace,omitempty"`

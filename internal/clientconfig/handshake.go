@@ -45,8 +45,9 @@ func (o *observedTLS) ClientHandshake(ctx context.Context, authority string, raw
 	return &observedConn{conn, &o.rejected, &o.lastRead}, info, nil
 }
 
-// observedConn records the time of its last Read, and the outcome of its first. In TLS 1.3, the client completes the handshake before
-// the server has checked the client's certificate. A rejection therefore arrives later, as an alert.
+// observedConn records the time of its last Read, and whether its first Read failed with a TLS alert. In TLS 1.3, the client
+// completes the handshake before the server has checked the client's certificate. If the server rejects the certificate, the client
+// therefore learns this only from an alert in its first Read.
 type observedConn struct {
 	net.Conn
 	rejected *atomic.Bool // nil after the first Read
@@ -65,7 +66,8 @@ func (c *observedConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// interceptors add ErrCertificate to the errors of calls. They must be the innermost interceptors.
+// interceptors returns dial options with gRPC interceptors that add ErrCertificate to the errors of calls. Pass these options
+// last, so that the interceptors are the innermost ones.
 func (o *observedTLS) interceptors() []grpc.DialOption {
 	unary := func(ctx context.Context, name string, in, out any, cc *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		return o.annotate(next(ctx, name, in, out, cc, opts...))

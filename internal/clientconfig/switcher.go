@@ -15,8 +15,8 @@ import (
 // coordinator that accepts the connection, so that the user sees that coordinator's error.
 const choiceTimeout = 700 * time.Millisecond
 
-// switcher is a gRPC resolver that points a connection at a coordinator that works. gRPC alone would stay with a coordinator that has
-// no quorum, and would wait 25 s for one that is silent.
+// switcher is a gRPC resolver that points a connection at a working coordinator. Without it, gRPC would stay with a coordinator that has
+// lost contact with the majority of coordinators. gRPC would also wait 25 s before it leaves a coordinator that does not respond.
 type switcher struct {
 	locator *locator.Locator
 	conn    *grpc.ClientConn

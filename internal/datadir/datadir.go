@@ -11,29 +11,30 @@
 //
 // # Copies of a directory
 //
-// A copy of an agent's data directory contains the same agent ID, so both agents could run the node's fenced pods. A
-// [Location] has two values that differ in a copy. If they have changed at startup, the agent creates a new ID, and
-// must wait until the old lease has expired. The coordinator compares them too. An empty value does not count as a
-// difference.
+// A copy of an agent's data directory contains the same agent ID. So two agents could run the node's fenced pods, which are pods that
+// must never run twice. To detect a copy, [Location] has two values that differ between a directory and its copy. If the values have
+// changed at startup, the agent creates a new ID, and must wait until the old lease has expired. The coordinator compares the values
+// too. An empty value does not count as a difference.
 //
-// The same ID and the same Location.Machine with a new boot ID prove a reboot, so the node may join before its lease
-// expires. Hardware IDs are not always unique, so the last renewal must also be at least 3 s old.
+// An agent may connect with the same agent ID and the same Location.Machine as before, but with a new boot ID. This
+// proves a reboot, so the node may join before its lease expires. Hardware IDs are not always unique, so the last
+// renewal of the lease must also be at least 3 s old.
 //
-// Three other designs were rejected. A lock file proves nothing about another machine. The guard at the old address
-// gives no authenticated response, and its silence proves nothing. A token that changes with each renewal needs a disk
-// write every second.
+// Three other ways to detect a copy were rejected. A lock file proves nothing about another machine. The guard (the node's watchdog
+// process) could be queried at the old address, but its response is not authenticated, and its silence proves nothing. A token that changes
+// with each lease renewal needs a disk write every second.
 //
 // # Finding the directories of other servers
 //
-// A pod that runs as the user of a local coordinator could read the cluster's keys. So the agent hides the data
-// directories of all muster servers on its machine from containers, at every mount that exposes them. A host program
-// can't run as the owner of such a directory while its server runs. [Machine.Dirs] combines three sources:
+// A pod that runs as the user of a local coordinator could read the cluster's keys. So the agent hides the data directories of all muster
+// servers on its machine from containers, at every mount that exposes them. A host program (a pod's process without an image) may not run
+// as the owner of such a directory while its server runs. [Machine.Dirs] combines three sources:
 //   - /var/lib/muster as a whole, which also covers servers that are installed later.
 //   - Sibling directories with a muster.json, which covers stopped servers.
 //   - The lock files of running servers, which covers any other location.
 //
-// A setting that lists the directories would go out of date. The list of user IDs that host programs may use is not
-// enough either, because a server may run as one of those users.
+// Two simpler designs were rejected. A setting that lists the directories would go out of date. Limiting the user IDs that host programs
+// may use is not enough either, because a server may run as one of the allowed users.
 package datadir
 
 import (
@@ -103,8 +104,8 @@ type marker struct {
 // Lock creates the directory if necessary, locks it and writes DIR/pid. An agent passes its node name as the last argument, and
 // other servers pass "".
 //
-// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, belongs to a
-// different server, or has another Format. In the last two cases, it changes no file. Errors are single lines suitable for users.
+// Lock returns ErrInUse if another process has the lock. It also fails if the directory is full or not writable, belongs to a different
+// server, or has another Format. If the server or the Format differs, Lock changes no file. Errors are single lines suitable for users.
 func Lock(dir string, kind Kind, name string) (*Dir, error) {
 	if dir == "" {
 		return nil, errors.New("no data directory: pass --data-dir DIR")
@@ -148,7 +149,8 @@ func (d *Dir) acquire(kind Kind, name string) error {
 	if err := d.checkMarker(kind, name); err != nil {
 		return err
 	}
-	// Release the reserve, and remove stale addresses from a previous process.
+	// Free the disk space that the previous process has reserved for this start (see KeepReserve). Also
+	// remove the file with that process's listen addresses.
 	reserveErr := os.RemoveAll(filepath.Join(d.path, reserveDir))
 	addressesErr := atomicfile.Remove(filepath.Join(d.path, "addresses.json"))
 	if reserveErr != nil {
@@ -232,7 +234,7 @@ func (d *Dir) Free() (int64, error) {
 type Space struct {
 	// Bytes is the total size.
 	Bytes int64
-	// FreeBytes excludes the space that is reserved for root.
+	// FreeBytes is the free space, without the part that is reserved for the root user.
 	FreeBytes          int64
 	Inodes, FreeInodes uint64
 }

@@ -46,7 +46,8 @@ func hardwareID(root string) string {
 		return strings.TrimSpace(string(b))
 	}
 	var ids []string
-	if id := read(filepath.Join(root, "sys/class/dmi/id/product_uuid")); id != "" { // readable only by root
+	// Only the root user can read this file.
+	if id := read(filepath.Join(root, "sys/class/dmi/id/product_uuid")); id != "" {
 		ids = append(ids, id)
 	}
 	cards, _ := filepath.Glob(filepath.Join(root, "sys/class/net/*/device")) // Glob fails only if the pattern is invalid
@@ -62,8 +63,8 @@ func hardwareID(root string) string {
 		return ""
 	}
 	slices.Sort(ids)
-	// A hot-plugged NIC may have the same MAC address as a virtual NIC. Remove duplicates, so that the ID stays the
-	// same.
+	// A hot-plugged NIC may have the same MAC address as a virtual NIC. Remove duplicates, so that the hardware
+	// ID is the same with and without the hot-plugged NIC.
 	ids = slices.Compact(ids)
 	return strings.Join(append(ids, read(filepath.Join(root, "etc/machine-id"))), " ")
 }

@@ -13,14 +13,14 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// The directory reserveDir has reserveFiles files of reserveFileBytes each. They cover the bytes and inodes that a server needs to
-// start.
+// The reserve is disk space that a running server sets aside, so that it can start again on a full disk. It is the directory reserveDir,
+// with reserveFiles files of reserveFileBytes bytes each. These files cover the bytes and inodes that a start needs.
 const (
 	reserveDir                     = "reserve"
 	reserveFiles, reserveFileBytes = 16, 256 << 10
 )
 
-// ReserveBytes is the space that [Lock] releases for a server's start.
+// ReserveBytes is the disk space that a server sets aside for its next start. [Lock] frees this space.
 const ReserveBytes = reserveFiles * reserveFileBytes
 
 // KeepReserve sets aside 4 MiB and 16 inodes. The next [Lock] releases them, so that the server can start on a full
@@ -29,7 +29,8 @@ const ReserveBytes = reserveFiles * reserveFileBytes
 func (d *Dir) KeepReserve(ctx context.Context) error {
 	dir := filepath.Join(d.path, reserveDir)
 	for i := 0; i < reserveFiles; {
-		_ = os.Mkdir(dir, 0o700) // if the directory is missing, Allocate fails
+		// An error is ignored here. If the directory can't be created, Allocate fails below, and the loop retries.
+		_ = os.Mkdir(dir, 0o700)
 		if Allocate(filepath.Join(dir, strconv.Itoa(i)), reserveFileBytes, 0) == nil {
 			i++
 		} else if !wake.Sleep(ctx, 10*time.Second) {
@@ -42,7 +43,8 @@ func (d *Dir) KeepReserve(ctx context.Context) error {
 // Allocate allocates disk blocks for the first n bytes of a file, which it creates if necessary. The file's size and content do not
 // change. On a file system without fallocate(2), it only creates the file.
 //
-// If fewer than leave bytes would stay free, Allocate allocates nothing and fails with ENOSPC.
+// The parameter leave is the number of bytes that must stay free on the disk. If fewer would stay
+// free, Allocate allocates nothing and fails with ENOSPC.
 func Allocate(path string, n, leave int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -66,8 +68,8 @@ func Allocate(path string, n, leave int64) error {
 	return closeErr
 }
 
-// fits reports whether at least leave bytes stay free if f grows to n allocated bytes. It returns true if the free
-// space is unknown.
+// fits reports whether the disk has room to grow f to n allocated bytes. The parameter leave is the number of bytes that must still be free
+// afterwards. fits returns true if the free space is unknown.
 func fits(f *os.File, n, leave int64) bool {
 	var file unix.Stat_t
 	var fs unix.Statfs_t
@@ -75,6 +77,6 @@ func fits(f *os.File, n, leave int64) bool {
 		return true
 	}
 	missing := n - file.Blocks*512
-	// Use Bavail and not Bfree. On ext4, even root can't use all the blocks that Bfree counts.
+	// Use Bavail and not Bfree. On ext4, even the root user can't use all the blocks that Bfree counts.
 	return missing <= 0 || missing+leave <= int64(fs.Bavail)*fs.Bsize
 }

@@ -223,7 +223,8 @@ func (t *builder) resultsOf(sc *spec.Container, kind spec.ProbeKind, instance st
 	})
 }
 
-// resultsOrCause is like resultsOf. If the agent is away, it returns the attempt that caused the probe's verdict, if there is one.
+// resultsOrCause is like resultsOf. But if the agent could not be queried, its recent attempts are not available. resultsOrCause then
+// returns the stored attempt that led to the probe's current state, if there is such an attempt.
 func (t *builder) resultsOrCause(sc *spec.Container, kind spec.ProbeKind, instance string) []spec.ProbeAttempt {
 	if p := t.probe(sc.Name, kind); !t.FromAgent && p != nil && p.Cause != nil {
 		return []spec.ProbeAttempt{{ID: p.ID, Attempt: *p.Cause}}

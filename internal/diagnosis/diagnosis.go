@@ -16,7 +16,8 @@ import (
 // MaxSteps limits the length of Diagnosis.Steps. The oldest steps are dropped.
 const MaxSteps = 64
 
-// MovesAfterPartition describes a pod that nothing keeps on its Partitioned node.
+// MovesAfterPartition is the text for a pod that will move because its node is Partitioned. Such a node reaches
+// the coordinator, but the other nodes can't reach it.
 const MovesAfterPartition = "the pod stops and moves to another node once its node has been Partitioned for 30s"
 
 // Input is the information about a pod that a diagnosis is based on.
@@ -25,13 +26,13 @@ type Input struct {
 	Pod *spec.Pod
 	// Node is the node that the pod is bound to. It is empty if the pod is not bound.
 	Node string
-	// Epoch is the epoch of the pod's binding, or 0.
+	// Epoch is the store revision at which the pod was bound to Node. It is 0 if the pod is not bound.
 	Epoch int64
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
-	// Refusal is the reason why the pod is not scheduled, or why it stays on a Lost or Partitioned node.
+	// Refusal is the reason why the pod is not scheduled, or why it stays on a node that has failed (is Lost or Partitioned).
 	Refusal string
-	// Withheld is the reason why the agent of the pod's node does not get the pod, or "".
+	// Withheld is the reason why the coordinator does not send the pod to the agent of its node, or "".
 	Withheld string
 	// NodeStatus is the status of the pod's node, or nil if it is unknown.
 	NodeStatus *spec.NodeStatus
@@ -39,7 +40,7 @@ type Input struct {
 	Moves []spec.Failover
 	// Probes are the current states of the pod's probes.
 	Probes []spec.ProbeState
-	// Changes lists the stored changes of the pod's verdicts, oldest first.
+	// Changes lists the stored changes of the probes' verdicts (their states after the thresholds), oldest first.
 	Changes []spec.VerdictChange
 	// Events lists the pod's events, in any order.
 	Events []spec.Event
@@ -115,7 +116,8 @@ type Step struct {
 	Kind      StepKind
 	Container string
 	Text      string
-	// Attempt is set only if the step describes a probe attempt, or a verdict that has a cause.
+	// Attempt is set if the step describes a probe attempt. If the step describes a change of a probe's state, Attempt is the attempt that
+	// caused the change, if that is known. Otherwise Attempt is nil.
 	Attempt *spec.ProbeAttempt
 	// Terminated is set only if the step describes a container's termination.
 	Terminated *spec.Terminated
@@ -162,8 +164,8 @@ func (t *builder) build() {
 	}
 }
 
-// addChanges inserts the stored changes of probe verdicts into the timeline. It skips the changes on the current node if the
-// agent has answered, because the agent's probe attempts already show them.
+// addChanges inserts the stored changes of the probes' states into the timeline. If the agent has answered, the timeline already has the
+// single probe attempts on the current node. addChanges then skips the changes on that node.
 func (t *builder) addChanges() {
 	for _, c := range t.Changes {
 		shownByAttempts := t.FromAgent && c.Epoch == t.Epoch
@@ -258,7 +260,8 @@ func (t *builder) explainNode() {
 	} else if n.Verdict == spec.VerdictPartitioned {
 		t.step(Step{Time: n.Since, Kind: State, Text: MovesAfterPartition})
 	}
-	// A rollout may keep the pod on its failed node. Only the leader loop knows that, and it reports it in an event.
+	// A rollout may keep the pod on its failed node. Only the leader's control loop knows about this. It reports the
+	// reason in a FailoverWaits event, so show that event.
 	for _, e := range t.Events {
 		if t.Refusal == "" && e.Reason == "FailoverWaits" && !e.LastTime.Before(n.Since) {
 			t.step(Step{Time: n.Since, Kind: State, Text: e.Message})
@@ -288,8 +291,8 @@ func (t *builder) explainFinished() {
 	}
 }
 
-// explainDeferredRestart reports whether the restart limiter is deferring a restart after a liveness failure. If so, it fills in
-// the diagnosis.
+// explainDeferredRestart reports whether a restart after a liveness failure has to wait. Liveness probes may restart at most half of a
+// Deployment's pods at a time. If the restart waits, explainDeferredRestart fills in the diagnosis.
 func (t *builder) explainDeferredRestart() bool {
 	c := t.Status.Condition(spec.ConditionRestartDeferred)
 	if c == nil || c.Status != spec.ConditionTrue || t.Container != "" {

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// An attempt is shown as late if its start was delayed by at least notableLag, or by 5% of the probe's timeout.
+// notableLag is the start delay from which a probe attempt is shown as late. A delay of 5% of the probe's timeout also counts as late.
 const notableLag = 20 * time.Millisecond
 
 // attemptText describes an attempt in a sentence that begins with subject, such as "liveness probe". p may be nil.
@@ -45,7 +45,7 @@ func attemptText(subject string, p *spec.Probe, a *spec.Attempt) string {
 	return text + ")"
 }
 
-// changeText describes a change of a verdict, such as "readiness verdict on node n1: failure; probe failed: …".
+// changeText describes a change of a probe's state, such as "readiness verdict on node n1: failure; probe failed: …".
 func changeText(c *spec.VerdictChange) string {
 	text := fmt.Sprintf("%s verdict on node %s: %s", c.Kind, c.Node, c.Verdict)
 	if c.Reason != "" && c.Reason != spec.ReasonThreshold {

@@ -3,8 +3,9 @@
 // A server opens a [Cache], and sets the names that it must keep. The callers of net.Dial need no change: the program installs
 // [Resolver] as net.DefaultResolver (resolver.go). That also covers the embedded etcd, whose dialer can't be replaced.
 //
-// Each lookup of a kept name still queries DNS, and a fresh answer wins. The lookup returns the last addresses if DNS fails, does not
-// know the name, or takes more than 250 ms. These addresses never expire. TLS verifies that a coordinator answers there.
+// Each lookup of a cached name still queries DNS, and uses a fresh answer if it gets one. The lookup returns the last addresses
+// if DNS fails, does not know the name, or takes more than 250 ms. These addresses never expire. That is safe, because TLS
+// verifies that the server at an address is a coordinator.
 package dnscache
 
 import (
@@ -37,8 +38,8 @@ const (
 	lookupTimeout = 30 * time.Second
 	// refreshWait limits how long Refresh delays the start of a server.
 	refreshWait = 2 * time.Second
-	// minRefresh and maxRefresh bound the pause between periodic lookups. The pause starts at minRefresh after each
-	// change of the names, and then doubles with each round.
+	// minRefresh is the pause between periodic lookups after each change of the names. The pause then doubles with each round.
+	// maxRefresh is the longest pause.
 	minRefresh, maxRefresh = time.Second, time.Minute
 	// maxNames limits the names of a cache. A cluster has at most 7 coordinators.
 	maxNames = 64
@@ -54,7 +55,8 @@ type Cache struct {
 	changed  chan struct{} // notified when the names change
 	resolved chan struct{} // notified when addresses change
 
-	ctx     context.Context // canceled by Close, while it holds mu
+	// Close cancels ctx while it holds mu.
+	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
 
@@ -80,8 +82,8 @@ type lookup struct {
 	done  chan struct{}
 }
 
-// Open returns a cache that has the names from the file at path, and saves its changes there. With an empty path, it uses no file. Errors
-// of the file are only logged. The caller must call Set, and later Close.
+// Open returns a cache that loads its names from the file at path, and saves its changes there. With an empty path, it uses no file. If the
+// file can't be read or written, the cache logs the error and continues. The caller must call Set, and later Close.
 func Open(path string, log *slog.Logger) *Cache { return openWith(path, log, dialServer) }
 
 func openWith(path string, log *slog.Logger, upstream dialFunc) *Cache {
@@ -134,7 +136,7 @@ func (c *Cache) Set(addresses ...string) {
 	wake.Notify(c.changed)
 }
 
-// Refresh waits up to 2 s for a fresh DNS answer for a kept host name. For other hosts, it returns at once.
+// Refresh waits up to 2 s for a fresh DNS answer for a host name that was passed to Set. For other hosts, it returns at once.
 //
 // A normal lookup returns the last addresses if DNS takes more than 250 ms, and these may be out of date. So call
 // Refresh before a lookup whose result is used for a long time, such as the lookup of an advertised address.
@@ -144,8 +146,8 @@ func (c *Cache) Refresh(ctx context.Context, host string) {
 	}
 }
 
-// hostOf returns the kept host name that belongs to the name in a DNS question, or "" if there is none. It ignores
-// hosts that have no addresses yet.
+// hostOf returns the cached host name that belongs to the name in a DNS question, or "" if there is
+// none. It ignores hosts that have no addresses yet.
 func (c *Cache) hostOf(question string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -190,7 +192,8 @@ func (c *Cache) startLookup(host string) *lookup {
 func (c *Cache) resolve(host string, e *entry) {
 	ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
 	defer cancel()
-	question := firstQuestion(host) // resolv.conf may have changed
+	// Compute the question again, because resolv.conf may have changed since the last lookup.
+	question := firstQuestion(host)
 	found, err := (&net.Resolver{PreferGo: true, Dial: c.upstream}).LookupNetIP(ctx, "ip", host)
 	found = found[:min(len(found), maxAddresses)]
 	for i := range found {

@@ -19,7 +19,7 @@ type dialFunc func(ctx context.Context, network, server string) (net.Conn, error
 
 var dialServer dialFunc = new(net.Dialer).DialContext
 
-// open lists the open caches. It is global because net.DefaultResolver is.
+// open lists the open caches. It is a global variable, because its user net.DefaultResolver is global too.
 var open struct {
 	mu     sync.Mutex
 	caches []*Cache
@@ -37,7 +37,7 @@ func unregister(c *Cache) {
 	open.caches = slices.DeleteFunc(open.caches, func(other *Cache) bool { return other == c })
 }
 
-// findHost returns the cache and the host name for a question, or nil.
+// findHost returns the open cache that has the host name for a DNS question, and that host name. It returns nil if no cache has the name.
 func findHost(question string) (*Cache, string) {
 	open.mu.Lock()
 	defer open.mu.Unlock()
@@ -98,7 +98,8 @@ func firstQuestion(host string) string {
 		}
 		return respond(query, nil)
 	})
-	_, _ = recorder.LookupNetIP(context.Background(), "ip4", host) // only its queries matter
+	// The result is ignored. The lookup runs only so that the callback above sees its first query.
+	_, _ = recorder.LookupNetIP(context.Background(), "ip4", host)
 	select {
 	case name := <-first:
 		return name

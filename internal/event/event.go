@@ -207,8 +207,8 @@ func (r *Recorder) evictLocked() {
 }
 
 func (r *Recorder) objectLocked(ref spec.ObjectRef, kind string, now time.Time) *objectLimiter {
-	// Build the limiter's key. Overwriting FieldPath makes all containers of a pod share one limit. The event type
-	// takes its place, so that Normal events can't use up the limit for Warnings.
+	// Build the limiter's key from ref. FieldPath names a container, so overwrite it: all containers of a pod then share one limit. Store the
+	// event type there, so that Normal events can't use up the limit for Warnings.
 	ref.FieldPath = kind
 	o := r.objects[ref]
 	if o != nil {

@@ -22,7 +22,7 @@ func Truncate(s string, limit int) string {
 
 // OneLine replaces each run of unprintable characters with a space, so that s cannot break a table or send escape sequences.
 func OneLine(s string) string {
-	// Joiners are not printable, but scripts such as Persian need them.
+	// Keep the zero-width joiner and non-joiner. They are not printable, but scripts such as Persian need them.
 	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.Is(unicode.Join_Control, r) }
 	parts := strings.FieldsFunc(strings.ToValidUTF8(s, "\uFFFD"), isUnprintable)
 	return strings.TrimSpace(strings.Join(parts, " "))

@@ -1,4 +1,5 @@
-// Package feed passes live events, such as attempts, to followers. A slow follower loses events, and never delays the publisher.
+// Package feed passes live events, such as probe attempts, to subscribers, which it calls followers. A slow
+// follower loses events, and never delays the publisher.
 package feed
 
 import (
@@ -24,11 +25,11 @@ type follower[K, T any] struct {
 	dropped uint64
 }
 
-// Follow subscribes to the new events whose subject satisfies match, and passes them to take in batches. It returns
-// when ctx ends or take fails. The function match must not block.
+// Follow subscribes to the new events whose subject the callback match accepts. It passes them in batches to the callback take. It returns
+// when ctx ends or take fails. The callback match must not block.
 //
-// Follow first calls take without events, to signal that the subscription is active. If more than limit events are
-// queued, the oldest are dropped. The next call of take gets the number of dropped events.
+// Follow first calls the callback take without events, to signal that the subscription is active. The parameter limit is the maximum number
+// of queued events. If more arrive, the oldest are dropped, and the next call of take gets their number.
 func (f *Feed[K, T]) Follow(ctx context.Context, limit int, match func(K) bool, take func(events []T, dropped uint64) error) error {
 	self := &follower[K, T]{limit: limit, match: match, woken: make(chan struct{}, 1)}
 	f.mu.Lock()

@@ -33,25 +33,25 @@ const (
 	// KillLead is how long before its lease deadline a pod receives SIGKILL. The signal is sent early because killing the
 	// processes takes time.
 	KillLead = 500 * time.Millisecond
-	// ShutdownTTL is the extended lease duration that a coordinator grants before a graceful shutdown, so that fenced pods
-	// survive its restart.
+	// ShutdownTTL is the extended lease duration that a coordinator grants before a graceful shutdown, so that fenced pods (pods that are
+	// killed when their node's lease expires) survive the coordinator's restart.
 	ShutdownTTL = 2 * time.Minute
-	// QuarantineWindow stops an unstable node from blocking failover. Normally, a node that reconnects reopens its sealed lease
-	// and keeps its pods. A node that does this twice within QuarantineWindow is unstable. When its lease is sealed again, the
-	// node is quarantined: it cannot open a session for a while.
+	// QuarantineWindow stops an unstable node from blocking failover. Before the leader moves a lost node's pods, it seals the node's lease
+	// (refuses further renewals). Normally, a node that reconnects reopens its lease and keeps its pods. A node that does this twice within
+	// QuarantineWindow is unstable. When its lease is sealed again, the node is quarantined: it cannot connect for a while.
 	QuarantineWindow = 2 * time.Minute
-	// QuarantineGrace is how long an unstable node must wait to reconnect after its lease has expired. This gives the leader time
-	// to move the node's pods.
+	// QuarantineGrace is how long a node must wait to reconnect after its lease has expired. It applies only to an unstable node; see
+	// QuarantineWindow. The wait gives the leader time to move the node's pods.
 	QuarantineGrace = 5 * time.Second
 	// MinRebootTime is the shortest time that a reboot is assumed to take, counted from the node's last lease renewal. An agent
 	// that connects sooner with a new boot ID may be running on a clone of the machine. The original machine may then still run
 	// its pods.
 	MinRebootTime = 3 * time.Second
-	// Certainty is how long a leader may acknowledge renewals after the store has confirmed its leadership. The leader asks for
-	// this confirmation regularly, and a quorum of the store must answer. The time counts from when the request was sent.
+	// Certainty is how long a leader may acknowledge lease renewals after the store has confirmed that it is still the leader. The leader
+	// requests this confirmation regularly, and a majority of the store's members must answer. The time counts from when the request was sent.
 	Certainty = 2 * time.Second
-	// TakeoverWait is how long earlier leaders may still acknowledge renewals after the store has confirmed a new leader. It allows
-	// for clock rates that differ by 10%.
+	// TakeoverWait is how long a new leader must assume that earlier leaders still acknowledge lease renewals. It counts from when the store
+	// has confirmed the new leader. It is Certainty plus 10%, because the clocks of two machines may run at different rates.
 	TakeoverWait = Certainty * 11 / 10
 )
 
@@ -73,8 +73,9 @@ func CheckTTL(ttl time.Duration) error {
 // State is the state of a lease.
 type State string
 
-// The states of a lease. To seal a lease, the leader changes Open to Sealing. The [Grantor] then stops acknowledging renewals,
-// and confirms this by writing Sealed. Only a new session makes a Sealing or Sealed lease Open again.
+// The states of a lease. To seal a lease means to refuse all further renewals. The leader first changes Open to
+// Sealing. The [Grantor] then stops acknowledging renewals, and confirms this by writing Sealed. Only a new session of
+// the agent makes a Sealing or Sealed lease Open again.
 //
 // The protocol keeps two invariants:
 //   - No renewal is acknowledged after the Grantor has decided to write Sealed.
@@ -115,8 +116,8 @@ func (l Incarnation) UsesOtherDataDir(m Incarnation) bool {
 	return a != "" && b != "" && a != b
 }
 
-// EndedBy reports whether the newer m looks like l after a reboot, which kills all pods. This is the case if both have the same
-// data directory and machine, but different boot IDs. A clone of the machine can look the same; see MinRebootTime.
+// EndedBy reports whether the machine of l seems to have rebooted, which kills all pods. m is the newer incarnation. The result is true if
+// both have the same data directory and machine, but different boot IDs. A clone of the machine can look the same; see MinRebootTime.
 func (l Incarnation) EndedBy(m Incarnation) bool {
 	return l.DataDirID == m.DataDirID && l.Machine != "" && l.Machine == m.Machine && l.Boot != m.Boot
 }
@@ -124,17 +125,18 @@ func (l Incarnation) EndedBy(m Incarnation) bool {
 // Record is the stored form of a node's lease.
 type Record struct {
 	State State
-	// Grantor identifies the term of the leader that has opened the session.
+	// Grantor identifies the leader that has opened the agent's session. The value is different for each period of leadership (term).
 	Grantor string
 	// Session is the session number of the agent that holds the lease.
 	Session int64
 	Incarnation
 	// TTL is an upper bound on the lease durations that have been granted in this session.
 	TTL time.Duration
-	// Remaining is the time until a sealed lease expires. Each process counts it from the moment when that process first sees the
-	// lease as Sealed.
+	// Remaining is set when the lease is Sealed (closed to renewals). It is the time left until the lease expires. Each process counts it from
+	// the moment when that process first sees the state Sealed.
 	Remaining time.Duration
-	// Quarantined means that new sessions are refused until the lease's expiry time plus QuarantineGrace.
+	// Quarantined is true if the node has lost and regained its lease too often; see QuarantineWindow. The leader then refuses new sessions of
+	// the node until the lease's expiry time plus QuarantineGrace.
 	Quarantined bool
 }
 

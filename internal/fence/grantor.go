@@ -5,7 +5,8 @@ import "time"
 // Hello is an agent's request to open or resume a session.
 type Hello struct {
 	Session int64
-	// Generation identifies the last restore from a snapshot before the agent's latest session. Only Resume uses it.
+	// Generation identifies the last restore of the store from a snapshot, as the agent knew it in its latest session. Only Resume uses it, to
+	// detect that the store has been restored since then.
 	Generation int64
 	Incarnation
 }
@@ -21,16 +22,17 @@ type Grantor struct {
 
 	rec      Record
 	revision int64
-	// missing is set if the lease has been deleted from the store. The field rec then keeps the last known value.
+	// missing is true if the lease has been deleted from the store. The field rec then keeps the last known value.
 	missing bool
 	// open is true while this coordinator acknowledges lease renewals from the session that rec names.
 	open bool
-	// inherited is true if rec is an open lease that an earlier leader has written, and that this term may still resume. It
-	// becomes false when the lease is resumed, sealed or replaced. See Resume.
+	// inherited is true if rec is an open lease that an earlier leader has written. This leader may then continue the lease's session; see
+	// Resume. inherited becomes false when the lease is resumed, closed to renewals, or replaced.
 	inherited bool
-	// own is true once this term has opened a session. From then on, the agent ignores the acknowledgements of earlier leaders.
+	// own is true once this leader has opened a session for the node. From then on, the agent ignores the acknowledgements of earlier leaders.
 	own bool
-	// replaced is the revision of the last lease that Admit has given to another incarnation.
+	// replaced is the revision of the last lease record that Admit has taken away, to give the node's name to another Incarnation. Opened
+	// refuses this revision, so that the old agent's session stays closed.
 	replaced int64
 	// received is when the agent's last request to open or renew the lease arrived.
 	received time.Duration
@@ -38,14 +40,14 @@ type Grantor struct {
 	seen time.Duration
 	// extended is true once the lease has been stored with a longer TTL, to prepare for a graceful coordinator shutdown.
 	extended bool
-	// extensionAcked is set when a renewal has been acknowledged with the longer TTL from Extend.
+	// extensionAcked is true once a renewal has been acknowledged with the longer TTL from Extend.
 	extensionAcked     bool
 	ttlBeforeExtension time.Duration
 }
 
-// NewGrantor returns a Grantor for a node's lease, which is stored at the given revision. Pass a zero Record if the node has no
-// lease. Each term of leadership needs new Grantors. The argument "self" identifies the term. By the time "start", all earlier
-// leaders must have stopped acknowledging renewals. That time may be in the future: see [TakeoverWait].
+// NewGrantor returns a Grantor for a node's lease, which is stored at the given revision. Pass a zero Record if the node has no lease. Each
+// period of leadership (term) needs new Grantors, and the parameter self identifies the term. The parameter start is the time by which all
+// earlier leaders have stopped acknowledging renewals. That time may be in the future: see [TakeoverWait].
 func NewGrantor(self string, ttl time.Duration, rec Record, revision int64, start, now time.Duration) *Grantor {
 	return &Grantor{self: self, ttl: ttl, start: start, rec: rec, revision: revision, seen: now, inherited: rec.State == Open}
 }
@@ -59,11 +61,10 @@ func (g *Grantor) Record() (Record, int64) {
 	return g.rec, g.revision
 }
 
-// Missing records that the lease was deleted from the store, for example by an operator. The deletion does not change when the
-// lease expires.
+// Missing records that the lease was deleted from the store, for example by an admin. The deletion does not change when the lease expires.
 func (g *Grantor) Missing() { g.missing = true }
 
-// expiry returns when the lease expires, on the monotonic clock. The deadlines of all its fenced pods have passed by then.
+// expiry returns when the lease expires, on the monotonic clock. By then, the node has killed all pods that depend on the lease.
 func (g *Grantor) expiry() time.Duration {
 	switch {
 	case g.rec.State == "":
@@ -73,11 +74,13 @@ func (g *Grantor) expiry() time.Duration {
 	case g.rec.Grantor == g.self && g.own:
 		return g.received + g.rec.TTL + Margin(g.rec.TTL)
 	}
-	// An earlier leader may acknowledge renewals until g.start, even after this one has resumed the session.
+	// The lease comes from an earlier leader. That leader may acknowledge renewals until g.start, even if the current leader has resumed the
+	// session. So count the TTL from g.start at the earliest.
 	return max(g.start, g.received) + g.rec.TTL + Margin(g.rec.TTL)
 }
 
-// Expired reports whether the deadlines of all fenced pods under this lease have passed. The lease does not have to be sealed.
+// Expired reports whether the lease has expired, so that the node has killed all pods that depend on it. The result can be true in
+// any state of the lease, not only in the state Sealed.
 func (g *Grantor) Expired(now time.Duration) bool { return now >= g.expiry() }
 
 // Admit checks an agent's request for a new session. It returns the lease record that the caller must store to open the session.
@@ -99,8 +102,8 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 		// Keep the previous session's TTL if it is longer, because running pods may still have deadlines based on that TTL.
 		next.TTL = max(next.TTL, g.rec.TTL)
 	} else {
-		// Another incarnation takes over the node's name. The previous session must not renew while the new record is being
-		// written.
+		// A different agent, or the same agent after a reboot, takes over the node's name. Close the previous session now, so that it can't
+		// renew the lease while the new record is being written.
 		g.open = false
 		g.replaced = g.revision
 	}
@@ -110,14 +113,14 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 // Resume reopens a session whose connection has ended, so that Renew acknowledges it again. This also works for a session that an
 // earlier leader has opened, and it needs no write to the store. If Resume returns ErrNotOpen, the agent must open a new session.
 //
-// Resuming is safe because only a new session can reopen a sealed lease. If the lease is still Open for this session, it was
-// never sealed, and no pod has been taken from the node. A restore from a snapshot is the exception, because it writes every
-// lease as Open. Resume therefore refuses the leases and the sessions from before a restore. The argument generation is the
-// revision of the restore's writes, or 1 if the store was never restored.
+// Resuming is safe for this reason: before the leader takes pods from a node, it seals the lease (closes it to renewals), and only a new
+// session can reopen it. So if the lease is still Open for this session, no pod has been taken from the node. A restore from a snapshot is
+// the exception, because it writes every lease as Open. Resume therefore refuses the leases and the sessions from before a restore. The
+// parameter generation is the revision of the restore's writes, or 1 if the store was never restored.
 //
-// The argument claim is the revision at which this term began. A deposed leader may see leases that its successor has written
-// after that revision. It must not resume them. The successor assumes that no earlier leader acknowledges its sessions, so it
-// would move pods too early.
+// The parameter claim is the revision at which this coordinator became the leader. If it has lost the leadership since then, it may see
+// leases that its successor has written after that revision. Resume refuses these leases. The successor assumes that no earlier leader
+// renews them. If this coordinator did renew them, the successor would move pods that still run.
 func (g *Grantor) Resume(h Hello, generation, claim int64) error {
 	fromEarlierTerm := g.inherited && g.revision < claim
 	renewable := g.open || fromEarlierTerm
@@ -138,9 +141,9 @@ func (g *Grantor) rebooted(now time.Duration, next Incarnation) bool {
 	return g.rec.EndedBy(next) && now-max(g.start, g.received) >= MinRebootTime
 }
 
-// Opened marks a session as open. Call it after storing the lease record that Admit returned, and pass the revision of that
-// write. The first argument is when the agent's session request arrived. If g has already seen a newer lease record, or has
-// admitted another incarnation in place of this one, Opened returns false and the session stays closed.
+// Opened marks a session as open. Call it after storing the lease record that Admit returned, and pass the revision of that write. The
+// parameter received is when the agent's session request arrived. If g has already seen a newer lease record, or has given the node's name
+// to another agent since then, Opened returns false and the session stays closed.
 func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) bool {
 	if revision < g.revision || revision == g.replaced {
 		return false
@@ -162,8 +165,8 @@ func (g *Grantor) Revision(session int64) (int64, bool) {
 	return g.revision, g.open && session == g.rec.Session
 }
 
-// Observe updates g with a lease record from the store. It ignores a record with an outdated revision. If the lease is no longer
-// Open, or has passed to another term or session, g stops acknowledging renewals.
+// Observe updates g with a lease record from the store. It ignores a record with an outdated revision. g stops acknowledging renewals if
+// the lease is no longer Open, or if it now belongs to another leader or session.
 func (g *Grantor) Observe(now time.Duration, rec Record, revision int64) {
 	if revision >= g.revision {
 		g.missing = false
@@ -193,8 +196,8 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 	return min(g.ttl, g.rec.TTL), nil
 }
 
-// LowerTTL returns a lease record that lowers the stored TTL, such as ShutdownTTL, to the configured TTL. The argument is the
-// longest time that any fenced pod on the node may still run, as reported by the agent. LowerTTL returns false if:
+// LowerTTL returns a lease record that lowers the stored TTL, such as ShutdownTTL, to the configured TTL. The parameter longest comes from
+// the agent: it is the time until the last of the node's pods reaches its lease deadline. LowerTTL returns false if:
 //   - no session is open;
 //   - an earlier leader has opened the session, so its acknowledgement with the longer TTL may still reach the agent;
 //   - this coordinator has extended the lease for its own shutdown;
@@ -243,8 +246,8 @@ func (g *Grantor) ExtensionAcked() bool { return g.extensionAcked }
 // It does nothing and returns false if:
 //   - the TTL is not extended;
 //   - a renewal has already granted the longer TTL;
-//   - an earlier leader has opened the session. The previous TTL may then be below the configured TTL. Renew may already have
-//     granted the configured TTL, because it does so as soon as Observe has seen the extended record.
+//   - an earlier leader has opened the session. The previous TTL may then be below the configured TTL, and Renew grants the configured
+//     TTL as soon as Observe has seen the extended record. So the previous TTL could be shorter than a TTL that the agent has received.
 func (g *Grantor) CancelExtension() (Record, bool) {
 	if !g.extended || !g.own || g.extensionAcked {
 		return Record{}, false
@@ -264,7 +267,8 @@ func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision > g.revision {
 		g.seen = now
 	}
-	// Recognize a record from Extend by its long TTL. That TTL may equal g.rec.TTL, because Observe may have seen the write first.
+	// Detect whether rec comes from Extend: such a record has a TTL of at least ShutdownTTL. The test also accepts a TTL equal to g.rec.TTL,
+	// because Observe may already have copied this write to g.rec.
 	if g.open && rec.TTL >= max(ShutdownTTL, g.rec.TTL) {
 		g.extended = true
 	}

@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// MaxGuardStatusBytes is the maximum length of a guard's status line, including the newline.
+// MaxGuardStatusBytes is the maximum length of the status line that a guard (a node's watchdog process) sends, including the newline.
 const MaxGuardStatusBytes = 64
 
-// AgentState is the state of the agent process as observed by the node's guard.
+// AgentState is the state of the agent process, as the guard sees it. The guard is a small process on each node that outlives the agent.
 type AgentState string
 
 // The states of an agent. AgentStopped means suspended by a signal such as SIGSTOP.
@@ -19,12 +19,13 @@ const (
 	AgentDead    AgentState = "dead"
 )
 
-// GuardStatus is the line that a node's guard writes to every connection on its TCP port. It is not authenticated.
+// GuardStatus is the line that a node's guard writes to every connection on its TCP port. The guard is a small process that outlives the
+// agent, so its answer distinguishes a dead agent from a dead machine. The line is not authenticated.
 type GuardStatus struct {
 	// BootID is the node's kernel boot ID.
 	BootID string
 	Agent  AgentState
-	// Supervisors is the number of live supervisors on the node, including suspended ones.
+	// Supervisors is the number of live supervisor processes on the node, including suspended ones. Each running pod has one supervisor.
 	Supervisors int
 }
 

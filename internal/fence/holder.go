@@ -11,15 +11,15 @@ type Binding struct {
 	Epoch int64
 }
 
-// Holder is the agent's side of the lease. Each acknowledged renewal extends the deadlines of the fenced pods that the
-// coordinator has assigned in the current session.
+// Holder is the agent's side of the lease. It keeps a deadline for each fenced pod, which is a pod that must be killed when the lease
+// expires. Each acknowledged renewal extends the deadlines of the pods that the coordinator has assigned in the current session.
 //
 // A pod that was killed at its deadline may restart only in a newer session. The caller must enforce this rule.
 type Holder struct {
 	session int64
 	// sent maps the number of each unacknowledged renewal to the time at which the renewal was sent.
 	sent map[uint64]time.Duration
-	// synced is set once the complete list of assignments has arrived in this session.
+	// synced is true once the coordinator has sent the complete list of the node's pods in this session.
 	synced   bool
 	bindings map[Binding]*deadline
 }
@@ -33,7 +33,7 @@ type deadline struct {
 // maxUnacked limits how many unacknowledged lease renewals a Holder remembers. Acknowledgements of older renewals are ignored.
 const maxUnacked = 1024
 
-// NewHolder returns a Holder without bindings.
+// NewHolder returns a Holder without pods.
 func NewHolder() *Holder {
 	return &Holder{sent: map[uint64]time.Duration{}, bindings: map[Binding]*deadline{}}
 }
@@ -55,8 +55,8 @@ func (h *Holder) Sent(session int64, n uint64, now time.Duration) {
 	h.sent[n] = now
 }
 
-// Acked handles the acknowledgement of renewal n. It updates the deadline of every binding assigned in this session. The new
-// deadline is the time at which the renewal was sent, plus ttl. Acked returns the bindings whose deadline changed.
+// Acked handles the acknowledgement of renewal n. It updates the deadline of every pod that the coordinator has assigned in this session.
+// The new deadline is the time at which the renewal was sent, plus ttl. Acked returns the pods whose deadline changed.
 func (h *Holder) Acked(session int64, n uint64, ttl time.Duration) []Binding {
 	at, ok := h.sent[n]
 	if session != h.session || !ok {
@@ -84,8 +84,8 @@ func (h *Holder) Acked(session int64, n uint64, ttl time.Duration) []Binding {
 	return moved
 }
 
-// Assign records that the coordinator has assigned these fenced pods in this session. Set full if they are the complete list of
-// assignments.
+// Assign records that the coordinator has assigned the given pods to this node in this session. Pass only pods that depend on the lease.
+// The parameter full is true if the coordinator has sent its complete list, and not an update.
 func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	if session != h.session {
 		return
@@ -101,15 +101,15 @@ func (h *Holder) Assign(session int64, full bool, bindings []Binding) {
 	h.synced = h.synced || full
 }
 
-// Withdraw marks a binding as no longer assigned, so its deadline is not extended again.
+// Withdraw records that the coordinator no longer assigns the pod b to this node. The pod's deadline is not extended again.
 func (h *Holder) Withdraw(session int64, b Binding) {
 	if d := h.bindings[b]; d != nil && session == h.session {
 		d.session = 0
 	}
 }
 
-// Unassigned returns the bindings in h that the coordinator has not assigned in this session. It returns nil until the complete
-// list of assignments has arrived.
+// Unassigned returns the pods in h that the coordinator has not assigned to this node in this session. It returns nil until the
+// coordinator has sent the complete list of the node's pods.
 func (h *Holder) Unassigned() []Binding {
 	if !h.synced {
 		return nil
@@ -123,7 +123,7 @@ func (h *Holder) Unassigned() []Binding {
 	return all
 }
 
-// Forget removes a binding whose processes have all exited.
+// Forget removes the pod b from h. Call it after all processes of the pod have exited.
 func (h *Holder) Forget(b Binding) { delete(h.bindings, b) }
 
 // Deadline returns the monotonic clock reading until which a pod may run. It returns false if the pod has no deadline yet and

@@ -40,8 +40,8 @@ type Step struct {
 	Until time.Duration
 }
 
-// Supervisor decides how to arm the timer that kills one fenced pod. The agent writes the pod's deadline to shared memory. In a
-// loop, the caller reads that deadline, calls Next, and performs the returned step.
+// Supervisor decides how to arm the timer that kills one pod before its node's lease expires. The agent writes the pod's deadline to shared
+// memory. In a loop, the caller reads that deadline, calls Next, and performs the returned step.
 //
 //	start ──▶ Publish ──▶ Arm ──▶ Wait ── deadline is near ──▶ Term
 //	  │          ▲                 │
@@ -66,7 +66,8 @@ type Supervisor struct {
 type stage uint8
 
 const (
-	// polling means that the supervisor watches the shared deadline. Supervisor.published is never below Supervisor.armed.
+	// polling means that the supervisor watches the pod's deadline in shared memory. In this stage,
+	// Supervisor.published is never below Supervisor.armed.
 	polling stage = iota
 	// arming means that Supervisor.pending has been published, and that the next step sets the timer.
 	arming
@@ -79,8 +80,8 @@ func NewSupervisor(grace time.Duration) *Supervisor {
 	return &Supervisor{lead: KillLead + min(max(grace, 0), MaxTermLead)}
 }
 
-// Next returns the next step. sharedDeadline is the pod's lease deadline, as read from the memory shared with the agent. It is 0
-// if the agent has reused the pod's slot for another binding.
+// Next returns the next step. sharedDeadline is the pod's lease deadline, as read from the memory shared with the agent. It is 0 if the
+// agent has given the pod's slot in that memory to another pod, or to a later placement of the same pod.
 func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 	switch {
 	case s.stage == ended:
@@ -89,7 +90,8 @@ func (s *Supervisor) Next(now, sharedDeadline time.Duration) Step {
 		s.stage = ended
 		return Step{Action: Refuse}
 	case sharedDeadline == 0:
-		// The agent has given the pod's slot in shared memory to another binding. Kill the pod now, and do not write to the slot.
+		// The agent has reused the pod's slot in shared memory, so the pod has no deadline any more. Arm the timer with the time 0,
+		// which kills the pod now. Do not write to the slot.
 		s.stage = ended
 		return Step{Action: Arm}
 	case s.stage == arming:

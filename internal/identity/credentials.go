@@ -23,8 +23,9 @@ type Credentials struct {
 	// Certificate is issued for Key and signed by CA.
 	Certificate *x509.Certificate
 	CA          *x509.Certificate
-	// Previous and Bridge are nil except during a rotation. Previous is the old CA, which is still trusted. Bridge is a copy of CA that
-	// Previous has signed, for peers that know only the old CA.
+	// Previous is the old CA, which is still trusted during a CA rotation.
+	// Bridge is a copy of the new CA's certificate that the old CA has signed. It is for peers that know only the old CA.
+	// Both are nil outside of a rotation.
 	Previous, Bridge *x509.Certificate
 }
 
@@ -57,7 +58,7 @@ func (c *Credentials) Roots() []*x509.Certificate {
 	return []*x509.Certificate{c.CA, c.Previous}
 }
 
-// chain returns the certificates that follow the process's own in a TLS handshake.
+// chain returns the CA certificates that the process sends after its own certificate in a TLS handshake.
 func (c *Credentials) chain() []*x509.Certificate {
 	if c.Bridge == nil {
 		return c.Roots()
@@ -126,8 +127,8 @@ func (c *Credentials) Save(path string) error {
 	return WriteKeyFile(path, slices.Concat(key, cert, ca, EncodePEM(c.Bridge, c.Previous)))
 }
 
-// WriteKeyFile atomically replaces a file that contains a private key. The new file has mode 0600. Unlike package atomicfile, it
-// allows concurrent writers and builds on every operating system, which the Go client needs.
+// WriteKeyFile atomically replaces a file that contains a private key. The new file has mode 0600. It does not use package atomicfile,
+// because the Go client needs two things that atomicfile lacks: concurrent writers, and support for every operating system.
 func WriteKeyFile(path string, data []byte) error {
 	f, err := os.CreateTemp(filepath.Dir(path), ".credentials-") // mode 0600
 	if err != nil {

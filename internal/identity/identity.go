@@ -91,8 +91,8 @@ type Principal struct {
 	Name string
 	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, it is RoleViewer, RoleEditor or RoleAdmin.
 	Role Role
-	// Series is the generation number of a node's or user's certificate, or 0 if unset. To revoke certificates, package
-	// coordinator/trust raises the minimum Series that it accepts for their name.
+	// Series is a number in a node's or user's certificate that is used for revocation, or 0 if unset. To revoke all certificates of a name,
+	// package coordinator/trust raises the minimum Series that it accepts for that name.
 	Series int64
 	// CA is the number of CA rotations that had started when the certificate was issued.
 	CA int

@@ -77,7 +77,8 @@ const AgentServerName = "agents.muster"
 func AgentTLS(h *Holder, cas ...*x509.Certificate) *tls.Config {
 	c := ClientTLS(h, cas...)
 	c.ServerName = AgentServerName
-	// SecP256r1MLKEM768 resists quantum computers, like Go's default X25519MLKEM768. It needs less CPU time in Go 1.26.
+	// Prefer the key exchange SecP256r1MLKEM768. It resists quantum computers like Go's default,
+	// X25519MLKEM768, but needs less CPU time in Go 1.26.
 	c.CurvePreferences = []tls.CurveID{tls.SecP256r1MLKEM768, tls.CurveP256}
 	if h != nil {
 		if cert := h.Get(); cert != nil {
@@ -146,8 +147,8 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 			// Send the chain without the CA. Otherwise, crypto/x509 on the server would check the signature twice:
 			// against its own root, and against the copy in the chain.
 			if cert := h.Get(); cert != nil {
-				// During a rotation, the chain is: own certificate, bridge, CA, previous CA. Then the bridge is sent
-				// too.
+				// Outside of a CA rotation, send only the client's own certificate. During a rotation, the chain has four certificates: the client's
+				// own, the bridge (the new CA signed by the old CA), the new CA and the old CA. Then send the first two.
 				chain := cert.Certificate[:max(1, len(cert.Certificate)-2)]
 				return &tls.Certificate{Certificate: chain, PrivateKey: cert.PrivateKey, Leaf: cert.Leaf}, nil
 			}
@@ -157,7 +158,8 @@ func client(h *Holder, verify func(chain []*x509.Certificate) error) *tls.Config
 	return c
 }
 
-// verify checks that the chain's leaf is a coordinator certificate signed by one of the CAs, directly or through a bridge.
+// verify checks that the chain's first certificate belongs to a coordinator, and that one of the CAs has signed it. During a CA rotation,
+// the signature may be indirect: the chain then has the new CA's certificate, signed by the old CA.
 func verify(chain []*x509.Certificate, cas ...*x509.Certificate) error {
 	leaf := chain[0]
 	bridges := slices.DeleteFunc(slices.Clone(chain[1:]), func(c *x509.Certificate) bool { return bytes.Equal(c.RawSubject, c.RawIssuer) })

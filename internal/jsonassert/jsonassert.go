@@ -5,8 +5,8 @@
 // # Why no library evaluates the paths
 //
 // Paths are spelled as in kubectl, so kubectl's parser reads them. A check must also notice an item that lacks a field, and must compare
-// integers exactly. We tried github.com/theory/jsonpath 0.13.1, which implements RFC 9535. A property compared it with this package
-// on 20,000 random pairs of a path and a document:
+// integers exactly. We tried github.com/theory/jsonpath 0.13.1, which implements RFC 9535. A property-based test compared that library with
+// this package on 20,000 random pairs of a path and a document:
 //
 //   - Alone, the library refused 7,172 paths, such as .a-b and .1, and selected other values in 438 cases. For example, it skips an
 //     item without the field, so that .nodes[*].state passes although one node has no state.
@@ -53,17 +53,17 @@ type comparison struct {
 	holds     func(any, Budget) bool
 }
 
-// compiler collects the comparisons and the errors of an Assertion.
+// compiler collects the comparisons of an Assertion, and the errors in its definition.
 type compiler struct {
 	Assertion
-	// at is the path of the comparisons in a manifest.
+	// at is the field path of the comparisons in the manifest. Error messages begin with it.
 	at   string
 	errs []validation.FieldError
 }
 
-// Compile validates an assertion and prepares it for use. It also refuses an assertion that always fails or always passes. at is the
-// assertion's path in a manifest, for the errors. The Assertion is usable only if there is no error. The caller must first limit the sizes
-// with check.Validate.
+// Compile validates an assertion and prepares it for use. It also refuses an assertion that always fails or always passes. The
+// parameter at is the assertion's field path in the manifest, which the errors name. The Assertion is usable only if there is no error.
+// The caller must first limit the sizes with check.Validate.
 func Compile(at string, a check.JSONAssertion) (*Assertion, []validation.FieldError) {
 	c := &compiler{Assertion: Assertion{spec: a}, at: at}
 	var err error
@@ -114,8 +114,8 @@ func (c *compiler) refuseIf(invalid bool, field, message string) {
 	}
 }
 
-// refuseEmptyRange refuses bounds that no number satisfies. The lower bound must be less than LessThan. toAtMost is the operator, "<" or
-// "<=", that must hold between the lower bound and AtMost.
+// refuseEmptyRange adds an error if no number lies between the given lower bound and the assertion's upper bounds, LessThan and AtMost. The
+// lower bound must be less than LessThan. It is compared with AtMost by the operator toAtMost, which is "<" or "<=".
 func (c *compiler) refuseEmptyRange(lower *string, toAtMost string) {
 	violates := func(operator string, upper *string) bool {
 		return lower != nil && upper != nil && !operators[operator](json.Number(*lower), *upper)
@@ -127,8 +127,9 @@ func (c *compiler) add(violation string, holds func(any, Budget) bool) {
 	c.comparisons = append(c.comparisons, comparison{violation, holds})
 }
 
-// addValues adds a comparison with a list of texts. If allowed is true, the value must equal one of them, and otherwise it must equal
-// none. A string is compared with the texts themselves. Any other value is compared with the texts parsed as JSON.
+// addValues adds a comparison of the selected JSON value with a list of texts. If the parameter allowed is true, the value must equal
+// one of the texts. Otherwise it must equal none of them. If the value is a string, it is compared with the texts as they are. For
+// any other value, the texts are first parsed as JSON.
 func (c *compiler) addValues(texts []string, allowed bool, violation string) {
 	if len(texts) == 0 {
 		return
@@ -173,11 +174,12 @@ func (a *Assertion) violation(value any, budget Budget) string {
 	return ""
 }
 
-// Judge applies the assertion to a result of Parse. violation is "" if it holds, and never quotes the document. seen describes
-// the part of the document that violates it, and may be long.
+// Judge applies the assertion to a document that Parse has returned. The result violation is "" if the assertion holds. Otherwise it
+// describes the failure without quoting the document. The result seen describes the part of the document that failed, and may be long.
 func (a *Assertion) Judge(document any, budget Budget) (violation, seen string) {
 	values := a.path.selectFrom(document)
-	// If the path can select several values, the length is their number. So turn them into one list.
+	// The assertion is about a length, and the path can select several values. The length is then the number of selected values. So put the
+	// values into one list, whose length judgeValue measures.
 	if a.spec.OfLength && a.path.endsInList {
 		present := slices.DeleteFunc(slices.Clone(values), isMissing)
 		allowsPart := a.spec.AllowMissing && len(present) > 0

@@ -15,7 +15,8 @@ import (
 var (
 	// quotedKey matches ['KEY'].
 	quotedKey = regexp.MustCompile(`\['[^']*'\]`)
-	// special matches a character at which kubectl's parser could end a key, together with its backslash if it has one.
+	// special matches a character that kubectl's parser could take as the end of a key. If a backslash
+	// precedes the character, the match includes the backslash.
 	special = regexp.MustCompile(`\\?(\W)`)
 	// foreignSyntax matches syntax of other JSONPath dialects: a function call, jq's [], and $ in a filter. kubectl's parser accepts
 	// these, but gives them another meaning.
@@ -38,12 +39,12 @@ type step func(parent any) []any
 
 type path struct {
 	steps []step
-	// endsInList means that the last step can select several values.
+	// endsInList is true if the last step can select several values.
 	endsInList bool
 }
 
-// parsePath compiles a path. It uses kubectl's parser, but not kubectl's evaluator, which skips items without a field and can't compare 21
-// with 21.5.
+// parsePath compiles a path. It uses kubectl's parser, but not kubectl's evaluator. That evaluator skips the items that lack a field, and
+// it can't compare an integer with a float, such as 21 with 21.5.
 func parsePath(text string) (path, error) {
 	if foreign := foreignSyntax.FindString(quotedText.ReplaceAllString(text, "0")); foreign != "" {
 		return path{}, errors.New("kubectl's JSONPath has no functions, no [] and no $ in filters: use the field length, [*] or @")
@@ -132,8 +133,8 @@ func compileField(key string) (step, error) {
 	}, nil
 }
 
-// compileSlice compiles [start:end:stride]. kubectl's parser also represents [*] and an index as slices. For [*], no parameter is known.
-// For an index, the parser derives the end from the start.
+// compileSlice compiles [start:end:stride]. kubectl's parser also represents [*] and an index as slices. For [*], the field Known is false
+// in start, end and stride. For an index, the parser derives the end from the start.
 func compileSlice(start, end, stride jsonpath.ParamsEntry) (step, error) {
 	// A negative bound counts from the end of the list. So in [1:-1], the order of the bounds depends on the list's length.
 	dependsOnLength := start.Value >= 0 && end.Value < 0

@@ -31,7 +31,8 @@ func Text(value any) string {
 	return strings.TrimSpace(text.String())
 }
 
-// operators has the operators of filters. "exists" is kubectl's name for a filter without one.
+// operators maps each operator of a JSONPath filter to its function. kubectl's parser uses the name "exists" for
+// a filter that has no operator, such as [?(@.name)].
 var operators = map[string]func(a, b any) bool{
 	"exists": func(_, _ any) bool { return true },
 	"==":     equal,
@@ -49,8 +50,9 @@ func orderIn(orders ...int) func(a, b any) bool {
 	return func(a, b any) bool { return slices.Contains(orders, compare(a, b)) }
 }
 
-// compare orders two strings by their bytes, and otherwise two numbers by their value. Integers are exact, and other numbers have
-// the precision of a float64.
+// compare returns -1, 0 or 1 for the order of a and b, or the constant unordered. Two strings are ordered by their
+// bytes. Otherwise both values must be numbers, or strings that contain numbers. Integers are compared exactly,
+// and other numbers with the precision of a float64.
 func compare(a, b any) int {
 	textA, textB := orderedText(a), orderedText(b)
 	if a == textA && b == textB {
@@ -69,8 +71,8 @@ func compare(a, b any) int {
 	return cmp.Compare(floatA, floatB)
 }
 
-// orderedText returns the text of a string or a number, and otherwise "". It copies nothing, because a filter may compare each of
-// many values with a large one.
+// orderedText returns the text of a string or a number, and otherwise "". It does not copy or format the value, because a filter may pass
+// the same large value here once for each item of a list.
 func orderedText(value any) string {
 	switch value := value.(type) {
 	case string:
@@ -81,7 +83,7 @@ func orderedText(value any) string {
 	return ""
 }
 
-// maxNumber limits the characters of a number, because the time to parse one grows with their square.
+// maxNumber limits the length of a number, in characters. The time to parse a number grows with the square of its length.
 const maxNumber = 400
 
 // number parses a decimal number in the range of a float64.

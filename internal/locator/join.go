@@ -22,7 +22,8 @@ const joinTimeout = 10 * time.Second
 func Join(ctx context.Context, address string, cfg *tls.Config, method string, req, resp any) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
-	// Detect the error during the TLS handshake, because gRPC later turns it into plain text.
+	// If the coordinator belongs to another cluster, cancel the call with ErrWrongCA as the cause. This must happen during the TLS handshake,
+	// because gRPC later turns the error into plain text.
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	verify := cfg.VerifyConnection

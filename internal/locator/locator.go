@@ -1,8 +1,8 @@
 // Package locator finds a coordinator that works. Agents and clients use it.
 //
-// A Locator starts with the addresses that a user gave, and learns the others from the coordinators. It asks all
-// coordinators concurrently for the leader, so a dead coordinator causes no delay. A node must connect to the leader
-// itself. Outposts and clients can use any coordinator that has contact with the leader.
+// A Locator starts with the addresses that a user gave, and learns the others from the coordinators. It asks all coordinators concurrently
+// for the leader, so a dead coordinator causes no delay. A node must connect to the leader itself. Clients and outposts (agents that only
+// probe checks) can use any coordinator that has contact with the leader.
 package locator
 
 import (
@@ -37,8 +37,8 @@ const (
 	// retryPause is the pause before a coordinator is queried again after an error. The queries to other coordinators
 	// continue.
 	retryPause = 250 * time.Millisecond
-	// restTime is the longer pause that applies instead of retryPause in a large fleet, where standby connections are
-	// kept.
+	// restTime is the pause before a coordinator is dialed again after an error, in a large fleet. It applies instead of retryPause while
+	// KeepStandby keeps idle connections to the other coordinators.
 	restTime = 2 * time.Second
 	// answerTime is how late a response may be before Follow looks for another coordinator.
 	answerTime = time.Second
@@ -46,8 +46,9 @@ const (
 	handOverTime = 300 * time.Millisecond
 )
 
-// MaxWait returns how long a coordinator may hold a call of GetLeader while it waits for the given state to change. The
-// wait is long in a cluster with one coordinator, because a client can't switch to another one anyway.
+// MaxWait returns how long a coordinator may delay its response to GetLeader. The call is a long poll: the
+// coordinator waits until its state differs from the given state. The wait is long in a cluster with one coordinator,
+// because a client has no other coordinator to switch to.
 func MaxWait(state *musterv1.GetLeaderResponse) time.Duration {
 	if len(state.GetCoordinators()) == 1 {
 		return time.Minute
@@ -65,8 +66,8 @@ type Conn interface {
 
 // Config configures a Locator. Addresses are HOST:PORT.
 type Config struct {
-	// Given has the addresses from the user, at least one. Learned has the addresses that an earlier run passed to
-	// Save, if any.
+	// Given has the addresses from the user, at least one.
+	// Learned has the addresses that an earlier run passed to Save, if any.
 	Given, Learned []string
 	// LeaderOnly is true if only the leader is acceptable. Nodes set it.
 	LeaderOnly bool
@@ -84,14 +85,16 @@ type Locator struct {
 
 	mu      sync.Mutex
 	learned []string
-	// current is the address of the last connection. term is the leader's term that the last search has found.
+	// current is the address of the last connection.
+	// term identifies the leader that the last search has found. It is different for each period of leadership.
 	current, term string
 	// found is the connection that Replace has found. The next call of Connect returns it.
 	found Conn
-	// standby has unused connections by address. It is nil unless KeepStandby keeps connections.
+	// standby has idle connections to other coordinators, by address. They make a switch to a new leader faster.
+	// It is nil unless KeepStandby keeps such connections.
 	standby map[string]Conn
-	// drops counts the calls of DropStandby. A connection that was dialed before such a call has the old certificate,
-	// so Release closes it.
+	// drops counts the calls of DropStandby, which is called when the client's certificate changes. A connection that was dialed before such a
+	// call uses the old certificate, so Release closes that connection.
 	drops int
 }
 
@@ -134,8 +137,8 @@ func (l *Locator) Learn(state *musterv1.GetLeaderResponse) {
 
 // Connect returns a connection to a coordinator that works. The caller must close or release it.
 //
-// If only one address is known, Connect normally dials it without asking for the leader. Pass true for refused if the
-// last coordinator has rejected a call because it is not the leader. Connect then searches even with one address.
+// If only one address is known, Connect normally dials it without asking for the leader. The parameter refused is true if the last
+// coordinator has rejected a call because it is not the leader. Connect then searches even with one address.
 //
 // It fails with the code Unavailable when all addresses have failed, or when ctx ends before a leader is found.
 func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
@@ -155,8 +158,8 @@ func (l *Locator) Connect(ctx context.Context, refused bool) (Conn, error) {
 // Replace searches for a coordinator other than the current one, and reports whether it has found one. The next call of
 // Connect returns the connection to it. Call Replace when the current coordinator has stopped answering.
 //
-// A search for the leader ignores a leader with the given term, because that is the current coordinator under another
-// address. If term is empty, Replace uses the term that the last search has found.
+// The parameter term identifies the current coordinator's period of leadership. A search for the leader ignores a leader that reports this
+// term, because that is the same coordinator under another address. If term is empty, Replace uses the term that the last search has found.
 func (l *Locator) Replace(ctx context.Context, term string) bool {
 	l.mu.Lock()
 	term = cmp.Or(term, l.term)
@@ -227,17 +230,17 @@ func (r *reply) failure() error {
 	return fmt.Errorf("%s: %s", r.address, status.Convert(r.err).Message())
 }
 
-// search queries all known coordinators except skip, and also those that their responses name. It returns the
-// connection to the first coordinator that works. If LeaderOnly is set, that must be a leader whose term differs from
-// oldTerm.
+// search queries all known coordinators, and also the coordinators that their responses name. It leaves out the address in the parameter
+// skip. It returns the connection to the first coordinator that works. If LeaderOnly is set, that coordinator must be the leader, and its
+// term (the ID of its period of leadership) must differ from oldTerm.
 func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error) {
-	// resting has the addresses that must not be dialed before the given time.
+	// resting maps an address to the time before which the address must not be dialed.
 	resting := map[string]time.Time{}
 	l.mu.Lock()
 	standby := l.standby != nil
 	current := l.current
-	// There are standby connections, but none to the current coordinator, so that connection has broken. Query the
-	// others first.
+	// l.standby has idle connections to other coordinators, but none to the current coordinator. So the connection to the current coordinator
+	// has broken. Delay the query to it, and query the others first.
 	if len(l.standby) > 0 && l.standby[current] == nil {
 		resting[current] = time.Now().Add(answerTime)
 	}
@@ -309,8 +312,8 @@ func (l *Locator) search(ctx context.Context, skip, oldTerm string) (Conn, error
 			if hasLeader {
 				following[r.address] = true
 			}
-			// If all coordinators that were queried follow a leader, that leader can only be the current coordinator.
-			// So query it without further delay.
+			// All queried coordinators have a leader, but none of them is the leader. So the leader can only be the current coordinator, whose query
+			// was delayed at the start of the search. End that delay.
 			if len(following) == len(conns) {
 				delete(resting, current)
 			}

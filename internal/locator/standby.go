@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// standbyPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their
-	// standby connections. With this value, a follower gets about 80 TLS handshakes per second.
+	// standbyPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their standby
+	// connections. These are idle connections to the coordinators that are not the leader. With this value, each of these
+	// coordinators gets about 80 TLS handshakes per second.
 	standbyPerNode = 12 * time.Millisecond
-	// minStandbyInterval is the lower bound of that interval. It keeps the agents of a small fleet from waking often.
+	// minStandbyInterval is the shortest interval between two rounds of KeepStandby. It keeps the agents of a small fleet from waking often.
 	minStandbyInterval = 10 * time.Second
 	// standbyTimeout is how long KeepStandby waits for one connection. A slower handshake continues in the background.
 	standbyTimeout = 5 * time.Second
 )
 
-// dialed is a connection that a Locator has made, with the facts that Release needs to keep it for standby.
+// dialed is a connection that a Locator has made. It has the facts that Release needs to keep the connection open for later use.
 type dialed struct {
 	Conn
 	address string
@@ -67,7 +68,7 @@ func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 	}
 }
 
-// Standby returns the number of standby connections that are established.
+// Standby returns the number of established idle connections that are kept for a switch to another coordinator.
 func (l *Locator) Standby() (ready int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -79,7 +80,8 @@ func (l *Locator) Standby() (ready int) {
 	return ready
 }
 
-// DropStandby closes the standby connections. Call it when the client's certificate has changed.
+// DropStandby closes the idle connections to other coordinators. Call it when the client's certificate has changed,
+// because these connections use the old certificate.
 func (l *Locator) DropStandby() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -102,7 +104,8 @@ func (l *Locator) connectStandby(ctx context.Context, address string) {
 		return
 	}
 	defer l.Release(conn)
-	// An established connection needs no call, because TCP keepalives test it.
+	// Call the coordinator only if the connection is not established yet. An established connection needs no test
+	// call, because TCP keepalives detect when it breaks.
 	if conn.GetState() != connectivity.Ready {
 		ctx, cancel := context.WithTimeout(ctx, standbyTimeout)
 		defer cancel()
@@ -118,7 +121,8 @@ func usable(conn Conn) bool {
 	return state == connectivity.Ready || state == connectivity.Connecting
 }
 
-// dial takes the standby connection to an address, or else makes a new one. The caller owns the result.
+// dial returns a connection to an address. It takes the idle connection from l.standby if that is usable, and otherwise
+// makes a new connection. The caller owns the result.
 func (l *Locator) dial(address string) (Conn, error) {
 	l.mu.Lock()
 	conn := l.standby[address]
@@ -138,8 +142,8 @@ func (l *Locator) dial(address string) (Conn, error) {
 	return dialed{conn, address, drops}, nil
 }
 
-// Release takes back a connection from Connect. It keeps the connection for standby if possible, and otherwise closes
-// it.
+// Release takes back a connection from Connect. If possible, it keeps the connection open in l.standby
+// for later use. Otherwise it closes the connection.
 //
 // A connection that is still in its handshake is kept too. Otherwise, each search would start a new handshake with a
 // slow coordinator, and none of them would finish.

@@ -14,14 +14,15 @@ import (
 )
 
 const (
-	// guardTimeout limits the time to connect to a guard and read its status.
+	// guardTimeout limits the time to connect to a guard (a node's watchdog process) and read its status.
 	guardTimeout = 400 * time.Millisecond
 	// refusedRetryDelay is the delay before retrying a refused connection. The retry is needed because the agent may be
 	// restarting its guard.
 	refusedRetryDelay = 200 * time.Millisecond
 )
 
-// GuardState is the outcome of a guard query.
+// GuardState is the outcome of a query to a node's guard. The guard is a small process that outlives the agent, so its
+// answer distinguishes a dead agent from a dead machine.
 type GuardState string
 
 // The guard states.
@@ -42,8 +43,8 @@ type GuardResult struct {
 	Answer fence.GuardStatus
 }
 
-// QueryGuard reads the status of the guard at HOST:PORT over TCP, with a timeout of 400 ms. It retries a refused connection once,
-// after 200 ms.
+// QueryGuard reads the status of a node's guard (its watchdog process) at HOST:PORT over TCP, with a timeout of 400 ms.
+// It retries a refused connection once, after 200 ms.
 func QueryGuard(ctx context.Context, address string) GuardResult {
 	result := queryGuardOnce(ctx, address)
 	if result.State != GuardRefused {

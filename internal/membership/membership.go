@@ -9,11 +9,11 @@
 //
 // # A suspected member is shown as alive
 //
-// memberlist has no event for suspicion, and its member list does not report that state. So a member is Alive, Dead or
-// Left. Failover loses nothing by this, because the guard and the witnesses poll a late node sooner than gossip
-// suspects it. For a node that still renews its lease, agents report the probes that it misses (suspect.go, and
-// decision 77). Parsing memberlist's log was rejected, because its format is not an API. So was a full state exchange
-// with the local member, which costs hundreds of kilobytes with 5,000 members.
+// memberlist has no event for suspicion, and its member list does not report that state. So a member is Alive, Dead or Left. This does not
+// delay failover. When a lease renewal is late, the node's guard (its watchdog process) is queried, and other nodes test the node. Both
+// happen sooner than gossip suspects it. For a node that still renews its lease, agents report the probes that it misses (suspect.go, and
+// decision 77). Two ways to detect suspicion were rejected. One is to parse memberlist's log, whose format is not an API. The other is a
+// full state exchange with the local member, which costs hundreds of kilobytes with 5,000 members.
 //
 // # The transport is muster's own
 //
@@ -124,7 +124,7 @@ type PodPinger func(ctx context.Context, pods netip.Prefix, fullSize bool, timeo
 
 // Deps are the dependencies of a Membership.
 type Deps struct {
-	// Guard queries the guard at HOST:PORT. It defaults to QueryGuard.
+	// Guard queries a node's guard (its watchdog process) at HOST:PORT. It defaults to QueryGuard.
 	Guard func(ctx context.Context, address string) GuardResult
 	// PingPods is nil on a machine without a pod network.
 	PingPods PodPinger
@@ -148,10 +148,11 @@ type Membership struct {
 	addressRejected atomic.Bool
 
 	inviteLimit *rate.Limiter
-	// invitations passes the address of an invitation to followInvitations. It is unbuffered. invitable is true while
-	// followInvitations is waiting to receive from it.
+	// invitations passes an address to followInvitations, which then joins the cluster again through that address. The leader sends such an
+	// invitation if it does not list this member as alive. The channel is unbuffered.
 	invitations chan string
-	invitable   atomic.Bool
+	// invitable is true while followInvitations is waiting to receive from the channel invitations.
+	invitable atomic.Bool
 
 	mu sync.Mutex
 	// list is nil before Run starts and after the shutdown begins.
@@ -267,8 +268,8 @@ func (m *Membership) setUpTransport() error {
 // learn of a key rotation at different times.
 const keyLinger = 2 * time.Minute
 
-// SetKeys makes the member encrypt with the first key, and also accept the second, which may be nil. It accepts earlier keys for two
-// more minutes. It fails if a key has the wrong length.
+// SetKeys makes the member encrypt with the key primary. The member also accepts messages with the second key, which may be nil. It accepts
+// the keys from earlier calls for two more minutes. SetKeys fails if a key has the wrong length.
 func (m *Membership) SetKeys(primary, other []byte) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -352,8 +353,8 @@ func (m *Membership) Members() []Member {
 	return slices.SortedFunc(maps.Values(m.members), func(x, y Member) int { return strings.Compare(x.Name, y.Name) })
 }
 
-// size returns the highest number of members seen so far. It determines how many bytes a peer may send over one TCP connection.
-// The current number would not work: after a long partition, a peer's member list can be much longer than the local one.
+// size returns the highest number of members seen so far. The result determines how many bytes a peer may send over one TCP connection. The
+// current number would not work: after a long partition, a peer's member list can be much longer than the local one.
 func (m *Membership) size() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()

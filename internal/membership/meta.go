@@ -16,7 +16,7 @@ type Meta struct {
 	Run string `json:"n,omitempty"`
 	// Zone is the failure domain. All members with an empty Zone share one domain.
 	Zone string `json:"z,omitempty"`
-	// Guard is the HOST:PORT address of a node's guard.
+	// Guard is the HOST:PORT address of a node's guard, a small process that answers even if the agent is dead.
 	Guard string `json:"g,omitempty"`
 	// API is the HOST:PORT address of a coordinator's gRPC API.
 	API string `json:"a,omitempty"`

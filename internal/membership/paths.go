@@ -19,14 +19,16 @@ import (
 const (
 	// attemptInterval is the usual time between the starts of two attempts on one path.
 	attemptInterval = 150 * time.Millisecond
-	// pings is the number of UDP pings in a poll. memberlist waits 250 ms for the answer to each ping.
+	// pings is the number of UDP pings in a poll, which is the quick test of a node whose lease renewal is late.
+	// memberlist waits 250 ms for the answer to each ping.
 	pings = 3
-	// discardPort is a TCP port on which hardly any machine listens; see connectToNode.
+	// discardPort is the TCP port to which connectToNode connects. Hardly any machine listens on it, so the kernel usually refuses the
+	// connection. That refusal proves that the machine is reachable.
 	discardPort = "9"
 )
 
-// schedule says how many attempts a path gets, and the time between their starts. Attempts overlap, because a new connection is
-// quicker than TCP's retransmission of a lost SYN.
+// schedule sets how many attempts the test of one network path makes, and the time between their starts. An attempt does not wait for the
+// previous one, because a new connection is quicker than TCP's retransmission of a lost SYN.
 type schedule struct {
 	attempts int
 	interval time.Duration
@@ -39,11 +41,11 @@ type effort struct {
 	timeout time.Duration
 }
 
-// efforts has the effort of each test mode. The values keep each mode within the duration that package spec documents
-// for it. TestEach uses the same timeout as a poll, so a path that passes TestEach is also fast enough for polls.
+// efforts has the attempts and the timeout of each test mode. The values keep each mode within the duration that package spec documents for
+// it. TestEach uses the same timeout as TestPoll, so a path that passes TestEach is also fast enough for TestPoll.
 var efforts = map[spec.PathTestMode]effort{
-	// A poll makes four connections, because the guard may be the only open path to a node. With 20% packet loss, all
-	// four fail in only one of 18 polls.
+	// TestPoll makes four TCP connections, because the port of the guard (the node's watchdog process) may be the only one that a firewall
+	// leaves open. With 20% packet loss, all four fail in only one of 18 tests.
 	spec.TestPoll: {datagrams: schedule{pings, attemptInterval}, connections: schedule{4, attemptInterval / 3}, timeout: guardTimeout},
 	spec.TestAny:  {datagrams: schedule{4, attemptInterval}, connections: schedule{3, attemptInterval}, timeout: 700 * time.Millisecond},
 	spec.TestEach: {datagrams: schedule{5, attemptInterval}, connections: schedule{5, attemptInterval}, timeout: guardTimeout},
@@ -52,8 +54,8 @@ var efforts = map[spec.PathTestMode]effort{
 // attempt tries a path once.
 type attempt func(ctx context.Context) spec.PathOutcome
 
-// TestPaths tests the paths from this machine to the target of t, all at the same time. It blocks for at most 2 s. A path is
-// untested if this member cannot use it, if ctx ends first, or if the mode is TestAny and another path has answered.
+// TestPaths tests the network paths from this machine to the target of t, all at the same time. It blocks for at most 2 s. A path gets the
+// outcome PathUntested if this member cannot use it, if ctx ends first, or if the mode is TestAny and another path has answered.
 func (m *Membership) TestPaths(ctx context.Context, t *spec.PathTest) spec.PathReport {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -112,7 +114,8 @@ func repeat(ctx context.Context, s schedule, try attempt) spec.PathOutcome {
 	return spec.PathSilent
 }
 
-// repeatLargeFirst is like repeat with packets of full size. If these get no answer, it repeats the test with small ones.
+// repeatLargeFirst calls repeat with packets of full size. If these get no answer, it calls repeat again with small packets. It returns
+// PathSmallOnly if only the small packets get an answer.
 func repeatLargeFirst(ctx context.Context, s schedule, large, small attempt) spec.PathOutcome {
 	outcome := repeat(ctx, s, large)
 	if outcome != spec.PathSilent {
@@ -144,7 +147,8 @@ func (m *Membership) testGuard(ctx context.Context, t *spec.PathTest) spec.PathR
 	return spec.PathReport{Guard: outcome}
 }
 
-// report converts the result for a node with the given boot ID. If bootID is empty, the answer of any guard counts.
+// report converts r to a PathReport. bootID is the boot ID that the node is expected to have. An answer with another boot ID gives
+// PathOtherMachine. If bootID is empty, any boot ID is accepted.
 func (r GuardResult) report(bootID string) spec.PathReport {
 	switch {
 	case r.State == GuardRefused:
@@ -204,8 +208,8 @@ func (m *Membership) testPodNetwork(ctx context.Context, t *spec.PathTest) spec.
 	}
 	outcome := repeat(ctx, e.connections, func(context.Context) spec.PathOutcome { return m.connectToNode(t.Address, e.timeout) })
 	if outcome == spec.PathSilent && t.Mode == spec.TestEach {
-		// muster does not need discardPort. A firewall may drop packets to it, and that must not be reported as a
-		// fault.
+		// The connection to discardPort got no answer. muster does not need that port, so a firewall may drop packets to
+		// it. Report the path as untested, and not as broken.
 		return spec.PathUntested
 	}
 	return outcome

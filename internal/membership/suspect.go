@@ -8,12 +8,12 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// confirmPause is the minimum time between two calls of confirmMiss. Without it, a member whose UDP traffic is blocked
-// would test constantly, because all its probes fail.
+// confirmPause is the minimum time between two calls of confirmMiss. If a member's UDP traffic is blocked, all its gossip probes fail.
+// Without the pause, that member would call confirmMiss constantly.
 const confirmPause = 500 * time.Millisecond
 
-// probeMissed is memberlist's Config.DisableTcpPingsForNode. memberlist has no event for a failed probe, but it calls this function
-// exactly when a direct probe has got no answer.
+// probeMissed is the callback for memberlist's Config.DisableTcpPingsForNode. It is used only to learn of failed probes, and always returns
+// false. memberlist has no event for a failed probe, but it calls this function exactly when a direct probe has got no answer.
 //
 // Watching the member's state would not reveal such a failure. If only the coordinator can reach a node, the node
 // refutes each suspicion through the coordinator, and so stays Alive.
@@ -53,8 +53,8 @@ func (m *Membership) confirmMiss(ctx context.Context, name string) {
 	}
 }
 
-// TakeSuspect returns the last agent that has missed a gossip probe of this agent, and has not answered a second test either. It
-// returns "" if there was none since the previous call. It does not block.
+// TakeSuspect returns the name of the last agent that this agent could not reach. That agent has missed a gossip probe, and has failed a
+// second test too. TakeSuspect returns "" if there was no such agent since the previous call. It does not block.
 func (m *Membership) TakeSuspect() string {
 	if name := m.suspect.Swap(nil); name != nil {
 		return *name

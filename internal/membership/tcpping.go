@@ -13,12 +13,12 @@ import (
 )
 
 const (
-	// pingType and ackType are the first bytes of memberlist's ping and its answer.
+	// pingType is the first byte of memberlist's ping. ackType is the first byte of the answer.
 	pingType, ackType = 0, 2
 	// maxAck limits the answer, in bytes.
 	maxAck = 1024
-	// largeStreamPadding is large enough to fill a TCP segment, even with jumbo frames. The test needs full segments,
-	// because the member lists that travel on this path fill them too.
+	// largeStreamPadding is the number of bytes that are added to a large TCP ping. It fills a TCP segment, even with jumbo frames. The ping
+	// must test full segments, because the member lists that gossip sends over TCP fill them too.
 	largeStreamPadding = 9000
 )
 
@@ -59,7 +59,7 @@ func (m *Membership) pingOverTCP(name, address string, padding int, timeout time
 }
 
 func encodePing(name string, padding int) ([]byte, error) {
-	// A member with another name does not answer. It ignores the field Padding, which it does not know.
+	// The receiver answers only if its name equals the field Node. memberlist does not know the field Padding, and ignores it.
 	ping := struct {
 		SeqNo   uint32
 		Node    string

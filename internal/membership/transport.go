@@ -28,10 +28,10 @@ const (
 	// unauthenticated peer could exhaust memory: memberlist allocates up to three times the size of a message before
 	// authenticating it. For comparison, a list of 5,000 members takes at most 3.6 MB.
 	maxStreamBytes = 12 << 20
-	// streamCost is the number of bytes that each connection counts toward maxStreamBytes, in addition to its data.
+	// streamCost is the fixed number of bytes that each connection adds to the total that maxStreamBytes limits. Its data is added as well.
 	streamCost = 16 << 10
-	// An incoming TCP connection carries the sender's member list. Its data is limited to streamBase bytes, plus streamPerMember
-	// bytes for each member that the receiver knows.
+	// An incoming TCP connection carries the sender's member list, so its size limit grows with the cluster. streamBase is the fixed part of
+	// the limit, in bytes. streamPerMember is added for each member that the receiver knows.
 	//
 	// A new member knows few members, but can still join a large cluster. It receives the list over an outgoing connection,
 	// which has no limit.
@@ -97,8 +97,8 @@ func (s *Sockets) Close() {
 	s.udp.Close()
 }
 
-// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as the datagram
-// contains. The package comment has the reason.
+// transport implements memberlist.Transport. For each datagram, it allocates only as many bytes as the datagram contains. memberlist's own
+// transport allocates 64 KiB per datagram, which makes garbage collection too expensive.
 type transport struct {
 	*Sockets
 	log     *log.Logger

@@ -17,17 +17,18 @@ import (
 )
 
 const (
-	// resendInterval is how often an unanswered request is resent. The witness deduplicates requests.
+	// resendInterval is how often Ask resends an unanswered request. The receiver recognizes a repeated request, and runs the check only once.
 	resendInterval = 250 * time.Millisecond
 	// maxRequests limits the outgoing requests in flight. Further requests fail with ErrBusy.
 	maxRequests = 256
 	// maxChecks limits the incoming requests that are served concurrently. Further requests are dropped.
 	maxChecks = 16
-	// maxCachedResults limits how many results a witness remembers in order to answer repeated requests.
+	// maxCachedResults limits how many results of checks a member remembers in order to answer repeated requests.
 	maxCachedResults = 256
 	// maxMessage limits a message, in bytes, so that it fits in one datagram.
 	maxMessage = 1400
-	// datagramOverhead is what memberlist adds to a message, apart from the label: 2 bytes before the label, 29 for encryption, and the type.
+	// datagramOverhead is the number of bytes that memberlist adds to a message, apart from the label: 2 before the
+	// label, 29 for encryption, and 1 for the message type.
 	datagramOverhead = 32
 )
 
@@ -35,7 +36,7 @@ const (
 var (
 	// ErrBusy means that too many requests are in flight.
 	ErrBusy = errors.New("too many requests in flight")
-	// ErrNoAnswer means that the witness did not respond in time. The target's state remains unknown.
+	// ErrNoAnswer means that the member that was asked to check a node did not respond in time. The state of that node remains unknown.
 	ErrNoAnswer = errors.New("witness did not answer")
 )
 
@@ -45,11 +46,13 @@ type Request struct {
 	Node string
 	// Gossip is the HOST:PORT address of the node's agent. If it is empty, the address from the member list is used.
 	Gossip string
-	// Guard is the HOST:PORT address of the node's guard. If it is empty, the guard is not queried and is reported as GuardSilent.
+	// Guard is the HOST:PORT address of the node's guard (its watchdog process). If the address is empty, the
+	// guard is not queried and is reported as GuardSilent.
 	Guard string
 }
 
-// Reachability is the result of checking a node's agent and guard from one member.
+// Reachability tells whether one member can reach a node's agent and the node's guard. The guard is a
+// small process that answers even if the agent is dead.
 type Reachability struct {
 	// Agent is true if the agent answered at least one ping.
 	Agent bool
@@ -57,21 +60,22 @@ type Reachability struct {
 	Guard GuardResult
 }
 
-// message is the wire format of the witness protocol. Exactly one of Request, EchoTo and Response is set.
+// message is the wire format of the witness protocol, in which one member asks another (the witness) to check a node.
+// Exactly one of Request, EchoTo and Response is set.
 type message struct {
 	ID      uint64   `json:"id"`
 	From    string   `json:"from"`
 	Request *Request `json:"ask,omitempty"`
-	// EchoTo is the HOST:PORT of a sender that requests an echo. The member named To answers there with an empty
-	// Response, which is padded to a full datagram.
+	// EchoTo is set in a request for an echo, which tests whether large datagrams arrive. It is the sender's HOST:PORT. The member whose name
+	// is in the field To sends an empty Response to this address, padded to a full datagram.
 	EchoTo   string        `json:"echo,omitempty"`
 	To       string        `json:"to,omitempty"`
 	Response *Reachability `json:"see,omitempty"`
 	Padding  string        `json:"pad,omitempty"`
 }
 
-// exchange is the state of the witness protocol: the outgoing requests that wait for a response, and the incoming
-// requests with their results. It is safe for concurrent use.
+// exchange is the state of the requests in which one member asks another to check a node. It has the outgoing requests that wait for a
+// response, and the incoming requests with their results. It is safe for concurrent use.
 type exchange struct {
 	mu sync.Mutex
 	// waiting maps the ID of each outgoing request to its response channel, which has capacity 1.
@@ -96,7 +100,7 @@ func newExchange() *exchange {
 	}
 }
 
-// Check pings a node's agent and queries its guard concurrently. It takes at most 600 ms.
+// Check pings a node's agent and queries the node's guard (its watchdog process) concurrently. It takes at most 600 ms.
 func (m *Membership) Check(ctx context.Context, r Request) Reachability {
 	result := Reachability{Guard: GuardResult{State: GuardSilent}}
 	var wg sync.WaitGroup
@@ -176,7 +180,8 @@ func (m *Membership) Ask(ctx context.Context, member string, r Request) (Reachab
 	}
 }
 
-// AskToPoll is like Ask, for a test in the mode TestPoll. The witness tests the guard, and gossip over UDP.
+// AskToPoll is like Ask, but takes a PathTest in the mode TestPoll and returns a PathReport. The named member tests two paths to the
+// target: the TCP port of the guard (the node's watchdog process), and gossip over UDP.
 func (m *Membership) AskToPoll(ctx context.Context, member string, t *spec.PathTest) (spec.PathReport, error) {
 	result, err := m.Ask(ctx, member, Request{Node: t.Target, Gossip: t.GossipAddress, Guard: t.GuardAddress})
 	if err != nil {
@@ -197,7 +202,8 @@ func (a *exchange) open() (uint64, <-chan Reachability, error) {
 	if len(a.waiting) >= maxRequests {
 		return 0, nil, ErrBusy
 	}
-	// The ID is random. A counter would repeat IDs after a restart, and a witness could answer with an old cached result.
+	// The ID is random. A counter would repeat IDs after a restart, and the receiver could
+	// then answer with the cached result of an old request.
 	id := rand.Uint64()
 	a.waiting[id] = make(chan Reachability, 1)
 	return id, a.waiting[id], nil

@@ -58,8 +58,8 @@ func (h *Health) Ready(ctx context.Context) (ok bool, lines []string) {
 		case err = <-results[i]:
 		case <-ctx.Done():
 			err = fmt.Errorf("no answer within %v", checkTimeout)
-			// The select may choose the timeout although this check has finished. That happens if an earlier check was
-			// too slow.
+			// If an earlier check has used up the time limit, both cases of the select can be ready, and Go picks one at random.
+			// So use the result of this check if it has already arrived.
 			if len(results[i]) > 0 {
 				err = <-results[i]
 			}

@@ -34,7 +34,8 @@ const (
 	shutdownTimeout = 2 * time.Second
 	// warnInterval is how often the warning is repeated while OTLP exports keep failing.
 	warnInterval = 5 * time.Minute
-	// defaultQueue and maxQueue are the default and the maximum of OTEL_BSP_MAX_QUEUE_SIZE, in spans.
+	// defaultQueue is the number of spans that may wait for export if OTEL_BSP_MAX_QUEUE_SIZE is unset.
+	// maxQueue is the highest value that this variable may have.
 	defaultQueue, maxQueue = 2048, 65536
 )
 
@@ -79,7 +80,8 @@ func exportProtocol(signal string) (protocol string, err error) {
 			switch {
 			case one == "otlp":
 				wanted = true
-			case one == "none", one == "prometheus" && signal == "METRICS": // /metrics is always served
+			// These values need no action. "prometheus" is accepted because the server always serves /metrics.
+			case one == "none", one == "prometheus" && signal == "METRICS":
 			default:
 				return "", fmt.Errorf("%s %q: want otlp or none", name, one)
 			}

@@ -21,7 +21,7 @@ const (
 )
 
 const (
-	// exitTime is the time that a server gets to exit. It equals TimeoutStopSec of the units.
+	// exitTime is the time that systemd gives a server to exit. It equals TimeoutStopSec in muster's unit files.
 	exitTime = 20 * time.Second
 	// systemctlTimeout limits a query to systemd. It must be shorter than exitTime.
 	systemctlTimeout = 10 * time.Second
@@ -45,13 +45,15 @@ func NotifySystemd(ctx context.Context, h *Health, log *slog.Logger) error {
 	return nil
 }
 
-// NotifySystemdWaiting reports to systemd that the server has started and is waiting, for example as a standby coordinator. This
-// prevents the unit's start timeout from expiring.
+// NotifySystemdWaiting reports to systemd that the server has started, but is waiting for something. For example, a
+// coordinator may wait for the other coordinators. Without this report, systemd's start timeout could expire during the wait.
+// The parameter "what" completes the status text "waiting ...".
 func NotifySystemdWaiting(what string, log *slog.Logger) {
 	notify(daemon.SdNotifyReady+"\nSTATUS=waiting "+what, log)
 }
 
-// ExtendSystemdStop asks systemd to wait d for the server's work, and then exitTime for its exit.
+// ExtendSystemdStop extends systemd's timeout for stopping the server. The server gets the duration d to finish its work, plus exitTime to
+// exit. The parameter work describes that work for "systemctl status".
 func ExtendSystemdStop(d time.Duration, work string, log *slog.Logger) {
 	notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=%s", (d+exitTime).Microseconds(), work), log)
 }
@@ -69,8 +71,8 @@ func SystemStopping(ctx context.Context, log *slog.Logger) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, systemctlTimeout)
 	defer cancel()
-	// systemctl exits with an error in every state except "running", so only the output shows whether the query has
-	// worked.
+	// systemctl exits with an error whenever the system's state is not "running". So err does not show whether
+	// the query has failed. Check for empty output instead.
 	state, err := exec.CommandContext(ctx, "systemctl", "is-system-running").Output()
 	if len(state) == 0 {
 		log.Warn("cannot ask systemd whether the machine shuts down", "err", err)

@@ -6,24 +6,25 @@
 //
 // # Export by OTLP
 //
-// Nothing is exported unless a variable requests it. An invalid variable makes the server exit. With only a warning,
-// the operator would discover the mistake when the traces are needed.
+// Nothing is exported unless an environment variable requests it. An invalid variable makes the server exit. If the server only logged a
+// warning, the admin might not notice the mistake until the traces are needed.
 //
-// The package uses the OTLP exporters directly. The library autoexport would save about 30 lines, but it added 16
-// modules and 1.9 MB, and does not validate the variables. No global provider is set, so that etcd's instruments stay
-// off.
+// The package uses the OTLP exporters directly. The library autoexport would save about 30 lines, but it adds 16
+// modules and 1.9 MB, and does not validate the variables. The package sets no global OpenTelemetry provider,
+// because that would also turn on etcd's instrumentation.
 //
-// A failover becomes one trace after it has finished, built from the recorded times. Spans that stayed open during a
-// failover would be lost with the leader. Requests are not traced with otelgrpc, because that would slow down lease
-// renewals.
+// The trace of a failover is built from recorded times, after the failover has finished. If its spans were open during the failover, they
+// would be lost when the leading coordinator dies. Requests are not traced with otelgrpc, because that would slow down lease renewals.
 //
 // # systemd
 //
-// Both units have Type=notify (systemd.go). The coordinator is sandboxed, except for ProcSubset= and PrivateNetwork=.
-// The agent is not, because its pods would inherit every restriction. The cgroups of pods are outside the agent's unit.
-// Inside it, cgroup v2 would need DelegateSubgroup= (systemd 254), and an agent that was started by hand would not find
-// them. The units were tried with systemd 252 and cgroup v1, including SIGKILL of the agent, a full disk and a network
-// cut.
+// The systemd units of the coordinator and the agent have Type=notify (systemd.go). The coordinator's unit uses systemd's sandbox options,
+// except for ProcSubset= and PrivateNetwork=. The agent's unit has no sandbox, because the pods would inherit every restriction.
+//
+// The cgroups of pods are outside the agent's unit. If they were inside, cgroup v2 would need DelegateSubgroup= (systemd 254).
+// Also, an agent that was started by hand would not find these cgroups.
+//
+// The units were tested with systemd 252 and cgroup v1, including SIGKILL of the agent, a full disk and a network cut.
 package telemetry
 
 import (

@@ -1,11 +1,11 @@
 // Package uplot embeds an unmodified copy of the plotting library uPlot 1.6.32 from npm (https://github.com/leeoniya/uPlot, MIT).
-// The page and the reports of load tests use it.
+// muster's web UI and the HTML reports of load tests use it.
 package uplot
 
 import _ "embed"
 
 var (
-	// Script defines the global uPlot.
+	// Script is the library's JavaScript code. It defines the global variable uPlot.
 	//go:embed uplot-1.6.32.iife.min.js
 	Script string
 	// Style is the style sheet that a plot needs.

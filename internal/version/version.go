@@ -20,7 +20,8 @@ var Version = release + build
 // ErrFormat means that this version can't read the format of a data directory, a store or a snapshot.
 var ErrFormat = errors.New("written by another version of muster")
 
-// CheckFormat returns ErrFormat if the format that was found differs from the known one. subject names the data, such as "the store".
+// CheckFormat compares the format number of stored data (the parameter found) with the number that this version can read (the parameter
+// known). If they differ, it returns an error that wraps ErrFormat. The parameter subject names the data, such as "the store".
 func CheckFormat(subject string, found, known int) error {
 	if found != known {
 		return fmt.Errorf("%s was %w (format %d, this one knows %d)", subject, ErrFormat, found, known)

@@ -53,8 +53,9 @@ func WaitAtMost(ctx context.Context, c <-chan struct{}, d time.Duration) bool {
 // Sleep blocks for d and returns true. It returns false if ctx ends first.
 func Sleep(ctx context.Context, d time.Duration) bool { return WaitAtMost(ctx, nil, d) }
 
-// SleepToPhase is like Sleep, but ends when the wall clock plus offset is the next multiple of interval. Callers with random
-// offsets stay spread evenly over the interval, however long their work takes.
+// SleepToPhase is like Sleep, but wakes up at a fixed point in each interval. It sleeps until the wall-clock time plus
+// offset reaches the next multiple of interval. If periodic callers use random offsets, their wake-ups stay spread
+// evenly over the interval, no matter how long their work takes.
 func SleepToPhase(ctx context.Context, interval, offset time.Duration) bool {
 	return Sleep(ctx, interval-time.Duration(time.Now().Add(offset).UnixNano())%interval)
 }

@@ -1,5 +1,6 @@
-// Package checks implements "muster loadtest checks". It creates checks in a cluster, serves their targets, and measures the cluster
-// without and with them. Then some targets fail, and it measures how soon a watcher sees that they are Down.
+// Package checks implements "muster loadtest checks". The test first measures a cluster without checks. It
+// then creates checks, serves their targets, and measures the cluster again. Finally, it makes some targets
+// fail, and measures how soon an API watch shows them as Down.
 package checks
 
 import (
@@ -39,7 +40,8 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// label marks the test's checks and simulated agents. Its value is random.
+// namespace contains the test's checks. label is the key of a label on these checks and on the simulated
+// agents. The label's value is a random ID of the test.
 const namespace, label = "loadtest", "muster.dev/loadtest"
 
 // maxIdle limits how long the cluster is measured without checks. maxCalls limits the concurrent API calls.
@@ -53,7 +55,8 @@ type Config struct {
 	Listen                              string
 	// Cluster has the address and an admin's credentials.
 	Cluster *clientconfig.Context
-	// Dir is the directory of a temporary cluster, or empty for a running one. Simulated agents keep their data in it.
+	// Dir is the directory of the temporary cluster that was started for the test. It is empty if the test uses an
+	// existing cluster. Simulated agents keep their data in Dir.
 	Dir string
 }
 
@@ -67,17 +70,18 @@ type Result struct {
 	Simulated bool    `json:"simulated"`
 	Targets   int     `json:"targets"`
 	Period    float64 `json:"period_seconds"`
-	// Idle describes the cluster before the checks exist, and Loaded while all their targets are Up.
+	// Idle describes the cluster before the checks exist. Loaded describes the cluster with the checks, while all their targets are Up.
 	Idle   Figures `json:"idle"`
 	Loaded Figures `json:"loaded"`
-	// Down has the times from a target's failure until a watcher saw it as Down, by percentile. It is empty if they were not measured.
+	// Down has percentiles of the time from a target's failure until an API watch showed the target as Down, in ms. The keys are
+	// names such as "p50". Down is empty if these times were not measured.
 	Down map[string]float64 `json:"failure_to_watcher_ms"`
 	// Series has about one sample per second, for the HTML report.
 	Series []Sample `json:"-"`
 }
 
-// Figures describe the cluster during an interval. Attempts is counted by the targets. RSS is the coordinator's peak
-// memory, and Writes is the increase of the store's revision.
+// Figures describe the cluster during an interval. Attempts is the number of requests per second that the targets received. RSS is the
+// coordinator's peak memory. Writes is the number of store writes, measured as the increase of the store's revision.
 type Figures struct {
 	Seconds     float64 `json:"seconds"`
 	Attempts    float64 `json:"attempts_per_second"`
@@ -87,8 +91,8 @@ type Figures struct {
 	Writes      int64   `json:"store_writes"`
 }
 
-// since returns the figures of the interval from b to f. Both must be results of test.totals, which have counters
-// instead of rates.
+// since returns the rates for the interval between the earlier reading b and the later reading f. Both readings must come
+// from test.totals, so that their fields are counters and not rates.
 func (f Figures) since(b Figures) Figures {
 	s := f.Seconds - b.Seconds
 	return Figures{s, (f.Attempts - b.Attempts) / s, (f.Coordinator - b.Coordinator) / s, (f.Agents - b.Agents) / s, f.RSS,
@@ -110,23 +114,25 @@ type test struct {
 	progress func(Sample)
 	cluster  musterv1.ClusterServiceClient
 	checks   musterv1.CheckServiceClient
-	// metrics has the coordinator, and then the real agents.
+	// metrics has a client for the metrics of each measured server. The first is for the coordinator, and the others are for the real agents.
 	metrics []*harness.Metrics
-	// attempts counts the requests to all targets. The targets with a number below failing respond with an error.
+	// attempts counts the requests to all targets. failing is the number of failing targets. The targets are numbered from 0, and each
+	// target whose number is less than that value responds with an error.
 	attempts, failing atomic.Int64
 
 	// err is the first failure. Once it is set, the current phase ends, and the later ones return at once.
 	err error
 
 	mu sync.Mutex
-	// seen has the time at which the watcher first saw each target as Up, or as Down once the targets fail.
+	// seen has the time at which the API watch first showed each target as Up. When the test makes targets fail, it clears the map. From then
+	// on, the map has the time at which each target was first shown as Down.
 	seen map[string]time.Time
-	// problem is the latest explanation of a verdict.
+	// problem is the latest message about a target that the API watch has delivered. If a phase times out, its error includes this message.
 	problem string
 }
 
-// Run runs the test and reports each sample to the callback. After an error or a cancellation, it returns a result only if the load was
-// measured. It always deletes its checks from a running cluster.
+// Run runs the test and reports each sample to the callback. After an error or a cancellation, it returns a result only if it has measured
+// the cluster with the checks. If the test uses an existing cluster, Run always deletes its checks at the end.
 func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err error) {
 	conn, err := c.Cluster.Dial()
 	if err != nil {
@@ -154,7 +160,8 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	for n, unlisted := range client.List[*musterv1.Node](ctx, conn, &musterv1.ListNodesRequest{}) {
 		m := harness.NewMetrics(n.GetInfo().GetHttpAddress(), nodeTLS)
 		t.err = unlisted
-		if _, err := m.Usage(ctx); err == nil && !c.Simulated { // outposts and lost nodes have no metrics
+		// Measure only the nodes whose metrics are readable. Lost nodes and outposts (agents that only probe checks) serve no metrics.
+		if _, err := m.Usage(ctx); err == nil && !c.Simulated {
 			t.metrics = append(t.metrics, m)
 			t.result.Agents++
 		}
@@ -175,7 +182,7 @@ func (c *Config) Run(ctx context.Context, progress func(Sample)) (_ *Result, err
 	return &t.result, err
 }
 
-// measure runs the phases. g owns the background work.
+// measure runs the phases of the test. It starts its background goroutines in the group g.
 func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	listener, err := net.Listen("tcp", t.Listen)
 	if err != nil {
@@ -194,7 +201,8 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 	t.phase(ctx, "starting", 0, 0)
 	r.Idle = t.phase(ctx, "without checks", min(t.Duration, maxIdle), 0)
 	g.Go(func() error { return t.watch(ctx) })
-	g.Go(func() error { return t.eachCheck(ctx, t.createCheck) }) // after an error, ctx ends at once
+	// If a check can't be created, g cancels ctx, which ends the phase below.
+	g.Go(func() error { return t.eachCheck(ctx, t.createCheck) })
 	t.phase(ctx, "creating checks", 0, t.Targets)
 	r.Loaded = t.phase(ctx, "with checks", t.Duration, 0)
 	t.mu.Lock()
@@ -216,8 +224,8 @@ func (t *test) measure(ctx context.Context, g *errgroup.Group) error {
 // phase takes a sample every second, and returns the figures of the whole phase. After an error, it returns the figures
 // up to that error.
 //
-// If length is 0, the phase has no fixed length. It then ends when the watcher has seen the given number of targets. In
-// a temporary cluster, it also waits for a sample without store writes.
+// If length is 0, the phase has no fixed length. It then ends when the API watch has shown the given number of targets with the expected
+// verdict (see t.seen). In a temporary cluster, such a phase also waits for a sample without store writes.
 func (t *test) phase(ctx context.Context, name string, length time.Duration, targets int) (all Figures) {
 	timeLimit := time.Minute + 2*t.Period + time.Duration(t.Targets)*10*time.Millisecond
 	first := t.totals(ctx)
@@ -289,8 +297,8 @@ func (t *test) respond(path string) int {
 	return http.StatusOK
 }
 
-// simulateAgents runs real outposts in this process. Their attempts open no connection, but report as many fields as a
-// real HTTPS attempt does.
+// simulateAgents runs agents in this process. They are outposts, which means that they only probe the targets of checks. The agents are
+// real, but their attempts are simulated. An attempt opens no connection, but reports as many fields as a real HTTPS attempt does.
 func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 	attempt := func(_ context.Context, target *check.Target) *check.Attempt {
 		const d = 9 * time.Millisecond
@@ -321,16 +329,21 @@ func (t *test) simulateAgents(ctx context.Context, g *errgroup.Group) error {
 	return err
 }
 
-// eachCheck sends a write request for each check. first is the number of the check's first target.
+// eachCheck calls the function write for each check of the test, in parallel. The function gets the
+// check's name, and the number of the check's first target.
 func (t *test) eachCheck(ctx context.Context, write func(ctx context.Context, name string, first int) error) error {
 	return harness.Parallel(ctx, maxCalls, (t.Targets+t.PerCheck-1)/t.PerCheck, func(ctx context.Context, i int) error {
 		return harness.Uninterrupted(ctx, func(ctx context.Context) error { return write(ctx, fmt.Sprintf("%s-%d", t.id, i), i*t.PerCheck) })
 	})
 }
 
-// createCheck creates a check. In a running cluster, the check must cause no alert. So it is also paused, which keeps
-// the metric probe_success away from Prometheus. All targets have the same host, so a node that can't reach that host
-// does not become suspect.
+// createCheck creates a check whose targets are numbered consecutively, beginning with the parameter first.
+//
+// In an existing cluster, the check must cause no alert. So createCheck turns off muster's own alerts. It also pauses the check,
+// so that Prometheus does not get the check's metric probe_success.
+//
+// The coordinator ignores the results of a "suspect" node, which fails many targets that other nodes reach. The test can't
+// make a node suspect, because all its targets have the same host.
 func (t *test) createCheck(ctx context.Context, name string, first int) error {
 	c := &check.Check{Meta: spec.Meta{Namespace: namespace, Name: name, Labels: map[string]string{label: t.id}}}
 	c.Spec.Probe.Period = t.Period

@@ -39,12 +39,13 @@ type job struct {
 	Config
 	// ClientConfig is the path of an admin's client config.
 	ClientConfig string
-	// PIDs has the process of each running coordinator, by its name.
+	// PIDs maps the name of each running coordinator to its process ID.
 	PIDs map[string]int
-	// Ports are the ports at which the parent process simulates the nodes' guards and gossip. If it is nil, the nodes
-	// do not gossip.
+	// Ports are the ports at which the parent process simulates each node's gossip and guard. A guard is the small process that shows that
+	// a node's machine is alive. If Ports is nil, the nodes do not gossip.
 	Ports *simnode.Ports
-	// Guard is HOST:PORT of a guard that all nodes share if Ports is nil. The cluster tests set it.
+	// Guard is the address (HOST:PORT) of a guard process, which shows that a node's machine is alive. If Ports is nil, all
+	// nodes report this address as their guard. The cluster tests set it.
 	Guard string
 }
 
@@ -62,25 +63,28 @@ type agentsMessage struct {
 	Activity string `json:",omitempty"`
 	// External describes the user's own coordinator, which the test did not start.
 	External *ExternalCoordinator `json:",omitempty"`
-	// Failed is the error that has ended the test. It is sent only if the test has nothing to clean up in an external
-	// cluster.
+	// Failed is the error that has ended the test. If the test has to clean up an external cluster, this field
+	// is not used, and RunAgents returns the error instead.
 	Failed string       `json:",omitempty"`
 	Phase  *Phase       `json:",omitempty"`
 	Sample *Sample      `json:",omitempty"`
 	Run    *measurement `json:",omitempty"`
-	// JoinGossip asks the main process to make all nodes members of this cluster.
+	// JoinGossip asks the main process to add all simulated nodes to the gossip of the given cluster.
 	JoinGossip *simnode.Cluster `json:",omitempty"`
-	// Lost asks the main process to silence the guards and the gossip of these nodes.
+	// Lost asks the main process to simulate the death of these nodes' machines. Their gossip and their guards (the
+	// processes that show that a machine is alive) stop responding.
 	Lost []string `json:",omitempty"`
 	// AddFollowers asks the load test's main process to start the other coordinators.
 	AddFollowers bool `json:",omitempty"`
-	// Throttle asks the main process to throttle the coordinators for Config.Throttle.
+	// Throttle asks the main process to limit the coordinators' CPU time, for the duration Config.Throttle.
 	Throttle bool `json:",omitempty"`
-	// Killed names the leader that was just killed or suspended. The main process observes the recovery, and restarts a lone coordinator.
+	// Killed names the leader that was just killed or suspended. The main process then measures the recovery. If the leader
+	// was the only coordinator, the main process also restarts it.
 	Killed string `json:",omitempty"`
 	// Churned has the results of churn, rollout and node loss.
 	Churned *ChurnResult `json:",omitempty"`
-	// Restarted ends the test. Only its fields about leases are set.
+	// Restarted describes the recovery after the leader was killed. It is the last message of the test. The agents' process sets only the
+	// fields about leases and sessions, and the main process adds the others.
 	Restarted *RestartResult `json:",omitempty"`
 }
 
@@ -117,7 +121,7 @@ type measurement struct {
 	// Writes is the number of writes to the store, measured as the increase of the store's revision.
 	Writes  int64
 	Watcher watcherTimes
-	// RenewalGap is set only for the steady state; see fleet.renewalGap.
+	// RenewalGap is the longest time that an agent went without an acknowledged lease renewal. It is set only in the phase "steady state".
 	RenewalGap time.Duration
 }
 
@@ -135,7 +139,8 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	}
 	defer cancel()
 	debug.SetGCPercent(ingestGCPercent)
-	// With 5,000 agents, a garbage collection delays the renewals by a second. So collect only when memory runs short.
+	// With 5,000 agents, a garbage collection delays the agents' lease renewals by a second. So collect garbage only when the
+	// process nears its memory limit, a third of the machine's memory.
 	if !j.IngestOnly {
 		debug.SetMemoryLimit(harness.ThisMachine().MemoryBytes / 3)
 		debug.SetGCPercent(-1)
@@ -181,8 +186,8 @@ type fleet struct {
 	changing       map[*simulatedAgent]spec.ProbeID
 	order          []*simulatedAgent
 	changesStopped atomic.Bool
-	// toggling is held while toggleVerdicts reads changesStopped and makes a change. So no change can follow after
-	// stopChanges has set changesStopped.
+	// toggling is a lock that toggleVerdicts holds while it reads changesStopped and changes a verdict. stopChanges sets
+	// changesStopped under the same lock, so no verdict is toggled after that.
 	toggling sync.Mutex
 	send     func(agentsMessage) error
 	conn     *grpc.ClientConn
@@ -205,14 +210,14 @@ type fleet struct {
 	// backgroundRate is the number of results per second that an external coordinator receives from its real agents.
 	backgroundRate float64
 	monitor        monitor
-	// latency is the result of measureChanges.
+	// latency is the time that verdict changes took to reach the API watch. measureChanges sets it.
 	latency watcherTimes
 	// churned collects the results of churn, rollout and node loss.
 	churned ChurnResult
 	// killed is when the test killed the leader.
 	killed time.Time
-	// leaderCPU and lastCPU are the state of leaderUsage. leaderCPU is the total so far, and lastCPU has the previous
-	// reading of each process, by PID.
+	// leaderCPU is the total CPU time that the coordinators have used while they were the leader. lastCPU has the previous reading of each
+	// coordinator's CPU time, by PID. The method leaderUsage updates both fields.
 	leaderCPU time.Duration
 	lastCPU   map[int]time.Duration
 
@@ -278,9 +283,9 @@ func (f *fleet) dial() (err error) {
 	return err
 }
 
-// retry is an interceptor that repeats a call that a takeover has interrupted. Several coordinators on one busy machine
-// can have elections that the test has not caused. The interrupted call may already have created or deleted its object,
-// so AlreadyExists and NotFound count as success on a retry.
+// retry is a gRPC interceptor that repeats a call if a change of the leader has interrupted it. Such changes can happen at
+// any time, because the coordinators share one busy machine. The interrupted call may already have created or deleted its
+// object, so AlreadyExists and NotFound count as success on a retry.
 func (f *fleet) retry(
 	ctx context.Context, name string, in, out any, c *grpc.ClientConn, call grpc.UnaryInvoker, o ...grpc.CallOption,
 ) error {
@@ -296,7 +301,7 @@ func (f *fleet) retry(
 	return err
 }
 
-// ask sends a request to the parent process, and waits until it is done.
+// ask sends a request to the parent process, and waits until the parent has carried out the request.
 func (f *fleet) ask(ctx context.Context, m agentsMessage) error {
 	if err := f.send(m); err != nil {
 		return err
@@ -371,11 +376,12 @@ func (f *fleet) joinGossip(ctx context.Context) error {
 	return f.ask(ctx, agentsMessage{JoinGossip: &simnode.Cluster{ID: w.ClusterID, Key: w.GossipKey, Seed: w.GossipSeeds[0]}})
 }
 
-// tokenUses is the number of agents that share one token. These agents join one after another. maxConnecting limits how
-// many agents open their sessions at the same time.
+// tokenUses is the number of agents that share one join token. These agents join one after another. maxConnecting
+// limits how many agents open their sessions at the same time.
 const tokenUses, maxConnecting = 100, 48
 
-// joinBatch creates one token, and uses it to join up to tokenUses agents, starting at the index from.
+// joinBatch creates one join token, and uses it to join up to tokenUses agents. The parameter
+// "from" is the index of the first of these agents.
 func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from int, tokenID *string) error {
 	to := min(len(agents), from+tokenUses)
 	var made *musterv1.CreateTokenResponse

@@ -26,7 +26,8 @@ const anyPort = "127.0.0.1:0"
 type coordinatorJob struct {
 	Dir, Listen, Name string
 	LeaseTTL          time.Duration
-	// Join and Token are set for all coordinators but the first.
+	// Join has the addresses of the cluster to join, and Token is the join token. Both are empty for
+	// the first coordinator, which creates the cluster.
 	Join  []string
 	Token string
 }
@@ -83,12 +84,12 @@ func RunCoordinator(ctx context.Context, in io.Reader, out io.Writer, heap coord
 type coordinators struct {
 	test *Test
 	dir  string
-	// children and pids are keyed by the coordinator's name. A killed one stays in children.
+	// children and pids are keyed by the coordinator's name. A killed coordinator is removed from pids, but stays in children.
 	children map[string]*harness.Child
 	pids     map[string]int
 }
 
-// firstCoordinator is the name of the coordinator that creates the cluster, and so leads it.
+// firstCoordinator is the name of the coordinator that creates the cluster. That coordinator is also the first leader.
 const firstCoordinator = "loadtest"
 
 // clientConfig returns the path of the admin's client config.
@@ -115,7 +116,8 @@ func (c *coordinators) start(ctx context.Context, j coordinatorJob) error {
 	return nil
 }
 
-// addFollowers starts the other coordinators. They join after the pods are placed, because placing is much slower with them.
+// addFollowers starts all coordinators except the first. The test calls it only after the pods are placed,
+// because placing pods is much slower with several coordinators.
 func (c *coordinators) addFollowers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, phaseGrace)
 	defer cancel()
@@ -147,14 +149,15 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 }
 
 const (
-	// throttleDivisor gives the throttled coordinators a tenth of a core.
+	// throttleDivisor sets the CPU limit of the method throttle: all coordinators together get 1/throttleDivisor of a core.
 	throttleDivisor = 10
-	// throttleStep is how often throttle reads their CPU time. Busy coordinators then run about every 100 ms, as under a cgroup's quota.
+	// throttleStep is how often the method throttle reads the coordinators' CPU time. With this value, busy coordinators get to
+	// run about every 100 ms, as they would under a cgroup's CPU quota.
 	throttleStep = 5 * time.Millisecond
 )
 
-// throttle limits the coordinators together to a tenth of a core, for the given time. It sends SIGSTOP whenever they
-// have used more, and SIGCONT otherwise. Unlike a cgroup, this needs no root.
+// throttle limits the coordinators together to a tenth of a core, for the given time. It sends SIGSTOP whenever they have used more than
+// that, and SIGCONT otherwise. A cgroup could set the same limit, but would need root privileges.
 func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
 	defer c.signal(syscall.SIGCONT)
 	before := c.cpu()
@@ -173,7 +176,8 @@ func (c *coordinators) throttle(ctx context.Context, length time.Duration) {
 
 func (c *coordinators) cpu() (sum time.Duration) {
 	for _, pid := range c.pids {
-		u, _ := harness.ProcessUsage(pid) // it can't fail, because a child process exists until this process has waited for it
+		// This can't fail, because even a dead child process exists until its parent has waited for it.
+		u, _ := harness.ProcessUsage(pid)
 		sum += u.CPU
 	}
 	return sum
@@ -185,7 +189,8 @@ func (c *coordinators) signal(s syscall.Signal) {
 	}
 }
 
-// stop kills all coordinators, because an overloaded one takes long to stop. It removes their data, but not their logs.
+// stop kills all coordinators, because a graceful shutdown is slow if a coordinator is overloaded. It
+// removes their data directories, but keeps their logs.
 func (c *coordinators) stop() (err error) {
 	for name, child := range c.children {
 		child.Kill()

@@ -2,8 +2,8 @@
 // how the coordinator handles churn and a restart.
 //
 // The coordinator (RunCoordinator) and the agents (RunAgents) are separate child processes. The agents' process also drives the
-// phases and takes the measurements. The main process simulates the nodes' guards and gossip, so busy agents cannot
-// delay their responses.
+// phases and takes the measurements. The main process simulates each node's gossip and guard (the process that shows that a node's machine
+// is alive). That way, busy agents cannot delay the responses of the gossip and the guards.
 package fleet
 
 import (
@@ -27,12 +27,14 @@ import (
 )
 
 const (
-	// MaxAgents and MaxProbes limit the size of the fleet, which runs in one process.
+	// MaxAgents limits the number of simulated agents. MaxProbes limits the total number of their probes.
+	// The limits exist because all agents run in one process.
 	MaxAgents, MaxProbes = 10_000, 1_000_000
 	// MaxAgentPods limits the number of pods per agent.
 	MaxAgentPods    = 1000
 	maxProbesPerPod = 3
-	// MaxLostPercent limits the share of nodes that die at once. With more, the leader freezes failover, and no pod moves.
+	// MaxLostPercent limits the percentage of nodes that the test kills at once. If more nodes died, the
+	// leader would pause failover, and no pod would move.
 	MaxLostPercent = 50
 	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
 	// and sends them with the next lease renewal, and the buffer's size is limited.
@@ -43,8 +45,8 @@ const (
 
 // Config configures a Test.
 type Config struct {
-	// IngestOnly leaves out the last two phases. The first replaces pods, cuts connections, rolls out a Deployment and loses nodes.
-	// The second kills and restarts the coordinator, unless it is external.
+	// IngestOnly, if true, skips the last two parts of the test. The first of these parts replaces pods, cuts connections, rolls out a
+	// Deployment and kills nodes. The second part kills and restarts the coordinator, unless the coordinator is external.
 	IngestOnly bool
 	// Agents is the number of agents, from 1 to MaxAgents.
 	Agents int
@@ -68,10 +70,11 @@ type Config struct {
 	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It applies only if the test starts
 	// its own coordinator.
 	LeaseTTL time.Duration
-	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. CPU time and memory are those of the
-	// leader. With several, the fleet test kills the leader and does not restart it.
+	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. The test reports only the leader's CPU time
+	// and memory. With several coordinators, the test does not restart the leader after killing it.
 	Coordinators int
-	// Throttle is how long all coordinators together get a tenth of a core, before the leader is killed. It may be 0.
+	// Throttle is the length of a phase in which all coordinators together get only a tenth of a CPU core. The phase comes
+	// before the test kills the leader. The value 0 skips the phase.
 	Throttle time.Duration
 	// LostPercent is the share of nodes that die at once, from 0 to MaxLostPercent. The number of nodes is rounded down, but is at least 1.
 	// No node dies if LostPercent is 0, with a single agent, with IngestOnly, or with an external coordinator.
@@ -153,13 +156,15 @@ func New(cfg Config) (*Test, error) {
 	return t, err
 }
 
-// Run runs the test, and reports each step and sample to the callback. If ctx is canceled, Run returns the completed
-// measurements, or harness.ErrNoData if there are none. After a failure, it returns the completed measurements together with the error.
-// Violations are a failure with ErrFailed. The error of a failure names the coordinators' logs, which Run otherwise removes.
-// All child processes have exited when Run returns.
+// Run runs the test, and reports each step and sample to the callback. All child processes have exited when Run returns.
+//
+// If ctx is canceled, Run returns the completed measurements, or harness.ErrNoData if there are none. After a failure, it returns the
+// completed measurements together with the error. If the coordinator has not met a requirement of the test, the error wraps ErrFailed.
+//
+// After a failure, Run keeps the coordinators' logs, and the error names their directory. Otherwise, Run removes the logs.
 func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err error) {
 	o, err := t.run(ctx, progress)
-	// An interruption kills the child processes, and the errors that result from that are no failure.
+	// If ctx is canceled, the child processes are killed, which causes errors. Don't report these errors as a failure of the test.
 	if ctx.Err() != nil && t.cfg.External == nil {
 		err = nil
 	}
@@ -178,7 +183,7 @@ func (t *Test) Run(ctx context.Context, progress func(Progress)) (r *Result, err
 	return r, errors.Join(err, os.RemoveAll(o.dir))
 }
 
-// ErrFailed means that the result lists failures.
+// ErrFailed means that the test has run, but some of its requirements were not met. Resilience.Failures lists them.
 var ErrFailed = errors.New("failed")
 
 // outcome collects the raw measurements of a test.

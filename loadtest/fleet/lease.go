@@ -7,13 +7,15 @@ import (
 	"github.com/musterhq/muster/internal/fence"
 )
 
-// stopLead is how long before their deadline fenced pods get the stop signal.
+// stopLead is how long before the end of a node's lease its fenced pods get the stop signal. Fenced pods must
+// never run twice, so they must be dead when the lease ends.
 const stopLead = fence.KillLead + fence.MaxTermLead
 
-// simulatedLease is the lease of a node that always has one fenced pod. A real fence.Holder decides which acknowledgements count. The
-// lease counts as expired when that pod would get its stop signal.
+// simulatedLease is the lease of a simulated node. It pretends that the node always has one fenced pod, which is a pod that must stop
+// before the lease ends. A real fence.Holder decides which of the coordinator's acknowledgements extend the lease. The test treats the
+// lease as expired from the moment at which the pod would get its stop signal.
 type simulatedLease struct {
-	// origin is the zero of the holder's clock.
+	// origin is the reference time for the field holder, which gets and returns all times as durations since origin.
 	origin time.Time
 
 	mu     sync.Mutex
@@ -21,15 +23,18 @@ type simulatedLease struct {
 	// sessions is the latest session number. It is initialized from the current time, so that it is higher than the numbers that
 	// earlier tests used for this node.
 	sessions int64
-	// expiries counts how often expired has become true.
+	// expired is true if the lease was expired at the last call of checkLocked. expiries counts how
+	// often that field has changed from false to true.
 	expired  bool
 	expiries int
-	// renewed is the time at which the latest acknowledged renewal was sent. gap is the longest time from sending one
-	// renewal until the acknowledgement of the next. The first acknowledgement after markOutage does not count for gap.
+	// renewed is the time at which the latest acknowledged renewal was sent. gap is the longest time from sending
+	// one renewal until the acknowledgement of the next. The wait for the first acknowledgement after markOutage is
+	// left out of gap, because that wait includes the outage.
 	renewed time.Time
 	gap     time.Duration
-	// outage is the time of the last call of markOutage. first is when the first renewal that was sent after that call
-	// was acknowledged. synced is when a full sync arrived after that call.
+	// outage is the time of the last call of markOutage. The other two fields show the recovery, and are zero until their event
+	// happens. first is the time of the first acknowledgement for a renewal that was sent after that call. synced is the time at which
+	// the agent received the full list of its pods after that call.
 	outage, first, synced time.Time
 }
 
@@ -45,7 +50,7 @@ func (l *simulatedLease) Hello() (int64, error) {
 	return l.sessions, nil
 }
 
-// fullSync notes that all assignments of a session have arrived.
+// fullSync records that the agent has received the full list of its pods in the given session.
 func (l *simulatedLease) fullSync(session int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,7 +82,8 @@ func (l *simulatedLease) Acked(session int64, n uint64, ttl time.Duration) {
 
 func (l *simulatedLease) Longest() time.Duration { return 0 }
 
-// checkLocked counts a new expiry, and returns the pod's deadline.
+// checkLocked updates l.expired, and increments l.expiries if the lease has newly expired. It returns the
+// deadline of the lease, as a duration since l.origin.
 func (l *simulatedLease) checkLocked() time.Duration {
 	deadline, started := l.holder.Deadline(fence.Binding{})
 	expired := started && time.Since(l.origin) > deadline-stopLead
@@ -98,8 +104,8 @@ func (l *simulatedLease) takeExpiries() int {
 	return n
 }
 
-// takeGap returns l.gap and resets it. If the last acknowledged renewal is older than l.gap, it returns that age
-// instead.
+// takeGap returns the longest time without an acknowledged renewal since the previous call. This includes the
+// current gap, which is the age of the last acknowledged renewal.
 func (l *simulatedLease) takeGap() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -108,7 +114,8 @@ func (l *simulatedLease) takeGap() time.Duration {
 	return gap
 }
 
-// markOutage records the start of an outage. From now on, the method back ignores all earlier renewals and syncs.
+// markOutage records the start of an outage of the coordinator. The method simulatedLease.back then
+// reports only the events that happen after this call.
 func (l *simulatedLease) markOutage() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -117,7 +124,8 @@ func (l *simulatedLease) markOutage() {
 	l.gap = max(l.gap, time.Since(l.renewed))
 }
 
-// back returns when the lease was first renewed after markOutage, and when a full sync arrived. Each is zero until then.
+// back reports how the agent has recovered since the last call of markOutage. The result renewed is when the lease was first renewed. The
+// result synced is when the agent received the full list of its pods. Each time is zero until its event has happened.
 func (l *simulatedLease) back() (renewed, synced time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,24 +15,27 @@ import (
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
-// The names of the phases that have rules of their own.
+// These are the names of the phases that Resilience.addPhase treats specially when it evaluates the test.
 const (
 	throttlePhase, recoveryPhase  = "throttle", "recovery"
 	takeoverPhase, aftermathPhase = "takeover", "after the takeover"
 )
 
 const (
-	// maxLag is the longest delay of the simulator in a valid run. Agents renew every second, and a node may become Unreachable after
-	// 1.6 s. So a longer delay can change a verdict without any fault of the coordinator.
+	// maxLag is the longest time that the simulator (the agents' process) may wait for a CPU. With a longer wait, the run is
+	// invalid. Agents renew their leases every second, and a node may become Unreachable after 1.6 s without a renewal. So a longer
+	// wait can make a node Unreachable without any fault of the coordinator.
 	maxLag = 600 * time.Millisecond
-	// pollInterval is how often the simulator measures its lag, and tests a condition that it waits for.
+	// pollInterval is how often the agents' process measures its own wait for a CPU. It is also the shortest
+	// interval at which that process polls for a condition.
 	pollInterval = 100 * time.Millisecond
-	// pollPerAgent lengthens the poll interval for each agent, because most conditions are tested by visiting all
-	// agents.
+	// pollPerAgent makes waitFor poll less often in a large test: the interval is at least pollPerAgent times the number of
+	// agents. The reason is that most polls have to visit every agent.
 	pollPerAgent = 200 * time.Microsecond
 	// phaseGrace is how much longer than planned a phase may take.
 	phaseGrace = 2 * time.Minute
-	// timePerObject is the planned time to add a node or a pod. It is several times what two cores need.
+	// timePerObject is the time that a phase is allowed for adding one node or pod. A machine
+	// with two cores needs only a fraction of this time.
 	timePerObject = 20 * time.Millisecond
 	// maxCauses limits the keys of Harm.NodeCauses.
 	maxCauses = 20
@@ -46,7 +49,7 @@ type monitor struct {
 
 	mu    sync.Mutex
 	phase Phase
-	// term is the latest term, as "COORDINATOR/ID". killed is the term that the test has ended.
+	// term identifies the latest period of leadership, as "COORDINATOR/ID". killed is the value that term had when the test killed the leader.
 	term, killed string
 }
 
@@ -82,7 +85,8 @@ func ownCPU() time.Duration {
 	return u.CPU
 }
 
-// leaderUsage returns the memory of the coordinator that leads, and the CPU time that all coordinators have used while they led.
+// leaderUsage returns the memory usage of the current leader. The CPU time in the result is a sum over all coordinators, but
+// includes only the time that each one has used while it was the leader.
 func (f *fleet) leaderUsage() (usage harness.Usage) {
 	cpu := map[int]time.Duration{}
 	for name, pid := range f.job.PIDs {
@@ -130,18 +134,19 @@ func (m *monitor) measureLag(ctx context.Context) error {
 	}
 }
 
-// followTerms counts elections until ctx ends.
+// followTerms polls the cluster for its leader until ctx ends. It counts each unplanned change of the leadership as an election.
 func (m *monitor) followTerms(ctx context.Context, client musterv1.CoordinatorServiceClient) error {
 	var state *musterv1.GetLeaderResponse
 	for {
 		if !wake.Sleep(ctx, pollInterval) {
 			return nil
 		}
-		state, _ = client.GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: state}) // an error is like an empty term
+		// Ignore errors. After an error, the response is nil and its term is empty, so the code below skips it.
+		state, _ = client.GetLeader(ctx, &musterv1.GetLeaderRequest{Previous: state})
 		m.mu.Lock()
 		if term := state.GetTerm(); term != "" && term != m.term {
-			// Don't count the election that follows the test's kill. Don't count the first term either: before it, both
-			// fields are empty.
+			// A new term (period of leadership) has begun. Count it as an election, except in two expected cases, in which m.term equals m.killed.
+			// Either the test has killed the previous leader, or this is the first term and both fields are still empty.
 			if m.term != m.killed {
 				m.phase.Elections++
 			}
@@ -159,7 +164,7 @@ func (m *monitor) watchNodes(ctx context.Context, client musterv1.NodeServiceCli
 			return nil
 		}
 		stream, err := client.WatchNodes(ctx, &musterv1.WatchNodesRequest{LabelSelector: simulatedLabel})
-		// Ignore the error and watch again, because each takeover ends the watch.
+		// Ignore the error and open a new watch, because every change of the leader ends the watch.
 		_ = harness.Follow(stream, err, func(r *musterv1.WatchNodesResponse) {
 			name, status := r.GetNode().GetMeta().GetName(), r.GetNode().GetStatus()
 			cause := flip(last[name], status)
@@ -173,8 +178,9 @@ func (m *monitor) watchNodes(ctx context.Context, client musterv1.NodeServiceCli
 	}
 }
 
-// flip compares two statuses of a node. If the node is not Ready, or must have been not Ready between them, it returns
-// a description. Otherwise, it returns "".
+// flip compares a node's previous status (the parameter "was") with its current status (the parameter "is"). It returns a
+// description if the node is not Ready now. It also returns one if both statuses are Ready but their Since times differ, because the
+// node then was not Ready in between. Otherwise, it returns "".
 func flip(was, is *musterv1.NodeStatus) string {
 	const ready = musterv1.NodeVerdict_NODE_VERDICT_READY
 	switch {

@@ -30,19 +30,20 @@ const (
 	maxConcurrentReplaces = 16
 	// settleTimeout limits the wait for the cluster to reach a steady state.
 	settleTimeout = time.Minute
-	// settleQuiet is how many polls in a row must find no write before the cluster counts as steady. It counts polls
-	// and not time, because a stalled machine could let a fixed time pass without any writes.
+	// settleQuiet is the number of consecutive polls that must find no store write before the test treats the cluster as steady. A fixed quiet
+	// time would be unreliable: if the machine stalls, that time passes without writes although the cluster still has work to do.
 	settleQuiet = 3
 	// backgroundWindow is the time spent measuring an external coordinator's existing load: the probe results from its real agents.
 	backgroundWindow = 3 * time.Second
 	// minFeedInterval and maxFeedInterval limit the interval at which the test generates probe results for the agents.
 	// It is normally a tenth of the probe period.
 	minFeedInterval, maxFeedInterval = 50 * time.Millisecond, time.Second
-	// maxRecovery is the time after the throttle within which all agents must be back.
+	// maxRecovery limits how long the agents may take to recover after the phase that throttles the coordinators' CPU. By
+	// then, every agent must have a session and a renewed lease.
 	maxRecovery = time.Minute
 )
 
-// runPhases runs the phases from the warm-up on.
+// runPhases runs the warm-up and all later phases of the test.
 func (f *fleet) runPhases(ctx context.Context) (err error) {
 	j := f.job
 	// phase runs a phase if it applies, and if all earlier ones have succeeded.
@@ -78,7 +79,7 @@ func (f *fleet) runPhases(ctx context.Context) (err error) {
 	return err
 }
 
-// prepare adds the followers, and waits for a steady state.
+// prepare starts the remaining coordinators, if the test has several. It then waits until the cluster is steady.
 func (f *fleet) prepare(ctx context.Context) error {
 	if f.job.Coordinators > 1 {
 		if err := f.ask(ctx, agentsMessage{AddFollowers: true}); err != nil {
@@ -111,8 +112,8 @@ func (f *fleet) feed(ctx context.Context, agents []*simulatedAgent) error {
 	}
 }
 
-// warmUp takes samples for the warm-up time. It then waits for the standby connections, so that their TLS handshakes
-// are not part of the measurements.
+// warmUp takes samples for the warm-up time. It then waits until the agents have opened their idle (standby) connections to the other
+// coordinators. This keeps the TLS handshakes of these connections out of the measurements.
 func (f *fleet) warmUp(ctx context.Context) error {
 	if _, err := f.sampleFor(ctx, f.job.Warmup, true); err != nil {
 		return err
@@ -120,7 +121,8 @@ func (f *fleet) warmUp(ctx context.Context) error {
 	return f.awaitStandby(ctx)
 }
 
-// awaitStandby waits until each agent of a large fleet has a connection to each follower.
+// awaitStandby waits until each agent has an idle (standby) connection to every coordinator other than the leader.
+// With fewer than locator.LargeFleet agents, it returns at once.
 func (f *fleet) awaitStandby(ctx context.Context) error {
 	if len(f.agents) < locator.LargeFleet {
 		return nil
@@ -179,8 +181,8 @@ func (f *fleet) toggleVerdicts(ctx context.Context) error {
 
 // stopChanges stops toggling probe verdicts and resets them to success. It then waits until the coordinator has stored them.
 func (f *fleet) stopChanges(ctx context.Context) error {
-	// Reset the longest renewal gap. An earlier gap may have caused writes, but those end while the cluster settles
-	// below.
+	// Call renewalGap only to reset the longest gap between lease renewals. An earlier gap may have caused store writes, but it does not
+	// affect the next measurement, because f.settle below waits until the writes have ended.
 	f.renewalGap()
 	f.toggling.Lock()
 	f.changesStopped.Store(true)
@@ -196,7 +198,8 @@ func (f *fleet) stopChanges(ctx context.Context) error {
 	return f.settle(ctx)
 }
 
-// renewalGap returns the longest time that an agent has been without a new acknowledged renewal, since the previous call.
+// renewalGap returns the longest time that any agent went without an acknowledged lease
+// renewal. It covers the time since the previous call.
 func (f *fleet) renewalGap() (longest time.Duration) {
 	for _, a := range f.agents {
 		longest = max(longest, a.lease.takeGap())
@@ -204,11 +207,12 @@ func (f *fleet) renewalGap() (longest time.Duration) {
 	return longest
 }
 
-// maxChangeWindow limits how long measureChanges changes verdicts. It gives 100 samples of the watch latency.
+// maxChangeWindow limits how long measureChanges toggles probe verdicts. With one change every 100 ms
+// (changeInterval), this time gives 100 samples of the watch latency.
 const maxChangeWindow = 10 * time.Second
 
-// measureChanges measures the watch latency. That is separate from the steady state, because the coordinator stores each change, and a
-// steady cluster must write nothing.
+// measureChanges toggles probe verdicts, and measures how long each change takes to reach an API watch. This can't be part of the phase
+// "steady state". That phase requires that the coordinator writes nothing to the store, but each change causes a write.
 func (f *fleet) measureChanges(ctx context.Context) error {
 	f.changesStopped.Store(false)
 	f.watcher.reset()
@@ -326,7 +330,8 @@ func (f *fleet) churn(ctx context.Context) error {
 func (f *fleet) generateChurn(ctx, during context.Context, out *ChurnResult) error {
 	all := f.job.Agents * f.job.Pods
 	pods, cuts := max(1, all*churnPerMille/1000), max(1, f.job.Agents*churnPerMille/1000)
-	// Do not cut connections in an external cluster. Its witnesses can't reach a simulated node, which would become Lost.
+	// Do not cut connections in an external cluster. After a cut, the coordinator asks other nodes whether they reach the disconnected node.
+	// Real nodes can't reach a simulated node, so the coordinator would declare that node Lost.
 	if f.job.External != nil {
 		cuts = 0
 	}
@@ -407,7 +412,8 @@ func (f *fleet) awaitRecovery(ctx context.Context) error {
 		if away > 0 {
 			return away, nil
 		}
-		status, _ := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{}) // after an error, no node counts
+		// Ignore the error. After an error, status is nil, so no node counts as Ready and the wait continues.
+		status, _ := f.cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 		return len(f.agents) - int(status.GetNodes()[string(spec.VerdictReady)]), nil
 	})
 }
@@ -420,7 +426,8 @@ func (f *fleet) prepareKill(ctx context.Context) error {
 	return f.awaitStandby(ctx)
 }
 
-// killLeader kills or suspends the leader, and waits until each agent has a full sync and a renewal from the next one.
+// killLeader kills or suspends the leader. It then waits until the next leader has renewed each agent's
+// lease, and has sent each agent the full list of its pods.
 func (f *fleet) killLeader(ctx context.Context) error {
 	f.monitor.mu.Lock()
 	f.monitor.killed = f.monitor.term
@@ -453,8 +460,9 @@ func (f *fleet) killLeader(ctx context.Context) error {
 	return nil
 }
 
-// awaitVerdicts waits until the parent process has seen all verdicts, which it reports in f.updates. Failures can appear late, so it also
-// waits until the lease TTL and two probe periods have passed since the kill.
+// awaitVerdicts waits until the parent process has received all probe verdicts from the new leader, but for at most settleTimeout.
+// The parent reports that with a message in f.updates. Failures can appear late, so awaitVerdicts also waits until both the lease
+// TTL and two probe periods have passed since the leader was killed.
 func (f *fleet) awaitVerdicts(ctx context.Context) error {
 	earliest := f.killed.Add(max(2*f.job.Period, f.job.LeaseTTL+time.Second))
 	latest := time.Now().Add(settleTimeout)

@@ -11,8 +11,9 @@ import (
 // errLost is the error of a dead node's connections.
 var errLost = errors.New("the node is lost")
 
-// rack is the group of nodes that die at once. It silences their sessions, and the parent process silences their guards and their gossip.
-// It is safe for concurrent use. The zero value has no nodes.
+// rack is the group of simulated nodes that the test kills at the same moment, as in a power cut. This type blocks the
+// traffic between their agents and the coordinator. The parent process stops their other responses, such as gossip. A
+// rack is safe for concurrent use. The zero value has no nodes.
 type rack struct {
 	// nodes has the names of the rack's nodes. It does not change after the first agent has started.
 	nodes map[string]bool

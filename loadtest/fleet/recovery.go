@@ -77,7 +77,7 @@ func (o *observers) recovered() bool {
 }
 
 func (o *observers) watchProbes(ctx context.Context) error {
-	// This needs no lock, because finish reads the field only after this goroutine has ended.
+	// The counter Watches needs no lock, because the method finish reads it only after this goroutine has ended.
 	opened := func() { o.result.Watches++ }
 	return followProbes(ctx, o.target, opened, func(m *musterv1.WatchProbesResponse) {
 		verdict := m.GetProbe().GetVerdict()

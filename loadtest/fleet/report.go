@@ -80,7 +80,7 @@ func (l *WatcherLatency) text() string {
 	return fmt.Sprintf("p50 %.1fms, p99 %.1fms (%d changes)", l.P50, l.P99, l.Changes)
 }
 
-// resilienceRows returns the rows of the table that only the fleet test has.
+// resilienceRows returns the table rows for r.Resilience, the part of the result that Config.IngestOnly omits.
 func (r *Result) resilienceRows() [][]string {
 	suffix := ""
 	if r.External != nil {

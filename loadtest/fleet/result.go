@@ -99,18 +99,18 @@ type Resilience struct {
 	// Writes is the number of store transactions per second in the steady state. It should be 0, unless other clients use the
 	// coordinator.
 	Writes float64 `json:"etcd_writes_per_second"`
-	// RenewalGap is the longest time from an agent's renewal to the acknowledgement of its next one, in any run. Above 1.6 s, the node
-	// may become Unreachable, which causes writes.
+	// RenewalGap is the longest time from sending one lease renewal until the acknowledgement of the next, over all agents and runs. If the
+	// gap exceeds 1.6 s, the coordinator may mark the node as Unreachable, which causes store writes.
 	RenewalGap float64 `json:"longest_renewal_gap_ms"`
 	// CPUCores is the average number of CPUs that the coordinator used. It equals Result.Busy.
 	CPUCores *float64 `json:"cpu_cores"`
-	// Gossip is true if the nodes were members of the coordinators' gossip. They are not with an external coordinator.
+	// Gossip is true if the simulated nodes took part in the coordinators' gossip. It is false for an external coordinator.
 	Gossip bool `json:"gossip"`
 	// LeaseTTL is the coordinator's lease TTL in seconds, or 0 for an external coordinator.
 	LeaseTTL float64 `json:"lease_ttl_seconds"`
 	// Coordinators is the number of coordinators that the test has started, or 0.
 	Coordinators int `json:"coordinators"`
-	// SilentLeader is true if the test suspends the leader instead of killing it. The times in Restart then count from that moment.
+	// SilentLeader is true if the test suspends the leader instead of killing it. The times in Restart are then measured from the suspension.
 	SilentLeader bool `json:"silent_leader"`
 	// LastAck is the time from killing the coordinator until all agents had renewed their leases. It is nil if Restart is nil.
 	LastAck *float64     `json:"last_ack_after_restart_ms"`
@@ -119,18 +119,19 @@ type Resilience struct {
 	Restart *RestartResult `json:"restart"`
 	// Failures describes each requirement that the coordinator did not meet.
 	Failures []string `json:"failures"`
-	// Invalid means that the simulator had too little CPU time, so the run says nothing about the coordinator. Failures
-	// has the details.
+	// Invalid is true if the process that simulates the agents got too little CPU time. The result then allows no
+	// conclusion about the coordinator. Failures has the details.
 	Invalid bool `json:"invalid"`
-	// Harm is the sum over all phases. During the throttle and the recovery from it, leases may expire and verdicts may
-	// change, so only moved pods count there.
+	// Harm is the sum over all phases. While the coordinators' CPU is throttled, and during the recovery afterwards, leases may expire and
+	// nodes may stop being Ready. So for these two phases, the sum includes only moved pods.
 	Harm
 	Phases []Phase `json:"phases"`
 }
 
 // Harm counts the events that must never happen to healthy nodes.
 type Harm struct {
-	// ExpiredLeases counts how often an agent would have stopped its fenced pods. That happens a second before the lease's TTL ends.
+	// ExpiredLeases counts how often an agent's lease came within a second of its end without a renewal. At that point, a real agent
+	// would stop its fenced pods (the pods that must never run twice).
 	ExpiredLeases int `json:"expired_leases"`
 	// NodeFlips counts the node updates with a verdict other than Ready.
 	NodeFlips int `json:"node_flips"`
@@ -158,12 +159,13 @@ func (h *Harm) add(more Harm) {
 type Phase struct {
 	Name    string  `json:"name"`
 	Seconds float64 `json:"seconds"`
-	// SimulatorCPU is the CPU time of the agents' process. LeaderCPU is that of the coordinator that led, or 0 for an external one.
+	// SimulatorCPU is the CPU time of the agents' process. LeaderCPU is the CPU time of the leading
+	// coordinator, or 0 if the coordinator is external.
 	SimulatorCPU float64 `json:"simulator_cpu_seconds"`
 	LeaderCPU    float64 `json:"leader_cpu_seconds"`
-	// Lag is the longest time that the simulator waited for a CPU.
+	// Lag is the longest time that a goroutine of the agents' process waited for a CPU, in ms.
 	Lag float64 `json:"simulator_lag_ms"`
-	// Elections counts the new terms, except the one that follows the kill.
+	// Elections counts the leader elections in this phase. It leaves out the expected election after the test has killed the leader.
 	Elections int `json:"elections"`
 	Harm
 }
@@ -195,7 +197,8 @@ type ChurnResult struct {
 type RestartResult struct {
 	ServingAfter float64 `json:"serves_after_ms"`
 	LastAck      float64 `json:"last_ack_after_ms"`
-	// LastSync is the time until all agents had a new session with its full sync. A lease can be renewed before that.
+	// LastSync is the time until every agent had opened a new session and received the full list of its pods. An agent
+	// can renew its lease before that, so LastAck may be smaller.
 	LastSync float64 `json:"last_sync_after_ms"`
 	// CorrectAfter is the time until GetStatus reported all probe verdicts correctly, or nil if that never happened.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
@@ -203,7 +206,7 @@ type RestartResult struct {
 	LastVerdict float64 `json:"last_verdict_after_ms"`
 	// LateAcks counts the agents that could not renew their lease within the lease TTL.
 	LateAcks int `json:"late_acks"`
-	// Harm covers the time from the kill on.
+	// Harm counts only the events after the test has killed the leader.
 	Harm
 	// RenewalGap is like Resilience.RenewalGap. It covers the time before the kill and the time after each agent has
 	// reconnected, but not the outage between them. A long gap can explain NodeFlips.
@@ -289,7 +292,7 @@ func msOf(d time.Duration) float64 { return float64(d) / float64(time.Millisecon
 
 func (r *measurement) writes() float64 { return float64(r.Writes) / r.Seconds }
 
-// addResilience adds the figures and the violations of all phases.
+// addResilience fills in r.Resilience with the figures of all phases, and lists each requirement that the coordinator did not meet.
 func (t *Test) addResilience(r *Result, o *outcome) {
 	r.Resilience = &Resilience{Churn: o.churned, Restart: o.restarted, Failures: []string{}, Phases: o.phases}
 	for _, p := range o.phases {
@@ -307,8 +310,8 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 	fail(r.ExpiredLeases, "leases of healthy nodes expired")
 	fail(r.MovedPods, "pods left healthy nodes")
 	if r.External == nil {
-		// An external cluster can't reach the simulated guards, so this requirement applies only to the test's own
-		// coordinator.
+		// Require that the nodes stay Ready only if the test has started the coordinator. An external cluster can't reach
+		// the simulated nodes to check that their machines are alive.
 		fail(r.NodeFlips, "node verdicts were not Ready")
 		r.LeaseTTL = t.cfg.LeaseTTL.Seconds()
 		r.Coordinators = t.cfg.Coordinators
@@ -333,7 +336,8 @@ func (t *Test) addResilience(r *Result, o *outcome) {
 	}
 }
 
-// addPhase adds a phase's harm to the sums, and checks its lag and its length.
+// addPhase adds the counters in p.Harm to the totals of the test. It records a failure if the agents' process waited too long for a CPU
+// in this phase, or if the recovery from the CPU throttle took too long.
 func (r *Resilience) addPhase(p Phase) {
 	if p.Lag > msOf(maxLag) {
 		r.Invalid = true

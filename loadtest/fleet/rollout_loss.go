@@ -104,7 +104,8 @@ func (f *fleet) rollOut(ctx context.Context) error {
 	return err
 }
 
-// loseNodes makes the rack fall silent, as in a power cut. It waits until the rack's pods are reassigned, and then deletes its nodes.
+// loseNodes simulates a power cut for the nodes in f.rack: they stop responding, but don't close their connections. It waits until
+// their pods are assigned to other nodes, and then deletes the dead nodes.
 func (f *fleet) loseNodes(ctx context.Context) error {
 	first := len(f.agents) - f.nodesToLose()
 	gone := f.agents[first:]

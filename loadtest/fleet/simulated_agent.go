@@ -91,8 +91,8 @@ func (a *simulatedAgent) close() {
 
 // admit lets the simulated node accept pods. It raises the pod capacity, and reconnects to report the new value.
 //
-// The old session must close gracefully. Otherwise the coordinator would ask witnesses to check this node. Witnesses can't reach
-// a simulated node, so the node would become Lost within a second.
+// The old session must close gracefully. Otherwise, the coordinator would ask other nodes whether they can reach this node. Real nodes
+// can't reach a simulated node, so the coordinator would declare this node Lost within a second.
 func (a *simulatedAgent) admit(ctx context.Context) {
 	a.mu.Lock()
 	a.capacity = a.maxPods
@@ -126,7 +126,8 @@ func (a *simulatedAgent) States() []spec.ProbeState {
 	return out
 }
 
-// passing returns the state of a probe that has passed since the given time. It has a cause, as the states of a real agent do.
+// passing returns the state of a probe that has passed since the given time. As with a real agent, the state
+// includes the attempt that led to the verdict (the field Cause).
 func passing(id spec.ProbeID, since time.Time) spec.ProbeState {
 	cause := success(since)
 	return spec.ProbeState{ID: id, Verdict: spec.ResultSuccess, Since: since, RunLength: 1, Reason: spec.ReasonThreshold, Cause: &cause}
@@ -145,7 +146,8 @@ func (a *simulatedAgent) setState(s spec.ProbeState) {
 	a.results.SetState(s)
 }
 
-// fullClients is the number of agents that use grpc-go, as real agents do. It is at most a tenth of the fleet. All others use leanrpc.
+// fullClients limits how many simulated agents use grpc-go, as real agents do. A second limit is a tenth of all agents.
+// The other agents use the cheaper client in package leanrpc.
 const fullClients = 100
 
 // dialer returns the function with which the i-th agent connects to a coordinator.
@@ -251,7 +253,8 @@ type simulatedPods struct {
 	since    time.Time
 	setState func(spec.ProbeState)
 	lease    *simulatedLease
-	// left is called when a running pod is stopped, removed or bound again.
+	// left is a callback that is called when a running pod is stopped, removed, or assigned to this node
+	// again with a new epoch (the version of its assignment).
 	left func(uid string)
 	// unsent contains the statuses that Next has not returned yet.
 	unsent []spec.ReportedStatus
@@ -403,7 +406,7 @@ func (p *simulatedPods) Dial(context.Context, string, int) (container.Conn, erro
 	return nil, errSimulated
 }
 
-// Last and Follow provide no history of attempts.
+// Last returns nil, because a simulated agent keeps no history of attempts. For the same reason, Follow delivers no attempts.
 func (*simulatedAgent) Last(spec.ProbeID, int) []spec.Attempt { return nil }
 func (*simulatedAgent) Follow(ctx context.Context, _ func(spec.ProbeID) bool, take func([]spec.ProbeAttempt, uint64) error) error {
 	if err := take(nil, 0); err != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// simulatedWitness implements session.Witness. It sends no packets, but returns the same report as a real witness,
-// after the same delay.
+// simulatedWitness implements session.Witness. A witness is a node that tests for the coordinator whether it can reach another node.
+// simulatedWitness sends no packets, but returns the same report as a real witness, after the same delay.
 type simulatedWitness struct{ rack *rack }
 
 func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.PathTest) spec.PathReport {
@@ -21,5 +21,6 @@ func (w simulatedWitness) TestPaths(ctx context.Context, test *spec.PathTest) sp
 	return spec.PathReport{Guard: spec.PathSilent, GossipUDP: spec.PathSilent, GossipTCP: spec.PathSilent}
 }
 
-// TakeSuspect names no suspect, because the simulated nodes do not probe each other.
+// TakeSuspect always returns "". A real agent returns a node that it suspects to be unreachable,
+// but the simulated nodes do not probe each other.
 func (simulatedWitness) TakeSuspect() string { return "" }

@@ -32,8 +32,8 @@ type Child struct {
 	StopTimeout time.Duration
 }
 
-// Start starts a child process. If the list of CPUs is not empty, the process may run only on those CPUs. A job that is not nil
-// is the child's first line of input; see ReadJob. The caller must call Stop.
+// Start starts a child process. If the list of CPUs is not empty, the process may run only on those CPUs. If job is not nil, Start sends it
+// to the child as the first line of input; see ReadJob. The caller must call Stop.
 func Start(argv []string, cpus []int, job any) (*Child, error) {
 	cmd := exec.Command(argv[0], argv[1:]...) //nolint:gosec // the test's own programs
 	// Use a separate process group, so that Ctrl-C reaches only the parent. The parent then stops the child and collects the

@@ -38,7 +38,8 @@ func Uninterrupted(ctx context.Context, request func(context.Context) error) err
 // requestTimeout is the timeout of write requests that ignore cancellation. The function [Uninterrupted] applies it.
 const requestTimeout = 30 * time.Second
 
-// Follow passes each message of a watch to take, and returns the error that ends it. stream and err are the results of opening it.
+// Follow passes each message of a watch stream to the function take. It returns the error that ends the stream. The parameters stream and
+// err are the results of the call that opened the watch. If err is not nil, Follow only returns that error.
 func Follow[M any](stream interface{ Recv() (*M, error) }, err error, take func(*M)) error {
 	for m := (*M)(nil); err == nil; {
 		if m, err = stream.Recv(); err == nil {

@@ -56,8 +56,9 @@ func Parallel(ctx context.Context, limit, n int, do func(ctx context.Context, i 
 
 var errFinished = errors.New("finished")
 
-// During calls main, which may start background work in g. The context is canceled when main returns or any work fails.
-// During then waits for all work. It returns the error that has caused the cancellation, or nil if main has succeeded.
+// During calls the function main, which may start background goroutines in the group g. The context is
+// canceled when main returns or a goroutine fails. During then waits for all goroutines. It returns the error
+// that has caused the cancellation, or nil if main has succeeded.
 func During(ctx context.Context, main func(ctx context.Context, g *errgroup.Group) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {

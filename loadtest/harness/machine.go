@@ -155,8 +155,8 @@ func allowedCPUs() ([]int, error) {
 	return cpus, nil
 }
 
-// SplitCPUs divides the CPUs that this process may run on: the last n are for the measured process, and the others for the rest
-// of the test. If n is 0, both lists are empty, which disables pinning. The first list is never nil.
+// SplitCPUs divides the CPUs that this process may run on. The last n CPUs are for the measured process, and the others are for the rest of
+// the test. If n is 0, both lists are empty, which disables pinning. The list "measured" may be empty, but is never nil.
 func SplitCPUs(n int) (measured, others []int, err error) {
 	cpus, err := allowedCPUs()
 	switch {

@@ -270,8 +270,8 @@ func (e *engine) run(ctx context.Context) error {
 	from := rec.begin()
 	cpu := harness.SelfCPUTime()
 	whole := w.sampleUntil(ctx, from.Add(j.Duration), false)
-	// If attempts were due but none has ended, the engine or its targets are very slow. Extend the window until one
-	// attempt ends, so that the result shows a low rate instead of no data.
+	// The measurement window was at least one probe period long, so attempts were due. If none has ended, the prober or its targets are very
+	// slow. Extend the window until one attempt ends, so that the result shows a low rate instead of no data.
 	for whole && j.Duration >= j.Period && rec.empty() {
 		whole = w.sampleUntil(ctx, time.Now().Add(harness.MinPeriod), false)
 	}
@@ -316,7 +316,9 @@ func (e *engine) fill(r *EngineRun, t totals) {
 	r.Missed = t.missed
 	r.CommandCPU = t.commands
 	latency := t.latency
-	if e.job.Period == 0 { // without a period, attempts run back to back, so their expected interval is the mean latency
+	// With a period of 0, the test probes as fast as possible, so a slow attempt keeps later attempts from starting. Add estimates for these
+	// missing attempts. Attempts run back to back, so the expected time between them is the mean latency.
+	if e.job.Period == 0 {
 		latency = correctOmission(latency, int64(latency.Mean()))
 	}
 	for _, q := range percentiles {

@@ -2,14 +2,17 @@
 // called the engine here. The engine (RunEngine) and the servers that it probes (RunTargets) are separate child processes.
 //
 // The engine is the agent's real prober, with its history and metrics. A benchmark of the prober alone would measure a
-// configuration that no agent runs. The engine, the targets and the report run in three processes, so the CPU time and
-// memory belong to the engine alone. The targets count connections as a cross-check. The HTTP and TCP targets use raw
-// system calls, because net/http would be the bottleneck.
+// configuration that no agent runs. The engine, the targets and the report run in three processes, so the measured CPU time and
+// memory belong to the engine alone. The targets count connections, to verify the engine's count of attempts. The HTTP and TCP
+// targets use raw system calls, because net/http would be the bottleneck.
 //
-// The test keeps its own schedule: a probe is due once per period after its first attempt. Lag is measured from the end
-// of the prober's time slot, and an attempt that is a full period late counts as missed. The engine's own figure for
-// lag is not enough, because an overloaded engine shifts its schedule and so hides the delay (coordinated omission). A
-// closed loop runs 5,000 probes per CPU at the shortest period, which saturates the engine.
+// The test computes for itself when each attempt is due: once per period after the probe's first attempt. It can't rely on
+// the engine's own figure for lag (the delay of an attempt's start). An overloaded engine shifts its schedule, and so hides
+// the delay (coordinated omission). The prober groups attempts into short time slots, and lag is measured from the end of the
+// slot. An attempt that is a full period late counts as missed.
+//
+// To find the maximum throughput, the test has a mode called "closed loop". It runs 5,000 probes per CPU at the
+// shortest period, which is more than the engine can handle.
 //
 // Latencies go into histograms of a fixed size. Keeping all samples would add to the engine's measured memory.
 package probes

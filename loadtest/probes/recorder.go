@@ -37,7 +37,8 @@ type recorder struct {
 
 	mu        sync.Mutex
 	schedules []schedule
-	// These fields are the start and end times of the measurement window. Each field is 0 until that time is reached.
+	// The field "from" is the start of the measurement window, and the field "to" is its end, in Unix
+	// nanoseconds. Each field is 0 until that time is reached.
 	from, to int64
 	window   totals
 	// finished is true after the call to recorder.result. Later attempts don't change the statistics.
@@ -126,7 +127,8 @@ func (r *recorder) addLagLocked(l dueAttempt) {
 	}
 }
 
-// begin starts the measurement window, and returns the time. It reads the clock under the lock, so that no attempt ends in between.
+// begin starts the measurement window, and returns its start time. It reads the clock while it holds the lock, so that no
+// attempt can be recorded between that time and the update of r.from.
 func (r *recorder) begin() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -31,7 +31,8 @@ func (s *schedule) began(at, lag, period int64, emit func(dueAttempt)) {
 	if early > int64(prober.SlotWidth(time.Duration(period))) {
 		return
 	}
-	// The first attempt sets the schedule. An attempt that is at most one slot early resets it.
+	// The first attempt defines the schedule. A later attempt may start slightly before its due time, by at most one time slot of
+	// the prober. In that case, restart the schedule from this attempt.
 	if s.due == 0 || early > 0 {
 		s.due = (at - max(lag, 0) + dueResolution/2) / dueResolution * dueResolution // round to hide small clock differences
 	}

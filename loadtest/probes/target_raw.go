@@ -134,7 +134,9 @@ func (r *rawServer) accept() {
 	for {
 		fd, _, err := unix.Accept4(r.listen, unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC)
 		if err != nil {
-			return // usually EAGAIN; after any other error, epoll reports the listener again
+			// The error is usually EAGAIN: no more connections are waiting. After any other error, epoll
+			// reports the listener again, so the accept is retried.
+			return
 		}
 		r.connections.Add(1)
 		if r.kind == KindTCP || r.watch(fd) != nil {

@@ -30,8 +30,9 @@ type rule struct {
 // access decides which addresses checks may reach. The longest matching prefix wins. Among equal prefixes, Config.Deny beats
 // Config.Allow, which beats the defaults. An address that no rule matches is allowed.
 //
-// An outpost also denies the networks of its own interfaces. Their prefix lengths can change at any time, so they are not compared with
-// those of the rules. Instead, every matching rule wins over them, except for a rule with the prefix /0.
+// An outpost (an agent that only runs checks) also denies the networks of its own interfaces. The prefix lengths
+// of these networks can change at any time, so the longest prefix does not decide here. Instead, any matching
+// rule overrides this denial, unless the rule has the prefix /0.
 type access struct {
 	rules   []rule // in the order of precedence
 	outpost bool
@@ -76,7 +77,7 @@ func newAccess(cfg Config) (*access, error) {
 	return a, nil
 }
 
-// check returns an errored problem if the address is denied.
+// check returns a problem with the outcome "errored" if the address is denied, and nil otherwise.
 func (a *access) check(ip netip.Addr) *problem {
 	ip = ip.Unmap().WithZone("")
 	if nat64.Contains(ip) {
@@ -129,7 +130,7 @@ func (a *access) ownAddresses() ([]netip.Prefix, error) {
 	a.listed = time.Now()
 	for _, address := range addresses {
 		if p, err := netip.ParsePrefix(address.String()); err == nil && p.Addr().IsGlobalUnicast() {
-			// DHCPv6 assigns an address as a /128, although its neighbors are in the same /64 (RFC 5942).
+			// Widen an IPv6 prefix to at least a /64. DHCPv6 assigns an address as a /128, although its neighbors are in the same /64 (RFC 5942).
 			a.own = append(a.own, netip.PrefixFrom(p.Addr(), min(p.Bits(), 64)))
 		}
 	}

@@ -20,12 +20,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxAddresses limits the addresses of a name that an attempt uses.
+// MaxAddresses limits how many IP addresses of one host name an attempt uses.
 const MaxAddresses = 16
 
 type addressCountKey struct{}
 
-// WithAddressCount returns a context for Probe.Attempt. An attempt at all addresses calls report when it knows their number.
+// WithAddressCount returns a context for Probe.Attempt. If the check probes all addresses of its target, the attempt calls the
+// function report with the number of addresses, as soon as that number is known.
 func WithAddressCount(ctx context.Context, report func(int)) context.Context {
 	return context.WithValue(ctx, addressCountKey{}, report)
 }
@@ -66,7 +67,8 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 		return none, fault
 	}
 	addresses = inDialOrder(addresses)
-	// All addresses start within the first half of the remaining time, so that the last one still has the other half.
+	// Choose the delay so that the tries of all addresses start within the first half of the remaining time.
+	// The last address then still has the second half to respond.
 	delay := min(race.HeadStart, race.TimeLeft(a.ctx)/time.Duration(2*len(addresses)))
 	best := race.Run(a.ctx, addresses, delay, func(ctx context.Context, ip netip.Addr) (V, *problem) {
 		if err := a.access.check(ip); err != nil {
@@ -82,8 +84,8 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 	return best.Value, nil
 }
 
-// inDialOrder returns at most MaxAddresses addresses, in the order in which to try them. Like a browser, it prefers IPv6 if the node's own
-// IPv6 address has the same scope, private or public (RFC 6724, RFC 8305). It then moves one IPv6 address to the front.
+// inDialOrder returns at most MaxAddresses addresses, in the order in which to try them. Like a browser, it prefers IPv6 (RFC 6724, RFC
+// 8305). It moves the first IPv6 address to the front if that address and the node's own IPv6 address are both private or both public.
 func inDialOrder(addresses []netip.Addr) []netip.Addr {
 	if i := slices.IndexFunc(addresses, netip.Addr.Is6); i > 0 {
 		if source := route.Source(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
@@ -115,7 +117,7 @@ func (a *attempt) probeAll() {
 	}
 	running.Wait()
 	*a.result = *forks[0].result
-	// The node may be unable to try an address, for example because it has no IPv6. Such an address does not count.
+	// The node may be unable to try an address, for example because the node has no IPv6. Leave such an address out of the result.
 	forks = slices.DeleteFunc(forks, func(fork attempt) bool { return fork.result.Outcome == spec.OutcomeErrored && !fork.reached })
 	if len(forks) > 0 && len(addresses) > 1 {
 		a.merge(forks, len(addresses))
@@ -144,7 +146,8 @@ func (a *attempt) merge(forks []attempt, total int) {
 		if own.Outcome == spec.OutcomeFailure {
 			failing = append(failing, fork.pinned.String())
 		} else if own.LostRequests > mostLost {
-			// A dead address loses all its echo requests, but that is not packet loss. So only the other addresses count.
+			// A dead address loses all its echo requests, but that is not packet loss. So take the number of
+			// lost requests only from the addresses that have not failed.
 			mostLost = own.LostRequests
 			r.Requests, r.LostRequests = own.Requests, own.LostRequests
 		}

@@ -20,7 +20,7 @@ import (
 const (
 	// closeWait limits the wait for the target to close its side of a connection.
 	closeWait = time.Second
-	// closeBytes limits the bytes that are read and discarded during that wait.
+	// closeBytes limits the bytes that are read and discarded while waiting for the target to close its side.
 	closeBytes = 1 << 20
 )
 
@@ -29,7 +29,7 @@ type conn struct {
 	// Conn is the socket, or the TLS connection on top of it.
 	net.Conn
 	socket net.Conn
-	// detach cancels the call that closes the socket when the attempt is no longer wanted.
+	// detach unregisters the callback that closes the socket when the caller cancels the attempt.
 	detach func() bool
 }
 
@@ -42,11 +42,12 @@ func (a *attempt) dial(host string, port int) (*conn, error) {
 		a.result.FailedPhase = check.PhaseConnect
 		return nil, err
 	}
-	a.result.FailedPhase = check.PhaseExchange // record clears it if the attempt does not fail
+	// Any failure from here on happens during the exchange. a.record clears FailedPhase if the attempt does not fail.
+	a.result.FailedPhase = check.PhaseExchange
 	return a.attach(socket), nil
 }
 
-// attach gives a socket the attempt's deadline. It also ends the socket's reads and writes when the attempt is no longer wanted.
+// attach gives a socket the attempt's deadline. It also makes the socket's reads and writes end when the caller cancels the attempt.
 func (a *attempt) attach(socket net.Conn) *conn {
 	deadline, _ := a.ctx.Deadline()
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
@@ -66,7 +67,8 @@ func (a *attempt) openSocket(ctx context.Context, to netip.AddrPort) (net.Conn, 
 	return socket, nil
 }
 
-// connect takes the fast path if it can. Both paths differ only in their sockets: the same code reads and judges the response.
+// connect opens a TCP connection. It uses the cheaper sockets of fast.Dialer if it can, and package net
+// otherwise. In both cases, the same code reads and judges the response.
 func (a *attempt) connect(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	if a.fastPath && a.dialer != nil {
 		if stream, err := a.dialer.Dial(ctx, to); !errors.Is(err, errors.ErrUnsupported) {
@@ -95,11 +97,11 @@ func (c *conn) abort() {
 	c.socket.Close()
 }
 
-// finish closes a TCP connection in order: it sends close_notify and FIN, and reads until the target closes too. Closing with unread
-// data would send a reset, which servers log, and which ends some of them. It returns the error of the last read, or nil.
+// finish closes a TCP connection gracefully: it sends close_notify and FIN, and reads until the target closes too. A close with unread data
+// would send a TCP reset. Servers log such resets, and some servers even exit. finish returns the error of the last read, or nil.
 func (c *conn) finish() error {
-	// Only with TLS can the last read return something useful, which is an alert. Without TLS, the dialer waits for the target's close in
-	// the background.
+	// The last read is useful only with TLS, where it may return an alert. A fast.Stream here has no TLS, so skip that
+	// read. The dialer then waits in the background for the target to close.
 	if stream, ok := c.Conn.(*fast.Stream); ok {
 		stream.Linger()
 		return nil
@@ -119,7 +121,8 @@ func (c *conn) closeWrite() error {
 	return c.socket.(interface{ CloseWrite() error }).CloseWrite()
 }
 
-// end stops the clock and closes the connection. After the timeout, it does not wait for the target.
+// end records the attempt's duration and closes the connection. If the attempt has already timed
+// out, end does not wait for the target to close its side.
 func (a *attempt) end(c *conn) error {
 	a.stopClock()
 	if time.Since(a.result.Time) >= a.spec.Timeout {

@@ -25,8 +25,8 @@ var zoneEscape = regexp.MustCompile(`\\(\d{3}|.)`)
 type dnsProbe struct {
 	*check.DNS
 	question dns.Question
-	// Each pattern in some must match at least one record of the answer. Each pattern in every must match all records, and each pattern in
-	// none must match no record.
+	// The field some has patterns that must each match at least one record of the answer. The field every has patterns that must match
+	// all records. The field none has patterns that must not match any record.
 	some, every, none []*regexp.Regexp
 }
 
@@ -74,8 +74,8 @@ func (d *dnsProbe) hasType(record dns.RR) bool {
 	return d.QueryType == "ANY" || record.Header().Rrtype == d.question.Qtype
 }
 
-// allowsEmpty reports whether an answer without a record of the queried type may pass. Apart from dns.allowEmpty, three settings imply
-// that: the check accepts NXDOMAIN, it forbids all records of that type, or its patterns describe the records that it needs.
+// allowsEmpty reports whether an answer without a record of the queried type may pass. That is so if dns.allowEmpty is set, and in three
+// more cases. The check accepts NXDOMAIN, or it forbids all records of that type, or it has its own patterns for the required records.
 func (d *dnsProbe) allowsEmpty() bool {
 	forbidsAll := func(re *regexp.Regexp) bool { return re.MatchString(d.question.Name + "\t\tIN\t" + d.QueryType + "\t") }
 	return d.AllowEmpty || slices.Contains(d.ValidRcodes, "NXDOMAIN") || slices.ContainsFunc(d.none, forbidsAll) || len(d.some) > 0
@@ -102,8 +102,8 @@ func (d *dnsProbe) judgeRecords(a *attempt, records []dns.RR) error {
 	return nil
 }
 
-// matchRecord reports whether a pattern matches a record in zone file format. For a TXT record, the pattern may also match the text alone.
-// The record's strings are joined for that (RFC 6376, 3.6.2.2).
+// matchRecord reports whether a pattern matches a record in zone file format. For a TXT record, it also tries the pattern on the record's
+// text alone. That text is the record's strings, joined without a separator (RFC 6376, 3.6.2.2).
 func (a *attempt) matchRecord(pattern *regexp.Regexp, record dns.RR) bool {
 	if a.match(pattern, record.String()) {
 		return true
@@ -119,7 +119,7 @@ func unescapeByte(escape string) string {
 	return escape[1:]
 }
 
-// quoteRecords returns records as evidence.
+// quoteRecords formats DNS records for the end of a message. See the method evidence.
 func (a *attempt) quoteRecords(records ...dns.RR) string {
 	var texts []string
 	for _, record := range records {
@@ -139,7 +139,8 @@ func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 
 // exchangeDNS sends a query to one server. It repeats the query over TCP after a truncated response, and without EDNS after FORMERR.
 func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) (_ *dns.Msg, fault *problem) {
-	// This can't use the fast path, whose sockets allow only one goroutine. Here, other goroutines repeat the query and close the socket.
+	// Don't use fast.Dialer here, because only one goroutine may use its sockets. Below, other
+	// goroutines repeat the query and close the socket.
 	socket, dialErr := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, server.String())
 	if dialErr != nil {
 		return nil, a.explainConnect(server.Addr(), dialErr)
@@ -153,8 +154,8 @@ func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.
 			fault = errored("the DNS parser has a bug")
 		}
 	}()
-	// A packet may be lost, so a dns:// check sends its query again after a third of the timeout. Other checks only need a lookup, and
-	// package resolve repeats its queries itself.
+	// A UDP packet may be lost, so a dns:// check sends its query again after a third of the timeout. Other checks call this function
+	// only to resolve a host name. Package resolve repeats their queries itself.
 	if network == "udp" && a.spec.DNS != nil {
 		// If Pack fails, the exchange below fails with the same error.
 		packet, _ := query.Pack()
@@ -173,7 +174,7 @@ func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.
 		return a.exchangeDNS(ctx, "tcp", server, query)
 	}
 	if err != nil {
-		// The end of the context closes the socket. The read's error is then only a consequence, so report the context's.
+		// When ctx ends, the socket is closed, and the read fails as a result. Report the error of ctx, which is the real cause.
 		if ctx.Err() != nil {
 			err = ctx.Err()
 		}

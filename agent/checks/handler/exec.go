@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	// maxPlugins limits the plugins that run at a time. Other attempts wait before their timeout starts.
+	// maxPlugins limits how many plugins run at the same time. Further attempts wait, and their timeout starts only after that wait.
 	maxPlugins = 32
-	// nobody is the user and group of plugins if the agent runs as root.
+	// nobody is the ID of the user and group "nobody". Plugins run with this ID if the agent runs as the root user.
 	nobody = 65534
 )
 
-// crashReport matches what shells, Python, Perl and Go write to stderr if a program is broken or has wrong arguments. All of them may
-// exit with 2, which otherwise means that the target is down.
+// crashReport matches what shells, Python, Perl and Go write to stderr if a program is broken or has wrong arguments. Such a program may
+// exit with code 2. From a working plugin, that code means that the target is down, so the code alone is not enough.
 var crashReport = regexp.MustCompile(`(?im)^usage\b|^traceback |^goroutine \d|\d: syntax error|unexpected EOF while|open file '|@INC`)
 
 func compileExec(p *Probe) (runFunc, error) {
@@ -51,7 +51,8 @@ func compileExec(p *Probe) (runFunc, error) {
 		if err := cmd.Start(); err != nil {
 			return errored("start the plugin %s of --check-plugins: %v", command[0], causeOf(err))
 		}
-		// The plugin has inherited the agent's protection from the OOM killer. The write fails only if the plugin has exited.
+		// The plugin has inherited the agent's protection from the OOM killer. Remove that protection.
+		// The write fails only if the plugin has already exited.
 		_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
 		// judgeExit reads the exit status, so the error of Wait is not needed.
 		_ = cmd.Wait()
@@ -69,8 +70,9 @@ func causeOf(err error) error {
 	return err
 }
 
-// judgeExit follows the Monitoring Plugins' guidelines: the first line of the output is the text, and performance data follows a "|".
-// Without output, the text is the last line of stderr, where a traceback has its cause.
+// judgeExit converts a plugin's exit code and output to the attempt's result. As in the Monitoring Plugins' guidelines, the
+// message is the first line of stdout, up to the "|" that starts the performance data. If stdout is empty, the message is
+// the last line of stderr, because a traceback names its cause there.
 func (a *attempt) judgeExit(exit *os.ProcessState, stdout, stderr string) error {
 	text, _, _ := strings.Cut(stdout, "\n")
 	text, _, _ = strings.Cut(text, "|")
@@ -111,7 +113,7 @@ func (b *firstBytes) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// lastBytes keeps the end of a plugin's errors.
+// lastBytes keeps the last 16 KiB of a plugin's stderr.
 type lastBytes []byte
 
 func (b *lastBytes) Write(p []byte) (int, error) {

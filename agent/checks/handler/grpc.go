@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxGRPCMessage limits a response, in bytes. A normal one has two.
+// maxGRPCMessage limits the size of a health response, in bytes. A normal response has two bytes.
 const maxGRPCMessage = 4 << 10
 
 func compileGRPC(p *Probe) (runFunc, error) {
@@ -61,8 +61,8 @@ func compileGRPC(p *Probe) (runFunc, error) {
 		response, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
 		a.lap(&a.result.Phases.Processing)
 		a.stopClock()
-		// The cause may be a TLS alert, which grpc-go does not pass on. Each later read returns the alert again, so the read in a.end
-		// finds it.
+		// The call may have failed because of a TLS alert, but grpc-go does not return the alert. A TLS connection returns the
+		// same alert from every later read, so the read in a.end still finds it.
 		if target.TLS && status.Code(err) == codes.Unavailable {
 			if last := a.end(c); isAlert(last) {
 				return a.explain("handshake", last)
@@ -80,7 +80,8 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	case err == nil:
 		return failure(check.ReasonStatus, "got %s, want SERVING", response.GetStatus())
 	case a.result.Duration > a.spec.Timeout-10*time.Millisecond:
-		// The server knows the deadline too, and may report its end slightly before the client notices it.
+		// The call has failed at about the deadline, so report a timeout. gRPC sends the deadline to the server, and the
+		// server may report the timeout slightly before the client notices it.
 		return a.explain("response", context.DeadlineExceeded)
 	case strings.Contains(s.Message(), "message larger than max"), strings.Contains(s.Message(), "header list size"):
 		// grpc-go has no error types for its size limits, and a server may send the same codes. Only the text shows the cause.
@@ -92,16 +93,16 @@ func (a *attempt) judgeHealth(response *healthpb.HealthCheckResponse, err error)
 	}
 }
 
-// alreadySecure is for a connection on which muster has made the TLS handshake itself. gRPC makes no second handshake, but sends the
-// scheme https.
+// alreadySecure is the gRPC credentials for a connection on which muster has already made the TLS handshake. With these credentials, gRPC
+// makes no second handshake, but still uses the scheme https in its requests.
 type alreadySecure struct {
 	credentials.TransportCredentials
 }
 
 func (alreadySecure) Info() credentials.ProtocolInfo { return credentials.NewTLS(nil).Info() }
 
-// lentConn is a connection that a library uses. The library's call of Close closes only the sending side. The library then reads until the
-// target closes too, or until closeWait has passed. This avoids a reset.
+// lentConn wraps a connection that muster passes to a client library. When the library calls Close, only the sending side is closed. The
+// library then reads until the target closes too, or until closeWait has passed. This avoids a TCP reset.
 type lentConn struct{ *conn }
 
 func (c lentConn) Close() error { return c.closeWrite() }

@@ -55,8 +55,8 @@ var handlers = map[spec.CheckHandler]func(*Probe) (runFunc, error){
 // runFunc makes one attempt. It returns nil if the target passes, and a *problem otherwise. It is called concurrently.
 type runFunc func(*attempt) error
 
-// stallAfter is how long after its timeout an attempt may still end with a failure. If it ends later, the agent itself was stalled, so the
-// attempt is errored.
+// stallAfter detects a stall of the agent. If an attempt fails more than stallAfter after its timeout, the agent itself must have been
+// stalled. The outcome is then "errored" instead of a failure of the target.
 const stallAfter = time.Second
 
 var userAgent = "muster-check/" + version.Version
@@ -65,16 +65,16 @@ var userAgent = "muster-check/" + version.Version
 type Config struct {
 	// Allow and Deny list networks or addresses. The longest matching prefix wins; see access.go for the defaults.
 	Allow, Deny []string
-	// DenyPrivate adds the private networks, and those of the node's interfaces, to the defaults.
+	// DenyPrivate is true if the private networks and the networks of the node's interfaces are also denied by default.
 	DenyPrivate bool
-	// CAFile is an optional PEM file with roots in addition to the system's.
+	// CAFile is an optional PEM file with root certificates, which are trusted in addition to the system's.
 	CAFile string
 	// Proxy is an optional http:// URL for HTTP checks. NoProxy lists the exceptions, in the format of NO_PROXY.
 	Proxy   string
 	NoProxy []string
-	// PluginDir has the programs that exec:// checks may run. If it is empty, the node does not have that handler.
+	// PluginDir is the directory with the programs that exec:// checks may run. If it is "", the node does not support exec:// checks.
 	PluginDir string
-	// Trace is the flag --check-trace. It allows Handlers.FindRoute.
+	// Trace is true if Handlers.FindRoute may trace routes. It is the value of the flag --check-trace.
 	Trace bool
 }
 
@@ -87,8 +87,8 @@ type Handlers struct {
 	proxy    func(*url.URL) (*url.URL, error)
 	resolver *resolve.Resolver
 	routes   *route.Finder
-	// dialer opens the connections of the fast path. If it is nil, all connections come from package net. Tests use that to compare both
-	// paths.
+	// dialer opens sockets that are cheaper than those of package net. If dialer is nil, all connections come from
+	// package net. Tests set it to nil to compare both kinds of socket.
 	dialer *fast.Dialer
 	// plugins limits the plugins that run at the same time.
 	plugins *semaphore.Weighted
@@ -96,7 +96,7 @@ type Handlers struct {
 	largeBodies *semaphore.Weighted
 	// documents limits the large bodies that are parsed as JSON at the same time.
 	documents *semaphore.Weighted
-	// judges limits the expensive patterns that run at the same time.
+	// judges limits how many slow regular expressions run at the same time.
 	judges *semaphore.Weighted
 }
 
@@ -165,8 +165,8 @@ type Probe struct {
 	secrets map[string][]byte
 	tls     tlsSettings
 	run     runFunc
-	// fastPath means that the handler can use the cheaper sockets of fast.Dialer. For that, it must use a connection from only one
-	// goroutine, and its first action must be to write or to close.
+	// fastPath is true if the handler can use the cheaper sockets of fast.Dialer. Such a handler must use a connection from only one
+	// goroutine. Its first action on the connection must be a write or a close.
 	fastPath bool
 }
 
@@ -198,24 +198,24 @@ type attempt struct {
 	*Probe
 	target *check.Target
 	result *check.Attempt
-	// ctx ends at the deadline. parent ends only if the attempt is no longer wanted.
+	// ctx ends at the attempt's deadline. parent is the caller's context, which ends only if the caller cancels the attempt.
 	ctx, parent context.Context
 	// pinned is set if the check probes all addresses of its target. It is the only address that this attempt uses for the target's host.
 	pinned netip.Addr
-	// reached means that an address has responded.
+	// reached is true if one of the target's addresses has responded.
 	reached bool
 	// resolverWait is the time that was lost on faulty name servers. It does not count toward the warning for a slow target.
 	resolverWait time.Duration
 	// lapStart is when the current phase began.
 	lapStart time.Time
-	// passed describes a success, such as "status 200".
+	// passed is the message to report if the attempt succeeds, such as "status 200".
 	passed string
 	// cookies has the values of all cookies that were sent or received. The method evidence hides them in messages.
 	cookies []string
-	// redirectedTo is the scheme and host of the last redirect. A message names it, so the method evidence shortens its text by that
-	// length.
+	// redirectedTo is the scheme and host of the last redirect. It is appended to a failure's message. To leave room for it,
+	// the method evidence shortens its quote by the length of redirectedTo.
 	redirectedTo string
-	// overrun means that the assertions ran out of time and were stopped. Their result is then meaningless.
+	// overrun is true if the check's assertions ran out of time and were stopped. Their result is then meaningless.
 	overrun bool
 	handshakes
 }
@@ -233,7 +233,8 @@ func (p *Probe) Attempt(ctx context.Context, target *check.Target) *check.Attemp
 	var cancel context.CancelFunc
 	a.ctx, cancel = context.WithDeadline(ctx, r.Time.Add(p.spec.Timeout))
 	defer cancel()
-	// A proxy chooses the address itself, so it can't probe all of them. In that case, dialProxy makes the attempt errored.
+	// A proxy chooses the target's address itself, so an attempt through a proxy can't probe all addresses. If a
+	// check asks for that, a.probe runs, and dialProxy returns an error.
 	if p.spec.Addresses == check.AllAddresses && !p.usesProxy(target) {
 		a.probeAll()
 	} else {
@@ -314,15 +315,15 @@ func (a *attempt) lap(phase *time.Duration) {
 	a.lapStart = now
 }
 
-// stopClock sets the attempt's duration, unless it is set. Work after that, such as closing the connection, does not count.
+// stopClock sets the attempt's duration, unless the duration is already set. Later work, such as closing the connection, is not included.
 func (a *attempt) stopClock() {
 	if a.result.Duration == 0 {
 		a.result.Duration = time.Since(a.result.Time)
 	}
 }
 
-// evidence quotes a text that the target has sent, for the end of a message. It returns ": " and the beginning of the text. If the check
-// uses a Secret, it returns "", because the target may repeat the Secret in its response.
+// evidence formats a text from the target for the end of a message. It returns ": " and the beginning of the text. If the check uses a
+// Secret, evidence returns "", because the target may repeat the Secret in its response.
 func (a *attempt) evidence(text string) string {
 	if len(a.secrets) > 0 || text == "" {
 		return ""

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxRedirects is the limit of browsers.
+// maxRedirects limits the redirects that one attempt follows. Browsers have the same limit.
 const maxRedirects = 20
 
 // oddInURL matches percent signs with their digits, and the characters that browsers escape in a URL.
@@ -38,10 +38,10 @@ var defaultHeader = http.Header{"User-Agent": {userAgent}, "Accept": {"*/*"}}
 // double the cost of an attempt.
 type httpProbe struct {
 	*check.HTTP
-	// header is for the target's own host. The other hosts of redirects get defaultHeader.
+	// header has the request headers for the target's own host. A redirect to another host gets defaultHeader instead.
 	header http.Header
 	json   []*jsonassert.Assertion
-	// jsonText is the JSON assertions as one text. It shows whether they contain characters outside ASCII.
+	// jsonText is all JSON assertions, encoded as one text. It is used to test whether the assertions contain non-ASCII characters.
 	jsonText string
 	// protocol is the name of the HTTP version in a TLS handshake (ALPN).
 	protocol string
@@ -54,8 +54,8 @@ type httpProbe struct {
 type hop struct {
 	check.Target
 	method, body string
-	// own means that the request goes to the target itself, so it gets the check's headers and client certificate. That is so for the
-	// target's host and port, and for the same host after a redirect from HTTP to HTTPS.
+	// own is true if the request goes to the target itself. Only such a request gets the check's headers and client certificate. The request
+	// must have the target's host, and must either have the target's port and scheme or be an upgrade from HTTP to HTTPS.
 	own bool
 	jar http.CookieJar // nil until a redirect sets a cookie
 }
@@ -150,7 +150,7 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	}
 	defer func() {
 		if next == nil {
-			// The response is already judged, so an error of the close does not count.
+			// The attempt's result is already decided, so ignore an error from closing the connection.
 			_ = a.end(c)
 		} else {
 			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
@@ -294,7 +294,7 @@ func (h *httpProbe) judge(a *attempt, c *conn, resp *http.Response) error {
 	return h.readBody(a, c, resp)
 }
 
-// judgeHeader applies the assertions on headers. As in blackbox_exporter, each line of a header is one value.
+// judgeHeader applies the check's assertions to the response headers. As in blackbox_exporter, each line of a header is one value.
 func (h *httpProbe) judgeHeader(a *attempt, header http.Header) error {
 	for i, match := range h.headerMatches {
 		isForbidden := i < len(h.FailIfHeaderMatches)

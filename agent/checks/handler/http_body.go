@@ -19,17 +19,18 @@ import (
 const (
 	// maxBody is the number of bytes at the start of a decoded body that assertions see.
 	maxBody = 1 << 20
-	// Every attempt may keep smallBody bytes of a body. Only maxLargeBodies attempts at a time may keep more, which limits the memory
-	// that endless bodies can take.
+	// smallBody is how many bytes of a body every attempt may keep in memory. maxLargeBodies is how many attempts at a time may keep
+	// more than that. Together they limit the memory that endless bodies can take.
 	smallBody, maxLargeBodies = 32 << 10, 64
-	// maxDownload is the largest Content-Length whose end an attempt waits for. Other bodies are cut soon after maxBody.
+	// maxDownload is the largest Content-Length, in bytes, for which an attempt reads the whole body. If the length is
+	// larger or unknown, the attempt stops reading soon after maxBody bytes.
 	maxDownload = 16 << 20
-	// maxCodings limits the decompressors of one body.
+	// maxCodings limits how many encodings, such as gzip, one body may have on top of each other.
 	maxCodings = 5
-	// streamWait is how long an attempt without assertions listens to a stream.
+	// streamWait is how long an attempt reads a streaming body (see streamType) if the check has no assertions on the body.
 	streamWait = time.Second
-	// pauseMargin applies to a body with a Content-Length. Such a body has stalled if its last pause is longer than all earlier ones by
-	// this margin.
+	// pauseMargin helps to decide whether a body with a Content-Length has stalled. The body has stalled if the final wait
+	// for data is longer than every earlier wait by at least this margin.
 	pauseMargin = time.Second
 	// evidenceWait limits the wait for the body of a response with a wrong status. The body is only needed for the message.
 	evidenceWait = 200 * time.Millisecond
@@ -41,11 +42,11 @@ var streamType = regexp.MustCompile(`event-stream|x-mixed-replace|ndjson|json-se
 // transfer is the state of one body while it is read.
 type transfer struct {
 	*attempt
-	// kept is the start of the decompressed body. cut means that there is more.
+	// kept is the start of the decompressed body. cut is true if the body continues after kept.
 	kept strings.Builder
 	cut  bool
-	// places is 1 while the body has acquired the semaphore Handlers.largeBodies, and otherwise 0. waited is the time that it has waited
-	// for the semaphore.
+	// places is 1 while this transfer holds the semaphore Handlers.largeBodies, and otherwise 0. waited is
+	// the time that the transfer has waited for the semaphore.
 	places int64
 	waited time.Duration
 }
@@ -67,12 +68,13 @@ func (h *httpProbe) readBody(a *attempt, c *conn, resp *http.Response) error {
 	}
 	err := t.read(raw, resp, h.NeedsBody())
 
-	// The read may have ended at the deadline. That is a failure only if the body has stalled. If data was still arriving, or if the
-	// body is allowed to be idle, the body only counts as cut.
+	// The read may have ended at the deadline. That is a failure only if the body has stalled. If data was still arriving, or if the body is a
+	// stream that may be idle, the part that has arrived is judged as a truncated body.
 	isIncomplete := err != nil || t.cut
 	timedOut := isIncomplete && time.Now().After(deadline)
-	// At any steady pace, some data arrives in the second half of the wait. So the last pause is normal if it is shorter than the time
-	// before it. A body with a length has a stricter limit: its longest earlier pause plus pauseMargin.
+	// Decide whether data was still arriving at the deadline. At any steady pace, some data arrives in the second half of the read. So the
+	// final pause is normal if it is shorter than the time from the start of the read to the last data. If the body has a Content-Length, the
+	// final pause must also be shorter than the longest earlier pause plus pauseMargin.
 	usualPause := raw.arrived.Sub(a.lapStart)
 	if !mayBeEndless {
 		usualPause = min(usualPause, raw.pause+pauseMargin)
@@ -84,7 +86,8 @@ func (h *httpProbe) readBody(a *attempt, c *conn, resp *http.Response) error {
 	isCutByDeadline := timedOut && isHealthy
 	isCut := errors.Is(err, errBound) || isCutByDeadline
 	a.result.Duration = a.lapStart.Sub(a.result.Time)
-	// muster decides how long it listens to an endless body, so that time does not count as the target's.
+	// Add the transfer time to the attempt's duration, unless muster has stopped reading a body of unknown length. In that case
+	// the time depends on muster's limits, and not on the target's speed.
 	if !isCut || !mayBeEndless {
 		a.result.Phases.Transfer = time.Since(a.lapStart) - t.waited
 		a.result.Duration += a.result.Phases.Transfer
@@ -130,7 +133,8 @@ func (t *transfer) keep(body io.Reader) error {
 	err = t.largeBodies.Acquire(t.ctx, 1)
 	t.waited = time.Since(asked)
 	if err != nil {
-		// The attempt's time is over. If the wait was long, readBody blames the node.
+		// The attempt has timed out while it waited for the semaphore. If the wait was long, readBody reports
+		// a fault of the node instead of a failure of the target.
 		return errBound
 	}
 	t.places = 1
@@ -138,14 +142,15 @@ func (t *transfer) keep(body io.Reader) error {
 	return err
 }
 
-// shortenRead lets reads end after a wait, or at the attempt's deadline if that is earlier. It returns the new deadline.
+// shortenRead sets the read deadline to now plus wait, or to the attempt's deadline if that is earlier. It returns the new deadline.
 func (a *attempt) shortenRead(c *conn, wait time.Duration) time.Time {
 	deadline := a.result.Time.Add(min(time.Since(a.result.Time)+wait, a.spec.Timeout))
 	_ = c.SetReadDeadline(deadline) // fails only for a closed socket
 	return deadline
 }
 
-// wrongStatus returns the failure for a status, with the start of the body if that arrives soon.
+// wrongStatus returns the failure for an unexpected status code. The message quotes the start
+// of the body if the body arrives within evidenceWait.
 func (a *attempt) wrongStatus(c *conn, resp *http.Response, want string) error {
 	a.stopClock()
 	a.shortenRead(c, evidenceWait)
@@ -177,7 +182,7 @@ func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, er
 		case len(codings) > maxCodings || !slices.Contains([]string{"gzip", "x-gzip", "deflate"}, coding):
 			err = errored("muster can't decode the body, so set Accept-Encoding to gzip%s", a.evidence("it is "+strings.Join(codings, ", ")))
 		case magic[0]&0x0f == 8:
-			// The low four bits of a zlib header are the method, which is 8.
+			// The data has a zlib header. The low four bits of its first byte are the compression method, which is always 8 (deflate).
 			body, err = zlib.NewReader(packed)
 		case coding == "deflate":
 			// Some servers send deflate data without the zlib header.
@@ -195,7 +200,8 @@ func (a *attempt) decompress(body io.Reader, resp *http.Response) (io.Reader, er
 	return body, nil
 }
 
-// gzipMembers ignores other data after the last member of a gzip stream, as browsers do. Scripts often print a newline there.
+// gzipMembers reads a gzip stream, which consists of one or more compressed parts ("members"). Like browsers, it ignores other
+// data after the last member. Server scripts often print a newline there.
 type gzipMembers struct {
 	gzip.Reader
 	packed *bufio.Reader

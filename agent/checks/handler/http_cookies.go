@@ -14,16 +14,16 @@ import (
 const (
 	// maxCookies limits the cookies that one redirect may set.
 	maxCookies = 50
-	// cookiePart is the number of bytes at the start or end of a word that are compared with the cookies. If they occur in a cookie, the
-	// whole word is hidden.
+	// cookiePart is a length in bytes. hideCookies hides a word in a message if the first or
+	// last cookiePart bytes of the word occur in a cookie.
 	cookiePart = 6
 )
 
 var (
 	cookieValue = regexp.MustCompile(`=[^;]*`)
 	cookieLine  = regexp.MustCompile(`(?i)(cookies?"? ?: ?).+`)
-	// longWord matches the words that hideCookies examines. A word of up to three characters would often occur in a cookie by chance, so
-	// it matches only after "=".
+	// longWord matches the words that hideCookies compares with the cookies. A word of up to three characters would often occur in a
+	// cookie by chance. So longWord matches such a short word only if it follows "=".
 	longWord = regexp.MustCompile(`[\pL\d]{4,}|=\w{1,3}\b`)
 )
 
@@ -34,8 +34,8 @@ func cookieURL(req *http.Request) *url.URL {
 	return &u
 }
 
-// storeCookies keeps the cookies of a redirect. net/http drops or changes some names and values, such as JSON, which browsers return
-// unchanged. So storeCookies takes the name and the value itself, and lets net/http parse only the attributes.
+// storeCookies keeps the cookies that a redirect sets. Browsers send a cookie back unchanged, but net/http drops or changes some names and
+// values, such as JSON. So storeCookies extracts the name and the value itself, and lets net/http parse only the attributes.
 func (at *hop) storeCookies(req *http.Request, lines []string) {
 	for _, line := range lines[:min(len(lines), maxCookies)] {
 		pair, attributes, _ := strings.Cut(line, ";")
@@ -65,7 +65,8 @@ func (at *hop) addCookies(req *http.Request) {
 	}
 }
 
-// hideCookies removes cookies from a short text. It compares words, because a target may repeat a value in part or with escapes.
+// hideCookies replaces cookie values in a short text with "*". It compares single words instead of whole values, because a
+// target may repeat only a part of a value, or may escape some characters.
 func (a *attempt) hideCookies(text string) string {
 	values := strings.Join(a.cookies, ";")
 	return longWord.ReplaceAllStringFunc(cookieLine.ReplaceAllString(text, "$1*"), func(word string) string {

@@ -11,7 +11,7 @@ import (
 func compileJSON(assertions []check.JSONAssertion) (compiled []*jsonassert.Assertion, err error) {
 	for i, assertion := range assertions {
 		next, errs := jsonassert.Compile(fmt.Sprintf("spec.http.json[%d]", i), assertion)
-		// The API refuses such an assertion, but the check may have been stored when the rules were less strict.
+		// The API refuses an assertion that does not compile. But the check may have been stored when the rules were less strict.
 		if len(errs) > 0 {
 			return nil, errors.New(errs[0].String())
 		}
@@ -22,8 +22,8 @@ func compileJSON(assertions []check.JSONAssertion) (compiled []*jsonassert.Asser
 
 // judgeJSON applies the JSON assertions to a complete body.
 func (h *httpProbe) judgeJSON(a *attempt, body string) error {
-	// Parsing takes many times the body's size in memory, so only a few large bodies are parsed at once. Acquire fails only if the attempt
-	// is no longer wanted, and mayJudge then returns false.
+	// Parsing takes many times the body's size in memory, so only a few large bodies are parsed at once. Acquire fails only if the caller has
+	// canceled the attempt. In that case mayJudge below returns false, and the body is not parsed.
 	if len(body) > smallBody {
 		if err := a.documents.Acquire(a.parent, 1); err == nil {
 			defer a.documents.Release(1)

@@ -19,7 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// dialHTTP connects to the host of a request, through the proxy unless it is nil. It returns the function that sends the request.
+// dialHTTP connects to the host of a request. It connects through the proxy if proxy is not nil.
+// It also returns the function that sends the request.
 func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn, send func(io.Writer) error, err error) {
 	switch {
 	case proxy == nil:
@@ -29,7 +30,7 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 		c, err = a.tunnel(proxy, at.Host, at.Port)
 		return c, req.Write, err
 	case req.Host != "" && !strings.EqualFold(req.Host, at.URL.Host):
-		// The proxy would connect to the host in the header, to which the access rules have not been applied.
+		// Refuse the request. The proxy would connect to the host named in the Host header, and the access rules have not checked that host.
 		return nil, nil, errored("a Host header needs https:// with a proxy: add the target to the agent's --check-no-proxy")
 	}
 	req.Header = withProxyCredentials(req.Header.Clone(), proxy)
@@ -37,15 +38,17 @@ func (a *attempt) dialHTTP(at *hop, req *http.Request, proxy *url.URL) (c *conn,
 	return c, req.WriteProxy, err
 }
 
-// dialProxy connects to the node's proxy, for a request to host. A fault of the proxy is not the target's.
+// dialProxy connects to the node's proxy, for a request to host. If the proxy is unreachable, the
+// outcome is "errored", because the target is not at fault.
 func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 	a.result.Address = ""
 	a.result.TLS = false
 	if a.spec.Addresses == check.AllAddresses || len(a.spec.Nameservers) > 0 {
 		return nil, errored("a proxy ignores addresses and dnsConfig: add the target to the agent's --check-no-proxy")
 	}
-	// Apply the access rules to the host's addresses. This is only a best effort, because the proxy resolves the name again, and may know
-	// names that the node does not know. A node behind a proxy may get no response to the query at all, so the wait is short.
+	// Apply the access rules to the host's addresses. This is only a best effort: the proxy resolves the name
+	// again, and may know names that the node does not know. On a node behind a proxy, the DNS query may get no
+	// response at all. So the lookup gets only a quarter of the timeout.
 	ctx, cancel := context.WithTimeout(a.ctx, a.spec.Timeout/4)
 	defer cancel()
 	addresses, _ := a.lookUp(ctx, host, "")
@@ -77,7 +80,7 @@ func (a *attempt) dialProxy(proxy *url.URL, host string) (*conn, error) {
 // usesProxy reports whether the first request to a target goes through the proxy.
 func (h *Handlers) usesProxy(target *check.Target) bool {
 	u := target.URL
-	// The result is nil for all schemes but HTTP and WebSocket.
+	// h.proxy returns a proxy only for http and https. Map ws and wss to these schemes, because WebSocket also uses the proxy.
 	proxy, _ := h.proxy(&url.URL{Scheme: strings.Replace(u.Scheme, "ws", "http", 1), Host: u.Host})
 	return proxy != nil
 }

@@ -21,7 +21,7 @@ var (
 	headerCharset = regexp.MustCompile(`charset\s*=\s*["']?([\w.:-]+)`)
 	xmlCharset    = regexp.MustCompile(`^\s*<\?xml[^>]+encoding\s*=\s*["']([\w.:-]+)`)
 	textType      = regexp.MustCompile(`^text/|json|xml|charset`)
-	// nonASCII matches a pattern that names a character outside ASCII.
+	// nonASCII matches the source text of a regular expression that refers to a non-ASCII character, directly or with an escape.
 	nonASCII = regexp.MustCompile(`[^[:ascii:]]|\\p|\\x[^0-7]`)
 )
 
@@ -30,7 +30,7 @@ type bodyText struct {
 	text string
 	// cut means that the body continues after text.
 	cut bool
-	// garbled means that the characters outside ASCII may be decoded wrongly. opaque means that all characters may be decoded wrongly.
+	// garbled is true if the non-ASCII characters may be decoded wrongly. opaque is true if even the ASCII characters may be decoded wrongly.
 	garbled, opaque bool
 }
 
@@ -38,7 +38,7 @@ type bodyText struct {
 func decodeText(raw string, header http.Header, cut bool) bodyText {
 	contentType := strings.ToLower(strings.Join(header["Content-Type"], ","))
 	encoding, name := charset.Lookup(declaredCharset(raw, contentType))
-	// "replacement" stands for the charsets that browsers no longer support.
+	// charset.Lookup returns the name "replacement" for the charsets that browsers no longer support.
 	isUnknown := encoding == nil || name == "replacement"
 	if isUnknown {
 		encoding = unicode.UTF8
@@ -64,11 +64,13 @@ func declaredCharset(raw, contentType string) string {
 	inXML := xmlCharset.FindStringSubmatch(start)
 	switch {
 	case strings.Contains(contentType, "json") && utf8.ValidString(raw) && !strings.Contains(start, "\x00"):
-		// Clients read JSON as UTF-8, and some servers add their default charset to every type.
+		// Ignore the declared charset, and use UTF-8. Clients read JSON as UTF-8, and some
+		// servers add their default charset to every Content-Type.
 	case inHeader != nil:
 		return inHeader[1]
 	case inXML != nil && inXML[1] != "utf-16":
-		// If the body were really in UTF-16, the pattern would not have matched. So such a declaration is wrong.
+		// Use the charset of the XML declaration, unless it is UTF-16. A declaration of UTF-16 must be wrong here,
+		// because xmlCharset can't match a body that is really in UTF-16.
 		return inXML[1]
 	case strings.Contains(cmp.Or(contentType, http.DetectContentType([]byte(start))), "html"):
 		// Without a <meta> tag, DetermineEncoding would guess windows-1252 for ASCII text. The added "é" makes it guess UTF-8.
@@ -78,7 +80,7 @@ func declaredCharset(raw, contentType string) string {
 	return "utf-8"
 }
 
-// mayHide reports whether a fault in decoding may hide what an assertion looks for.
+// mayHide reports whether an assertion may miss its text in the body, because the body may have been decoded wrongly.
 func (b bodyText) mayHide(assertion string) bool {
 	if b.opaque {
 		return true
@@ -124,7 +126,7 @@ func (h *httpProbe) judgeBody(a *attempt, body bodyText) error {
 	return open
 }
 
-// textEvidence is like evidence, but returns "" for binary data.
+// textEvidence quotes a text for a message, like the method evidence. It returns "" if the text is binary data.
 func (a *attempt) textEvidence(text string) string {
 	text = strings.TrimSpace(text)
 	// DetectContentType recognizes file formats by their first bytes. The added space prevents that, so that it looks only for binary

@@ -17,9 +17,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// This file reads responses. It does not use http.ReadResponse, which refuses many responses that curl accepts, removes headers, and
-// quotes cookies in its errors. That parser is strict in order to protect proxies and reused connections. An attempt is no proxy, and
-// reuses no connection.
+// This file reads HTTP responses. It does not use http.ReadResponse, which refuses many responses that curl accepts, removes headers,
+// and quotes cookies in its errors. http.ReadResponse is strict in order to protect proxies and reused connections. An attempt does not
+// need that protection, because it forwards nothing and reuses no connection.
 
 const (
 	// maxHeader limits the headers of an HTTP/1 response, including informational responses before it, in bytes.
@@ -41,7 +41,7 @@ type meter struct {
 	left int64
 	// arrived is the time of the last data, or zero.
 	arrived time.Time
-	// pause is the longest wait that has ended with data.
+	// pause is the longest time that a Read call has waited before it received data.
 	pause time.Duration
 }
 
@@ -59,7 +59,8 @@ func (m *meter) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readResponse reads an HTTP/1 response up to its body, and skips informational ones. reader must read from wire.
+// readResponse reads the status line and the header of an HTTP/1 response. It skips informational (1xx) responses before
+// it. The parameter reader must be a buffer on top of the parameter wire.
 func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *meter) (*http.Response, error) {
 	wire.left = maxHeader
 	resp, err := a.readHead(reader)
@@ -82,7 +83,7 @@ func (a *attempt) readResponse(req *http.Request, reader *bufio.Reader, wire *me
 	return resp, err
 }
 
-// noteResponse records the status of a final response, and the cookies to hide.
+// noteResponse records the status code of a final response. It also records the response's cookies, so that messages can hide them.
 func (a *attempt) noteResponse(resp *http.Response) {
 	a.result.StatusCode = int32(resp.StatusCode)
 	for _, line := range resp.Header["Set-Cookie"] {
@@ -140,7 +141,8 @@ func frameBody(resp *http.Response, reader *bufio.Reader) error {
 		resp.Body = io.NopCloser(reader)
 		resp.Close = true
 	default:
-		// If the header has different lengths, the joined text is no number. The response is then invalid, as in browsers.
+		// The response may have several Content-Length values that differ. ParseInt then fails on the
+		// joined text, so the response is invalid, as in browsers.
 		text := strings.Join(lengths, ", ")
 		length, err := strconv.ParseInt(text, 10, 64)
 		if err != nil || length < 0 {

@@ -19,8 +19,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// pingSocket opens an unprivileged ping socket. If that fails, it opens a raw socket. In a new network namespace, even root needs the raw
-// socket, because ping_group_range is empty there.
+// pingSocket opens an unprivileged ping socket. If that fails, it opens a raw socket. In a new network namespace, even the root user needs
+// the raw socket, because the sysctl net.ipv4.ping_group_range allows no group there.
 func pingSocket(family, protocol int) (fd int, err error) {
 	const flags = syscall.SOCK_NONBLOCK | syscall.SOCK_CLOEXEC
 	if fd, err = syscall.Socket(family, syscall.SOCK_DGRAM|flags, protocol); err == nil {
@@ -39,7 +39,7 @@ func compileICMP(*Probe) (runFunc, error) { return ping, nil }
 // echoes counts the echo requests to one address.
 type echoes struct {
 	replies, lost int32
-	// total and slowest describe the round trips of the replies.
+	// total is the sum of the round-trip times of all replies. slowest is the longest of these times.
 	total, slowest time.Duration
 }
 
@@ -92,7 +92,7 @@ func (a *attempt) pingAddress(ctx context.Context, address netip.AddrPort) (echo
 	return p.echoes, nil
 }
 
-// The lengths of the parts of an echo request, in bytes.
+// echoHeader is the length of an echo request's header, in bytes. echoPayload is the length of its payload.
 const echoHeader, echoPayload = 8, 26
 
 // pinger sends a series of echo requests to one address.
@@ -101,12 +101,13 @@ type pinger struct {
 	socket  *os.File
 	request icmp.Type
 	reply   byte
-	// unanswered has the send time of each request without a reply. The key is the random payload. The ID would not work as a key, because
-	// the kernel replaces it for a ping socket.
+	// unanswered has the send time of each request without a reply. The key is the request's random payload. The ICMP ID would
+	// not work as a key, because the kernel replaces the ID on a ping socket.
 	unanswered map[string]time.Time
 }
 
-// run returns when each request has a reply or an error, or when ctx ends. It returns the last of these errors.
+// run sends count echo requests. It returns when each request has a reply or an error, or when ctx ends.
+// The result is the last error that a request has had, or nil.
 func (p *pinger) run(ctx context.Context, count int32) (last error) {
 	var sent, failed int32
 	due := time.Now()
@@ -127,8 +128,8 @@ func (p *pinger) run(ctx context.Context, count int32) (last error) {
 		}
 	}
 	for _, sendTime := range p.unanswered {
-		// The time may have ended just after a request was sent, so its reply may still be on its way. A request counts as lost only after
-		// twice the slowest round trip.
+		// The attempt may have timed out just after a request was sent, so the reply may still be on its way. Count a
+		// request as lost only if it is older than twice the slowest round trip.
 		if time.Since(sendTime) > 2*p.slowest {
 			p.lost++
 		}
@@ -146,13 +147,14 @@ func (p *pinger) send(sequence int) error {
 	return err
 }
 
-// receive reads one packet. The zero deadline means none.
+// receive reads one packet. If deadline is the zero time, the read has no deadline.
 func (p *pinger) receive(deadline time.Time) error {
 	// If this fails, the read fails too.
 	_ = p.socket.SetReadDeadline(deadline)
 	buffer := make([]byte, 256)
 	n, err := p.socket.Read(buffer)
-	// A reply is as long as the request, and begins with its type. A raw IPv4 socket puts the IP header before it.
+	// Find the start of the ICMP message by counting from the end, because a raw IPv4 socket puts the IP header before the message.
+	// A reply is as long as the request, and its first byte is the ICMP type.
 	start := n - echoPayload - echoHeader
 	if start < 0 || buffer[start] != p.reply {
 		return err

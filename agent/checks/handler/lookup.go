@@ -29,14 +29,16 @@ func (a *attempt) lookUp(ctx context.Context, host string, family check.IPFamily
 // lostTimeToResolver reports whether an attempt has timed out after the lookup had used more than half of the timeout. The target has
 // then had too little time, so the timeout is not its fault.
 func (a *attempt) lostTimeToResolver(p *problem) bool {
-	// If a dialogue waits for a pattern until the timeout, its reason is the content that has arrived instead.
+	// A TCP or WebSocket check may wait for expected text until the timeout. If other text has arrived, the failure has
+	// ReasonContent instead of ReasonTimeout. Treat that case as a timeout too.
 	waitedForContent := p.reason == check.ReasonContent && a.result.Duration >= a.spec.Timeout
 	timedOut := p.reason == check.ReasonTimeout || waitedForContent
 	return timedOut && a.result.Phases.Resolve > a.spec.Timeout/2
 }
 
-// lookupNetwork implements resolve.Network with the node's access rules, and with the exchange that dns:// checks use too. A query may
-// outlive the attempt that has caused it, so lookupNetwork knows only the check's settings, which never change.
+// lookupNetwork implements resolve.Network. It applies the node's access rules, and sends queries with the same
+// code as dns:// checks. A query may outlive the attempt that has caused it. So lookupNetwork refers only to the
+// check's settings, which never change, and not to the attempt.
 type lookupNetwork struct{ probe *Probe }
 
 func (n lookupNetwork) Exchange(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) (*dns.Msg, *resolve.Fault) {

@@ -11,8 +11,8 @@ import (
 const (
 	// judgeTime is how long the assertions may run after the timeout, so that a response in the last moment is still judged.
 	judgeTime = 500 * time.Millisecond
-	// turn is how long a pattern runs before it lets other patterns run. The first turn does not need the semaphore Handlers.judges, so
-	// cheap patterns never wait for expensive ones.
+	// turn is the time slice of a regular expression: after this time, it lets the expressions of other attempts run. The first slice runs
+	// without the semaphore Handlers.judges, so fast expressions never wait for slow ones.
 	turn = 2 * time.Millisecond
 )
 
@@ -54,7 +54,8 @@ func (a *attempt) find(re *regexp.Regexp, text string) (at []int, isFinal bool) 
 	case prefix == re.String():
 		return []int{first, first + len(prefix)}, false
 	}
-	// No match can begin before the prefix, so skip that text. Keep one byte of it, because ^ would otherwise match at the prefix.
+	// No match can begin before the prefix, so skip the text before it. Keep the last byte of that text. Otherwise the prefix would be at
+	// the start of the input, and a ^ in the pattern would wrongly match there.
 	skipped := max(0, first-1)
 	r := &turnReader{Reader: strings.NewReader(text[skipped:]), attempt: a, turnEnd: time.Now().Add(turn)}
 	defer func() { a.judges.Release(r.places) }()
@@ -67,13 +68,14 @@ func (a *attempt) find(re *regexp.Regexp, text string) (at []int, isFinal bool) 
 	return at, r.Len() > 0
 }
 
-// mayJudge reports whether there is time for more assertions. If not, the attempt is errored.
+// mayJudge reports whether there is time for more assertions. If not, it sets a.overrun, which gives the attempt the outcome "errored".
 func (a *attempt) mayJudge() bool {
 	a.overrun = time.Since(a.result.Time) > a.spec.Timeout+judgeTime || a.parent.Err() != nil
 	return !a.overrun
 }
 
-// turnReader pauses a running pattern, which package regexp can't do itself.
+// turnReader supplies the text to a running regular expression. Package regexp can't pause or stop a search, so the reader
+// does that: it blocks or returns io.EOF at the end of a time slice.
 type turnReader struct {
 	*strings.Reader
 	*attempt
@@ -83,8 +85,8 @@ type turnReader struct {
 }
 
 func (r *turnReader) ReadRune() (rune, int, error) {
-	// Reading the clock costs more than matching a character, so read it only about every 256 bytes. A character has up to 4 bytes, so the
-	// remainder may skip 0.
+	// Reading the clock costs more than matching a character, so read the clock only about every 256 bytes. The test is "< 4" and not "== 0",
+	// because a character has up to 4 bytes, so r.Len() may jump over a multiple of 256.
 	if r.Len()%256 < 4 && time.Now().After(r.turnEnd) {
 		r.judges.Release(r.places)
 		// The wait needs no limit, because the semaphore serves its callers in order, and their turns are short.

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxDialogue limits the bytes that a dialogue reads, in total.
+// maxDialogue limits the total number of bytes that an attempt reads during a check's send and expect steps.
 const maxDialogue = 64 << 10
 
 // dialogue is the state of one attempt at a tcp:// or tls:// target.
@@ -21,7 +21,7 @@ type dialogue struct {
 	conn  *conn
 	limit io.LimitedReader
 	lines *bufio.Reader
-	// greeting is the first line from the target, and sent is the last line to it.
+	// greeting is the first line that the target has sent. sent is the last text that muster has sent to the target.
 	greeting, sent string
 }
 
@@ -54,7 +54,8 @@ func compileTCP(p *Probe) (runFunc, error) {
 			// A mail server logs a lost connection if the client leaves without QUIT.
 			_, _ = io.WriteString(c, "QUIT\r\n")
 		}
-		// With TLS 1.3, a server refuses a missing client certificate only after the client's handshake has succeeded.
+		// With TLS 1.3, a server refuses a missing client certificate only after the handshake has succeeded on the client's side. So
+		// check whether the last read, during the close, has returned a TLS alert.
 		if last := a.end(c); isAlert(last) && !a.tls.CertificateOnly {
 			return a.explain("handshake", last)
 		}
@@ -95,8 +96,8 @@ func (d *dialogue) step(index int, step check.QueryResponse, expected *regexp.Re
 	return d.handshake(d.conn, d.target.Host, true)
 }
 
-// explainStep converts the error of a step's wait. Users often write {send: ping, expect: pong} as one step, and assume that it sends
-// first. The step then times out, so the message gets a hint.
+// explainStep converts an error that occurred while a step waited for its expected text. Users often write {send: ping, expect: pong} as
+// one step, and assume that the step sends first. But a step waits first, and so times out. The message then gets a hint.
 func (a *attempt) explainStep(err error, index int, send string) *problem {
 	p := a.explain("response", err)
 	if index == 0 && send != "" && p.reason == check.ReasonTimeout {
@@ -159,7 +160,7 @@ func (d *dialogue) expect(pattern *regexp.Regexp, partial bool) error {
 	}
 }
 
-// explainWait converts the error of a read. what names the pattern or byte that the read has waited for.
+// explainWait converts the error of a read to a problem. The parameter what names the pattern or byte that the read has waited for.
 func (d *dialogue) explainWait(what string, err error) error {
 	if d.limit.N == 0 {
 		return errored("wait for %s: muster reads only the first %d KiB", what, maxDialogue>>10)

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// A verified chain is cached for chainLife, because verifying it can cost more than the rest of an attempt.
+	// chainLife is how long a verified certificate chain is cached. Verifying a chain can cost more than the rest of an attempt.
 	chainLife = time.Hour
 	maxChains = 1 << 16
 )
@@ -48,18 +48,18 @@ type verifiedChain struct{ expiry, cachedUntil time.Time }
 // tlsSettings is the compiled form of check.TLS.
 type tlsSettings struct {
 	check.TLS
-	// roots replaces the node's roots unless it is nil.
+	// roots has the root certificates from the check's Secret. If roots is nil, the node's root certificates are used.
 	roots     *x509.CertPool
 	rootsHash digest
 	client    tls.Certificate
-	// rootCerts and clientChain are the certificates of ca.crt and tls.crt.
+	// rootCerts has the certificates in ca.crt of the check's Secret. clientChain has the certificates in tls.crt of that Secret.
 	rootCerts, clientChain []*x509.Certificate
 }
 
 // handshakes is the TLS state of an attempt.
 type handshakes struct {
 	retryState
-	// legacy describes the old version or cipher that a server needs, or is empty.
+	// legacy is a message about the outdated TLS version or cipher that the server needs. It is empty if the server needs neither.
 	legacy string
 	// expiring describes the certificate whose expiry is in the result's CertificateExpiry.
 	expiring string
@@ -67,7 +67,7 @@ type handshakes struct {
 	clientRequested bool
 }
 
-// retryState is what one try of a handshake tells the next one. retryHandshake resets it when it returns.
+// retryState is the information that a TLS handshake leaves for its retry. retryHandshake resets the state before it returns.
 type retryState struct {
 	// refusal is the error of a handshake that failed before the server's certificate, or nil.
 	refusal error
@@ -124,15 +124,16 @@ func parseCertificates(text []byte) (certs []*x509.Certificate) {
 func (a *attempt) retryHandshake(run runFunc) error {
 	err := run(a)
 	again := func() {
-		// The first try has stopped the clock. Let it run again.
+		// The first try has set the attempt's duration. Clear the duration, so that it is measured again and includes the second try.
 		a.result.Duration = 0
 		err = run(a)
 	}
 	if a.refusal != nil {
 		again()
 	}
-	// Unlike OpenSSL, crypto/tls fails if application data arrives during a renegotiation. A server that sends such data does not wait for
-	// the renegotiation, so the next try declines it. The call of Handshake does no I/O: it returns the stored result.
+	// Unlike OpenSSL, crypto/tls fails if application data arrives during a renegotiation. A server that sends such
+	// data does not wait for the renegotiation. So try again, and decline the renegotiation this time. The call of
+	// Handshake here does no I/O: it only returns the stored error.
 	if err != nil && a.session != nil && isLocalAlert(a.session.Handshake(), "unexpected message") {
 		a.noRenegotiation = true
 		again()
@@ -141,7 +142,8 @@ func (a *attempt) retryHandshake(run runFunc) error {
 	return err
 }
 
-// Read continues after a declined renegotiation, which crypto/tls reports as an error.
+// Read reads from the connection. When muster declines a TLS renegotiation, crypto/tls
+// returns an error. Read ignores that error and reads again.
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if isLocalAlert(err, "no renegotiation") {
@@ -156,9 +158,9 @@ func isLocalAlert(err error, name string) bool {
 	return err != nil && err.Error() == "local error: tls: "+name
 }
 
-// handshake starts TLS on a connection, and verifies the certificate for the host. If own is false, the host is that of a redirect,
-// which gets neither the configured name nor the client certificate. Sessions are never resumed, because a resumed handshake would
-// hide a replaced certificate.
+// handshake starts TLS on a connection, and verifies the certificate for the host. The parameter own is false if a redirect has led
+// to another server than the target. Such a server gets neither the configured server name nor the client certificate. Sessions are
+// never resumed, because a resumed handshake would hide a replaced certificate.
 func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string) error {
 	keepBallast()
 	cfg := a.offer(protocols)
@@ -210,9 +212,11 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	return p
 }
 
-// offer returns the versions and algorithms of a handshake. Only a second try has the old ones, because some servers prefer them.
+// offer returns a TLS configuration with the versions and algorithms that a handshake offers. Outdated ones are offered only in the retry
+// after a refused handshake. Some servers would choose them even though they support better ones.
 func (a *attempt) offer(protocols []string) *tls.Config {
-	// VerifyConnection does the verification, so that the expiry is known even if it fails.
+	// Turn off the built-in verification. The caller verifies the certificate in VerifyConnection instead, so that
+	// the certificate's expiry is known even if the verification fails.
 	cfg := &tls.Config{NextProtos: protocols, InsecureSkipVerify: true}
 	// HTTP/2 forbids renegotiation (RFC 9113, 9.2.1).
 	if !a.noRenegotiation && !slices.Contains(protocols, "h2") {
@@ -230,7 +234,8 @@ func (a *attempt) offer(protocols []string) *tls.Config {
 	return cfg
 }
 
-// judgeSecondTry returns an error if a second handshake must not continue. The client has sent only its hello at this point.
+// judgeSecondTry applies to the retry of a refused handshake. It returns an error if the retry must not continue with the version and
+// cipher that the server has chosen. At this point, the client has sent only its ClientHello.
 func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 	if a.refusal == nil {
 		return nil
@@ -240,8 +245,8 @@ func (a *attempt) judgeSecondTry(s *tls.ConnectionState) error {
 		if s.Version == tls.VersionTLS13 && !slices.Contains(classicCurves, s.CurveID) {
 			return nil
 		}
-		// The first try has already offered what the server now chooses, so the offer was not the cause of the refusal. A pass would hide
-		// a server that drops some connections.
+		// The first handshake has already offered what the server now chooses, so missing algorithms did not cause the refusal. Report the first
+		// error. If the attempt passed instead, it would hide that the server drops some connections.
 		return a.refusal
 	}
 	a.legacy = fmt.Sprintf("the target needs %s with %s, which is outdated: set tlsConfig.allowLegacy to true to accept it",
@@ -266,7 +271,8 @@ func (a *attempt) clientCertificate(*tls.CertificateRequestInfo) (*tls.Certifica
 	return &a.tls.client, nil
 }
 
-// checkOwnDates returns an error if a certificate from a key of the Secret is outside its validity period.
+// checkOwnDates returns an error if a certificate from the check's Secret is outside its validity period. The parameter key
+// names the Secret's entry that contains the certificate, such as "tls.crt".
 func (a *attempt) checkOwnDates(key string, cert *x509.Certificate) error {
 	switch now := time.Now(); {
 	case now.After(cert.NotAfter):
@@ -286,7 +292,8 @@ func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	leaf := s.PeerCertificates[0]
 	expiry, err := a.findChain(s, name, own)
 	name = strings.ToLower(name)
-	// A redirect's host may repeat a Secret. A name from a verified certificate can't do that, so a message may show it.
+	// The target may have copied a Secret into the host name of a redirect, so messages must not always show that name.
+	// A name that is listed in a verified certificate is safe to show.
 	isCertified := !expiry.IsZero() && slices.Contains(leaf.DNSNames, name)
 	expiry = cmp.Or(expiry, leaf.NotAfter)
 	if earliest := a.result.CertificateExpiry; !earliest.IsZero() && !expiry.Before(earliest) {
@@ -307,7 +314,7 @@ func (a *attempt) verify(s *tls.ConnectionState, name string, own bool) error {
 	return err
 }
 
-// findChain returns the expiry of the verified chain, or zero without one.
+// findChain verifies the server's certificate chain, and returns when the chain expires. The time is zero if no chain was verified.
 func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expiry time.Time, err error) {
 	if a.tls.InsecureSkipVerify {
 		return expiry, nil
@@ -337,8 +344,8 @@ func (a *attempt) findChain(s *tls.ConnectionState, name string, own bool) (expi
 	return expiry, fault
 }
 
-// certificateFault explains why a chain is invalid. It passes names through the method evidence, because a redirect may have copied them
-// from the request, which may contain a Secret.
+// certificateFault explains why a chain is invalid. It quotes names with the method evidence, which omits them if the check uses a Secret.
+// A target could have copied the Secret from the request into the host name of a redirect.
 func (a *attempt) certificateFault(certs []*x509.Certificate, err error) string {
 	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
 	switch expired := isInvalid && time.Now().After(invalid.Cert.NotAfter); {
@@ -389,8 +396,9 @@ func (h *Handlers) verifyChain(s *tls.ConnectionState, name string, roots *x509.
 	return expiry, err
 }
 
-// checkStaple returns a failure if the issuer or its responder has signed that the certificate is revoked. It ignores all other
-// OCSP responses. Their age does not matter, because a revocation is final.
+// checkStaple returns a failure if the stapled OCSP response says that the certificate is revoked. The response
+// must be signed by the issuer or by the issuer's responder. checkStaple ignores all other responses. The age
+// of a response does not matter, because a revocation is final.
 func checkStaple(staple []byte, leaf, issuer *x509.Certificate) error {
 	// Don't pass the issuer to the parser. With it, the parser would refuse a response to which an intermediate CA has attached its own
 	// certificate. The signature is verified below.
@@ -418,7 +426,8 @@ func (a *attempt) firstExpiry() (name string, expiry time.Time) {
 	return name, expiry
 }
 
-// withClientHint adds the remedies to a failure that a missing client certificate may have caused. nginx responds with status 400.
+// withClientHint adds advice to a failure's message if a missing client certificate may have caused the failure. That
+// includes 4xx responses, because nginx responds with status 400 in this case.
 func (a *attempt) withClientHint(p *problem) *problem {
 	isRefusal := p.reason == check.ReasonTLS || p.reason == check.ReasonRefused || a.result.StatusCode/100 == 4
 	if isRefusal && a.clientRequested && a.tls.clientChain == nil {

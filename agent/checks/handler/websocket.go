@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// webSocketProbe upgrades a connection to WebSocket (RFC 6455), and runs a dialogue on it.
+// webSocketProbe upgrades a connection to WebSocket (RFC 6455), and then runs the check's send and expect steps.
 type webSocketProbe struct {
 	options websocket.DialOptions
 	steps   []check.WebSocketStep
@@ -101,7 +101,7 @@ func (s *webSocketSession) open(options websocket.DialOptions) error {
 	return nil
 }
 
-// RoundTrip connects and sends the upgrade request. Any status but 101 is a failure, also a redirect, as in browsers.
+// RoundTrip connects and sends the upgrade request. Any status other than 101 is a failure. As in browsers, redirects are not followed.
 func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err := s.connect(req); err != nil {
 		return nil, err
@@ -129,7 +129,8 @@ func (s *webSocketSession) RoundTrip(req *http.Request) (*http.Response, error) 
 
 // Read returns the bytes after the response's header.
 func (s *webSocketSession) Read(p []byte) (int, error) {
-	// The library reads the body of an invalid upgrade for its error message. End that body at once, so that it does not wait.
+	// The upgrade is not verified yet. If it is invalid, the WebSocket library reads the response body for its error
+	// message. Return EOF at once, so that the library does not wait for data.
 	if s.messages == nil {
 		return 0, io.EOF
 	}
@@ -150,10 +151,10 @@ func (s *webSocketSession) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Close leaves the connection open for finish.
+// Close does nothing. The method finish closes the connection later.
 func (s *webSocketSession) Close() error { return nil }
 
-// connect opens the connection. A proxy gets a tunnel also for ws:// (RFC 6455, 4.1).
+// connect opens the connection to the target. Through a proxy, it always uses a CONNECT tunnel, even for ws:// (RFC 6455, 4.1).
 func (s *webSocketSession) connect(req *http.Request) (err error) {
 	if proxy, _ := s.proxy(req.URL); proxy != nil { // New has validated the proxy
 		s.conn, err = s.tunnel(proxy, s.target.Host, s.target.Port)
@@ -200,7 +201,7 @@ func (s *webSocketSession) explainWait(pattern *regexp.Regexp, last string, err 
 	return s.explain(phase, err)
 }
 
-// finish exchanges close frames, so that the server logs no abnormal closure, and then closes the connection. Its errors don't count.
+// finish exchanges close frames, so that the server logs no abnormal closure. It then closes the connection. It ignores all errors.
 func (s *webSocketSession) finish() {
 	if s.conn == nil {
 		return

@@ -30,8 +30,9 @@ func SetUp() error {
 	return netlink.LinkSetUp(loopback)
 }
 
-// Enter repeats a top-level test in a new process, which is root in a new network namespace. It reports whether this is that
-// process. If so, the test may change the network and the state of the process. If not, the test must return.
+// Enter runs a top-level test again in a child process, as the root user in a new network namespace. In the child,
+// Enter returns true, and the test may change the network and the state of the process. In the parent, Enter
+// returns false after the child has ended, and the test must return.
 func Enter(t *testing.T) bool {
 	t.Helper()
 	if IsInside() {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// HeadStart is the longest time for which an address or a name server is tried alone (RFC 8305, 5).
+// HeadStart is the longest time for which one address or name server is tried before the next one is tried too (RFC 8305, 5).
 const HeadStart = 250 * time.Millisecond
 
 // Fault is the reason why a candidate has not succeeded. The zero value means success.
@@ -25,12 +25,12 @@ type Result[C, V any, F Fault] struct {
 	Fault     F
 }
 
-// Run tries one or more candidates in order. The next candidate starts when the previous one has a fault, or when that one has run for
-// the given delay. A success cancels all others. Run returns when all calls of try have returned.
+// Run tries one or more candidates in order. The next candidate starts when the previous candidate has failed or has run for the given
+// delay. A success cancels all other candidates. Run returns when all calls of try have returned.
 //
-// The result is that of the first candidate with a success. Without a success, it is that of the first candidate whose fault is not
-// local. If all faults are local, it is that of the first candidate. If several candidates succeed with an io.Closer, Run closes the
-// unused ones.
+// Run returns the result of the first candidate that has succeeded. Without a success, it returns the first result whose fault is
+// not the node's own (see Fault.IsLocal). If there is no such result, it returns the first candidate's result. If several
+// candidates succeed and their values are io.Closers, Run closes the unused values.
 func Run[C, V any, F Fault](ctx context.Context, candidates []C, delay time.Duration, try func(context.Context, C) (V, F)) Result[C, V, F] {
 	first := Result[C, V, F]{Candidate: candidates[0]}
 	if len(candidates) == 1 {
@@ -88,7 +88,7 @@ func ranksBefore[F Fault](a, b F) bool {
 	return !a.IsLocal() && b.IsLocal()
 }
 
-// TimeLeft returns the time until the deadline of a context, from which callers derive their delay. The context must have a deadline.
+// TimeLeft returns the time until the deadline of ctx, which must have a deadline. Callers use it to compute the delay for Run.
 func TimeLeft(ctx context.Context) time.Duration {
 	deadline, _ := ctx.Deadline()
 	return time.Until(deadline)

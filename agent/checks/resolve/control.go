@@ -15,11 +15,13 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxControls limits the cached control queries. It is more than the number of top-level domains among a node's targets.
+// maxControls limits the number of cached controlQuery values. Lookups in the same top-level domain share a
+// query, and a node's targets have fewer top-level domains than this.
 const maxControls = 1024
 
-// controlQuery tests whether a name server works. It asks for a random name in the host's top-level domain. No cache has that name,
-// so a recursive server needs its upstream servers to answer. A server that has only a private top-level domain can answer too.
+// controlQuery tests whether a name server works. It asks for a random name in the host's top-level domain. No cache has that
+// name, so a recursive server can answer only if it reaches its upstream servers. The test uses the host's own top-level domain
+// so that it also works with a server that knows only that private domain.
 type controlQuery struct {
 	// done is closed when the query has ended.
 	done chan struct{}
@@ -70,8 +72,8 @@ func (c *controlQuery) wait(ctx context.Context) *dns.Msg {
 	return c.response.Load()
 }
 
-// serverIsHealthy reports whether a search has failed because of the name, and not because of the name server. control is the
-// server's response to the control query, or nil. fault is that of the search.
+// serverIsHealthy reports whether a lookup has failed because of the name, and not because of the name server. The parameter control is the
+// server's response to a test query for a random name (controlQuery), or nil. The parameter fault is the lookup's error.
 func serverIsHealthy(control *dns.Msg, fault *Fault) bool {
 	// If the name's own zone is broken, a healthy server stays silent or responds with an error code. Other faults, such as a refused
 	// connection or invalid data, can't come from the name.
@@ -82,12 +84,12 @@ func serverIsHealthy(control *dns.Msg, fault *Fault) bool {
 	if control.Rcode != dns.RcodeRefused {
 		return faultOf(control) == nil
 	}
-	// A server that has only a few zones refuses all other names by policy, and so also the control query. Such a server offers no
-	// recursion, or gives its reason in an EDNS option. dnsmasq also refuses when too many queries wait for a silent upstream server.
-	// It then offers recursion and gives no reason.
+	// The server has refused the test query. A healthy server does that by policy if it serves only a few zones. Such a server offers no
+	// recursion, or gives its reason in an EDNS option. But dnsmasq also refuses queries when its upstream server is down and too many
+	// queries are waiting. In that case, dnsmasq offers recursion and gives no reason.
 	edns := control.IsEdns0()
 	givesReason := edns != nil && len(edns.Option) > 0
 	refusesByPolicy := !control.RecursionAvailable || givesReason
-	// If the server refuses the host's name too, it may refuse all queries of this node.
+	// If the server has also refused the query for the host, it may refuse all queries of this node. It then does not count as healthy.
 	return refusesByPolicy && fault != refused
 }

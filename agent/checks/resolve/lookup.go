@@ -22,12 +22,12 @@ const (
 // refused is the fault for a response with the code REFUSED. Other code recognizes it by this pointer.
 var refused = failure(check.ReasonStatus, "got REFUSED")
 
-// bothSearches lists the candidates of the race in askServer. The value reports whether it is the second search.
+// bothSearches has one value for each of the two searches that askServer passes to race.Run. The value true marks the second search.
 var bothSearches = []bool{false, true}
 
 // lookup is a request that needs name servers. Its fields never change, so its queries can run concurrently.
 //
-// If its methods return neither addresses nor a fault, the name has no address.
+// If a method of lookup returns neither addresses nor a fault, the name has no address.
 type lookup struct {
 	Request
 	config
@@ -41,8 +41,9 @@ func (l *lookup) hasOwnServers() bool { return len(l.Request.Servers) > 0 }
 
 // askServer asks one name server for the host.
 //
-// A packet may be lost, so a second search begins when the first one has failed, or has used a third of the remaining time. A control
-// query runs together with the second search. If both searches fail, the control query decides whose fault that is.
+// A packet may be lost, so a second search begins when the first search has failed or has used a third of the
+// remaining time. A test query for a random name (controlQuery) runs together with the second search. If both searches
+// fail, the test query shows whether the name or the server is at fault.
 func (l *lookup) askServer(ctx context.Context, address string) (Answer, *Fault) {
 	server := check.ParseNameserver(address)
 	if l.hasOwnServers() {
@@ -56,13 +57,13 @@ func (l *lookup) askServer(ctx context.Context, address string) (Answer, *Fault)
 			return l.search(ctx, server, l.client.NameList(l.Host))
 		}
 		control = l.startControl(server)
-		// With a high value of ndots, the first search begins in the search domains, and one of them may never respond. So the second
-		// search ignores that option.
+		// If the resolv.conf option ndots is high, the first search tries the search domains first. The query for one of these
+		// domains may never get a response. So the second search ignores ndots.
 		return l.search(ctx, server, l.likeliestFirst())
 	})
 	if best.Fault == nil {
-		// The first server may be slow, and may know private names that the others don't know. So if another server finds no address,
-		// that counts as a fault, which lets the race of the servers continue.
+		// The first name server may be slow, and may know private names that the other servers don't know. So if another server finds no
+		// address, return a fault. Lookup then keeps waiting for the remaining servers.
 		if len(best.Value.Addresses) == 0 && address != l.client.Servers[0] {
 			return Answer{}, NoAddress(l.Family)
 		}
@@ -74,8 +75,8 @@ func (l *lookup) askServer(ctx context.Context, address string) (Answer, *Fault)
 	return Answer{}, &Fault{Local: true, Message: best.Fault.Message}
 }
 
-// likeliestFirst returns the host's full names, and begins with the one that the user most likely means. If the host has a dot, that
-// is the host itself. Otherwise it is the host in the first search domain.
+// likeliestFirst returns the fully qualified names to try for the host. The list begins with the name that the user most likely means. If
+// the host contains a dot, that name is the host itself. Otherwise it is the host plus the first search domain.
 func (l *lookup) likeliestFirst() []string {
 	return (&dns.ClientConfig{Search: l.client.Search, Ndots: 1}).NameList(l.Host)
 }
@@ -92,8 +93,8 @@ func (l *lookup) search(ctx context.Context, server netip.AddrPort, names []stri
 		if len(found.Addresses) > 0 {
 			return found, nil
 		}
-		// A server that has only a few zones refuses the names in other search domains. That is normal, so a refusal counts only for the
-		// likeliest name.
+		// A server that has only a few zones refuses the names in other search domains, which is normal. So a refusal
+		// is a fault only for the name that the user most likely means.
 		isNormalRefusal := fault == refused && name != l.likeliestFirst()[0]
 		if firstFault == nil && !isNormalRefusal {
 			firstFault = fault
@@ -102,7 +103,8 @@ func (l *lookup) search(ctx context.Context, server netip.AddrPort, names []stri
 	return Answer{}, firstFault
 }
 
-// askFamilies queries A and AAAA at the same time. If it finds AAAA records but the query for A has a fault, it returns both.
+// askFamilies queries A and AAAA at the same time. If it finds AAAA records but the query for
+// A fails, it returns both the records and the fault.
 func (l *lookup) askFamilies(ctx context.Context, server netip.AddrPort, name string) (Answer, *Fault) {
 	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -121,7 +123,8 @@ func (l *lookup) askFamilies(ctx context.Context, server netip.AddrPort, name st
 		// The response for A is enough for a result. Some servers and firewalls drop the query for AAAA, so the wait for it is short.
 		wait := 2 * l.headStart
 		if l.WantsAll {
-			// The second search of askServer begins after a third of the time. This wait must end before that.
+			// The caller needs all addresses, so wait longer, but only for a quarter of the remaining time. After a
+			// third of the time, askServer would begin a second search.
 			wait = race.TimeLeft(ctx) / 4
 		}
 		defer time.AfterFunc(wait, cancel).Stop()
@@ -190,7 +193,7 @@ func (l *lookup) exchange(ctx context.Context, server netip.AddrPort, name strin
 	return l.Network.Exchange(ctx, l.protocol, server, new(dns.Msg).SetQuestion(name, recordType).SetEdns0(EDNSSize, false))
 }
 
-// faultOf returns a fault for a response that does not show whether the name has records. NXDOMAIN shows that, so it is no fault.
+// faultOf returns a fault if a response leaves open whether the name has records. NXDOMAIN is a clear answer, so it is not a fault.
 func faultOf(response *dns.Msg) *Fault {
 	switch {
 	case response.Rcode == dns.RcodeNameError:

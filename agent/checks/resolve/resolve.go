@@ -1,6 +1,6 @@
-// Package resolve finds the addresses of a name. If it finds none, it decides whose fault that is: the name's, or that of the node and
-// its name servers. A check fails only in the first case. Go's resolver can't make that decision. It also waits 5 s for each name
-// server, which is a whole attempt, and it always reads the hosts file.
+// Package resolve finds the addresses of a name. If it finds none, it decides whether the fault is with the name, or with the node and its
+// name servers. A check fails only if the fault is with the name. Go's resolver can't make that decision. Go's resolver also waits 5 s for
+// each name server, which can use up a check's whole timeout, and it always reads the hosts file.
 //
 // A lookup has these levels, from the outside in:
 //
@@ -47,9 +47,10 @@ type Request struct {
 	Servers []string
 	// WantsAll means that the caller will probe every address. The lookup then waits longer for the AAAA records.
 	WantsAll bool
-	// Timeout is that of a whole attempt. A control query gets half of it.
+	// Timeout is the timeout of the whole attempt that needs this lookup. A query that tests the name server (controlQuery) gets half of it.
 	Timeout time.Duration
-	// Background is the context for a control query. Other lookups may wait for that query, so it must outlive this lookup.
+	// Background is the context for a query that tests the name server (controlQuery). Other lookups may wait
+	// for that query, so this context must outlive this lookup.
 	Background context.Context
 	Network    Network
 }

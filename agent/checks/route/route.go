@@ -7,8 +7,8 @@
 //	probing  The search probes one hop after the other. Only one packet is awaited at a time.
 //	ended    The target has replied, a router has rejected a packet, three hops in a row were silent, or the route has 30 hops.
 //
-// Flags, messages and the API call a search a trace, and its result a path. The caller decides which addresses may be searched.
-// route.go chooses the packets, and socket.go sends them.
+// In flags, messages and the API, a search is called a "trace", and its result is called a "path". The caller decides which
+// addresses may be searched. route.go chooses the packets, and socket.go sends them.
 package route
 
 import (
@@ -25,13 +25,13 @@ import (
 )
 
 const (
-	// maxSilentHops is the number of silent hops in a row that ends a search.
+	// maxSilentHops is the number of hops in a row without a reply after which a route search ends.
 	maxSilentHops = 3
 	// packetsPerHop is the number of packets without a reply after which a hop counts as silent. One packet is not enough, because
 	// a healthy router may have reached its limit of ICMP errors.
 	packetsPerHop = 2
-	// maxStartDelay limits how long a search waits for its start, and so the length of the queue. It is enough for 16 failed targets
-	// and a trial with 20 targets.
+	// maxStartDelay limits how long a route search waits for its start. One search starts per second, so this also limits the queue to 40
+	// searches. That is enough for 16 failed targets plus a one-time test of a check with 20 targets.
 	maxStartDelay = 40 * time.Second
 	// traceroutePort is the UDP port for icmp:// targets. IANA reserves it for traceroute, so the target replies "port unreachable".
 	traceroutePort = 33434
@@ -65,7 +65,8 @@ func (f *Finder) Find(ctx context.Context, target *check.Target, ip netip.Addr) 
 	return path
 }
 
-// search uses the target's own protocol and port where it can. icmp:// and dns:// targets get UDP, and all others get TCP.
+// search finds the hops on the way to ip. It uses the target's own protocol and port where it can. It sends UDP packets
+// for icmp:// and dns:// targets, and TCP packets for all other targets.
 func search(ctx context.Context, target *check.Target, ip netip.Addr) (hops []check.PathHop, reached bool, err error) {
 	source := Source(ip)
 	if !source.IsValid() {

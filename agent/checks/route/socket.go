@@ -13,7 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// replyTimeout limits the wait for the reply to one packet. A Linux router sends a node one ICMP error in that time.
+// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a Linux
+// router, which sends one ICMP error per second to each host.
 const replyTimeout = time.Second
 
 // Source returns the node's address for packets to ip. It returns the zero value if the node has no route to ip.
@@ -45,7 +46,7 @@ type flow struct {
 	family     int
 	from       syscall.Sockaddr
 	to         netip.AddrPort
-	// reservation is a socket that stays bound to the source port, so that no attempt gets that port between two packets.
+	// reservation is a socket that stays bound to the source port. It keeps other connections from getting that port between two packets.
 	reservation int
 }
 
@@ -122,8 +123,9 @@ func (f *flow) probe(ctx context.Context, ttl int) (reply, error) {
 	awaited := []unix.PollFd{{Fd: int32(fd), Events: events}}
 	var r reply
 	var receiveErr error
-	// Go's poller refuses to wait for a read while a socket has an error, but it wakes a writer for every event. So this waits as a
-	// writer, although it only reads. An error of Write means that the time is over.
+	// The reply may be an ICMP error. Go's poller refuses to wait for a read while a socket has an error, but it
+	// wakes a writer for every event. So wait with raw.Write, although the callback only reads. An error from
+	// raw.Write only means that the wait has ended without a reply.
 	_ = raw.Write(func(uintptr) bool {
 		if ready, _ := unix.Poll(awaited, 0); ready > 0 {
 			r, receiveErr = f.receive(fd, byte(ttl))
@@ -167,7 +169,8 @@ func (f *flow) receive(fd int, ttl byte) (reply, error) {
 		}
 		return reply{from: f.to.Addr(), isFinal: true}, nil
 	}
-	// An ICMP error quotes the start of the packet that caused it. For TCP, the kernel has compared the sequence number already.
+	// An ICMP error quotes the start of the packet that caused it. For UDP, the quoted query ID is that packet's TTL, so ignore an error with
+	// another ID. For TCP, the kernel has already matched the error by its sequence number.
 	if f.socketType == syscall.SOCK_DGRAM && quoted == len(queryID) && queryID[1] != ttl {
 		return reply{}, nil
 	}

@@ -5,8 +5,8 @@
 // agents can share a machine. Each pod has the [Group] /muster/HASH/UID-EPOCH, with one child per container. Processes must go
 // into the containers' groups, because cgroup v2 allows them only in leaves. agent/supervisor puts them there.
 //
-// The library opencontainers/cgroups writes the limits and lists the processes. Decision 1 explains why the rest is muster's own
-// code. agent/supervisor must not import this package, because its binary must stay small.
+// The library opencontainers/cgroups writes the limits and lists the processes. docs/decisions/0001-libraries.md explains why the rest is
+// muster's own code. agent/supervisor must not import this package, because the supervisor's binary must stay small.
 package cgroup
 
 import (
@@ -74,7 +74,7 @@ type Manager struct {
 	root   Group
 	parent Group
 	found  []Controller
-	// v1 and v2 are the mount points, as returned by hierarchies. parentPath is Config.Parent.
+	// v1 maps each cgroup v1 controller to its mount point. v2 is the mount point of cgroup v2. parentPath is Config.Parent.
 	v1             map[string]string
 	v2, parentPath string
 }
@@ -335,7 +335,8 @@ func childNames(dir string) (names []string, err error) {
 // isGone reports whether err means that the group was removed. This includes ENODEV, which the kernel returns while it removes a group.
 func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) }
 
-// write writes a cgroup file. It avoids package os, which would double the cost by trying to register the file with Go's poller.
+// write writes a cgroup file with plain system calls. Package os would try to register the
+// file with Go's poller, which would double the cost.
 func write(dir, file, value string) error {
 	path := dir + "/" + file
 	fd, err := proc.Open(path, unix.O_WRONLY|unix.O_TRUNC)

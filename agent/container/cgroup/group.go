@@ -130,12 +130,13 @@ func (g Group) limit(l Limits, isNew bool) error {
 	return errors.Join(g.limitCPU(l, isNew), g.limitMemory(l.MemoryBytes, isNew), g.limitPIDs(l.PIDs, isNew))
 }
 
-// noLimit removes a limit if it is used in cgroups.Resources. The value 0 leaves a limit unchanged there.
+// noLimit is the value that removes a limit in cgroups.Resources. There, the value 0 leaves the limit unchanged.
 const noLimit = -1
 
 // limitCPU sets the group's CPU weight and quota.
 func (g Group) limitCPU(l Limits, isNew bool) error {
-	// The library has its own conversion from shares to a weight. It gives other values than Weight, so pass both numbers.
+	// Set both the v1 shares and the v2 weight. With only the shares, the cgroups library would compute the weight
+	// itself, and its result differs from that of the function Weight.
 	shares := Shares(cmp.Or(l.CPURequest, l.MilliCPU))
 	r := &cgroups.Resources{CpuShares: uint64(shares), CpuWeight: uint64(Weight(shares))}
 	if l.MilliCPU > 0 {
@@ -157,7 +158,8 @@ func (g Group) limitMemory(bytes int64, isNew bool) error {
 	}
 	// MemorySwap limits the sum of memory and swap. If it equals Memory, no swap is left.
 	r := &cgroups.Resources{Memory: cmp.Or(bytes, noLimit)}
-	// The swap files do not exist if the kernel has no swap accounting. The library allows for that only with cgroup v2.
+	// The swap files do not exist if the kernel has no swap accounting. The cgroups library tolerates missing swap files only
+	// with cgroup v2. So with v1, set the swap limit only if its file exists.
 	if dir == g.Unified || cgroups.PathExists(filepath.Join(dir, "memory.memsw.limit_in_bytes")) {
 		r.MemorySwap = r.Memory
 	}
@@ -279,9 +281,9 @@ func (g Group) OOMKills() int64 {
 	return readOr(0, dir, file, "oom_kill")
 }
 
-// RefusedForks returns how often a PID limit has prevented a new process or thread, or 0 if that is unknown. The kernel decides which
-// group counts such an event. With cgroup v2 on Linux 6.11 and later, it is the group that has the limit, and its ancestors. Otherwise
-// it is the group of the process that tried to fork.
+// RefusedForks returns how often a PID limit has prevented a new process or thread, or 0 if that is unknown. With cgroup v2 on
+// Linux 6.11 and later, the kernel counts such an event in the group that has the limit, and in that group's ancestors.
+// Otherwise the kernel counts it in the group of the process that tried to fork.
 func (g Group) RefusedForks() int64 { return readOr(0, g.Dirs[PIDs], "pids.events", "max") }
 
 // readOr is like readInt, but returns fallback if dir is empty or the file is missing. It also returns fallback if the value is not a

@@ -135,7 +135,8 @@ func (g Group) Remove(timeout time.Duration) error {
 }
 
 func remove(dir string) error {
-	if unix.Rmdir(dir) == nil { // fast path: a group without children can be removed directly
+	// Fast path: a group without children can be removed directly.
+	if unix.Rmdir(dir) == nil {
 		return nil
 	}
 	children, err := childNames(dir)

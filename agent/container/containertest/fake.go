@@ -40,7 +40,7 @@ type Behaviour struct {
 	Allocates int64
 	// Output lists the lines that the container writes to stdout when it starts.
 	Output []string
-	// MilliCPU and MemoryBytes are the constant usage of the running container.
+	// MilliCPU is the constant CPU usage of the running container, in thousandths of a core. MemoryBytes is its constant memory usage.
 	MilliCPU, MemoryBytes int64
 }
 

@@ -60,7 +60,7 @@ var Shell = Programs{
 	Read:       []string{"/bin/sh", "-c", "exec cat /volume/file 2>/dev/null"},
 	Hostname:   []string{"hostname"},
 	WhoAmI:     []string{"id", "-u"},
-	Processes:  []string{"/bin/sh", "-c", "set -- /proc/[0-9]*; echo $#"}, // BusyBox ls prints errors for processes that exit
+	Processes:  []string{"/bin/sh", "-c", "set -- /proc/[0-9]*; echo $#"}, // not ls: BusyBox ls prints errors for processes that exit
 	Hog:        []string{"dd", "if=/dev/zero", "of=/dev/null", "bs=120M", "count=1"},
 	Exit3:      []string{"/bin/sh", "-c", "exit 3"},
 	Missing:    []string{"/nonexistent/program"},
@@ -666,9 +666,9 @@ func usage(t *testing.T, s *suite) {
 	first := s.until(t, busy.ID, func(u container.Usage) bool { return u.MemoryBytes >= 32<<20 })
 	calm := s.mustMeasure(t, idle.ID)
 	last := s.until(t, busy.ID, func(u container.Usage) bool { return u.CPU-first.CPU >= 300*time.Millisecond })
-	// The busy loop uses at most one core. The tolerance allows for the init process's CPU time and for rounding to 10 ms clock ticks.
-	// Usage.At is the start of a measurement, and a measurement can take long on a busy machine. So the elapsed time is counted until
-	// now, and not until last.At.
+	// The busy loop uses at most one core, so its CPU time must not exceed the elapsed time. The 100 ms tolerance allows for the init
+	// process's CPU time and for rounding to 10 ms clock ticks. The elapsed time runs until now, and not until last.At. last.At is
+	// only the start of a measurement, which can take long on a busy machine.
 	if took := time.Since(first.At); !last.At.After(first.At) || last.CPU-first.CPU > took+100*time.Millisecond {
 		t.Errorf("usage went from %+v to %+v within %v", first, last, took)
 	}

@@ -242,7 +242,8 @@ func hostMounts(t *testing.T, s *suite) {
 	}
 	s.pod(t)
 	dir := t.TempDir()
-	if err := os.Chmod(dir, 0o777); err != nil { // a container in a user namespace needs this mode to write to dir
+	// A container in a user namespace can write to dir only if dir is writable for all users.
+	if err := os.Chmod(dir, 0o777); err != nil {
 		t.Fatal(err)
 	}
 	if code, _ := s.runToExit(t, ref, "writer", s.Write, mounted(container.Mount{Source: dir})); code != 0 {

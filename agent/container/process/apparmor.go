@@ -29,8 +29,9 @@ type appArmor struct {
 
 var nodeAppArmor = appArmor{sys: "/sys", parser: "/sbin/apparmor_parser"}
 
-// ensureProfile loads the containers' profile if the kernel does not have it yet, and returns its name. If the node has no profiles at
-// all, containers need no protection from them, and ensureProfile returns "".
+// ensureProfile loads the containers' AppArmor profile if the kernel does not have it yet, and returns the
+// profile's name. That profile only keeps the node's other profiles from applying to a container. So if the node
+// has no profiles at all, ensureProfile loads nothing and returns "".
 func (a appArmor) ensureProfile(ctx context.Context) (string, error) {
 	loaded, _ := os.ReadDir(filepath.Join(a.sys, "kernel/security/apparmor/policy/profiles"))
 	if len(loaded) == 0 {

@@ -115,8 +115,8 @@ var agentCgroups = sync.OnceValue(func() map[string]string {
 	return dirs
 })
 
-// liftCPULimits removes the CPU limits of the pod and of the named containers, because a throttled process is slow to exit after
-// SIGKILL. If no names are given, it applies to all containers. A container's limit is restored at its next start.
+// liftCPULimits removes the CPU limits of the pod and of the named containers, because a throttled process is slow to exit after SIGKILL.
+// If no names are given, it removes the limits of all containers. A container's limit is restored at its next start.
 func (r *Runtime) liftCPULimits(p *pod, containers ...string) {
 	if !r.usesCgroups() {
 		return

@@ -104,7 +104,8 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	}
 	for _, m := range c.Mounts {
 		if m.Empty {
-			// The dot prevents a conflict with the pod's own volumes, whose names can't contain one.
+			// Create an empty volume for this mount. Its name contains a dot, so it can't conflict
+			// with the pod's own volumes, whose names have no dots.
 			m.Volume = c.Name + ".empty"
 			if err := p.makeVolume(container.PodVolume{Name: m.Volume, GID: -1}); err != nil {
 				return cfg, err
@@ -132,9 +133,9 @@ func (r *Runtime) startConfig(ctx context.Context, p *pod, c *container.Containe
 	if err := r.setCapabilities(c, &cfg); err != nil {
 		return cfg, err
 	}
-	// A container with CAP_MKNOD can create device files. Only the mount flag nodev stops it from using them, and the mounts of the node
-	// and of other pods do not have this flag. A container reaches such mounts through a writable host path, or with hostPID. In these
-	// cases, drop CAP_MKNOD unless the container has added it explicitly.
+	// A container with CAP_MKNOD can create device files, and can use them on any mount that lacks the flag nodev. The mounts of
+	// the node and of other pods lack this flag. A container reaches such mounts through a writable host path, or with hostPID. In
+	// these cases, drop CAP_MKNOD unless the container has added it explicitly.
 	writable := func(m container.Mount) bool { return m.Volume == "" && !m.ReadOnly }
 	reachesNodeMounts := p.rec.HostPID || slices.ContainsFunc(c.Mounts, writable)
 	if c.Image != "" && !p.rec.UserNamespace && reachesNodeMounts {
@@ -162,8 +163,8 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	bounding := r.boundingSet(c)
 	cfg.DropCapabilities = ^uint64(bounding)
 	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
-		// A container that does not run as root also gets the added capabilities, as ambient capabilities. The kubelet does not do this
-		// (decision 63).
+		// If the container does not run as the root user, pass the added capabilities as ambient capabilities, so that its processes really have
+		// them. The kubelet does not do this (docs/decisions/0063-requested-rights.md).
 		cfg.AmbientCapabilities = uint64(bounding&spec.CapabilitiesOf(c.AddCapabilities)) & proc.Capabilities()
 	}
 	return nil

@@ -23,8 +23,8 @@ func (p *pod) volumeDir(name string) string {
 // etcFiles lists the files in /etc that are generated for each pod.
 var etcFiles = []string{"hosts", "hostname", "resolv.conf"}
 
-// etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a file is mounted only if it also
-// exists in the host's /etc. As under the kubelet, /etc/hosts stays writable under a read-only root.
+// etcMounts returns the mounts for the files in etcFiles. If the container runs a host program, a file is mounted only if it also exists in
+// the host's /etc. As with the kubelet, /etc/hosts stays writable even if the root file system is read-only.
 func (p *pod) etcMounts(inImage, readOnlyRoot bool) (all []supervisor.Mount) {
 	for _, name := range etcFiles {
 		if own := filepath.Join(p.dir, etcDir, name); exists(own) && (inImage || exists("/etc/"+name)) {
@@ -34,8 +34,9 @@ func (p *pod) etcMounts(inImage, readOnlyRoot bool) (all []supervisor.Mount) {
 	return all
 }
 
-// With full isolation and without hostIPC, a pod has a private /dev/shm. The size is containerd's default. Files in it count
-// towards the containers' memory usage.
+// With full isolation and without hostIPC, a pod has a private /dev/shm. hostShm is the path at which it is
+// mounted. shmDir is its directory inside the pod's directory. shmSize is its size in bytes, which is containerd's
+// default. Its files count towards the containers' memory usage.
 const (
 	hostShm = "/dev/shm"
 	shmDir  = "shm"
@@ -130,7 +131,7 @@ func (p *pod) makeVolume(v container.PodVolume) error {
 		}
 	}
 	// A volume is writable for all users, so only the mode of its parent directory keeps the node's users out. Set that mode each time,
-	// because a retained directory may have another one.
+	// because a parent directory that was kept from an earlier sandbox may have a different mode.
 	if err := os.Chmod(filepath.Dir(dir), 0o700); err != nil {
 		return err
 	}

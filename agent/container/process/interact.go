@@ -39,7 +39,7 @@ func (r *Runtime) Interact(ctx context.Context, id container.ContainerID, cmd co
 	defer s.close()
 	var copies sync.WaitGroup
 	req := supervisor.ExecRequest{Argv: cmd.Argv, Env: cmd.Env, TTY: cmd.TTY}
-	// containerd always sets this value, and ignores the type of the client's terminal. muster does the same.
+	// containerd always sets TERM=xterm, and ignores the type of the client's terminal. muster does the same.
 	if cmd.TTY {
 		req.Env = append([]string{"TERM=xterm"}, req.Env...)
 	}
@@ -123,8 +123,8 @@ func (s *streams) pipes(withInput bool) (err error) {
 	return err
 }
 
-// terminal creates a pseudo-terminal by opening the device at filepath.Join(root, ptmx). The argument resolve contains RESOLVE_*
-// flags for openat2(2). The call fails if a container has replaced the device with another file.
+// terminal creates a pseudo-terminal by opening the device at filepath.Join(root, ptmx). The parameter resolve contains RESOLVE_* flags for
+// openat2(2). The call fails if a container has replaced the device with another file.
 func (s *streams) terminal(root, ptmx string, resolve uint64, sizes <-chan container.TerminalSize) error {
 	dir, err := unix.Open(root, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -28,8 +28,8 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// launch starts the pod's supervisor as a detached process (setsid). It waits until the supervisor is ready. For a fenced pod,
-// the timer that kills the pod at the end of its lease is running by then.
+// launch starts the pod's supervisor, the parent process of its containers, as a detached process (setsid). It waits until the supervisor
+// is ready. If the pod must be killed when the node's lease expires, the timer for that is already running when launch returns.
 func (r *Runtime) launch(ctx context.Context, p *pod) error {
 	read, write, err := os.Pipe()
 	if err != nil {

@@ -44,7 +44,8 @@ func (r *Runtime) Logs(ctx context.Context, id container.ContainerID, opts conta
 		return fmt.Errorf("read logs of container %s: %w", name, err)
 	}
 	for {
-		// Check whether the container is running before reading the log. In the opposite order, its last output could be missed.
+		// First check whether the container is running, and then read the log. In the opposite order, the container could write its last lines
+		// and exit between the two steps, and Logs would miss those lines.
 		running := opts.Follow && p != nil && p.running(name, instance)
 		if err := l.copy(ctx); err != nil {
 			return fmt.Errorf("read logs of container %s: %w", name, err)
@@ -71,7 +72,7 @@ type logReader struct {
 	f    *os.File
 	in   *bufio.Reader
 	part []byte // the start of a log entry whose end has not been written yet
-	// midLine is true for stdout or stderr if the last output of that stream did not end with a newline.
+	// midLine is keyed by the stream's name (stdout or stderr). A value is true if the last output of that stream did not end with a newline.
 	midLine map[string]bool
 }
 
@@ -229,7 +230,8 @@ func (l *logReader) rotated() (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	opened, err := l.f.Stat() // the size is final if the file has been rotated
+	// The size in this result is final if the file has been rotated, because a rotated file gets no more writes.
+	opened, err := l.f.Stat()
 	if err != nil {
 		return false, err
 	}

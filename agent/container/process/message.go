@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// These limits for a termination message are the same as in the kubelet. maxLogBytes and maxLogLines apply if the message is
-// taken from the log.
+// The limits for a container's termination message are the same as in the kubelet. maxMessageBytes applies if the message comes from the
+// container's termination file. maxLogBytes and maxLogLines apply if the message comes from the end of the container's log.
 const (
 	maxMessageBytes = 4096
 	maxLogBytes     = 2048

@@ -25,8 +25,8 @@ import (
 //   - Running: ready is closed, err is nil and dead is false. A goroutine watches the supervisor (see Runtime.watch).
 //   - Dead: dead is true. The supervisor has exited, and the pod's processes have been killed.
 //
-// A pod goes from Creating to Failed or Running, and from Running to Dead. An adopted pod starts as Running. A dead pod stays in
-// Runtime.pods until StopPod has removed its sandbox.
+// A pod goes from Creating to Failed or Running, and from Running to Dead. A pod that an earlier agent process created starts as Running. A
+// dead pod stays in Runtime.pods until StopPod has removed its sandbox.
 type pod struct {
 	ref    container.PodRef
 	dir    string
@@ -38,14 +38,15 @@ type pod struct {
 	sup   supervisor.ProcessRecord
 
 	mu sync.Mutex
-	// These fields cache the supervisor's state, so that listing idle pods needs no requests. See cacheValidLocked.
+	// The next six fields cache the pod's state, which the pod's supervisor process reports. While a pod does not change, List therefore sends
+	// no request to its supervisor. See cacheValidLocked.
 	cached        []supervisor.ContainerRecord
 	cachedChange  int64  // the supervisor's State.Changes counter when the cache was filled
 	latestChange  int64  // the highest State.Changes that the supervisor has reported
 	invalidations uint64 // counts how often the cache was invalidated
 	refreshed     uint64 // how many of those invalidations happened before the last cache refresh started
 	watched       bool
-	// seenRunning is when the supervisor was last seen running. A supervisor that is suspended, as by SIGSTOP, does not count as running.
+	// seenRunning is the last time at which a check found that the supervisor process was not suspended (for example, by SIGSTOP).
 	seenRunning time.Time
 
 	dead       bool
@@ -53,8 +54,8 @@ type pod struct {
 	idle       map[string][]*supervisor.ExecConn // reusable exec connections, keyed by "<container name>_<instance ID>"
 	releases   map[string]func()                 // by container name; each function ends the container's use of its image
 	messages   map[string]terminationMessage     // keyed by container name
-	// removing is a lock that is held while the pod's processes are being killed. A stuck process can block this indefinitely, so
-	// the lock is a channel, which lets a caller stop waiting.
+	// removing is a lock that is held while the pod's processes are being killed. A process that does not die can keep the lock held forever.
+	// The lock is a channel, so that a waiting caller can give up when its context ends.
 	removing chan struct{}
 	writing  sync.Mutex // serializes WriteFiles
 }
@@ -302,7 +303,8 @@ func (r *Runtime) watch(p *pod) {
 			}
 		}
 		if r.ctx.Err() == nil {
-			_ = r.cleanUpDeadPod(r.ctx, p) // fails only if the runtime is closed
+			// The error is ignored, because the call fails only if the runtime has been closed.
+			_ = r.cleanUpDeadPod(r.ctx, p)
 		}
 	})
 }

@@ -9,11 +9,12 @@
 //
 // # Size limits of disk volumes
 //
-// The runtime does not enforce the size limit of a volume on disk. File system quotas or one file system per volume could do that,
-// but neither is available on every machine. Instead, agent/runner polls [Runtime.DiskUsage], as the kubelet does. It measures a pod
-// that has a limit every 10 s, and earlier if the disk has lost more space than the pod has left. It spends at most 5% of its time on
-// one pod. A pod can therefore exceed its limit between two measurements. A file with several hard links counts once. A tree that is
-// more than 256 directories deep exceeds every limit.
+// The runtime does not enforce the size limit of a volume on disk. File system quotas or one file system per volume could do that, but
+// neither is available on every machine. Instead, agent/runner polls [Runtime.DiskUsage], as the kubelet does.
+//
+// The runner measures each pod that has a limit every 10 s. It measures earlier if the disk's free space has shrunk by more than the pod
+// may still write. It spends at most 5% of its time on one pod. A pod can therefore exceed its limit between two measurements. A file with
+// several hard links is counted once. A tree that is more than 256 directories deep is treated as exceeding every limit.
 package process
 
 import (
@@ -41,12 +42,13 @@ const (
 	launchTimeout = 10 * time.Second
 	// killTimeout limits one attempt to kill a pod's remaining processes.
 	killTimeout = 5 * time.Second
-	// suspendCheckInterval limits how often List checks whether a supervisor is suspended. List is called after every change of
-	// any pod, so it must be cheap.
+	// suspendCheckInterval limits how often List checks whether a pod's supervisor process is suspended (for example, by SIGSTOP). The limit
+	// keeps List cheap, because List is called after every change of any pod.
 	suspendCheckInterval = time.Second
-	// execGrace is how long to keep waiting for the response to an exec after the command's timeout has passed.
+	// execGrace applies when a command that runs in a container (an exec) reaches its timeout. The runtime then
+	// waits this much longer for the supervisor's response.
 	execGrace = 3 * time.Second
-	// maxIdleExecs limits the idle exec connections per container.
+	// maxIdleExecs limits how many idle connections for running commands (execs) the runtime keeps open for each container.
 	maxIdleExecs = 4
 )
 
@@ -62,14 +64,15 @@ type Config struct {
 	Note string
 	// Network connects pods to the pod network. If it is nil, pods with OwnNetwork are refused.
 	Network Network
-	// Images is the image store. If it is nil, containers can run only host programs. Start the store's garbage collection only
-	// after New has returned, because New protects the images of existing pods from removal.
+	// Images is the image store. If it is nil, containers can run only host programs. New marks the images of existing pods as in use. Start
+	// the store's garbage collection only after New has returned, or it could delete those images.
 	Images ImageStore
 	// UserNamespaces requires all images to run in a user namespace (see PodConfig.UserNamespace). It applies only with full isolation.
 	UserNamespaces bool
 	// Cgroups creates the pods' cgroups. If it is nil or not usable, containers run in the agent's cgroup without limits.
 	Cgroups *cgroup.Manager
-	// Fence reads the lease deadlines of fenced pods. If it is nil, fenced pods are refused.
+	// Fence reads the lease deadlines of fenced pods. These pods must never run twice, so they are killed when the node's lease expires. If
+	// Fence is nil, the runtime refuses to create such pods.
 	Fence Fence
 	// TimerSlack is how long the kernel may delay the timers of container processes. If it is zero, containers inherit the agent's value.
 	TimerSlack time.Duration
@@ -84,9 +87,11 @@ type Network interface {
 	Detach(ref container.PodRef) error
 }
 
-// Fence lets the runtime find out whether a fenced pod's supervisor was killed because the lease expired.
+// Fence lets the runtime find out whether a pod's supervisor process was killed because the node's lease expired. That happens only to
+// fenced pods, which are the pods that must never run twice.
 type Fence interface {
-	// Expired reports whether a fenced pod has reached its kill deadline. The arguments are the pod's FenceSlot and epoch.
+	// Expired reports whether a pod has reached the time at which it must be killed. The parameter slot is the pod's FenceSlot, the index of
+	// its deadline in shared memory. The parameter epoch identifies the pod's placement on this node.
 	Expired(slot int, epoch int64) bool
 }
 
@@ -104,14 +109,15 @@ type Runtime struct {
 	procs       procCache
 	supervisors overhead
 
-	mu   sync.Mutex
-	pods map[string]*pod // by UID; a pod has at most one epoch on a node
+	mu sync.Mutex
+	// pods is keyed by the pod's UID. The UID is enough, because a pod has at most one sandbox on a node at a time.
+	pods map[string]*pod
 }
 
 var _ container.Runtime = (*Runtime)(nil)
 
-// New returns a runtime that has adopted all existing pods in the data directory. ctx applies only to this call. The caller must
-// close the runtime.
+// New returns a runtime that has taken over all existing pods in the data directory. ctx limits only this call, not the lifetime
+// of the runtime. The caller must close the runtime.
 func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if !filepath.IsAbs(cfg.DataDir) {
 		return nil, fmt.Errorf("data directory %q: want an absolute path", cfg.DataDir)

@@ -169,7 +169,7 @@ func updateLinks(root *os.Root, data string, files []container.File) error {
 		if err != nil && !existed {
 			return err
 		}
-		// If the entry existed before, a failure to change its owner does not stop the update.
+		// If a file or link with this name already existed, ignore a failure to change its owner, and continue the update.
 		if err := adopt(root, top); err != nil && !existed {
 			return err
 		}

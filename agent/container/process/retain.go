@@ -21,8 +21,9 @@ import (
 )
 
 const (
-	// retainedSuffix is appended to the name of a pod's directory while the pod has no sandbox. Renaming the directory also changes the
-	// modification time of its parent. The guard notices that change, and reads the list of pods again.
+	// retainedSuffix is appended to the name of a pod's directory while the pod has no sandbox, but its volumes or logs are kept.
+	// The rename also changes the modification time of the parent directory. The node's guard process (see agent/guard) polls that
+	// time, and reads the list of pods again after a change.
 	retainedSuffix = ".retained"
 	// lastLogPrefix is the prefix of the directories that contain the log of a container instance from an earlier sandbox.
 	lastLogPrefix = "last_"
@@ -62,8 +63,8 @@ var errLocked = errors.New("a supervisor has locked")
 // removePodDir removes a pod's directory, but retains its volumes and last logs. It fails with errLocked if the pod's supervisor is
 // running.
 //
-// A supervisor may be starting at the same time. To make it exit, removePodDir first locks the directory and deletes
-// supervisor.PodFile, which the supervisor needs.
+// The pod's supervisor process may be starting at the same time. To make that process exit, removePodDir first locks the directory and
+// deletes supervisor.PodFile. A supervisor cannot start without that file.
 func (d *podDirs) removePodDir(dir string) error {
 	lock, err := unix.Open(filepath.Join(dir, supervisor.LockFile), unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -130,8 +131,9 @@ func removeEntries(dir string, keep func(name string) bool) error {
 	return err
 }
 
-// takeRetained turns the pod's retained directory, if there is one, into the directory of its new sandbox. If inherit is true, it
-// takes the directory of the pod's latest epoch.
+// takeRetained reuses the volumes and logs that were kept from the pod's previous sandbox, if there are any. It renames their directory to
+// p.dir. Normally that sandbox must have the same epoch as p, which means the same placement of the pod on this node. If inherit is true,
+// takeRetained also accepts earlier epochs, and chooses the latest one.
 func (d *podDirs) takeRetained(p *pod, inherit bool) error {
 	var from container.PodRef
 	for _, ref := range d.retainedPods() {

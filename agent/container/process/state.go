@@ -37,7 +37,7 @@ func (r *Runtime) List(ctx context.Context) (container.List, error) {
 		p.mu.Lock()
 		valid := p.cacheValidLocked() && !p.dead
 		p.mu.Unlock()
-		// The state comes from the cache without any waiting, so no goroutine is needed.
+		// If the cache is valid, describe does not wait for the supervisor, so it needs no goroutine.
 		if valid {
 			describe()
 			continue
@@ -178,7 +178,8 @@ func (p *pod) invalidate() {
 	p.invalidations++
 }
 
-// expectChange marks the pod's cached state as stale until State.Changes reaches change.
+// expectChange marks the pod's cached state as stale until the supervisor reports a state whose
+// counter State.Changes is at least the given number.
 func (p *pod) expectChange(change int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

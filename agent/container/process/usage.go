@@ -69,8 +69,8 @@ func (l *procSnapshot) tree(root int) []proc.Stat {
 	return all
 }
 
-// usage sums the CPU time and memory of a container's init process and its descendants. The CPU time includes processes that have
-// exited, because the kernel adds their time to the parent's WaitedCPU, unless the parent ignores SIGCHLD.
+// usage sums the CPU time and memory of a container's init process and its descendants. The CPU time includes processes that have exited,
+// because the kernel adds their time to the parent's WaitedCPU. The kernel does not do that if the parent ignores SIGCHLD.
 func (l *procSnapshot) usage(init int) container.Usage {
 	u := container.Usage{At: l.at, CPU: -1, MemoryBytes: -1}
 	if _, ok := l.stats[init]; !ok || init == 0 {
@@ -137,7 +137,8 @@ func (r *Runtime) Usage(ctx context.Context, id container.ContainerID) (containe
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			return container.Usage{}, fmt.Errorf("usage of container %s: %w", name, err)
 		}
-		u.CPU, u.MemoryBytes = cpu, memory // -1 after an error
+		// If the read failed, both values are -1, and the code below gets them from /proc instead.
+		u.CPU, u.MemoryBytes = cpu, memory
 	}
 	if u.CPU >= 0 && u.MemoryBytes >= 0 {
 		return u, nil

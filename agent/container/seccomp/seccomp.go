@@ -47,14 +47,15 @@ func kernelNames(caps spec.CapabilitySet) []string {
 	return names
 }
 
-// Field offsets in struct seccomp_data from linux/seccomp.h, the input of a filter.
+// These constants are the byte offsets of fields in struct seccomp_data (linux/seccomp.h). The kernel passes that struct to a filter.
 const (
 	callOffset = 0
 	archOffset = 4
 	argsOffset = 16
 )
 
-// x32Bit is set in the system call numbers of the x32 ABI, which has the same architecture ID as x86-64.
+// x32Bit is set in all system call numbers of the x32 ABI. The filter needs this bit to recognize such calls,
+// because x32 has the same architecture ID as x86-64.
 const x32Bit = 0x4000_0000
 
 // rules is a profile indexed by system call number. An unconditional rule overrides conditional rules for the same call.
@@ -66,7 +67,7 @@ type rules struct {
 }
 
 type rule struct {
-	args   []specs.LinuxSeccompArg // all conditions must match
+	args   []specs.LinuxSeccompArg // the action applies only if all these conditions on the call's arguments are true
 	action uint32
 }
 
@@ -182,13 +183,13 @@ func (r *rules) ranges() (program []bpf.Instruction) {
 	return program
 }
 
-// conditional returns the BPF instructions that check the arguments of one system call. If no rule matches, they reload the
-// system call number and fall through. The default action then applies.
+// conditional returns the BPF instructions that check the arguments of one system call. If no rule matches, the instructions load the
+// system call number again, and the rest of the filter runs. The filter then returns its default action.
 func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	var body []bpf.Instruction
 	for _, r := range of {
 		var tests []bpf.Instruction
-		// Build the checks from the last to the first. Each check jumps over the later ones, so it must know their length.
+		// Build the checks from the last to the first. A check that fails jumps over all later checks, so their length must already be known.
 		for _, arg := range slices.Backward(r.args) {
 			t, err := compareArg(arg, len(tests)+1)
 			if err != nil {
@@ -205,8 +206,9 @@ func conditional(number uint32, of []rule) ([]bpf.Instruction, error) {
 	}, body...), nil
 }
 
-// compareArg emits a check of one system call argument. On a mismatch it jumps over the given number of instructions. An unknown
-// operator is an error, because ignoring it would allow too much.
+// compareArg returns the BPF instructions that check one argument of a system call. If the argument does not match, they jump
+// over the next instructions, whose number is the parameter skip. An unknown operator is an error, because a filter without
+// that check would allow calls that the profile forbids.
 func compareArg(a specs.LinuxSeccompArg, skip int) ([]bpf.Instruction, error) {
 	high, low := uint32(a.Value>>32), uint32(a.Value)
 	over, after := uint8(skip), uint8(skip+2)

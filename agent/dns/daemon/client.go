@@ -22,10 +22,11 @@ import (
 )
 
 const (
-	// pingInterval is the longest time between two requests to the server. The server reports throttled clients in its replies, so this
-	// also limits the delay of Config.Throttled.
+	// pingInterval is the longest time between two requests from the agent to the DNS server process. The server reports rate-limited clients
+	// only in its replies, so Config.Throttled is called at most this much later.
 	pingInterval = 2 * time.Second
-	// replyTimeout is how long a server may take to reply. It is long, because a server that is wrongly killed loses queries.
+	// replyTimeout is how long the DNS server process may take to reply before the agent treats it as stuck and replaces it. The time is long,
+	// because killing a server that is only slow loses DNS queries.
 	replyTimeout = 5 * time.Second
 	// retryInterval is the shortest time between two attempts to start a server.
 	retryInterval = time.Second
@@ -35,13 +36,16 @@ const (
 type Config struct {
 	// DataDir is the absolute path of the agent's data directory.
 	DataDir string
-	// Program is the absolute path of an executable that passes its arguments to Main. A server with another executable is replaced.
+	// Program is the absolute path of an executable that passes its arguments to Main. If the running server uses a
+	// different executable, the Client replaces that server.
 	Program string
-	// Names has the records to serve. Until it has all Services, the server keeps the records of an earlier agent.
+	// Names has the DNS records to serve. After an agent restart, Names does not have the full list of Services at first. During that time,
+	// the server keeps the records that it got from the previous agent.
 	Names *dns.Names
-	// Address returns the IPv4 address to listen on, which need not be on an interface yet. The zero value stops the server.
+	// Address returns the IPv4 address to listen on. The address does not have to be on an interface yet. If Address
+	// returns the zero value, the Client stops the server.
 	Address func() netip.Addr
-	// AnyPort allows a free port if port 53 is unavailable.
+	// AnyPort is true if the server may listen on any free port when port 53 is unavailable.
 	AnyPort bool
 	// Clients returns the addresses that may send queries.
 	Clients func() []netip.Prefix
@@ -56,11 +60,13 @@ type Client struct {
 	changed   chan struct{}
 	tried     chan struct{}
 	markTried func()
-	// inherited has the records of an earlier agent, until Config.Names has its own.
+	// inherited contains the DNS records that the running server got from the previous agent. They are passed to a new server until
+	// Config.Names has received the full list of Services.
 	inherited *dns.Records
 
-	mu      sync.Mutex
-	sockets *sockets // nil if none are bound; only Run changes them
+	mu sync.Mutex
+	// sockets is nil if no sockets are bound. Only the goroutine of Run changes this field.
+	sockets *sockets
 }
 
 // NewClient returns a client. Run starts the server.
@@ -76,7 +82,8 @@ func (c *Client) Refresh() { wake.Notify(c.changed) }
 // Tried returns a channel that is closed after the first attempt to listen.
 func (c *Client) Tried() <-chan struct{} { return c.tried }
 
-// Bound returns the server's address, or the zero value if it has none. Queries to that address wait while a server starts.
+// Bound returns the server's address, or the zero value if it has none. While a server process starts,
+// queries to that address wait in the socket's buffer.
 func (c *Client) Bound() netip.AddrPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -90,8 +97,8 @@ func (c *Client) setSockets(s *sockets) {
 	c.sockets = s
 }
 
-// Run adopts or starts a server, and replaces it if it exits, hangs or is outdated. It logs failures and retries. The server keeps
-// running after ctx is done.
+// Run connects to the running DNS server process, or starts one. It replaces the server if the server exits, hangs or runs an outdated
+// executable. Run logs failures and retries. The server keeps running after ctx is done.
 func (c *Client) Run(ctx context.Context) error {
 	defer c.setSockets(nil)
 	lastLogged := ""
@@ -112,7 +119,8 @@ func (c *Client) Run(ctx context.Context) error {
 	return nil
 }
 
-// serve sets up one server and updates it. It returns nil if the address has changed.
+// serve connects to a DNS server process or starts one, and then keeps sending updates to it. It
+// returns nil when the result of Config.Address changes.
 func (c *Client) serve(ctx context.Context) error {
 	l, err := c.adopt(ctx)
 	if err != nil {
@@ -125,7 +133,7 @@ func (c *Client) serve(ctx context.Context) error {
 	c.markTried()
 	if !c.Bound().IsValid() {
 		l.close()
-		// There is no address to serve, so stop the old server, also if listen has failed.
+		// No socket is bound: either there is no address, or listen has failed. In both cases, stop the old server.
 		stopErr := Stop(c.cfg.DataDir)
 		if err != nil {
 			return err
@@ -139,7 +147,8 @@ func (c *Client) serve(ctx context.Context) error {
 	if usable := l != nil && c.Bound() == before; !usable || l.runsOtherThan(c.cfg.Program) {
 		switch next, err := c.launch(ctx); {
 		case err == nil:
-			l.close() // the old server then exits
+			// Closing the connection makes the old server exit, because the new server has taken over the socket file.
+			l.close()
 			l = next
 		case usable:
 			c.log.Warn("cannot start a new DNS server, so the old one continues", "err", err)
@@ -157,14 +166,15 @@ func (c *Client) serve(ctx context.Context) error {
 		case <-c.changed:
 		case <-time.After(pingInterval):
 		case <-l.replies:
-			// The server sends nothing without a request, so the channel was closed: the server has exited, or ctx is done.
+			// No request is pending, and the server only sends replies. So this case means that the channel was
+			// closed, because the server has exited or ctx is done.
 			return l.err
 		}
 	}
 	return nil
 }
 
-// listen binds the sockets, unless it has them for ip already. It prefers port 53.
+// listen binds a UDP and a TCP socket to ip, unless the client already has sockets for that address. It prefers port 53.
 func (c *Client) listen(ip netip.Addr) error {
 	if c.Bound().Addr() != ip {
 		c.setSockets(nil)
@@ -182,7 +192,8 @@ func (c *Client) listen(ip netip.Addr) error {
 	return err
 }
 
-// update sends one request, with all records or with the changed ones.
+// update sends the DNS records to the server, and waits for the reply. If the parameter all is true, update sends every record.
+// Otherwise it sends only the records that have changed.
 func (c *Client) update(l *link, all bool) error {
 	records := c.cfg.Names.Take(all)
 	if records != nil {
@@ -201,8 +212,8 @@ func (c *Client) update(l *link, all bool) error {
 	return err
 }
 
-// adopt connects to a running server, and takes copies of its sockets and records. It returns nil if there is no server. It kills
-// a server that does not reply.
+// adopt connects to a running server, and receives copies of the server's sockets and DNS records. It returns nil if there
+// is no server. It kills a server that does not reply.
 func (c *Client) adopt(ctx context.Context) (*link, error) {
 	conn, err := supervisor.Dial(ctx, c.cfg.DataDir, socketFile)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ECONNREFUSED) {
@@ -225,7 +236,7 @@ func (c *Client) adopt(ctx context.Context) (*link, error) {
 	}
 	if err != nil {
 		if ctx.Err() == nil {
-			_ = process.Kill() // it may have exited
+			_ = process.Kill() // Kill may fail because the process has already exited
 		}
 		l.close()
 		return nil, err
@@ -268,7 +279,8 @@ func receiveSockets(conn *net.UnixConn) (*sockets, error) {
 	return nil, errors.New("the server sent no sockets")
 }
 
-// launch starts a detached server with the client's sockets, and waits until it has the records.
+// launch starts a server as a detached process, and passes the client's sockets to it. It
+// waits until the server has received the DNS records.
 func (c *Client) launch(ctx context.Context) (*link, error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -293,12 +305,13 @@ func (c *Client) launch(ctx context.Context) (*link, error) {
 	go func() { _, _ = process.Wait() }() // reap the server if it exits before this process
 	conn, err := net.FileConn(own)
 	if err != nil {
-		return nil, err // the server exits when own is closed
+		// The new server needs no kill here. It exits when the deferred call closes the agent's end of the socket pair.
+		return nil, err
 	}
 	l := newLink(ctx, conn, process)
 	if err := c.update(l, true); err != nil {
 		if ctx.Err() == nil {
-			_ = process.Kill() // it may have exited
+			_ = process.Kill() // Kill may fail because the process has already exited
 		}
 		l.close()
 		return nil, err
@@ -310,12 +323,12 @@ func (c *Client) launch(ctx context.Context) (*link, error) {
 type link struct {
 	conn    net.Conn
 	process *os.Process
-	// replies is closed when the connection ends. err is then the reason.
+	// replies delivers the server's replies. The channel is closed when the connection ends, and link.err then contains the reason.
 	replies chan reply
 	err     error
 }
 
-// newLink starts to read replies. The connection ends with ctx.
+// newLink returns a link, and starts a goroutine that reads the server's replies. The connection is closed when ctx is done.
 func newLink(ctx context.Context, conn net.Conn, process *os.Process) *link {
 	l := &link{conn: conn, process: process, replies: make(chan reply)}
 	go func() {

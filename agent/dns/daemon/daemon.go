@@ -1,12 +1,14 @@
 // Package daemon runs a node's DNS server in a process that outlives the agent, so that pods resolve names while the agent is away.
 // [Main] is that process, and [Client] is the agent's side. docs/decisions/0064-dns-outlives-the-agent.md has the reasons.
 //
-// The agent binds the UDP and the TCP socket, and starts the server with them. It then sends requests, each of which the server
-// answers with one reply. Both are JSON. A later agent connects to DATA/dns.sock, and first receives the two sockets and all records.
-// So either process can give a new server all that it needs, without a coordinator.
+// The agent binds the UDP and the TCP socket, and starts the server with them. The agent then sends requests, and the server
+// answers each with one reply. Requests and replies are JSON. After a restart, the agent connects to DATA/dns.sock, and first
+// receives the two sockets and all records from the server. So if one of the two processes restarts, the other still has the
+// sockets and the records, and no coordinator is needed.
 //
-// A new server takes over the name dns.sock. A server without an agent exits if it has lost that name, or if the node's guard and
-// supervisors are gone. It also exits on SIGTERM. It first answers the queries that it has read.
+// A new server replaces the file dns.sock with its own socket. While no agent is connected, a server exits in two cases: its dns.sock was
+// replaced or deleted, or the node's other helper processes (the guard and the pods' supervisors) have all exited. A server also exits on
+// SIGTERM. Before it exits, it answers the queries that it has already read.
 package daemon
 
 import (
@@ -35,11 +37,12 @@ const Subcommand = "dns-server"
 
 const (
 	socketFile = "dns.sock"
-	// The file descriptors that a new server inherits.
+	// A new server inherits three file descriptors. udpFD and tcpFD are the sockets for DNS queries. agentFD is the connection to the agent.
 	udpFD, tcpFD, agentFD = 3, 4, 5
 	// checkInterval is how often a server without an agent checks whether it is still needed.
 	checkInterval = time.Second
-	// maxReports limits the reports that wait for the next reply. Further ones are dropped.
+	// maxReports limits the reports about rate-limited clients that the server queues for its
+	// next reply to the agent. Further reports are dropped.
 	maxReports = 256
 )
 
@@ -47,20 +50,20 @@ const (
 type request struct {
 	// Clients lists the addresses that may send queries.
 	Clients []netip.Prefix
-	// Records is nil if the agent has none. The server then keeps its own.
+	// Records is nil if the agent has not received the list of Services yet. The server then keeps the records that it already has.
 	Records *dns.Records
 }
 
 // reply is a message from the server.
 type reply struct {
-	// Records is set only in the first reply to a later agent.
+	// Records is set only in the first reply to an agent that has connected to an already running server. It contains all DNS records.
 	Records   *dns.Records
 	Throttled []report
 	// Err explains why a new server can't start.
 	Err string
 }
 
-// report has the arguments of dns.Config.Throttled.
+// report tells the agent that a client has sent too many queries. Its fields are the arguments of dns.Config.Throttled.
 type report struct {
 	Client  netip.Addr
 	Message string
@@ -113,7 +116,8 @@ func run(ctx context.Context, dataDir string) error {
 		return err
 	}
 	s := &server{names: dns.NewNames(), reports: make(chan report, maxReports)}
-	// Wait for the records before reading any query. Until then, the old server answers the queries and keeps dns.sock.
+	// Wait for the DNS records from the agent before reading any query. During this wait, the previous server process still
+	// answers the queries and still listens on dns.sock.
 	requests := json.NewDecoder(agent)
 	if err := s.receive(requests); err != nil {
 		return err
@@ -163,7 +167,8 @@ func (s *server) acceptAgents(ctx context.Context, agents *net.UnixListener, own
 		}
 		_ = agents.SetDeadline(time.Now().Add(checkInterval))
 		if agent, err := agents.AcceptUnix(); err == nil {
-			_, _, _ = agent.WriteMsgUnix([]byte{0}, unix.UnixRights(udpFD, tcpFD), nil) // if this fails, the first reply fails too
+			// Send the two DNS sockets to the agent. The error is ignored, because the first write in serveAgent then fails too.
+			_, _, _ = agent.WriteMsgUnix([]byte{0}, unix.UnixRights(udpFD, tcpFD), nil)
 			s.serveAgent(ctx, agent, json.NewDecoder(agent), s.names.Take(true))
 		} else if !os.IsTimeout(err) {
 			time.Sleep(50 * time.Millisecond) // probably out of file descriptors
@@ -211,7 +216,8 @@ func (s *server) throttled(client netip.Addr, message string) {
 	}
 }
 
-// Stop makes the server of a data directory exit, about a second after its agent has gone. It succeeds if there is no server.
+// Stop makes the DNS server of a data directory exit, by deleting its socket file. The server notices this within about a second, but only
+// while no agent is connected. Stop succeeds if there is no server.
 func Stop(dataDir string) error {
 	if err := os.Remove(filepath.Join(dataDir, socketFile)); !errors.Is(err, os.ErrNotExist) {
 		return err

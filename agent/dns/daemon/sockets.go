@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sockets is a UDP and a TCP socket with the same address. They are plain descriptors, because the agent never reads from them: with
-// a net.Conn, each query would wake the agent.
+// sockets is a UDP and a TCP socket with the same address. The agent never reads from them, so it keeps them as plain file descriptors. If
+// it used a net.Conn, Go's network poller would wake the agent for each query.
 type sockets struct{ udp, tcp int }
 
 // bind listens on a port of ip. With port 0, it chooses a free one.
@@ -30,7 +30,8 @@ func bind(ip netip.Addr, port uint16) (s *sockets, err error) {
 	return nil, fmt.Errorf("listen for DNS queries at %s: %w", ip, err)
 }
 
-// bindOne returns a socket that the caller must close, even after an error.
+// bindOne creates a UDP or TCP socket and binds it to the given address. The caller must
+// close the returned descriptor, even after an error.
 func bindOne(kind int, at netip.AddrPort) (int, error) {
 	fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -56,7 +57,7 @@ func bindOne(kind int, at netip.AddrPort) (int, error) {
 // address returns the address of the sockets, or the zero value if s is nil.
 func (s *sockets) address() netip.AddrPort {
 	if s != nil {
-		name, _ := unix.Getsockname(s.udp) // nil after an error
+		name, _ := unix.Getsockname(s.udp) // after an error, name is nil and the type assertion below fails
 		if at, ok := name.(*unix.SockaddrInet4); ok {
 			return netip.AddrPortFrom(netip.AddrFrom4(at.Addr), uint16(at.Port))
 		}

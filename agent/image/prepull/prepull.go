@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// touchEvery is how often each stored image is looked up. A lookup counts as a use, and so prevents garbage collection.
+	// touchEvery is how often the Puller looks up each of its images in the store. A lookup updates the image's last-used
+	// time, so garbage collection does not delete the image.
 	touchEvery = time.Minute
 	// The pause after a failed pull starts at minBackoff, and doubles up to maxBackoff.
 	minBackoff, maxBackoff = 10 * time.Second, 5 * time.Minute
@@ -26,8 +27,8 @@ const (
 type Image struct {
 	// Name is the full image reference, including the registry.
 	Name string
-	// ImageID is the ID or digest of the image that the pod runs on its current node. It is optional. If this node has a
-	// different image under the same name, the Puller pulls the image once more.
+	// ImageID is the ID or digest of the image that the pod runs on its current node. It is optional. If this node has a different image under
+	// the same name, the Puller pulls that name again. After one successful pull, it accepts the image even if the ID still differs.
 	ImageID string
 	// Auth has the pod's pull secrets. They are kept in memory only.
 	Auth []container.DockerConfig
@@ -63,8 +64,8 @@ func New(store Store, event func(warning bool, reason, message string), log *slo
 	return &Puller{store: store, event: event, log: log, changed: make(chan struct{}, 1)}
 }
 
-// Set replaces the list of images. It does not block, and does not cancel a pull that is in progress. Unchanged images keep their
-// back-off.
+// Set replaces the list of images. It does not block, and does not cancel a pull that is in progress. If an image was already in the list
+// and its pull has failed, it keeps its retry delay.
 func (p *Puller) Set(images []Image) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -45,7 +45,8 @@ type blobReader struct {
 	body io.ReadCloser
 	// failures counts the requests that were sent since the last new data.
 	failures int
-	// noRange is true if the answer to the last range request was unusable. The next request is then for the whole blob.
+	// noRange is true if the server refused the last request with a Range header, or sent a wrong
+	// range. The next request then asks for the whole blob.
 	noRange bool
 	// checkedOffset and checkedAt are the offset and the time at which the current measurement of the download speed started.
 	checkedOffset int64
@@ -84,8 +85,8 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 		r.checkedOffset = r.offset
 		r.checkedAt = time.Now()
 	}
-	// A proxy may end a response early without an error. So an EOF before the expected size does not end the download yet. The blob
-	// counts as shorter than expected only if the next request brings no new data.
+	// A proxy may end a response early without an error. So after an EOF before the expected size, send another request. Return the EOF to the
+	// caller only if that request brings no new data either.
 	ended := err == io.EOF //nolint:errorlint // a wrapped io.EOF is a broken connection
 	atEnd := ended && (r.offset >= r.size || r.failures > 0)
 	if atEnd || !isTemporary(err) || r.failures == maxAttempts {
@@ -102,8 +103,8 @@ func (r *blobReader) readOnce(p []byte) (n int, err error) {
 	return n, r.ctx.Err()
 }
 
-// open sends a request, and skips the bytes of the response that come before r.offset. A server may ignore the range (RFC 9110,
-// section 14.2), and some caches send a larger one.
+// open sends a request for the blob from r.offset on, and skips any earlier bytes in the response. Such bytes can arrive because a server
+// may ignore the Range header (RFC 9110, section 14.2), and some caches send a larger range than requested.
 func (r *blobReader) open() error {
 	byteRange := ""
 	if r.offset > 0 && !r.noRange {

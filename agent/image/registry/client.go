@@ -26,7 +26,8 @@ import (
 // maxSecrets limits how many of a pod's image pull credentials are tried on each registry server.
 const maxSecrets = 32
 
-// minBytesPerSecond is the minimum speed of a response. Even a modem carries three parallel downloads at this speed.
+// minBytesPerSecond is the minimum speed of a response. A slower response fails with a timeout. The value is so low that
+// even a modem reaches it with three parallel downloads.
 const minBytesPerSecond = 1024
 
 // Config has a node's registry settings. All are optional.
@@ -140,10 +141,11 @@ func plainHTTPError(host string) error {
 // Try calls the pull function with different servers and credentials, until a call succeeds. The version argument is the image's
 // tag or digest. Mirrors are tried before the registry.
 //
-// On each server, Try first uses the pod's pull secrets, then the node's credentials, and then anonymous access. It tries the
-// next credential only after an HTTP error below 500 without Retry-After. After other errors, it skips to the next server.
+// On each server, Try first uses the pod's pull secrets, then the node's credentials, and then anonymous access. It tries
+// the next credential only if the server has answered with an error status below 500 and without a Retry-After header. After
+// any other error, it continues with the next server.
 //
-// Try stops early on syscall.ENOSPC. If all servers fail, the error lists each failure.
+// Try stops at once if the disk is full (syscall.ENOSPC). If all servers fail, the error lists each failure.
 func (c *Client) Try(
 	ctx context.Context, ref Reference, secrets []container.DockerConfig, pull func(s *Session, version string) error,
 ) error {

@@ -30,7 +30,7 @@ const (
 type endpoint struct {
 	// url is the root of the API, usually "https://HOST/v2".
 	url url.URL
-	// httpFallback allows plain HTTP if HTTPS fails.
+	// httpFallback is true if a session may switch to plain HTTP when HTTPS fails.
 	httpFallback        bool
 	canPull, canResolve bool
 	tls                 *tls.Config
@@ -112,7 +112,8 @@ func (c *Client) readHostDir(dir, host string) ([]endpoint, error) {
 	}
 	var endpoints []endpoint
 	seen := map[string]bool{}
-	for _, key := range meta.Keys() { // in the file's order
+	// meta.Keys returns the keys in the order of the file, so the mirrors are tried in that order.
+	for _, key := range meta.Keys() {
 		if len(key) < 2 || !strings.EqualFold(key[0], "host") || seen[key[1]] {
 			continue
 		}

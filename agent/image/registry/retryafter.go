@@ -17,7 +17,7 @@ const (
 	// maxWait limits how long a pull waits because of Retry-After. If the server demands a longer pause, the pull fails, so that the
 	// user sees the reason.
 	maxWait = 30 * time.Second
-	// maxMirrorWait applies instead of maxWait if the pull can still try another server.
+	// maxMirrorWait limits how long a pull waits because of Retry-After if it can still try another server. It is used instead of maxWait.
 	maxMirrorWait = 2 * time.Second
 )
 
@@ -29,8 +29,8 @@ type pause struct {
 	until time.Time
 }
 
-// retryAfter returns the pause that a response with status 429 or 503 demands (RFC 9110, section 10.2.3), at most maxRetryAfter.
-// It returns false if there is no valid demand.
+// retryAfter returns the pause that a response with status 429 or 503 demands in its Retry-After header (RFC 9110, section 10.2.3). The
+// result is at most maxRetryAfter. It returns false for any other status, or if the header is missing or invalid.
 func retryAfter(resp *http.Response) (time.Duration, bool) {
 	if resp.StatusCode != http.StatusTooManyRequests && resp.StatusCode != http.StatusServiceUnavailable {
 		return 0, false
@@ -64,15 +64,15 @@ func (s *Session) recordPause(resp *http.Response) {
 	}
 }
 
-// pause returns the session's latest pause. It may have ended already.
+// pause returns the latest pause that the session's server has demanded with Retry-After. The pause may have ended already.
 func (s *Session) pause() pause {
 	s.client.mu.Lock()
 	defer s.client.mu.Unlock()
 	return s.client.pauses[s.key()]
 }
 
-// request is like requestOnce, but honours Retry-After: it waits for a short pause and tries again. During a long pause, it fails
-// without sending anything.
+// request is like requestOnce, but honours the server's Retry-After header. If the server demands a pause of at most s.maxWait, request
+// waits and tries again. If the pause is longer, request fails without sending anything more.
 func (s *Session) request(ctx context.Context, method, kind, id, byteRange string) (*http.Response, error) {
 	var refusal *statusError
 	for attempts := 0; ; {

@@ -98,7 +98,8 @@ func (s *Session) Manifest(ctx context.Context, version string) (io.ReadCloser, 
 func (s *Session) requestOnce(ctx context.Context, method, kind, id, byteRange string) (*http.Response, error) {
 	u := s.endpoint.url.JoinPath(s.ref.Path, kind, id)
 	if canonicalHost(u.Host) != canonicalHost(s.ref.Host) {
-		u.RawQuery = url.Values{"ns": {s.ref.Host}}.Encode() // a mirror may serve several registries
+		// The server is a mirror. Add the registry's name to the request, because a mirror may serve several registries.
+		u.RawQuery = url.Values{"ns": {s.ref.Host}}.Encode()
 	}
 	resp, err := s.send(ctx, method, u, byteRange)
 	if err == nil && resp.StatusCode == http.StatusUnauthorized {
@@ -140,7 +141,7 @@ func (s *Session) send(ctx context.Context, method string, u *url.URL, byteRange
 func lacksTLS(err error) bool {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	op, _ := errors.AsType[*net.OpError](err)
-	// crypto/tls has no exported type for an alert from the server. It marks such an error only with this name of the operation.
+	// crypto/tls has no exported error type for a TLS alert from the server. It returns a net.OpError whose Op is "remote error".
 	alert := op != nil && op.Op == "remote error"
 	return !untrusted && !alert && !errors.Is(err, errDowngrade) && !errors.Is(err, errStalled)
 }
@@ -257,9 +258,12 @@ func isInternal(u *url.URL) bool {
 	return ip != nil && (ip.IsPrivate() || !ip.IsGlobalUnicast())
 }
 
-// inSameNetwork reports whether a registry server may use a token service at an internal address. A server with a private address
-// may use a private token service. A server on loopback may also use one on loopback. The method resolves the server's name, because
-// clients often use the name of a registry whose token service is configured by IP address.
+// inSameNetwork reports whether a registry server may use the token service at the URL realm, which has an internal
+// address. A server with a private address may use a token service with a private address. A server on loopback may use a
+// token service with a private or a loopback address.
+//
+// The method resolves the server's host name first. Users often refer to a registry by name, while the
+// registry refers to its token service by IP address.
 func (c *Client) inSameNetwork(ctx context.Context, server, realm *url.URL) bool {
 	addresses, _ := c.cfg.lookupIP(ctx, "ip", server.Hostname())
 	realmIsPrivate := net.ParseIP(realm.Hostname()).IsPrivate()
@@ -305,16 +309,16 @@ func (s *Session) roundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// timedBody is a response body whose reads fail if too little data arrives within Config.StallTimeout. Only the time in Read counts,
-// so a slow disk is not blamed on the server.
+// timedBody is a response body whose reads fail if too little data arrives within Config.StallTimeout. It measures only the time spent
+// inside Read. A caller that writes to a slow disk between two reads therefore causes no timeout.
 type timedBody struct {
 	body   io.ReadCloser
 	cfg    *Config
 	cancel context.CancelCauseFunc
-	// received counts the bytes, and waited counts the time spent in Read. Both start again at zero whenever received reaches
-	// Config.minBytes.
+	// received is the number of bytes that were read. Whenever it reaches Config.minBytes, it is reset to zero.
 	received int64
-	waited   time.Duration
+	// waited is the time spent in Read since the last reset of timedBody.received.
+	waited time.Duration
 }
 
 func (b *timedBody) Read(p []byte) (int, error) {

@@ -23,8 +23,8 @@ const (
 	maxPaddingBytes = 64 << 20
 )
 
-// init checks whether this process was started to unpack layers. If so, it does that work and exits, and main never runs. Go
-// initializes this package early because it has few imports. The process thus avoids the slow initialization of other packages.
+// init checks whether this process was started to unpack layers. If so, it does that work and exits, and main never runs. Go initializes
+// this package early because the package has few imports. The process thus avoids the slow initialization of other packages.
 func init() {
 	if len(os.Args) != 1 || os.Args[0] != childName {
 		return
@@ -80,8 +80,8 @@ func (r *response) checkOwner(name string, _ os.DirEntry, _ error) error {
 	return filepath.SkipAll
 }
 
-// createDirs creates a layer's directories. The layer's root directory gets the owner and mode that it has in the layer below.
-// Without this, each new layer would reset them, because overlayfs shows the attributes of the top layer.
+// createDirs creates a layer's directories. It copies the owner and mode of the layer's root directory from the layer below. overlayfs
+// shows the attributes of the top layer, so without this copy each new layer would reset the owner and mode of "/" in the image.
 func createDirs(layer *Layer, lower []string) error {
 	root := unix.Stat_t{Mode: 0o755}
 	if len(lower) > 0 {

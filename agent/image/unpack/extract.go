@@ -17,7 +17,7 @@ import (
 const (
 	whiteoutPrefix = ".wh."
 	opaqueWhiteout = ".wh..wh..opq"
-	// blockBytes and inodeBytes are the sizes that are assumed when estimating disk usage.
+	// These sizes are used to estimate disk usage. blockBytes is the assumed size of a disk block. inodeBytes is the assumed size of an inode.
 	blockBytes, inodeBytes = 4096, 256
 	// maxEntries limits the number of files in a layer.
 	maxEntries = 2_000_000
@@ -33,8 +33,8 @@ type extractor struct {
 	rootless bool
 	space    SpaceGuard
 	buffer   []byte
-	// added maps each path that this layer wrote to its tar entry type. Parent directories are included. A whiteout applies only
-	// to lower layers, so it must not delete these paths.
+	// added maps each path that this layer wrote to its tar entry type. Parent directories are included. A whiteout (a tar entry that marks a
+	// file as deleted) applies only to lower layers, so it must not delete these paths.
 	added     map[string]byte
 	pathBytes int
 	// dirTimes stores the modification times of directories. They are applied last, because creating a file changes the time of
@@ -68,7 +68,8 @@ func extract(r io.Reader, rootless bool) (sizeBytes int64, err error) {
 	}
 	for dir, t := range e.dirTimes {
 		if e.added[dir] == tar.TypeDir {
-			_ = setTime(dir, t) // can fail if a later tar entry has replaced a parent directory
+			// Ignore the error. The call can fail if a later tar entry has replaced a parent directory.
+			_ = setTime(dir, t)
 		}
 	}
 	return e.space.total, nil
@@ -287,7 +288,8 @@ func (e *extractor) whiteout(parent, base string) error {
 	}
 	for p := parent; p != "/"; p = path.Dir(p) {
 		if kind, ok := e.added[p]; ok && kind != tar.TypeDir {
-			return nil // this layer has replaced the directory, so its content is gone already
+			// This layer has replaced a parent directory with another type of file, so the file to delete is already gone.
+			return nil
 		}
 	}
 	dir, err := e.resolveDir(parent)

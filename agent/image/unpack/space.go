@@ -39,8 +39,8 @@ func fits(s datadir.Space, bytes int64) bool {
 // The result is negative if a part of the reserve is already in use.
 func Usable(s datadir.Space) int64 { return s.FreeBytes - min(s.Bytes/10, maxReserveBytes) }
 
-// Simulate is a dry run of Apply. It writes nothing, and subtracts the bytes and inodes that the layer would need from space. It returns
-// syscall.ENOSPC at the first file that does not fit.
+// Simulate is a dry run of Apply, and writes nothing. It reduces the free bytes and inodes in *space by the amounts that the layer would
+// need. It returns syscall.ENOSPC at the first file that does not fit.
 func Simulate(blob io.Reader, space *datadir.Space) error {
 	plain, err := Decompress(blob)
 	if err != nil {
@@ -60,7 +60,8 @@ func Simulate(blob io.Reader, space *datadir.Space) error {
 			h.Size = blockBytes
 		}
 		space.FreeBytes -= inodeBytes + wholeBlocks(h.Size)
-		// A file system without an inode limit reports 0 free inodes. Only there can this subtraction wrap around, which is harmless.
+		// A file system without an inode limit reports 0 free inodes, so this unsigned subtraction wraps around to a huge number. That is
+		// harmless, because inodes can't run out there. On other file systems, the loop ends before the count goes below 0.
 		space.FreeInodes--
 	}
 	return unix.ENOSPC

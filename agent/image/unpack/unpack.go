@@ -45,7 +45,7 @@ type request struct {
 	Lower    []string
 	Layer    *Layer
 	Rootless bool
-	// FindOwner requests only response.HighOwner.
+	// FindOwner is true if the child must only search for a file whose user or group ID is above 65535. The result is in response.HighOwner.
 	FindOwner bool
 }
 
@@ -99,8 +99,8 @@ func runChild(ctx context.Context, dir string, req request, files ...*os.File) (
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 	}
-	// The kernel sends Pdeathsig to the child when the thread that started the child exits. Reserve this thread, so that no other
-	// goroutine can cause it to exit.
+	// The kernel sends Pdeathsig (SIGKILL) to the child when the thread that started the child exits. Lock this goroutine to its thread, so
+	// that no other goroutine can make the thread exit while the child runs.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	output, err := cmd.Output()

@@ -78,7 +78,7 @@ func (k *kernel) reuse(a alias, name string, pod netns.NsHandle, own netip.Prefi
 			return false, fmt.Errorf("set link %s up: %w", name, err)
 		}
 		return true, nil
-	default: // the setup did not finish, or the address has changed
+	default: // the veth pair is only partly configured, or the pod's address has changed
 		if err := k.handle.LinkDel(outer); err != nil {
 			return false, fmt.Errorf("delete link %s: %w", name, err)
 		}
@@ -131,7 +131,8 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 	// Request only one queue per direction. By default, each end of a veth pair gets one queue per possible CPU. The extra queues
 	// are not used, but cost time and memory.
 	transmit, receive := uint32Attr(unix.IFLA_NUM_TX_QUEUES, 1), uint32Attr(unix.IFLA_NUM_RX_QUEUES, 1)
-	// Derive the MAC address from the IP address, so that ARP caches stay valid when the IP address is reused.
+	// Derive the MAC address from the IP address. If another pod later gets this IP address, it gets the same MAC
+	// address, so existing ARP cache entries stay valid.
 	mac := append([]byte{0x0a, 0x78}, a.ip.AsSlice()...)
 	peer := nested(nl.VETH_INFO_PEER, nl.NewIfInfomsg(unix.AF_UNSPEC), stringAttr(unix.IFLA_IFNAME, podLink), mtu, transmit, receive,
 		nl.NewRtAttr(unix.IFLA_ADDRESS, mac), uint32Attr(unix.IFLA_NET_NS_FD, uint32(pod)))
@@ -154,11 +155,13 @@ func (k *kernel) connect(a alias, name string, pod netns.NsHandle, own netip.Pre
 		err = network.InNamespace(pod, func() error { return configurePodNetNS(netip.PrefixFrom(a.ip, own.Bits()), gatewayOf(own)) })
 	}
 	if err == nil {
-		// Set the link's alias last, because the alias tells k.reuse that the setup is complete.
+		// Set the link's alias (a text label that the kernel stores with the link) last, because
+		// the alias tells k.reuse that the setup is complete.
 		err = k.socket.do(newRequest("set link "+name+" up", unix.RTM_SETLINK, 0, up(0), nameAttr, stringAttr(unix.IFLA_IFALIAS, a.String())))
 	}
 	if err != nil {
-		_ = k.remove(name) // let the next attempt start from scratch
+		// Delete the partly configured link, so that the next attempt can create a new one.
+		_ = k.remove(name)
 	}
 	return err
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/musterhq/muster/internal/sys/netdump"
 )
 
-// staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only to the
-// first packet of a flow. Unless its entry is deleted, a client that keeps its source port never reaches the new pod.
+// staleFlows matches the UDP conntrack entries that still forward a host port to its previous target. NAT rules apply only
+// to the first packet of a flow, and later packets follow the conntrack entry. So a client that keeps its source port
+// reaches the new pod only after that entry is deleted.
 type staleFlows struct {
 	own      netip.Prefix
 	ports    []portMapping

@@ -6,16 +6,18 @@
 // with a pure function (plan.go), and applies them. Each step is idempotent. [Network.Attach] connects a pod (attach.go).
 //
 // The loop always reads the kernel's state instead of remembering it, because the kernel silently removes the routes of an interface that
-// goes down. It runs after a netlink event (watch.go) and every 30 s, which restores routes 0.3 s after their interface comes up. It does
-// not poll everything more often, because one pass over 110 pods costs 4 ms of CPU time. Every 3 s, it checks only the settings that cause
-// no event, which takes 0.1 ms. It replaces the whole nftables table instead of editing single rules. That is one atomic transaction, and
-// takes 0.1 s for 5,000 nodes and 1,000 ports.
+// goes down. The loop runs after netlink events (watch.go), so routes are restored 0.3 s after their interface comes up. It also runs
+// every 30 s. It does not run more often, because one pass over 110 pods costs 4 ms of CPU time. Some settings change without an event, so
+// a smaller check reads only those every 3 s, which takes 0.1 ms.
+//
+// The loop replaces the whole nftables table instead of editing single rules. The replacement is one atomic
+// transaction, and takes 0.1 s for 5,000 nodes and 1,000 ports.
 //
 // [Network.RunSelfTest] sends real packets to detect a firewall (selftest.go), and adds rules to iptables for Docker (iptables.go).
 // [Network.PingPods] tests the path to another node's pods (ping.go).
 //
-// The names of all kernel objects are derived from the agent's ID, so those of other programs are never modified. Pod addresses
-// come from agent/network, and pod CIDRs from the coordinator.
+// The names of all kernel objects are derived from the agent's ID, so the package never modifies the objects of other programs. Pod
+// addresses come from agent/network. Pod CIDRs come from the coordinator.
 package hostgw
 
 import (
@@ -81,10 +83,10 @@ type Config struct {
 	// Problem, if not nil, is called when pods become unreachable, and again when the cause changes. The argument is a message
 	// for the user, or empty once the problem is solved. The callback must not block.
 	Problem func(text string)
-	// Reserved, if not nil, reports whether a port of the node is in use. Such a port is not forwarded, even if a pod has published
-	// it. Run polls the function every checkInterval, and it must not block.
+	// Reserved, if not nil, reports whether a port is reserved for a program on the node. Such a port is not forwarded, even if a pod has
+	// requested it as a host port. Run calls Reserved every checkInterval. Reserved must not block.
 	Reserved func(Port) bool
-	// AllowCloudMetadata lets pods connect to spec.MetadataServices.
+	// AllowCloudMetadata is true if pods may connect to the metadata services of cloud providers, which spec.MetadataServices lists.
 	AllowCloudMetadata bool
 }
 
@@ -112,12 +114,14 @@ type Network struct {
 	state    state
 	unsaved  bool // state has changes that are not on disk yet
 	problems string
-	// unavailable is the result of the last self-test. It is "" if the test passed, and otherwise the reason for the failure. Before the
-	// first test, it is the constant untested.
+	// unavailable is the result of the last test of the pod network (see RunSelfTest). It is "" if the test passed, and otherwise the reason
+	// for the failure. Before the first test, its value is the constant named untested.
 	unavailable string
 
-	pingMu sync.RWMutex    // guards pingNS, and keeps it open while PingPods enters it
-	pingNS *netns.NsHandle // the first of the self-test's two network namespaces; nil unless RunSelfTest runs
+	// pingMu guards pingNS. PingPods holds the lock while it enters that namespace, so that the namespace is not closed at the same time.
+	pingMu sync.RWMutex
+	// pingNS is the network namespace from which PingPods sends its packets. RunSelfTest creates it. It is nil unless RunSelfTest is running.
+	pingNS *netns.NsHandle
 
 	kernelMu sync.Mutex // guards the fields of this block, and serializes changes to the kernel
 	kernel   *kernel
@@ -126,14 +130,14 @@ type Network struct {
 	// was noticed.
 	unclaimed         map[string]time.Time
 	ports             []portMapping // host ports at the last reconcile
-	stale             bool          // outdated conntrack entries may exist; true when the agent starts
+	stale             bool          // true if outdated conntrack entries may exist, which is assumed when the agent starts
 	warnedNoConntrack bool
 	planProblems      string // the problems that the last plan found
 	testFailure       string // the message of the last self-test, or "" if it passed
 	rulesErr          error  // the result of the last write of the nftables table
 }
 
-// state is the content of the file at Config.Path. Its maps and slices are replaced, never modified.
+// state is the content of the file at Config.Path. Do not modify its maps and slices in place. To change one, replace it with a new one.
 type state struct {
 	Cluster Cluster           `json:"cluster"`
 	Ports   map[string][]Port `json:"ports"`
@@ -283,7 +287,8 @@ func (n *Network) replace(c Cluster) error {
 	switch {
 	case c.Own != n.state.Cluster.Own:
 		wake.Notify(n.newCIDR)
-		return n.storeLocked(s) // save the pod CIDR before any address is allocated from it
+		// Save the new pod CIDR immediately. It must be on disk before any pod gets an address from it.
+		return n.storeLocked(s)
 	case !reflect.DeepEqual(n.state.Cluster, c):
 		// Let Run save the state later. Saving here would write the file once per joining node, and thousands of nodes may join together.
 		n.state = s
@@ -303,12 +308,12 @@ func (n *Network) Gateway() netip.Addr {
 	return netip.Addr{}
 }
 
-// Transactions returns the counter of this Network's nftables transactions. The Service proxy uses the counter to ignore these
-// transactions, because they never change the proxy's table.
+// Transactions returns the counter of this Network's nftables transactions. The Service proxy watches all nftables transactions to detect
+// changes to its own table. It uses this counter to ignore the transactions of this Network, which never change that table.
 func (n *Network) Transactions() *nft.Exempt { return &n.kernel.rules.transactions }
 
-// Has reports whether ip is in the cluster's pod network, as returned by Prefixes. The proxy calls it for each conntrack entry, so it must
-// be fast, and does not build that list.
+// Has reports whether ip is in one of the networks that Prefixes returns. Has does not call Prefixes, because it must be fast:
+// the Service proxy calls it for each conntrack entry.
 func (n *Network) Has(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -330,7 +335,7 @@ func (n *Network) Prefixes() []netip.Prefix {
 	return all
 }
 
-// AllowsProbeHost reports whether ip is in Cluster.ProbeHosts.
+// AllowsProbeHost reports whether ip is in a network that the coordinator's flag --allow-probe-host lists (see Cluster.ProbeHosts).
 func (n *Network) AllowsProbeHost(ip netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -357,7 +362,8 @@ func (n *Network) Publish(uid string, ports []Port) error {
 	if next == nil {
 		next = map[string][]Port{}
 	}
-	// List the pods while holding n.mu. Otherwise a new pod could be missing from the list, and would lose its host ports.
+	// List the pods while holding n.mu. Otherwise, a concurrent call could publish the ports of a new pod that is missing from this list. The
+	// code below would then delete the ports of that pod.
 	podIPs := n.addresses.Pods()
 	maps.DeleteFunc(next, func(other string, _ []Port) bool {
 		_, ok := podIPs[other]
@@ -398,7 +404,7 @@ func (n *Network) desired() *desired {
 		}
 	}
 	for _, m := range spec.MetadataServices {
-		if !n.cfg.AllowCloudMetadata && m.Addresses.Addr().Is4() { // pods have no IPv6 route
+		if !n.cfg.AllowCloudMetadata && m.Addresses.Addr().Is4() { // pods have no IPv6 route, so IPv6 addresses need no rule
 			w.blocked = append(w.blocked, m)
 		}
 	}
@@ -548,8 +554,8 @@ func (n *Network) trackUnclaimed(s *observed) {
 	n.unclaimed = unclaimed
 }
 
-// reportProblems logs the given problems of a plan and the failure of the self-test, and passes them to Config.Problem. It does nothing
-// if the text is the same as in the previous call. The caller must hold kernelMu.
+// reportProblems joins the problems that plan has found with the failure message of the last network test (see RunSelfTest). It logs that
+// text and passes it to Config.Problem, unless the text is the same as in the previous call. The caller must hold kernelMu.
 func (n *Network) reportProblems(planProblems string) {
 	n.planProblems = planProblems
 	n.mu.Lock()

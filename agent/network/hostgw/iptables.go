@@ -18,14 +18,14 @@ import (
 // iptablesTimeout limits one run of iptables, including its wait for the lock of the legacy backend.
 const iptablesTimeout = 5 * time.Second
 
-// forwardRules returns the iptables rules that accept the traffic of the pod network. They share the returned comment, which begins
-// with the name of the bridge.
+// forwardRules returns the iptables rules that accept the traffic of the pod network. Each rule has the same iptables comment, which is the
+// second result. That comment begins with the name of the bridge.
 func forwardRules(bridge string, cluster netip.Prefix) (rules []string, comment string) {
 	comment = bridge + ":" + cluster.String()
 	for _, match := range []string{
 		"-i " + bridge,
 		"-o " + bridge,
-		"-m conntrack --ctstate DNAT --ctreplsrc " + cluster.String(), // a node port whose endpoint is on another node
+		"-m conntrack --ctstate DNAT --ctreplsrc " + cluster.String(), // traffic to a Service's node port that goes on to another node's pod
 	} {
 		rules = append(rules, "FORWARD "+match+" -m comment --comment "+comment+" -j ACCEPT")
 	}
@@ -37,8 +37,9 @@ func forwardRules(bridge string, cluster netip.Prefix) (rules []string, comment 
 // FORWARD chain that has the policy DROP. The rules come last, so an administrator's explicit rules still apply. If cluster is the zero
 // Prefix, syncForwardRules removes the rules.
 //
-// It runs the machine's iptables programs instead of writing the rules over netlink. If a table has rules that iptables can't translate,
-// iptables refuses to list that table. The programs offer only text, so syncForwardRules has to parse their output.
+// syncForwardRules runs the machine's iptables programs instead of writing the rules over netlink. Rules that are written over
+// netlink may have a form that iptables can't translate, and iptables would then refuse to list the whole table. The programs offer
+// only text, so syncForwardRules has to parse their output.
 func (k *kernel) syncForwardRules(bridge string, cluster netip.Prefix) error {
 	want, comment := forwardRules(bridge, cluster)
 	return network.InNamespace(k.ns, func() (failed error) {

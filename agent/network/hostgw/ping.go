@@ -24,9 +24,11 @@ const (
 	nonceBytes = 16
 )
 
-// PingPods tests the path from this node's pods to another node's pods with one ICMP echo request. pods is the other node's pod CIDR. The
-// request goes from a network namespace of this node's self-test to one of the other node's self-test, so both nodes forward it like the
-// traffic of pods. If fullSize is true, the packet is as large as the pods' MTU.
+// PingPods tests the path from this node's pods to another node's pods with one ICMP echo request. The parameter pods is the other node's
+// pod CIDR. If fullSize is true, the packet is as large as the pods' MTU.
+//
+// On each node, RunSelfTest attaches test namespaces to the network in the same way as pods. The request goes from such a namespace on this
+// node to one on the other node, so both nodes forward it like the traffic of pods.
 //
 // The result is PathUntested if this node's own pod network does not work, or if the agent lacks CAP_NET_RAW.
 func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool, timeout time.Duration) spec.PathOutcome {
@@ -55,7 +57,8 @@ func (n *Network) PingPods(ctx context.Context, pods netip.Prefix, fullSize bool
 	return spec.PathAnswered
 }
 
-// dialICMP opens a raw socket in the first of the self-test's two network namespaces.
+// dialICMP opens a raw ICMP socket to the given address. The socket belongs to a network
+// namespace that RunSelfTest has attached like a pod.
 func (n *Network) dialICMP(to netip.Addr) (conn *net.IPConn, err error) {
 	n.pingMu.RLock()
 	defer n.pingMu.RUnlock()
@@ -93,11 +96,12 @@ func echoes(conn *net.IPConn, size int) bool {
 	data := make([]byte, size)
 	_, _ = rand.Read(data[:nonceBytes]) // never fails
 	request := icmp.Message{Type: ipv4.ICMPTypeEcho, Body: &icmp.Echo{Data: data}}
-	packet, _ := request.Marshal(nil) // the message is valid
+	packet, _ := request.Marshal(nil) // Marshal fails only for an invalid message
 	if _, err := conn.Write(packet); err != nil {
 		return false
 	}
-	// The socket gets all ICMP packets from that address, including the replies to concurrent tests.
+	// The socket gets all ICMP packets from the remote address, including the replies to concurrent tests. So wait
+	// for a reply that contains this request's random data.
 	buffer := make([]byte, size+echoHeaders)
 	for {
 		length, _, err := conn.ReadFromIP(buffer)

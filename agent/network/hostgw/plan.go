@@ -32,7 +32,8 @@ type Cluster struct {
 	All netip.Prefix `json:"all,omitzero"`
 	// Nodes are the other nodes of the network.
 	Nodes []Node `json:"nodes"`
-	// ProbeHosts is the coordinator's --allow-probe-host. It is stored here, so that it applies before an agent has reconnected.
+	// ProbeHosts lists the networks from the coordinator's flag --allow-probe-host. The list is saved on disk with the rest of Cluster, so
+	// that it applies after an agent restart even before the agent has reconnected.
 	ProbeHosts []netip.Prefix `json:"probeHosts,omitempty"`
 }
 
@@ -203,8 +204,8 @@ type desired struct {
 	cluster     Cluster
 	// self is the node's own address.
 	self netip.Addr
-	// ports lists the host ports that are forwarded to pods. withheld lists the host ports that are not forwarded, because they are
-	// reserved for a program on the node.
+	// ports lists the host ports that are forwarded to pods. withheld lists the host ports that pods have requested, but that are not
+	// forwarded because they are reserved for a program on the node.
 	ports, withheld []portMapping
 	// podIPs are the addresses of the node's pods.
 	podIPs []netip.Addr
@@ -319,7 +320,7 @@ func plan(w *desired, s *observed) (steps []step, problems []string) {
 		steps = append(steps, step{do: addAddress, link: w.bridge, net: gateway})
 	}
 	if mtu := s.mtu(w.self); mtu != 0 && bridge.mtu != mtu {
-		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: mtu}) // new pod links copy the bridge's MTU
+		steps = append(steps, step{do: setMTU, link: w.bridge, mtu: mtu}) // links of new pods will get this MTU from the bridge
 	}
 	if !bridge.up {
 		steps = append(steps, step{do: setUp, link: w.bridge})
@@ -476,8 +477,8 @@ func (s *observed) mtu(self netip.Addr) int {
 	return 0
 }
 
-// rules returns the desired nftables table. Traffic to pods and to the cluster's nodes is not masqueraded, because these
-// destinations have a route back to the sending pod.
+// rules returns the desired nftables table. The table masquerades (source NAT) only pod traffic that leaves the cluster. Traffic to pods
+// and to the cluster's nodes keeps its source address, because these destinations have a route back to the sending pod.
 func (w *desired) rules() *rules {
 	spans := []span{spanOf(w.cluster.Own), {w.self, w.self}}
 	for _, n := range w.cluster.Nodes {

@@ -18,7 +18,7 @@ import (
 // its pod CIDR. A client that still uses a deleted pod's address therefore fails immediately instead of timing out.
 const attachedSet = "attached"
 
-// ICMP numbers from RFC 792.
+// icmpHostUnreachable is the ICMP code for "host unreachable". icmpRedirect is the ICMP type for "redirect". Both are from RFC 792.
 const icmpHostUnreachable, icmpRedirect = 1, 5
 
 var (
@@ -33,8 +33,8 @@ var (
 	}
 )
 
-// toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only on this agent's bridge, so that a
-// leftover rule cannot affect a later agent with the same CIDR.
+// toUnattached matches packets for unused addresses in the node's pod CIDR. It matches only packets that leave through this agent's bridge.
+// If the rule remains after this agent is gone, it therefore cannot affect a later agent that has the same CIDR.
 func toUnattached(r *rules, attached *nftables.Set) []expr.Any {
 	return slices.Concat(nft.InNet(nft.Destination, r.podCIDR, expr.CmpOpEq), onLink(expr.MetaKeyOIFNAME, r.bridge), []expr.Any{
 		nft.Address(nft.Destination, nft.Register),
@@ -47,7 +47,8 @@ func onLink(key expr.MetaKey, name string) []expr.Any {
 	return []expr.Any{&expr.Meta{Key: key, Register: nft.Register}, &expr.Cmp{Register: nft.Register, Data: nl.ZeroTerminated(name)}}
 }
 
-// dropRedirects returns the rule that drops the ICMP redirects caused by routing between two pods on the same bridge.
+// dropRedirects returns the rule that drops ICMP redirects to this node's pods. The kernel sends such redirects when it
+// routes a packet between two pods on the same bridge.
 func dropRedirects(own netip.Prefix) []expr.Any {
 	return slices.Concat(isProtocol(unix.IPPROTO_ICMP), nft.InNet(nft.Destination, own, expr.CmpOpEq), []expr.Any{
 		&expr.Payload{DestRegister: nft.Register, Base: expr.PayloadBaseTransportHeader, Len: 1},

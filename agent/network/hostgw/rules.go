@@ -185,12 +185,14 @@ func (r *tableClient) writeTable(c *nft.Conn, name string, want *rules) error {
 	// Refuse pod traffic if its destination is in the cluster CIDR but belongs to no known node. Do this before routing, which
 	// fails if there is no default route.
 	//
-	// Connections to Services skip this NAT chain. This rule therefore never refuses them, even if the endpoint's node is not known yet.
+	// Connections to Services skip this NAT chain. So this rule never refuses them, even if the Service's
+	// pod is on a node that this agent does not know yet.
 	toNoNode := slices.Concat(onLink(expr.MetaKeyIIFNAME, want.bridge), leaving,
 		nft.InNet(nft.Destination, want.clusterCIDR, expr.CmpOpEq), toUnicast)
 	add(chains[0], toNoNode, reset)
 	add(chains[0], toNoNode, reject)
-	// Local programs can use host ports too, except through 127.0.0.0/8, because a pod cannot reply to a loopback source.
+	// Forward host ports for programs on the node too. Exclude destinations in 127.0.0.0/8: such a connection has a loopback address as
+	// its source, and a pod cannot reply to that address.
 	add(chains[1], nft.ToThisNode, nft.InNet(nft.Destination, netip.MustParsePrefix("127.0.0.0/8"), expr.CmpOpNeq), dnat)
 	// Masquerade connections from a pod to a host port of its own node, so that the replies also pass through NAT.
 	add(chains[2], nft.Translated, nft.InNet(nft.Source, own, expr.CmpOpEq), nft.InNet(nft.Destination, own, expr.CmpOpEq), masquerade)

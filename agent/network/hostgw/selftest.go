@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	// selfTestUID takes the place of a pod's UID on the links of the self-test.
+	// selfTestUID is used instead of a pod's UID when RunSelfTest attaches its two test namespaces to the pod network.
 	selfTestUID = "self-test"
 	// selfTestInterval is the pause between two self-tests.
 	selfTestInterval = 5 * time.Second
-	// In every repairEvery-th round, the self-test checks and repairs the iptables rules, even if the test packets arrive.
+	// repairEvery is the number of self-tests between two routine repairs of the iptables rules. Such a repair runs even if the test passes.
 	repairEvery = 12
-	// A self-test sends up to selfTestPackets packets along a path, with selfTestPause between them. The path fails if none arrives. That
-	// takes 2 s, which is enough to outlast a lost ARP request or a busy DNS server.
+	// selfTestPackets is how many packets a self-test sends to one destination at most. selfTestPause is the time between two packets. The
+	// test fails if no packet arrives. A failing test thus takes 2 s, so a lost ARP request or a briefly busy DNS server causes no failure.
 	selfTestPackets, selfTestPause = 20, 100 * time.Millisecond
 	// untested is the result of Network.Unavailable before the first self-test.
 	untested = "the pod network has not been tested yet"
@@ -56,7 +56,8 @@ func (n *Network) RunSelfTest(ctx context.Context, changed func()) error {
 		}); err != nil {
 			return fmt.Errorf("create a network namespace to test the pod network: %w", err)
 		}
-		defer ends[i].Close() // the kernel then deletes the link
+		// Closing the handle destroys the namespace. The kernel then also deletes the namespace's veth pair.
+		defer ends[i].Close()
 	}
 	n.setPingNamespace(&ends[0])
 	defer n.setPingNamespace(nil)
@@ -93,12 +94,13 @@ func (n *Network) recordSelfTest(failure string) {
 	defer n.mu.Unlock()
 	n.unavailable = ""
 	if failure != "" {
-		n.unavailable = n.problems // the problems of the plan may explain the failure
+		// Use n.problems instead of only the test's message. It also lists the configuration problems, which may explain the failure.
+		n.unavailable = n.problems
 	}
 }
 
-// repairAndTest connects the two ends, updates the iptables rules and sends the test packets. It returns a message for the user if
-// that fails.
+// repairAndTest attaches the two test namespaces (the parameter ends) like pods, updates the iptables rules and sends the test packets. It
+// returns "" on success, and otherwise a message for the user.
 func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
 	var err error
 	for i, ns := range ends {
@@ -130,7 +132,7 @@ func (n *Network) repairAndTest(ctx context.Context, ends [2]netns.NsHandle, own
 		`and those from %[2]s to port 53 in the input chain`, blocked, cluster, n.segment(w.self))
 }
 
-// segment returns the network in which the node has the address self.
+// segment returns the local network that contains the node's own address, which is the parameter self.
 func (n *Network) segment(self netip.Addr) netip.Prefix {
 	n.kernelMu.Lock()
 	defer n.kernelMu.Unlock()
@@ -142,15 +144,19 @@ func (n *Network) segment(self netip.Addr) netip.Prefix {
 	return segment
 }
 
-// selfTestAddress returns the address of the self-test's end 0 or 1 in a pod CIDR. Both addresses are higher than those that pods get.
+// selfTestAddress returns the address of one of the self-test's two network namespaces in the given pod CIDR. The parameter end selects the
+// namespace, and is 0 or 1. Both addresses are higher than the addresses that pods get.
 func selfTestAddress(own netip.Prefix, end int) netip.Addr {
 	b := own.Addr().As4()
 	b[3] = byte(network.MaxPods + 2 + end)
 	return netip.AddrFrom4(b)
 }
 
-// blockedPath sends the test packets, and describes the first path on which none arrives. It returns "" if all paths work. Each call uses
-// new ports. A firewall that has just been enabled still lets established flows pass, so the old ports would not detect it.
+// blockedPath sends test packets from the first test namespace to the second one, and then to the node's DNS server. It returns a message
+// about the first of these paths that fails, or "" if both work.
+//
+// Each call uses new ports. A firewall that has just been enabled still lets established flows pass, so a
+// test with the old ports would not detect the firewall.
 func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) string {
 	var conns [2]*net.UDPConn
 	for i, ns := range ends {
@@ -162,7 +168,7 @@ func blockedPath(ctx context.Context, ends [2]netns.NsHandle, own netip.Prefix) 
 		}
 		defer conns[i].Close()
 	}
-	query, _ := new(dns.Msg).SetQuestion("cluster.local.", dns.TypeSOA).Pack() // the name is valid
+	query, _ := new(dns.Msg).SetQuestion("cluster.local.", dns.TypeSOA).Pack() // Pack fails only for an invalid name
 	arrives := func(to netip.AddrPort, at *net.UDPConn) bool {
 		for i := 0; i < selfTestPackets && ctx.Err() == nil; i++ {
 			_, _ = conns[0].WriteToUDPAddrPort(query, to) // a failure counts as a lost packet

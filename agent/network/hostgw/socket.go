@@ -37,7 +37,7 @@ func openSocket() (*socket, error) {
 
 func (s *socket) close() { _ = unix.Close(s.fd) }
 
-// index and mtu return a link's interface index and MTU. They fail with ENODEV if the link does not exist.
+// index returns a link's interface index. mtu returns a link's MTU. Both fail with ENODEV if the link does not exist.
 func (s *socket) index(name string) (int32, error) { return s.ioctl(unix.SIOCGIFINDEX, name) }
 func (s *socket) mtu(name string) (int32, error)   { return s.ioctl(unix.SIOCGIFMTU, name) }
 

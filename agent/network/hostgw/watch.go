@@ -45,8 +45,8 @@ func (s *changeTracker) take() bool {
 	return was
 }
 
-// watch receives netlink events until ctx is done. Most events wake Run immediately. Events about pod links and nftables are too
-// frequent for that, so Run handles them within checkInterval.
+// watch receives netlink events until ctx is done. Most events wake Run immediately. Events about pod links and nftables are very frequent,
+// so they do not wake Run. Run handles them at its next periodic check, within checkInterval.
 func (n *Network) watch(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

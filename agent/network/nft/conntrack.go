@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// google/nftables v0.3.0 has trouble both writing and reading rules with the nftables expression "ct original". This file has the
-// workarounds. See findings/nftables-ct-direction.sh.
+// The library google/nftables v0.3.0 can neither write nor read rules with the nftables expression "ct original" correctly. This file has
+// the workarounds. See findings/nftables-ct-direction.sh.
 
 // OriginalDestination loads the destination address that a connection had before NAT. Rules that use it must be written with Conn.Writer.
 var OriginalDestination expr.Any = &expr.Ct{Key: expr.CtKeyDST, Register: Register}

@@ -21,9 +21,10 @@ const (
 	socketBytes = 32 << 20
 	// BridgePrefix is the name prefix of muster's pod bridges.
 	BridgePrefix = "muster-"
-	// Source and Destination are the offsets of the addresses in the IPv4 header.
+	// Source is the byte offset of the source address in the IPv4 header. Destination is the byte offset of the destination address.
 	Source, Destination = 12, 16
-	// Register is the first 4-byte register of nftables. A key that has several parts continues in the registers after it.
+	// Register is the first 4-byte register of nftables. If a lookup key has several parts, such as a protocol and a port, the
+	// further parts go into Register+1, Register+2 and so on.
 	Register = unix.NFT_REG32_00
 )
 
@@ -79,7 +80,8 @@ var (
 	}
 )
 
-// Mask returns an expression that computes Register = (Register & and) ^ xor.
+// Mask returns an expression that changes the value in Register. It applies a bitwise AND with the first
+// argument, and then a bitwise XOR with the second argument.
 func Mask(and, xor []byte) expr.Any {
 	return &expr.Bitwise{SourceRegister: Register, DestRegister: Register, Len: 4, Mask: and, Xor: xor}
 }

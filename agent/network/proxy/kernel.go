@@ -65,7 +65,8 @@ type kernel struct {
 }
 
 func openKernel(netNS string, o owner) (_ *kernel, err error) {
-	ns := netns.None() // entering a namespace, even our own, needs CAP_SYS_ADMIN
+	// Use no namespace handle by default. Entering a namespace needs CAP_SYS_ADMIN, even if the process is already in that namespace.
+	ns := netns.None()
 	if netNS != "" {
 		if ns, err = netns.GetFromPath(netNS); err != nil {
 			return nil, err
@@ -109,7 +110,8 @@ func (k *kernel) hasRules(chains []chain) (bool, error) {
 	return true, nil
 }
 
-// subtract reads the named sets from the kernel. For each element that it finds, it decrements the element's count in d.
+// subtract reads the named nftables sets from the kernel, and subtracts 1 from d's count of each element that it finds. If d contained the
+// desired elements before, it afterwards contains the changes that the kernel needs.
 func (k *kernel) subtract(d delta, sets ...string) error {
 	seen := map[element]bool{} // the kernel can return an element twice while it resizes a set
 	for _, name := range sets {
@@ -217,7 +219,8 @@ func (k *kernel) commit(d delta) (err error) {
 	return k.tx.Flush()
 }
 
-// queueDeleteUnusedChains adds to the transaction the deletion of each chain to which timeoutsMap no longer jumps after the change d.
+// queueDeleteUnusedChains finds the session affinity chains that are unused after the change d, because no element of timeoutsMap jumps to
+// them. It adds the deletion of these chains to the transaction.
 func (k *kernel) queueDeleteUnusedChains(d delta) error {
 	present := delta{}
 	jumps := map[string]int{}
@@ -269,7 +272,8 @@ func (k *kernel) route(cidr netip.Prefix, source netip.Addr) error {
 	if k.ip.RouteReplace(r) == nil {
 		return nil
 	}
-	r.Src = nil // retry without a source address: on a node behind NAT, no local interface has that address
+	// Retry without a source address. If the node is behind NAT, no local interface has the node's address, and the first call fails.
+	r.Src = nil
 	return k.ip.RouteReplace(r)
 }
 

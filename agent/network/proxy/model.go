@@ -32,8 +32,8 @@ type frontend struct {
 type backend struct {
 	endpoints []netip.AddrPort
 	affinity  time.Duration
-	// unreachable is true if the Service has lost an endpoint because that endpoint's node is unreachable. It makes the proxy search
-	// for stale conntrack entries even for a TCP frontend. The search is expensive, so normally only UDP frontends trigger it.
+	// unreachable is true if the Service has lost an endpoint because that endpoint's node is unreachable. The proxy then deletes the
+	// conntrack entries that still lead to removed endpoints, even for TCP. That search is expensive, so normally it runs only for UDP.
 	unreachable bool
 }
 
@@ -50,7 +50,8 @@ func (c *Config) frontendsOf(s *spec.ServiceRoute) map[frontend]backend {
 		}
 		add := func(addr netip.Addr, number int32, localOnly bool) {
 			b := backend{endpoints: c.targets(s.Endpoints, port, localOnly), affinity: s.Affinity, unreachable: s.Unreachable > 0}
-			if len(b.endpoints) == 0 { // like kube-proxy, decide for each port and traffic policy
+			// If no ready endpoint is left, use the terminating endpoints. Like kube-proxy, decide this for each port and traffic policy.
+			if len(b.endpoints) == 0 {
 				b.endpoints = c.targets(s.Terminating, port, localOnly)
 			}
 			out[frontend{addr, protocol, uint16(number)}] = b

@@ -57,7 +57,8 @@ type Config struct {
 	NetNS string
 	// Report is called with an error message when the nftables rules can't be written, and with "" after recovery.
 	Report func(status string)
-	// Conflict is called with the reason when a node port of a Service stays closed. It is required if Reserve is called.
+	// Conflict is called when the proxy does not open a Service's node port because that port is reserved. The argument why describes the
+	// reservation. Conflict must be set if Proxy.Reserve is used.
 	Conflict func(service spec.ObjectName, why string)
 }
 
@@ -71,7 +72,7 @@ func (c *Config) loopback() bool { return c.Address().IsLoopback() }
 //   - Dirty: an update could not be written in that way. The next audit compares the whole table with the desired state.
 //   - Failing: failures counts the audits that have failed in a row. After maxFailures, an audit replaces the whole table.
 //
-// Once the proxy is synced, sum is always the checksum of frontends, and so the checksum that the table should have.
+// Once the proxy is synced, the field sum is always the checksum of the field frontends. The nftables table should have the same checksum.
 type Proxy struct {
 	cfg  Config
 	log  *slog.Logger
@@ -83,18 +84,23 @@ type Proxy struct {
 	pending spec.ServiceUpdate // the updates that Run has not applied yet, merged into one
 
 	// Only Run uses the remaining fields.
-	applied   *spec.ReservedPorts // the value of reserved that frontends reflects
-	synced    bool                // the complete list of Services has arrived
-	kernel    *kernel
-	presence  *net.UnixConn // tells other clusters on this host that this cluster is running; nil if another agent does that
+	// applied is the value of the field reserved that was used to compute the field frontends.
+	applied *spec.ReservedPorts
+	synced  bool // the complete list of Services has arrived
+	kernel  *kernel
+	// presence is a socket that shows other clusters on this machine that this cluster is running. It is nil if
+	// another agent of this cluster has bound the socket.
+	presence  *net.UnixConn
 	cidr      netip.Prefix
 	services  map[spec.ObjectName]*spec.ServiceRoute
 	frontends map[frontend]backend
 	sum       checksum
-	dirty     bool              // an update has not been written to nftables yet
-	unswept   map[frontend]bool // changed frontends that may have stale conntrack or session affinity entries
-	failures  int
-	status    string
+	dirty     bool // an update has not been written to nftables yet
+	// unswept is the set of frontends that have changed. The kernel may still have outdated conntrack or session
+	// affinity entries for them, which the method sweep deletes.
+	unswept  map[frontend]bool
+	failures int
+	status   string
 }
 
 // New returns a proxy. The proxy does not change the kernel until Run is called and Update has delivered the complete list of Services.
@@ -209,7 +215,8 @@ func (p *Proxy) applyPending() bool {
 	p.mu.Unlock()
 	if r := p.reserved.Load(); r != nil && r != p.applied {
 		p.applied = r
-		if !u.Full { // merge all Services again, to open or close their node ports
+		// The reserved ports have changed. Merge all Services again, to open or close their node ports.
+		if !u.Full {
 			changed := u.Services
 			u.Services = maps.Clone(p.services)
 			maps.Copy(u.Services, changed)

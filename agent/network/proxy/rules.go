@@ -27,7 +27,8 @@ const (
 	maxClients = 65535
 	// maxEndpoints is the maximum number of endpoints per frontend that receive traffic.
 	maxEndpoints = 10000
-	// A Service with at most fewEndpoints endpoints counts as small. Its connections pass through fewer rules; see [balance].
+	// fewEndpoints is the largest number of endpoints for which a Service counts as small. Connections to a
+	// small Service pass through fewer rules; see [balance].
 	fewEndpoints = 8
 
 	reg = nft.Register
@@ -78,8 +79,8 @@ var (
 	originallyDialed = rule{nft.OriginalDestination, loadProtocol, &expr.Ct{Key: expr.CtKeyPROTODST, Register: reg + 2}}
 )
 
-// nodePort returns a rule that loads the lookup key of a node port. In that key, a placeholder replaces the packet's destination
-// address. The argument load must be one of the variables [dialed] and [originallyDialed].
+// nodePort returns a rule that loads the lookup key of a node port. A node port is open on all addresses of the node, so the key has a
+// placeholder instead of the packet's destination address. The argument load must be one of the variables [dialed] and [originallyDialed].
 func nodePort(load rule, placeholder netip.Addr) rule {
 	return slices.Concat(load[:1], rule{nft.Mask(make([]byte, 4), placeholder.AsSlice())}, load[1:])
 }

@@ -21,10 +21,10 @@ type staleFilter struct {
 	cidr      netip.Prefix
 	frontends map[frontend]backend
 	unswept   map[frontend]bool
-	// loopback is true if the node has a loopback address. isPod is Config.IsPod, and may be nil.
+	// loopback is true if the node's address is a loopback address. The field isPod is a copy of Config.IsPod, and may be nil.
 	loopback bool
 	isPod    func(netip.Addr) bool
-	// local has the machine's addresses.
+	// local is the set of this machine's IP addresses.
 	local map[netip.Addr]bool
 }
 
@@ -62,7 +62,8 @@ func addrOf(ip []byte) netip.Addr {
 	return addr.Unmap()
 }
 
-// sweep deletes stale session affinity records and conntrack entries. They do not expire while the client keeps sending packets.
+// sweep deletes the session affinity records and conntrack entries that lead to removed endpoints. They would not
+// expire by themselves while the client keeps sending packets.
 func (p *Proxy) sweep() error {
 	addresses, err := netdump.Complete(func() ([]netlink.Addr, error) { return p.kernel.ip.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {

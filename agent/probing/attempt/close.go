@@ -21,22 +21,25 @@ const (
 	lingerTime = 5 * time.Second
 	// lingerBytes limits the data that is discarded from one socket, so that an endless response costs little.
 	lingerBytes = 1 << 20
-	// maxLingering limits the descriptors that servers can occupy by keeping their side open.
+	// maxLingering limits the number of sockets that wait for the server's FIN. Without it, servers that never close
+	// their side could use up the agent's file descriptors.
 	maxLingering = 1024
 	// lingerInterval is how often all lingering sockets are read. They are polled, because an epoll event would cost one wake-up per
 	// probe.
 	lingerInterval = 250 * time.Millisecond
 	// maxSpare limits the sockets that are kept for reuse.
 	maxSpare = 128
-	// waitLimit limits Attempter.Wait, which delays the exit of the process. waitInterval is how often it reads the sockets.
+	// waitLimit is the longest time for which Attempter.Wait delays the exit of the process. waitInterval is how often Wait
+	// checks whether the servers have closed their connections.
 	waitLimit, waitInterval = time.Second, 2 * time.Millisecond
 )
 
 // socketPool owns the sockets of finished attempts. It is safe for concurrent use.
 type socketPool struct {
-	// dialed is the number of connections from dial that are still in use. net/http closes them after the attempt has returned.
+	// dialed is the number of connections that the method dial has opened and that are not closed yet. net/http may
+	// close a connection after the probe attempt has returned.
 	dialed atomic.Int32
-	// limit is the maximum number of lingering sockets.
+	// limit is the maximum number of sockets that wait for the server's FIN (the field lingering).
 	limit int
 
 	mu sync.Mutex
@@ -74,7 +77,8 @@ func (p *socketPool) take() (s socket) {
 	return socket{fd: -1}
 }
 
-// put takes over a socket and sends FIN. If the server has not closed its side yet, the socket lingers.
+// put takes ownership of a socket and sends FIN. If the server has not closed its side yet, the pool keeps the socket
+// open until the server does, for about lingerTime at most.
 func (p *socketPool) put(s socket, reusable, peerClosed bool) {
 	if shutdown(s.fd) != nil { // the connection was refused or reset
 		closeSocket(s.fd)
@@ -121,7 +125,8 @@ func (p *socketPool) scheduleLocked() {
 	})
 }
 
-// sweep reads all lingering sockets, and returns how many remain.
+// sweep reads the sockets that wait for the server's FIN, and releases each one that has ended or timed out.
+// It returns the number of sockets that still wait.
 func (p *socketPool) sweep(now time.Time) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -132,8 +137,8 @@ func (p *socketPool) sweep(now time.Time) int {
 	return len(p.lingering)
 }
 
-// drainLocked discards the data that has arrived. It releases the socket if the connection has ended, if the data exceeds
-// lingerBytes, or if expired is true. It then sets s.fd to -1 and returns true.
+// drainLocked discards the data that has arrived on a socket. It releases the socket in three cases: the connection has ended, the server
+// has sent more than lingerBytes, or the parameter expired is true. In these cases it sets s.fd to -1 and returns true.
 func (p *socketPool) drainLocked(s *lingeringSocket, expired bool) bool {
 	for {
 		n, err := discard(s.fd, lingerBytes)
@@ -159,7 +164,8 @@ func (p *socketPool) releaseLocked(s socket, reuse bool) {
 	}
 }
 
-// dial opens a TCP connection that lingers after Close. All probes and hooks outside the fast path use it.
+// dial opens a TCP connection that ends without a reset: after Close, the socket stays open until the server closes its side. Hooks use
+// dial, and so do all probes that don't use the non-blocking sockets of fast.go.
 func (p *socketPool) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	var conn net.Conn
 	var err error

@@ -211,8 +211,8 @@ type conn struct {
 	// next is the attempt's next step. After poller.add, only the poller goroutine uses it.
 	next stage
 
-	// resume is nil unless the conn is part of a Stream. For a Stream, the poller does not read or write. It only waits for the epoll
-	// events in awaited, and then notifies resume.
+	// resume is nil unless the conn is part of a Stream. A Stream reads and writes the socket itself. The poller only waits for the epoll
+	// events in the field awaited, and then sends on resume to wake the Stream.
 	resume  chan struct{}
 	awaited uint32
 }
@@ -271,7 +271,7 @@ func (c *conn) begin() stage {
 	return c.dial()
 }
 
-// dial connects, with a new socket unless c has a spare one.
+// dial starts to connect. It uses the socket in c if there is one to reuse, and otherwise opens a new socket.
 func (c *conn) dial() stage {
 	if c.fd < 0 {
 		if err := c.open(); err != nil {
@@ -283,7 +283,8 @@ func (c *conn) dial() stage {
 	case err == nil, errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.EINTR):
 		return c.finishConnect() // a local connection is usually established already
 	case errors.Is(err, unix.EADDRNOTAVAIL):
-		return fallBack // package net retries this error
+		// Package net retries a connect that fails with this error, so let that package run the attempt.
+		return fallBack
 	default:
 		return c.dialFailed(os.NewSyscallError("connect", err))
 	}

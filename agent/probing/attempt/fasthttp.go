@@ -168,7 +168,7 @@ func (h *resumedConn) Close() error {
 	return h.file.SetDeadline(time.Unix(1, 0))
 }
 
-// Deadlines are ignored, because the request's context limits the attempt.
+// The deadline methods do nothing, because the request's context already limits the duration of the attempt.
 func (h *resumedConn) SetDeadline(time.Time) error      { return nil }
 func (h *resumedConn) SetReadDeadline(time.Time) error  { return nil }
 func (h *resumedConn) SetWriteDeadline(time.Time) error { return nil }

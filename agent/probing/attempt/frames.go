@@ -18,23 +18,25 @@ import (
 // of HTTP/2 frames. This avoids the goroutines, pools and buffers of a general client.
 
 const (
-	// maxFrame and hpackTable are HTTP/2's default sizes of a frame and of the table for header compression, in bytes.
+	// maxFrame is HTTP/2's default limit for the size of a frame. hpackTable is the default size of the
+	// table for header compression. Both are in bytes.
 	maxFrame, hpackTable = 16 << 10, 4 << 10
-	// connWindow and streamWindow are the flow-control windows that net/http grants, in bytes. With smaller windows, a server can't finish
-	// writing a long response, and logs an error.
+	// connWindow is the HTTP/2 flow-control window for the connection, and streamWindow is the window for the stream. Both are in bytes, and
+	// are the same as in net/http. With smaller windows, a server could not finish writing a long response, and would log an error.
 	connWindow, streamWindow = 1 << 30, 4 << 20
-	// maxFrames limits the frames of one response. It allows a body that arrives byte by byte.
+	// maxFrames limits the number of frames in one response. The limit is high enough for a body that arrives with one byte per frame.
 	maxFrames = 2 * MaxOutput
-	// closeTimeout limits the last write to a connection.
+	// closeTimeout limits how long batchConn.Close waits to send the remaining buffered data.
 	closeTimeout = 10 * time.Millisecond
 )
 
-// errUnusual means that the request or its response needs a general client: grpc-go or net/http. That client repeats the request on a
-// new connection, and makes all later attempts of the Request.
+// errUnusual means that the minimal client in this package can't handle a request or its response. grpc-go or net/http then repeats the
+// request on a new connection, and also makes all later attempts of the same probe.
 var errUnusual = errors.New("unusual exchange")
 
-// batchConn is a connection that ends with its context. It delays writes until the next read or Close, so that the end of a TLS
-// handshake, a request and acknowledgements share a packet. It is not safe for concurrent use.
+// batchConn is a connection that buffers writes until the next Read or Close. The end of a TLS handshake, a
+// request and HTTP/2 acknowledgements can therefore share one packet. Reads fail when the connection's context
+// ends. A batchConn is not safe for concurrent use.
 type batchConn struct {
 	net.Conn
 	ctx  context.Context
@@ -52,7 +54,8 @@ func (p *socketPool) dialBatched(ctx context.Context, address string) (*batchCon
 	return c, nil
 }
 
-// contextError returns the error of a context that has ended, and otherwise err. It does not wait for the context's timer.
+// contextError returns the context's error if the context has ended, and otherwise err. It treats the context as ended as soon as the
+// deadline has passed, even if the context's timer has not fired yet.
 func contextError(ctx context.Context, err error) error {
 	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
 		return context.DeadlineExceeded
@@ -71,8 +74,8 @@ func (c *batchConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// flush sends the delayed writes, and ignores errors. A server that has closed the connection may have sent the reason, such as a TLS
-// alert. The next read returns that.
+// flush sends the buffered writes, and ignores errors. A write fails if the server has closed the connection. The server may have sent the
+// reason first, such as a TLS alert, and the next read returns that reason.
 func (c *batchConn) flush() {
 	if len(c.out) > 0 {
 		_, _ = c.Conn.Write(c.out)
@@ -98,8 +101,9 @@ func (c *batchConn) Close() error {
 
 // handshake makes a full TLS handshake, and closes c if that fails.
 //
-// It does not offer Go's hybrid post-quantum key exchange, which costs a quarter of an attempt and protects nothing here. A server may
-// require that exchange. So if the server sends an alert or closes the connection instead of sending its hello, the error is errUnusual.
+// It does not offer Go's hybrid post-quantum key exchange, which causes a quarter of an attempt's cost and protects nothing in a probe. A
+// server that requires that exchange sends an alert or closes the connection, instead of sending its ServerHello. In both cases handshake
+// returns errUnusual, so that the caller retries with a standard client.
 func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, error) {
 	cfg := tlsConfig()
 	cfg.ServerName = host
@@ -123,12 +127,15 @@ func (c *batchConn) handshake(host string, protocols ...string) (*tls.Conn, erro
 // exchange is one request and its response, on stream 1 of a new HTTP/2 connection.
 type exchange struct {
 	framer *http2.Framer
-	// requestSize is the size of the request's header list, as HTTP/2's settings count it. bodySize is that of its body.
+	// requestSize is the size of the request's headers, as defined for SETTINGS_MAX_HEADER_LIST_SIZE. bodySize is
+	// the size of the request's body. Both are in bytes.
 	requestSize, bodySize uint32
 
-	// greeted is true once the server's settings have arrived, and acknowledged once it has accepted the client's.
+	// greeted is true once the server's SETTINGS frame has arrived. acknowledged is true once the server
+	// has acknowledged the client's SETTINGS frame.
 	greeted, acknowledged bool
-	// header and trailer are nil until they have arrived. header skips informational responses.
+	// header has the response's headers, and trailer has its trailers. Each is nil until it has arrived. The
+	// headers of informational (1xx) responses are not stored.
 	header, trailer []hpack.HeaderField
 	// body is nil until a DATA frame has arrived.
 	body []byte
@@ -136,9 +143,12 @@ type exchange struct {
 	ended bool
 }
 
-// run sends a request without waiting for the server's settings, which RFC 9113 allows in section 3.4. It reads until the response has
-// ended, or its body has at least bodyLimit bytes. conn must write to a batchConn, and the caller must close it. The error is
-// errUnusual or one of conn, unless the server does not speak HTTP/2.
+// run sends a request without waiting for the server's settings, which RFC 9113 allows in section 3.4. It reads
+// until the response has ended, or its body has at least bodyLimit bytes. conn must be a batchConn, or a TLS
+// connection over a batchConn. The caller must close conn.
+//
+// If the server does not speak HTTP/2, run returns the error from parsing the first frame. Any
+// other error is errUnusual or comes from conn.
 func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, headerLimit uint32, bodyLimit int) error {
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
@@ -189,7 +199,7 @@ func (x *exchange) run(conn net.Conn, header []hpack.HeaderField, body []byte, h
 	return nil
 }
 
-// errorReader remembers the last error of a connection, so that run can distinguish it from an invalid frame.
+// errorReader remembers the last error of a connection, so that exchange.run can distinguish a read error from an invalid frame.
 type errorReader struct {
 	net.Conn
 	err error
@@ -259,7 +269,7 @@ func (x *exchange) checkSetting(s http2.Setting) error {
 	return s.Valid()
 }
 
-// fields makes a header list of pairs of a name and a value.
+// fields builds a header list. Its arguments alternate between a header's name and its value.
 func fields(pairs ...string) []hpack.HeaderField {
 	list := make([]hpack.HeaderField, 0, len(pairs)/2)
 	for i := 0; i < len(pairs); i += 2 {

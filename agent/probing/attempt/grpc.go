@@ -26,11 +26,11 @@ import (
 )
 
 const (
-	// maxGRPCMessage and maxGRPCHeader limit the size of a response and its headers, in bytes.
+	// maxGRPCMessage limits the size of a response message. maxGRPCHeader limits the size of the response's headers. Both are in bytes.
 	maxGRPCMessage, maxGRPCHeader = MaxOutput, 64 << 10
 	// grpcBuffer is the size of a connection's buffers. A typical response has only a few dozen bytes.
 	grpcBuffer = 4 << 10
-	// maxGRPCTimeout is the largest number in the header grpc-timeout.
+	// maxGRPCTimeout is the largest number that the gRPC protocol allows in the header grpc-timeout.
 	maxGRPCTimeout = 99_999_999
 )
 
@@ -65,7 +65,8 @@ func (a *Attempter) health(ctx context.Context, q *Request, address string) Resu
 	}
 }
 
-// checkByFrames is like checkByLibrary at a fraction of its cost, but may fail with errUnusual. ctx must have a deadline.
+// checkByFrames calls the gRPC health service by writing HTTP/2 frames directly, which costs much less than grpc-go. If it returns
+// errUnusual, the caller must repeat the call with checkByLibrary. ctx must have a deadline.
 func (a *Attempter) checkByFrames(ctx context.Context, address string, action *spec.GRPCAction) (*healthpb.HealthCheckResponse, error) {
 	message, err := proto.Marshal(&healthpb.HealthCheckRequest{Service: action.Service})
 	if err != nil {
@@ -98,13 +99,14 @@ func (a *Attempter) checkByFrames(ctx context.Context, address string, action *s
 	return nil, status.Errorf(codes.Unavailable, "error reading from server: %v", err)
 }
 
-// dialGRPC returns a connection for an exchange, and its URL scheme.
+// dialGRPC opens a connection for one gRPC call, with TLS if the probe asks for it. It also returns the URL scheme, "http" or "https".
 func (a *Attempter) dialGRPC(ctx context.Context, address string, action *spec.GRPCAction) (net.Conn, string, error) {
 	raw, err := a.sockets.dialBatched(ctx, address)
 	if err != nil || action.Mode != spec.ModeTLS {
 		return raw, "http", err
 	}
-	conn, err := raw.handshake("", "h2") // a pod's address is never sent as the server's name
+	// Pass no server name. The target is a pod's IP address, and TLS never sends an IP address as the server name (SNI).
+	conn, err := raw.handshake("", "h2")
 	if err == nil && conn.ConnectionState().NegotiatedProtocol == "" {
 		conn.Close()
 		err = errUnusual
@@ -112,7 +114,8 @@ func (a *Attempter) dialGRPC(ctx context.Context, address string, action *spec.G
 	return conn, "https", err
 }
 
-// healthResponse decodes one uncompressed message with the status OK, or another status.
+// healthResponse decodes the response to a gRPC health check. If the gRPC status is OK, it returns the response's single, uncompressed
+// message. It returns any other status as an error. For a response that it can't decode, it returns errUnusual.
 func (x *exchange) healthResponse() (*healthpb.HealthCheckResponse, error) {
 	header, headerOK := grpcFields(x.header)
 	last, trailerOK := grpcFields(x.trailer)
@@ -136,7 +139,8 @@ func (x *exchange) healthResponse() (*healthpb.HealthCheckResponse, error) {
 	return &result, nil
 }
 
-// grpcFields returns the last value of each field. It returns false if grpc-go could fail the call because of a field.
+// grpcFields converts a header list to a map. If a name is repeated, the last value wins. grpcFields returns false if grpc-go might reject
+// one of the headers, so that the caller can leave the call to grpc-go.
 func grpcFields(list []hpack.HeaderField) (map[string]string, bool) {
 	values := make(map[string]string, len(list))
 	for _, f := range list {

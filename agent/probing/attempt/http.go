@@ -27,8 +27,8 @@ const maxHeader = 1 << 20
 // handshakeTimeout is the kubelet's limit for a TLS handshake. It matters only if a probe's timeout is longer.
 const handshakeTimeout = 10 * time.Second
 
-// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/probes.md). They have
-// no session cache, because a resumed handshake succeeds without the server's certificate and key.
+// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/probes.md). There is no
+// TLS session cache. A resumed handshake does not use the server's certificate and key, so a probe would not notice if they were broken.
 func tlsConfig() *tls.Config { return &tls.Config{InsecureSkipVerify: true} } //nolint:gosec // rule 3.3.3
 
 // httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
@@ -54,8 +54,8 @@ func newHTTPClient(sockets *socketPool) *httpClient {
 	h2c := &http.Transport{DisableKeepAlives: true, DisableCompression: true, Proxy: nil, DialContext: sockets.dial,
 		MaxResponseHeaderBytes: maxHeader, Protocols: &http.Protocols{}}
 	h2c.Protocols.SetUnencryptedHTTP2(true)
-	// As in the kubelet, HTTP/2 comes from x/net. The older copy in Go 1.26 can ignore the timeout after a malformed response, and
-	// reconnects without a limit if the server resets every stream.
+	// Use the HTTP/2 client of golang.org/x/net, as the kubelet does. Go 1.26 contains an older copy of that client, which has two bugs. It
+	// can ignore the timeout after a malformed response, and it reconnects without a limit if the server resets every stream.
 	for _, transport := range []*http.Transport{c.client.Transport.(*http.Transport), h2c} {
 		_ = http2.ConfigureTransport(transport) //nolint:staticcheck // Protocols selects Go's copy. Only a second call can fail.
 	}
@@ -157,8 +157,8 @@ func do(client *http.Client, req *http.Request) Result {
 		return failedWithStatus(resp.StatusCode)
 	}
 	body, err := io.ReadAll(io.LimitReader(resp.Body, MaxOutput))
-	// At the timeout, the client sends FIN, and the server may then close too. For a body without a length, that looks like a normal end.
-	// So check the context as well.
+	// Check the context too, because a timeout can look like a complete body. At the timeout, the client sends FIN, and the server may then
+	// close the connection. If the response has no Content-Length, that close looks like the normal end of the body.
 	if err == nil {
 		err = req.Context().Err()
 	}

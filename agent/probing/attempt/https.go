@@ -18,13 +18,13 @@ import (
 )
 
 // directHTTPS is an http.RoundTripper that sends the first request of an HTTPS attempt without http.Transport, for speed. It uses
-// http.Transport for redirects, and after errUnusual.
+// http.Transport for redirects, and for probes that it can't handle itself (see errUnusual).
 type directHTTPS struct {
 	client *httpClient
 	q      *Request
 }
 
-// specialHeaders are changed or dropped by net/http.
+// specialHeaders lists the request headers that net/http changes or drops. A request with such a header is left to net/http.
 var specialHeaders = []string{
 	"Connection", "Content-Length", "Cookie", "Expect", "Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Transfer-Encoding", "Upgrade",
 }
@@ -95,7 +95,8 @@ func exchangeHTTP1(conn net.Conn, req *http.Request) (*http.Response, error) {
 	if !ok {
 		return nil, errUnusual
 	}
-	_, _ = conn.Write(text) // see batchConn.flush
+	// Ignore a write error. If the server has closed the connection, the read below returns the reason; see batchConn.flush.
+	_, _ = conn.Write(text)
 	limited := &io.LimitedReader{R: conn, N: maxHeader}
 	in := bufio.NewReader(limited)
 	if _, err := in.Peek(1); err != nil {
@@ -142,7 +143,7 @@ func exchangeHTTP2(conn net.Conn, header []hpack.HeaderField) (*http.Response, e
 	return resp, nil
 }
 
-// failingReader returns its error, or io.EOF if it has none.
+// failingReader is a reader without data. Read returns the field err, or io.EOF if that field is nil.
 type failingReader struct{ err error }
 
 func (r failingReader) Read([]byte) (int, error) { return 0, cmp.Or(r.err, io.EOF) }

@@ -3,11 +3,12 @@
 //
 // [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
 //
-// TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It gives
-// the same results as the standard path (probe.go, http.go) with less CPU. gRPC and HTTPS probes exchange one request
-// directly (frames.go, https.go), and use grpc-go or http.Transport only for what is unusual. All end their connections in close.go.
+// TCP probes and plain HTTP probes of an IP address take a fast path that uses non-blocking sockets directly (fast.go). It
+// gives the same results as the standard path (probe.go, http.go) with less CPU. gRPC and HTTPS probes use a minimal client
+// for a single request (frames.go, https.go). They fall back to grpc-go or http.Transport if the request or response is
+// unusual. close.go closes the connections of all probes.
 //
-// [Dialer] gives checks their own instance of the fast path (stream.go).
+// [Dialer] offers the same non-blocking sockets to checks, which monitor services that muster does not run (stream.go).
 package attempt
 
 import (
@@ -43,7 +44,7 @@ type Request struct {
 	Ports []spec.Port
 	// Instance is the container instance to run commands in.
 	Instance container.ContainerID
-	// Dial, if not nil, opens all connections of a probe that names a host, also those for redirects.
+	// Dial is optional, and is used only if the probe sets the field "host". Dial then opens all connections, including those for redirects.
 	Dial DialFunc
 
 	// raw caches the serialized HTTP request for the fast path. It is empty for a simple GET, which is cheap to rebuild.
@@ -78,9 +79,9 @@ func (q *Request) withDial(ctx context.Context) context.Context {
 
 // Result is the result of one attempt.
 type Result struct {
-	// Outcome is never OutcomeInconclusive here. Package prober decides later whether a timeout was inconclusive.
+	// Outcome is never OutcomeInconclusive here. Package prober sets that value later, if the attempt timed out while the agent was stalled.
 	Outcome spec.Outcome
-	// HTTPStatus is the status that failed an httpGet attempt. It is 0 for all other attempts.
+	// HTTPStatus is the response's status code if an httpGet attempt failed because of that code. It is 0 for all other attempts.
 	HTTPStatus int32
 	// Output has up to MaxOutput bytes of output, or the error message.
 	Output string
@@ -162,7 +163,8 @@ func (q *Request) endpoint() (host string, port int, err error) {
 		return "", 0, errors.New("missing probe handler")
 	}
 	host = cmp.Or(host, q.Address)
-	if host == "" { // an empty host would mean the node's loopback
+	// Refuse an empty host. Dialing it would connect to the node's own loopback address instead of the pod.
+	if host == "" {
 		return "", 0, errors.New("the pod has no address")
 	}
 	port, err = ref.Resolve(q.Ports)

@@ -27,8 +27,8 @@ func connect(fd int, to netip.AddrPort) error {
 // deferACK saves one packet per connection. With it, the last ACK of the handshake is sent together with the request or the FIN. If
 // neither follows, Linux sends the ACK after 200 ms.
 //
-// The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. It stays set after disconnect. Errors are ignored, because
-// the only cost is that packet.
+// The option is TCP_DEFER_ACCEPT, which has this effect on a client's socket. The option stays set when the socket is reused. Errors
+// are ignored, because a failure only costs one extra packet.
 func deferACK(fd int) { enable(fd, unix.TCP_DEFER_ACCEPT) }
 
 // enable turns a TCP option on.
@@ -105,7 +105,8 @@ func errnoErr(_, _ uintptr, err syscall.Errno) error {
 	return nil
 }
 
-// localAddr returns the local address of a socket, or the zero value on error. unix.Getsockname would make a second system call.
+// localAddr returns the local address of a socket, or the zero value on error. It uses package syscall,
+// because unix.Getsockname makes an extra system call.
 func localAddr(fd int) netip.AddrPort {
 	switch at, _ := syscall.Getsockname(fd); at := at.(type) {
 	case *syscall.SockaddrInet4:

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file offers the sockets and the poller of the fast path to checks. A check has its own rules for a response, so it gets the
-// bytes and not a Result.
+// This file lets checks (the monitoring of services that muster does not run) use the non-blocking sockets and the poller of fast.go. A
+// check has its own rules for judging a response, so it gets the raw bytes and not a Result.
 
 // Dialer opens Streams. It has its own poller and sockets, so its load can't delay an Attempter. It is safe for concurrent use.
 type Dialer struct {
@@ -21,28 +21,29 @@ type Dialer struct {
 	poller  poller
 }
 
-// NewDialer returns a Dialer. Its lingering sockets take at most a sixteenth of the descriptors of the process.
+// NewDialer returns a Dialer. Its sockets that wait for the server's FIN use at most about 1/16 of the process's limit of open files.
 func NewDialer() *Dialer {
 	var files unix.Rlimit
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
 	return &Dialer{
 		sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))},
-		// A Stream calls sweepNow when its context ends, so the poller need not look for canceled ones.
+		// A Stream calls sweepNow when its context ends. The poller therefore does not need to check for canceled Streams at short intervals.
 		poller: poller{interval: time.Hour},
 	}
 }
 
-// Stream is a connection that costs less than one of package net. Only one goroutine at a time may use it, also for Close.
-// It has one deadline for both directions, and its errors do not name the addresses.
+// Stream is a TCP connection that is cheaper than a net.TCPConn. Only one goroutine at a time may call its methods, including Close. It has
+// a single deadline for reads and writes, and its errors do not include the addresses.
 type Stream struct {
 	conn
 	dialer *Dialer
 }
 
-// Dial connects over TCP. ctx must have a deadline, and also limits the use of the Stream. The error is errors.ErrUnsupported
-// if the caller must use package net.
+// Dial opens a TCP connection. ctx must have a deadline, and applies to later reads and writes too. If Dial returns
+// errors.ErrUnsupported, the caller must connect with package net instead.
 //
-// The caller must write or close first. Until then, a TCP server may not see the connection for 200 ms; see deferACK.
+// The caller's first operation must be a write or a close, not a read. The last ACK of the TCP handshake is sent together with that
+// operation. Otherwise the server may not see the connection for 200 ms; see deferACK.
 func (d *Dialer) Dial(ctx context.Context, to netip.AddrPort) (*Stream, error) {
 	if to.Addr().Zone() != "" || ctx.Err() != nil || d.poller.open() != nil {
 		return nil, errors.ErrUnsupported
@@ -72,7 +73,7 @@ func (s *Stream) connect() error {
 	return s.err
 }
 
-// await blocks until the socket has one of the epoll events, or until the Stream's time is over.
+// await blocks until the socket has one of the given epoll events, the Stream's deadline passes, or its context ends.
 func (s *Stream) await(events uint32) error {
 	s.awaited = events
 	s.next = wait
@@ -117,7 +118,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 }
 
 func (s *Stream) Write(p []byte) (sent int, err error) {
-	// This is not the first write. Nagle's algorithm would delay it until the earlier one is acknowledged, so turn that off.
+	// Turn off Nagle's algorithm for every write after the first. It would delay this write until the earlier data is acknowledged.
 	if s.sent > 0 {
 		enable(s.fd, unix.TCP_NODELAY)
 	}
@@ -148,7 +149,7 @@ func (s *Stream) Linger() {
 	s.fd = -1
 }
 
-// SetContext replaces the context of Dial. The deadline stays.
+// SetContext replaces the context that was passed to Dial. It does not change the Stream's deadline.
 func (s *Stream) SetContext(ctx context.Context) { s.ctx = ctx }
 
 // SetDeadline limits later reads and writes. The time must not be zero.
@@ -160,8 +161,8 @@ func (s *Stream) SetDeadline(t time.Time) error {
 // SetReadDeadline is the same as SetDeadline.
 func (s *Stream) SetReadDeadline(t time.Time) error { return s.SetDeadline(t) }
 
-// SetWriteDeadline does nothing. After it has sent close_notify, crypto/tls sets a write deadline in the past. A Stream has only one
-// deadline, so that would also end the reads.
+// SetWriteDeadline does nothing. crypto/tls sets a write deadline in the past after it has sent close_notify. A Stream has a single
+// deadline for reads and writes, so applying that deadline would make reads fail too.
 func (s *Stream) SetWriteDeadline(time.Time) error { return nil }
 
 // LocalAddr implements net.Conn.

@@ -22,14 +22,14 @@ type Container struct {
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
-	// Deferred means that the liveness probe has failed, but the restart limiter makes the restart wait. The probe keeps running,
-	// so the container can recover.
+	// Deferred is true if the liveness probe has failed, but the restart must wait for the coordinator's permission. The probe
+	// keeps running during the wait, so the container can recover.
 	Deferred bool
 }
 
 // Tracker tracks the verdict of one probe. Create it with New. The probe is in one of four states:
 //
-//	disabled  The container is not running, or it is not the turn of this kind of probe; see Enabled.
+//	disabled  The container is not running, or this kind of probe does not run at this stage of its startup; see Enabled.
 //	delayed   The probe is enabled, but its initial delay has not passed.
 //	active    Attempts run. A run of equal results sets the verdict when it reaches its threshold.
 //	paused    The verdict is final for this container instance, and results are ignored; see Observe.
@@ -40,7 +40,7 @@ type Tracker struct {
 	delay            time.Duration
 	successThreshold int32
 	failureThreshold int32
-	// consecutive is the length of the current run of equal results, and last is their value.
+	// consecutive is the number of times in a row that the probe has had its latest result. The field last stores that result.
 	consecutive int32
 	kind        spec.ProbeKind
 	last        spec.Result
@@ -122,8 +122,8 @@ func (t *Tracker) DelayEnd() time.Time { return t.container.StartedAt.Add(t.dela
 // Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
 // reaches the threshold (rules 5.2.11 to 5.2.13 of docs/probes.md).
 //
-// A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except while the restart is
-// deferred. A paused probe resumes with the next container instance.
+// A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except while the restart waits for the
+// coordinator's permission (Container.Deferred). A paused probe resumes with the next container instance.
 func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	if r == spec.ResultUnknown || t.paused {
 		return false // the result is discarded (rule 4.3)
@@ -145,7 +145,7 @@ func (t *Tracker) Observe(r spec.Result, now time.Time) (changed bool) {
 	return changed
 }
 
-// AtThreshold reports whether the current run of equal results has reached its threshold.
+// AtThreshold reports whether the latest result has occurred often enough in a row to reach successThreshold or failureThreshold.
 func (t *Tracker) AtThreshold() bool {
 	if t.last == spec.ResultFailure {
 		return t.consecutive >= t.failureThreshold

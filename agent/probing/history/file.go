@@ -59,8 +59,8 @@ const (
 	// durations (elapsed, CPU, lag), one byte for outcome and result, and the HTTP status.
 	attemptBytes = 1 + 3*4 + 8 + 3*4 + 1 + 2
 	probeBytes   = 1 + 2*4 + 1
-	// firstText is the number of the first text record in a block. The numbers 0 and 1 are reserved for noOutput and
-	// lostOutput.
+	// firstText is the number of the first text record in a block. The numbers 0 and 1 are reserved: noOutput stands for an empty string,
+	// and lostOutput for an output that was dropped for lack of space.
 	firstText = 2
 	// maxText is the maximum length of a string in the file, in bytes.
 	maxText = MaxOutput
@@ -380,8 +380,8 @@ func bounded(s string) string { return s[:min(len(s), maxText)] }
 
 // text returns the ID of the string s in the file's current block, b. It stores s if the block does not have it yet.
 //
-// Set output to true if s is the output of a probe. Each block has room for maxTexts bytes of such strings. If s does not fit,
-// the result is lostOutput.
+// Set the parameter output to true if s is the output of a probe. Each block has room for maxTexts bytes of such
+// strings. If s does not fit, the result is lostOutput.
 func (h *File) text(b []byte, s string, output bool) uint32 {
 	if s == "" {
 		return noOutput
@@ -426,8 +426,9 @@ func (h *File) Last(id spec.ProbeID, n int) []spec.Attempt {
 	return slices.Concat(parts...)
 }
 
-// older returns a probe's attempts from one block of the file, and that block's sequence number. It reads the newest block whose number is
-// less than below, or the newest of all if below is 0. If there is no such block, the returned number is 0.
+// older returns a probe's attempts from one block of the file, and that block's sequence number. It reads the newest
+// block whose number is less than the parameter "below". If that parameter is 0, it reads the newest block of all.
+// If there is no such block, the returned number is 0.
 func (h *File) older(below uint64, id *spec.ProbeID) (out []spec.Attempt, number uint64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

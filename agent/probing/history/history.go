@@ -4,18 +4,18 @@
 // optional file of fixed size that survives agent restarts (file.go). Clients can follow new attempts.
 //
 // The file is a memory-mapped ring of independent blocks of 256 KiB. It survives kill -9, and blocks that a power loss has damaged are
-// skipped. An attempt takes 34 to 75 bytes and 178 ns. Disk space is allocated in advance, because a write to a page without space
-// kills the process. A library such as bbolt would need system calls for each write. Outputs are not deduplicated across the whole
-// file, because the index would outlive the blocks that it points to.
+// skipped. Storing an attempt takes 34 to 75 bytes and 178 ns. Disk space is allocated in advance, because on a full disk a write to a
+// mapped page would kill the process. A library such as bbolt would need system calls for each write. Equal outputs are stored once per
+// block, not once per file. An index for the whole file would point to blocks that have been overwritten.
 //
-// The coordinator keeps only eight attempts per probe, without their output. If agents always sent the output, their session traffic
-// would multiply, mostly without a reader. So "muster probe tail" opens a stream to the agent, as "muster logs" does. The stream follows
-// a pod across restarts of its containers. The coordinator closes it when the pod finishes, moves or is deleted, because the agent of a
-// lost node can't do that.
+// The coordinator keeps only eight attempts per probe, without their output. If agents always sent the output, their traffic to the
+// coordinator would multiply, and most of the output would never be read. So "muster probe tail" opens a stream to the agent, as "muster
+// logs" does. The stream follows a pod across restarts of its containers. The coordinator closes the stream when the pod finishes, moves
+// or is deleted, because the agent of a lost node can't do that.
 //
-// Each reader has a queue of QueueSize attempts on the agent. If it is full, the oldest attempts are dropped and counted, so a slow
-// reader never delays a probe. There is no other queue on the way, because it would only drop the same attempts later, and count them
-// in a second place.
+// Each client that follows attempts has a queue of QueueSize attempts on the agent. If the queue is full, the oldest attempts are dropped
+// and counted, so a slow client never delays a probe. There is no second queue between the agent and the client. Such a queue would only
+// drop the same attempts later, and would need its own counter.
 package history
 
 import (
@@ -34,7 +34,7 @@ const (
 	MaxOutput = 1 << 10
 	// MaxOutputs limits the total size of all distinct probe outputs in memory, in bytes.
 	MaxOutputs = 16 << 20
-	// QueueSize limits the attempts that wait for one call of Follow.
+	// QueueSize limits how many attempts are buffered for each caller of Follow. If the caller is too slow, the oldest attempts are dropped.
 	QueueSize = 256
 )
 

@@ -105,8 +105,8 @@ type slot struct {
 	uses int
 }
 
-// Each stored probe output is identified by a number, starting at firstSlot. noOutput stands for an empty output, and lostOutput
-// for one that was dropped for lack of space.
+// Each stored probe output is identified by a number, starting at firstSlot. The number noOutput stands for an empty output. The number
+// lostOutput stands for an output that was dropped for lack of space.
 const (
 	noOutput, lostOutput uint32 = 0, 1
 	firstSlot            uint32 = 2

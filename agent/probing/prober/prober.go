@@ -38,7 +38,8 @@ const (
 	// MaxInFlight is the maximum number of concurrent attempts. Further attempts must wait, and the waiting time is reported as
 	// their lag.
 	MaxInFlight = 256
-	// maxAttempts limits the attempts in one run of a probe. The prober retries only after the outcome "errored" (rule 4.1).
+	// maxAttempts limits how often a probe is tried each time it is due. The prober retries only if the probe could not be executed (the
+	// outcome "errored"), not if it failed (rule 4.1 of docs/probes.md).
 	maxAttempts = 3
 	// maxOutput limits the recorded output of an attempt, in bytes.
 	maxOutput = 1 << 10
@@ -63,25 +64,27 @@ type Target struct {
 	Probe   *spec.Probe
 	Address string
 	Ports   []spec.Port
-	// Dial may be nil. See attempt.Request.
+	// Dial is optional. It opens the connections of a probe that sets the field "host"; see attempt.Request.
 	Dial attempt.DialFunc
 	// Instance, StartedAt and Running describe the container's newest instance.
 	Instance  container.ContainerID
 	StartedAt time.Time
 	Running   bool
-	// Started is true once the container counts as started. Liveness and readiness probes then run, and the startup probe stops.
+	// Started is true once the container has passed its startup probe, if it has one. Liveness and
+	// readiness probes then run, and the startup probe stops.
 	Started bool
 	// Adopted means that the instance was started before the agent restarted.
 	Adopted bool
 	// ReportFirst makes the prober always report an instance's first verdict. Otherwise, the first success of a liveness probe is
 	// not reported, because success is the default.
 	ReportFirst bool
-	// Deferred means that the restart after a failed liveness probe is deferred. The probe keeps running at its normal period.
+	// Deferred is true if the container has failed its liveness probe, but must wait for the coordinator's permission to
+	// restart. The probe keeps running at its normal period.
 	Deferred bool
 }
 
-// verdictReason explains a verdict that comes from the container's state, and not from an attempt. fresh means that the prober sees the
-// instance for the first time.
+// verdictReason returns the reason for a verdict that was set because the container's state changed, and not because of an attempt. The
+// parameter fresh is true if the prober sees this container instance for the first time.
 func (r *Target) verdictReason(fresh bool) spec.VerdictReason {
 	switch {
 	case fresh && r.Adopted:
@@ -99,8 +102,8 @@ type Report struct {
 	Instance container.ContainerID
 	Outcome  spec.Outcome
 	Output   string
-	// Verdict is the probe's state after thresholds. It is ResultUnknown until the instance reaches a success or failure
-	// threshold, and becomes unknown again when the agent restarts.
+	// Verdict is the probe's state after successThreshold and failureThreshold are applied. It is ResultUnknown until the instance reaches one
+	// of these thresholds, and becomes unknown again when the agent restarts.
 	Verdict spec.Result
 }
 
@@ -118,7 +121,8 @@ type Config struct {
 	// Last is an optional callback that supplies ProbeState.Last. It returns the probe's latest attempt that was passed to
 	// Result, or nil if there is none.
 	Last func(spec.ProbeID) *spec.Attempt
-	// StateChanged is called when a probe's verdict, its cause, error state or instance changes.
+	// StateChanged is called when one of these changes: the probe's verdict, the attempt that caused the verdict, the
+	// container instance, or whether the probe can be executed.
 	StateChanged func(spec.ProbeState)
 	// Late, if not nil, returns how long the agent process was stalled since the given time. Tests use it to replace the real
 	// measurement.
@@ -142,7 +146,7 @@ type Metrics interface {
 
 // entry is the scheduling state of one probe, guarded by Prober.mu. Keep it small, since a node may have thousands.
 //
-// The flags queued and running are never both set. With removed, they give four states:
+// The flags queued and running are never both set. Together with the flag removed, they define four states:
 //
 //	idle     The probe is not enabled. Prober.Set queues it when that changes.
 //	queued   The next attempt starts at the time due, or later if MaxInFlight attempts are running.
@@ -162,18 +166,21 @@ type entry struct {
 	periodStart moment
 	// due is when the attempt will start. It is the planned time, rounded up to a multiple of SlotWidth.
 	due moment
-	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero.
+	// inconclusiveSince is the time of the first inconclusive attempt since the last success, or zero if there was none. An attempt
+	// is inconclusive if it timed out while the agent was stalled.
 	inconclusiveSince moment
-	// errored is the output of the first attempt in the current series of errored attempts, or "".
+	// errored is set while the probe cannot be executed. It is the error message of the first attempt that had this problem.
 	errored string
-	// reason and cause explain the verdict; see spec.VerdictChange.
+	// reason says why the probe has its current verdict. The field cause is the attempt that led to
+	// the verdict, or nil. See spec.VerdictChange.
 	reason spec.VerdictReason
 	cause  *spec.Attempt
 	// last is the outcome of the latest attempt. It is zero if there has been no attempt yet.
 	last spec.Outcome
 	// thresholdMet is true once the instance has reached a success or failure threshold. An agent restart resets it.
 	thresholdMet bool
-	// causeFinal is true once cause is the attempt that reached the threshold.
+	// causeFinal is true once the field cause holds the attempt that reached the success or failure threshold. That
+	// field then stays the same until the verdict changes.
 	causeFinal  bool
 	reportFirst bool
 	queued      bool
@@ -201,7 +208,7 @@ type Prober struct {
 	mu      sync.Mutex
 	entries map[spec.ProbeID]*entry
 	wheel   wheel.Wheel[moment, *entry]
-	// free holds up to MaxInFlight finished runs for reuse.
+	// free holds up to MaxInFlight values of the type run that have finished and can be reused.
 	free     []*run
 	overload overload
 }
@@ -276,7 +283,8 @@ func (p *Prober) Set(r Target) {
 		if next <= now {
 			next = now
 			if r.Adopted {
-				next = now.add(w.untilPhase(now)) // avoid a burst of probes after an agent restart
+				// The agent has restarted. Wait for this probe's own offset within its period, so that the probes don't all run at once.
+				next = now.add(w.untilPhase(now))
 			}
 		}
 		p.queue(w, next, next)
@@ -630,13 +638,13 @@ func (p *Prober) record(w *entry, res *attempt.Result, start time.Time, took, la
 	}
 }
 
-// updateCause makes the attempt the cause of the verdict if it qualifies, and reports whether it does. The tracker must have
-// observed the attempt.
+// updateCause decides whether the attempt a is the one that explains the probe's verdict. If so, it stores the attempt in w.cause and
+// returns true. The caller must first pass the attempt's result to w.tracker.Observe.
 //
-// Some verdicts don't come from an attempt. For example, a readiness probe begins with the verdict failure, and may keep it forever. The
-// first attempt that confirms such a verdict, or that is errored, becomes its cause. That attempt often only shows that the server is
-// still starting, so the attempt that reaches the threshold replaces it. No later attempt does, because the coordinator stores each new
-// cause.
+// Normally the cause is the attempt that changed the verdict. But some verdicts don't come from an attempt. For example, a readiness probe
+// begins with the verdict failure, and may keep it forever. The cause is then the first attempt that confirms the verdict or can't be
+// executed. That attempt often only shows that the server is still starting, so the attempt that reaches the threshold replaces it. Later
+// attempts do not replace the cause, because the coordinator would have to store each change.
 func (w *entry) updateCause(a *spec.Attempt, verdictChanged bool) bool {
 	confirms := a.Result != spec.ResultUnknown && a.Result == w.tracker.Verdict()
 	mayBeFirstCause := confirms || a.Outcome == spec.OutcomeErrored
@@ -694,12 +702,15 @@ func (p *Prober) scheduleNext(w *entry, began moment) {
 		return
 	}
 	passed := max(0, began.sub(w.periodStart))/period + 1
-	if p.overload.active { // go to the back of the queue, so that all probes get an equal share
+	// During overload, skip the periods that have passed until now. The probe then goes to the back of the
+	// queue, so that all probes get an equal share.
+	if p.overload.active {
 		passed = max(1, now.sub(w.periodStart)/period)
 	}
 	next := w.periodStart.add(passed * period)
 	if soon := began.add(inconclusiveRetry); w.last == spec.OutcomeInconclusive && soon < next {
-		p.queue(w, w.periodStart, max(soon, now)) // an extra attempt that does not shift the schedule
+		// The attempt timed out while the agent was stalled, so try again soon. This extra attempt does not shift the regular schedule.
+		p.queue(w, w.periodStart, max(soon, now))
 		return
 	}
 	if resultOf(w.last) == spec.ResultSuccess {

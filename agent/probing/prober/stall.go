@@ -15,10 +15,10 @@ const (
 	tickInterval = 20 * time.Millisecond
 	// minDelay is how late a timer may fire without counting as a stall.
 	minDelay = 5 * time.Millisecond
-	// minStall is how long the agent must have been stalled for a timed-out attempt to be inconclusive. The stall must also be
-	// at least 5% of the probe's timeout.
+	// minStall is how long the agent must have been stalled for a timed-out attempt to be ignored as inconclusive. The
+	// stall must also be at least 5% of the probe's timeout.
 	minStall = 20 * time.Millisecond
-	// inconclusiveRetry is the longest pause after an inconclusive attempt.
+	// inconclusiveRetry is the longest time until a probe runs again after an attempt that timed out while the agent was stalled.
 	inconclusiveRetry = time.Second
 )
 

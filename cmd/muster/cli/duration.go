@@ -13,7 +13,7 @@ import (
 func DurationFlag(f *pflag.FlagSet, to *time.Duration, name, usage string) {
 	f.Func(name, usage, func(text string) (err error) {
 		if *to, err = time.ParseDuration(text); err != nil {
-			// After an error, the result is 0, which is refused below.
+			// Try again with the parser that knows days and weeks. If it fails too, it returns 0, and the check below refuses 0.
 			withDays, _ := model.ParseDuration(text)
 			*to = time.Duration(withDays)
 		}

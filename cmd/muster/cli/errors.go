@@ -34,8 +34,9 @@ func (e ExitCode) Error() string { return fmt.Sprintf("command ended with exit c
 // ErrReported is returned by a command that failed and has already printed the reason.
 var ErrReported = errors.New("reported")
 
-// ReportIfInterrupted is for errors that the user must see even after Ctrl-C, such as a failed cleanup. If ctx is canceled and
-// err was not caused by the cancellation, it prints err and returns [ErrReported]. Otherwise it returns err.
+// ReportIfInterrupted is for errors that the user must see even after Ctrl-C, such as a failed cleanup. [Run] does not
+// print errors after Ctrl-C. So if ctx is canceled and err has another cause, ReportIfInterrupted prints err and
+// returns [ErrReported]. Otherwise it returns err.
 func ReportIfInterrupted(ctx context.Context, stderr io.Writer, err error) error {
 	if err == nil || ctx.Err() == nil || errors.Is(err, context.Canceled) {
 		return err

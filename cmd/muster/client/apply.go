@@ -87,7 +87,7 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 
 // outcome is the result of applying one object.
 type outcome struct {
-	// done is "created", "configured", "unchanged" or "replaced".
+	// done is the word that describes the result to the user: "created", "configured", "unchanged" or "replaced".
 	done     string
 	warnings []string
 	// node is the node on which a dry run would place a new pod, or empty.
@@ -101,9 +101,9 @@ type outcome struct {
 // the missing object. The API sends warnings only as text, so there is no field to read instead.
 var missingObject = regexp.MustCompile(`: the (\w+) (\S+) does not exist, so `)
 
-// dropWarningsAbout drops each warning about a missing object if the same command applies that object in the namespace. The
-// coordinator sees one object at a time. So it can't know that the missing object comes later in the manifests, or that it was part
-// of a dry run.
+// dropWarningsAbout drops each warning about a missing object if the same command also applies that object, in the same namespace.
+// The coordinator sends such needless warnings because it sees one object at a time. The missing object may come later in the
+// manifests, or a dry run may have left it unstored.
 func (r *outcome) dropWarningsAbout(objects []object.Manifest, namespace string) {
 	r.warnings = slices.DeleteFunc(r.warnings, func(warning string) bool {
 		missing := missingObject.FindStringSubmatch(warning)
@@ -141,8 +141,8 @@ func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 		if slices.Contains(o.ReceiverWarnings, w) {
 			continue
 		}
-		// A warning about receivers is usually the same for all checks, so it is printed only once. The API sends each warning as one text
-		// that starts with the path of its field.
+		// A warning about the receivers of alerts is usually the same for all checks, so remember it and print it only once. The API sends each
+		// warning as one text that starts with the path of its field.
 		if strings.HasPrefix(w, "spec.receivers:") {
 			o.ReceiverWarnings = append(o.ReceiverWarnings, w)
 		}
@@ -320,8 +320,8 @@ func place(ctx context.Context, x object.Manifest, c *object.Client) (node strin
 		return "", nil
 	}
 	r, _ := dryRunCreate(ctx, trial, c)
-	// For these workloads, a single node would mislead the user. A DaemonSet runs on all nodes. The pods of a Job or a CronJob may run
-	// much later, or may have finished already.
+	// Return no node for a DaemonSet, a Job or a CronJob, because a single node name would mislead the user. A DaemonSet runs on all nodes.
+	// The pods of a Job or a CronJob may run much later, or may have finished already.
 	if x.Kind != kind.Pod && !x.Kind.Scalable() {
 		r.node = ""
 	}

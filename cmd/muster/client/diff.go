@@ -108,7 +108,7 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace b
 	}
 	live := object.Item{}
 	err = &object.NotFoundError{Kind: x.Kind, Namespace: x.Namespace, Name: x.Name}
-	// An object that has only a generateName is always new, so there is no live object to fetch.
+	// An object without a name gets one from metadata.generateName. It is always new, so there is no live object to fetch.
 	if x.Name != "" {
 		live, err = c.Get(ctx, x.Kind, x.Namespace, x.Name)
 	}

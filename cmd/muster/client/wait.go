@@ -27,7 +27,7 @@ import (
 const week = 7 * 24 * time.Hour
 
 func waitCommand(env cli.Env) *cobra.Command {
-	// This command has its own Options, because its --timeout defaults to 30 s. The default of the other commands is 0.
+	// This command does not use the shared Options, because its --timeout defaults to 30 s. In the other commands, the default is 0.
 	o := &command.Options{Env: env, Timeout: 30 * time.Second}
 	w := waitSpec{}
 	all := false
@@ -199,8 +199,8 @@ func runWait(ctx context.Context, o *command.Options, w *waitSpec, all bool, arg
 
 // waitGroup tracks all objects of one kind that the command waits for. It uses a single watch for them.
 //
-// Each object starts in pending. It leaves pending when it meets the condition, or when it moves to failed. It is never in both maps.
-// The group is over when pending is empty and the field "any" is false.
+// Each object starts in the map pending. An object that meets the condition is removed from pending. An object that can no longer meet it
+// moves to the map failed. The group is finished when pending is empty and the field "any" is false.
 type waitGroup struct {
 	kind  *kind.Kind
 	query object.Query
@@ -258,7 +258,8 @@ func waitGroups(
 		}
 	}
 	for _, g := range groups {
-		// The selector has already chosen the objects. The watch must not use it, because it would then lose an object whose labels change.
+		// The label selector has already chosen the objects, so remove it from the query. A watch with the selector would stop reporting
+		// an object if the object's labels changed.
 		g.query.LabelSelector = ""
 		if g.any {
 			g.query.LabelSelector = o.Selector
@@ -339,8 +340,8 @@ func (g *waitGroup) handle(w *waitSpec, ch object.Change, out *orderedOutput) er
 	return nil
 }
 
-// synced is called after the watch has sent its initial list. If the command waits for an object that was not listed, that object
-// is treated as nonexistent.
+// synced is called after the watch has sent its initial list. A pending object that was not in this list does not exist. That is a success
+// for --for=delete, and --for=create keeps waiting. For any other condition, it is an error.
 func (g *waitGroup) synced(w *waitSpec, out *orderedOutput) {
 	if w.created {
 		return

@@ -38,9 +38,9 @@ const (
 
 const secretAnnotation = "muster_secret"
 
-// Kubernetes sets environment variables for each Service. For a Service called muster-agent or muster-agent-metrics,
-// their names have the same prefix as muster's settings. serviceLink matches the rest of such names, so that they can
-// be ignored. No flag may have a name that matches.
+// serviceLink matches the environment variables that Kubernetes sets for each Service, so that they can be ignored. For a Service called
+// muster-agent, such a variable is MUSTER_AGENT_SERVICE_HOST, which has the same prefix as muster's settings. The pattern is applied to the
+// name without that prefix. No flag may have a name that matches.
 var serviceLink = regexp.MustCompile(`(^|_)(SERVICE_HOST|SERVICE_PORT_\w+|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_ADDR)?)?)$`)
 
 // Settings tracks the flags of one command and the source of each value.
@@ -254,7 +254,8 @@ func flagValue(value any, kind string) (string, error) {
 
 // suggest returns a "did you mean" hint with the most similar flag name, or "" if none is similar.
 func (s *Settings) suggest(name string, show func(string) string) string {
-	best, distance := "", 4 // four or more edits are unlikely to be a typo
+	// Suggest only a name that differs by fewer than four edits. A larger difference is unlikely to be a typo.
+	best, distance := "", 4
 	s.flags.VisitAll(func(f *pflag.Flag) {
 		if d := editDistance(name, f.Name); d < distance {
 			best, distance = f.Name, d

@@ -17,7 +17,8 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/series"
 )
 
-// leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. It is short, so that a failover is quick to demonstrate.
+// leaseTTL is the value of the coordinator's --lease-ttl and --agent-grace. These flags set how long the cluster waits for a silent node.
+// The value is short, so that a failover is quick to demonstrate.
 const leaseTTL = "5s"
 
 // defaultDir returns the default value of --data-dir. It returns "" if neither XDG_STATE_HOME nor HOME is usable.

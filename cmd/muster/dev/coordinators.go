@@ -31,9 +31,9 @@ func coordinatorName(i int) string {
 
 var isCoordinator = regexp.MustCompile(`^coordinator(-\d)?$`).MatchString
 
-// startCoordinators starts the first coordinator in a new directory. If the directory has coordinators from an earlier
-// run, it starts all of them together, because none can serve without a quorum. It waits until one listens, and returns
-// that one's addresses and the admin's client context.
+// startCoordinators starts only the first coordinator if the cluster is new. If the directory has coordinators from an earlier run, it
+// starts all of them together, because they can't serve until a majority is running. It waits until the first started coordinator listens.
+// It returns the addresses of that coordinator, and the admin's client context.
 func (d *Cluster) startCoordinators(ctx context.Context) (addresses datadir.Addresses, admin clientconfig.Context, err error) {
 	var names []string
 	for i := range d.cfg.Coordinators {
@@ -117,7 +117,7 @@ func (d *Cluster) startCoordinator(name string, env []string) error {
 		}
 		args = append(args, l.flag, net.JoinHostPort(d.hosts.Address(name), port))
 	}
-	// A killed coordinator leaves this file behind with stale ports.
+	// Remove the old address file. A killed coordinator leaves it behind, and its ports must not be taken for those of the new process.
 	if err := os.Remove(addressFile); ignore(err, fs.ErrNotExist) != nil {
 		return err
 	}

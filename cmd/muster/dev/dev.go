@@ -42,11 +42,11 @@ import (
 // ContextName is the name of the cluster's context in the client config.
 const ContextName = "dev"
 
-// tokenFile is the file in the cluster's directory that has the token of the page.
+// tokenFile is the file in the cluster's directory that has the access token for the cluster's web page.
 const tokenFile = "page.token"
 
-// logFile is the file in the cluster's directory that has the output of all servers. It is rotated at maxLogMiB, and one older file is
-// kept. logFiles matches both.
+// logFile is the file in the cluster's directory that has the output of all servers. maxLogMiB is the size at which this file is rotated,
+// and one older file is kept. logFiles is a pattern that matches the current file and the older file.
 const logFile, logFiles, maxLogMiB = "servers.log", "servers*.log", 10
 
 // MaxNodes limits the number of nodes. Each node needs a subnet of 127.77.0.0/16.
@@ -66,7 +66,7 @@ type Config struct {
 	AgentFlags []string
 	// CoordinatorFlags are extra arguments for every coordinator.
 	CoordinatorFlags []string
-	// FreePorts makes the first coordinator and the page listen on arbitrary free ports, even if their default ports are available.
+	// FreePorts is true if the first coordinator and the web page must listen on arbitrary free ports instead of their default ports.
 	FreePorts bool
 	// ContextFile is the path of a client config. If it is set, the cluster is added to that file as the current context.
 	ContextFile string
@@ -86,8 +86,8 @@ type Cluster struct {
 	log io.Writer
 	// exited receives each server process after it has exited.
 	exited chan *child
-	// children has the processes of all servers: first the coordinators, then the agents. coordinators has only the
-	// former.
+	// children has the processes of all servers: first the coordinators, then the agents. coordinators
+	// has only the processes of the coordinators.
 	children, coordinators []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
@@ -152,8 +152,9 @@ func New(cfg Config, apply Apply, stdout, stderr io.Writer) (*Cluster, error) {
 	}, nil
 }
 
-// Run starts the cluster and runs it until ctx is canceled or a signal arrives. It then stops all servers, pods, supervisors and
-// guards. A second signal kills them without a grace period. Run returns an error if the cluster fails to start or to stop.
+// Run starts the cluster and runs it until ctx is canceled or a signal arrives. It then stops all servers and pods, and the
+// agents' helper processes (supervisors and guards). A second signal kills them without a grace period. Run returns an error
+// if the cluster fails to start or to stop.
 func (d *Cluster) Run(ctx context.Context) error {
 	lock, err := datadir.Lock(d.cfg.Dir, datadir.Dev, "")
 	if err != nil {
@@ -174,7 +175,8 @@ func (d *Cluster) Run(ctx context.Context) error {
 	}
 	runErr := d.run(ctx, lock)
 	if ctx.Err() != nil {
-		runErr = nil // errors caused by the shutdown are expected
+		// Ignore the error, because the shutdown makes running operations fail.
+		runErr = nil
 	}
 	return errors.Join(runErr, d.stop(force))
 }
@@ -287,8 +289,8 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
-	// Print the cluster's warnings, such as the one about a forgotten --notify. An error is ignored here: the user sees
-	// it with "muster status".
+	// Print the cluster's warnings, for example that the previous start had --notify and this start does not. Ignore a failed request, because
+	// "muster status" shows the same information.
 	state, _ := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
 	for _, warning := range state.GetWarnings() {
 		d.logf("warning: %s", warning)
@@ -503,7 +505,8 @@ func (p *child) exited() bool {
 	}
 }
 
-// These are the grace periods of Cluster.stop. Their sum must stay below 10 s, the time limit for stopping "muster dev".
+// These constants are how long Cluster.stop waits for the agents, the pods and the coordinators to exit after SIGTERM. Their sum must stay
+// below 10 s, the time limit for stopping "muster dev".
 const (
 	agentStopTime       = 4 * time.Second
 	podStopTime         = 2 * time.Second
@@ -528,7 +531,8 @@ func terminate(force context.Context, servers []*child, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(force, timeout)
 	defer cancel()
 	for _, p := range servers {
-		_ = p.cmd.Process.Signal(syscall.SIGTERM) // fails only if the process has exited
+		// Ignore the error. Signal fails only if the process has already exited.
+		_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	}
 	for _, p := range servers {
 		wake.Wait(ctx, p.done)
@@ -543,7 +547,8 @@ func (d *Cluster) stopPods(force context.Context) {
 	for {
 		found, err := d.processes()
 		if err != nil {
-			return // the caller lists the processes again and reports the error
+			// Ignore the error here. The caller lists the processes again, and then reports the error.
+			return
 		}
 		supervisors := map[int]bool{}
 		for _, p := range found {
@@ -557,7 +562,8 @@ func (d *Cluster) stopPods(force context.Context) {
 			left++
 			if !signaled[p.PID] {
 				signaled[p.PID] = true
-				_ = p.Signal(syscall.SIGTERM) // if this fails, Cluster.stop kills the process later
+				// If the signal fails, Cluster.stop kills the process later.
+				_ = p.Signal(syscall.SIGTERM)
 			}
 		}
 		if left == 0 || !wake.Sleep(ctx, 20*time.Millisecond) {
@@ -613,8 +619,8 @@ func cleanKernel(dir string) error {
 	return nil
 }
 
-// Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL to the server, and to a node's
-// guard, supervisors and containers. It returns the number of killed processes.
+// Kill simulates a power failure of a node or coordinator of the cluster in dir. It sends SIGKILL to the server. For a node, it also kills
+// the containers and the agent's helper processes (the guard and the supervisors). It returns the number of killed processes.
 func Kill(ctx context.Context, dir, name string) (int, error) {
 	servers, err := serverNames(dir)
 	if err != nil {
@@ -660,7 +666,8 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	if err != nil {
 		return processes, err
 	}
-	logs, _ := fs.Glob(os.DirFS(dir), logFiles) // the pattern is valid
+	// Glob fails only for an invalid pattern, and logFiles is valid.
+	logs, _ := fs.Glob(os.DirFS(dir), logFiles)
 	others := []string{sharedDir, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock"}
 	for _, name := range slices.Concat(servers, logs, others) {
 		if err := dirtree.RemoveAll(filepath.Join(dir, name)); err != nil {

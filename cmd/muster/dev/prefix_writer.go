@@ -17,11 +17,12 @@ const maxTail = 10
 
 // prefixWriter adds a prefix to each line. It writes only whole lines, so that several writers can share an output.
 type prefixWriter struct {
-	mu     *sync.Mutex // shared by all writers that use the same output
+	// mu protects out. All prefixWriters that use the same output share this mutex.
+	mu     *sync.Mutex
 	out    io.Writer
 	prefix string
-	// terminal is where the user sees output. It gets a copy of the coordinator's warning about forgotten flags. It may
-	// be nil.
+	// terminal is the user's terminal, or nil. Only one log line is copied to it: the coordinator's warning that
+	// flags of the previous start are missing.
 	terminal io.Writer
 
 	pendingMu sync.Mutex
@@ -56,9 +57,10 @@ func (p *prefixWriter) emit() {
 	p.pending = p.pending[:0]
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	_, _ = p.out.Write(line) // a closed log output must not stop the cluster
-	// The coordinator is another process, and only its log is available here. So the warning is found by its text,
-	// through a constant that both sides share.
+	// Ignore the error, because a closed log output must not stop the cluster.
+	_, _ = p.out.Write(line)
+	// If the coordinator warns that flags of the previous start are missing, also show that line on the user's terminal. The coordinator is
+	// another process, so the warning can only be recognized by its text in the log.
 	if p.terminal != nil && bytes.Contains(line, []byte(coordinator.ForgottenFlags)) {
 		_, _ = p.terminal.Write(line)
 	}

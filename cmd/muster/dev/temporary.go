@@ -16,7 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/dirtree"
 )
 
-// Temporary is the cluster of a load test. It has one coordinator and no page, and is not safe for concurrent use.
+// Temporary is the cluster of a load test. It has one coordinator and no web page. It is not safe for concurrent use.
 type Temporary struct {
 	cluster *Cluster
 	join    string

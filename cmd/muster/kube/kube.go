@@ -47,12 +47,13 @@ type Client struct {
 	dynamic dynamic.Interface
 }
 
-// New makes a client from the file kubeconfig. If that is "", it tries $KUBECONFIG, ~/.kube/config and the pod's service account,
-// as kubectl does. It sends no request.
+// New makes a client from the file at the path kubeconfig. If the path is "", it tries $KUBECONFIG, ~/.kube/config and the pod's service
+// account, as kubectl does. It sends no request.
 func New(kubeconfig string) (*Client, error) {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = kubeconfig
-	// The default rules copy a config file from an old location to ~/.kube/config. muster must not write to the home directory.
+	// Turn off the migration rules. They copy a config file from an old location to ~/.kube/config, and muster
+	// must not write to the user's home directory.
 	rules.MigrationRules = nil
 	loader := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, nil)
 	cfg, err := loader.ClientConfig()
@@ -108,13 +109,14 @@ func List[T any](ctx context.Context, c *Client, resource Resource, namespace, s
 		if err != nil && !runtime.IsMissingKind(err) {
 			return nil, err
 		}
-		// The dynamic client accepts an object of any kind as an empty list. Callers would then think that all objects are gone.
+		// Check that the response is really a list. The dynamic client treats any other object as an empty list, and callers
+		// would then think that all objects are gone.
 		if err != nil || !strings.HasSuffix(page.GetKind(), "List") {
 			return nil, errors.New("the response is not a list")
 		}
 		return page, nil
 	})
-	// A page needs much more memory than the few fields in T, so the pager must not collect pages in advance.
+	// Do not let the pager fetch pages in advance. A page has whole objects, so it needs much more memory than the few fields in T.
 	pages.PageBufferSize = 0
 	var items []T
 	err := pages.EachListItem(withByteLimit(ctx), metav1.ListOptions{LabelSelector: selector}, func(object runtime.Object) error {
@@ -145,11 +147,11 @@ func requestError(verb, path string, err error) error {
 	if err == nil {
 		return nil
 	}
-	// A url.Error contains the URL, which would repeat the path.
+	// Unwrap a url.Error. Its text contains the URL, so the path would appear twice in the message.
 	if urlErr, ok := errors.AsType[*url.Error](err); ok {
 		err = urlErr.Err
 	}
-	// This error of client-go quotes the whole response, which may be the data of a Secret.
+	// Replace client-go's error for a missing kind. It quotes the whole response, which may be the data of a Secret.
 	if runtime.IsMissingKind(err) {
 		err = errors.New("the response is not an object")
 	}

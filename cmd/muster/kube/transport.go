@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// requestTimeout limits one request, because a frozen server still accepts connections.
+	// requestTimeout limits one request. The limit is needed because a server that hangs may still accept connections and never respond.
 	requestTimeout = 30 * time.Second
-	// maxBytes limits one response, and all pages of a list together.
+	// maxBytes limits the size of one response. For a list, it limits the total size of all pages.
 	maxBytes = 64 << 20
 )
 
@@ -50,7 +50,7 @@ func newRESTClient(cfg *rest.Config) (rest.Interface, error) {
 	cfg.UserAgent = "muster"
 	// By default, client-go allows 5 requests per second, which would delay the pages of a long list. -1 turns that limit off.
 	cfg.QPS = -1
-	// By default, client-go prints the server's warnings to stderr, in another format than muster's log.
+	// Drop the server's warnings. By default, client-go prints them to stderr, in a format that differs from muster's log.
 	cfg.WarningHandlerWithContext = rest.NoWarnings{}
 	transport, err := rest.TransportFor(cfg)
 	if err != nil {
@@ -111,7 +111,8 @@ func (t strictTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	case err != nil:
 		return nil, err
 	}
-	// Without this header, client-go decodes the body as JSON. So a proxy that changes the content type does no harm.
+	// Remove the Content-Type header, so that client-go always decodes the body as JSON. Then a proxy
+	// that changes the content type does no harm.
 	resp.Header.Del("Content-Type")
 	resp.Body = io.NopCloser(bytes.NewReader(data))
 	return resp, nil

@@ -63,7 +63,8 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	case cfg.Cluster != nil && cfg.Simulated:
 		return cli.Usagef("--simulated: cannot be set for a running cluster, because the agents would vote on its real checks")
 	case cfg.Cluster == nil:
-		program, _ := os.Executable() // if it fails, so does the start
+		// Ignore the error. Without the program's path, harness.StartReady fails below and reports the problem.
+		program, _ := os.Executable()
 		cfg.Dir = filepath.Join(os.TempDir(), "muster-loadtest-"+rand.Text())
 		job := dev.Config{Program: program, Dir: cfg.Dir, Nodes: cfg.Agents}
 		if cfg.Simulated {
@@ -74,7 +75,8 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 			return failed
 		}
 		defer cluster.Finish("the cluster", &err)
-		target, _ := harness.LoadContext(filepath.Join(cfg.Dir, "client.yaml")) // the cluster has used it
+		// Ignore the error. The cluster has just written this file, and has connected with the same settings.
+		target, _ := harness.LoadContext(filepath.Join(cfg.Dir, "client.yaml"))
 		cfg.Cluster = &target
 	}
 	_, err = Measure(cmd, o, cfg.Run, func(s checks.Sample) string {
@@ -83,10 +85,11 @@ func runChecks(cmd *cobra.Command, o *Options, cfg *checks.Config) (err error) {
 	return err
 }
 
-// runCluster implements the child process that runs a temporary cluster. It removes the cluster when its input is
-// closed. That also happens if the parent is killed.
+// runCluster implements the child process that runs a temporary cluster. It removes the cluster when its standard input is closed. The
+// input is also closed if the parent process is killed, so no cluster is left behind.
 func runCluster(ctx context.Context, in io.Reader, out io.Writer) error {
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // keep running after the parent exits
+	// Catch SIGPIPE. Otherwise, a write after the parent process has exited would kill this process before it removes the cluster.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	var cfg dev.Config
 	ctx, cancel, _, err := harness.ReadJob(ctx, in, &cfg)
 	m, invalid := dev.NewTemporary(cfg, nil, os.Stderr)

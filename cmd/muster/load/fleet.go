@@ -110,7 +110,7 @@ func fleetProgress(cfg *fleet.Config, p fleet.Progress) string {
 		return p.Activity
 	}
 	text := ""
-	// The later phases of the fleet test have no known duration, so they get no progress bar.
+	// Show a progress bar only during the warm-up and the measured runs. The later phases of the test have no known duration.
 	if s.WarmUp || s.Run > 0 {
 		text = Bar(s.At, int((cfg.Warmup + time.Duration(cfg.Runs)*cfg.Duration).Seconds()))
 	}
@@ -127,7 +127,8 @@ func (o *Options) clusterFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.config.Context, "context", "", "measure the running cluster of this context instead of starting one")
 }
 
-// selectCoordinator sets the command lines of the load test's child processes in cfg, and the running coordinator if there is one.
+// selectCoordinator sets the command lines of the load test's child processes in cfg. If --config or --context selects a running cluster,
+// it also sets cfg.External to that cluster.
 func (o *Options) selectCoordinator(cfg *fleet.Config) error {
 	program, err := os.Executable()
 	cfg.CoordinatorArgv, cfg.AgentsArgv = []string{program, "loadtest", "coordinator"}, []string{program, "loadtest", "agents"}
@@ -137,8 +138,8 @@ func (o *Options) selectCoordinator(cfg *fleet.Config) error {
 	return err
 }
 
-// running returns the cluster of --config or --context, or nil. Environment variables alone never select a cluster, which protects
-// real clusters from accidental load.
+// running returns the running cluster that --config or --context selects. It returns nil if neither flag is set, even if environment
+// variables select a cluster. This protects real clusters from an accidental load test.
 func (o *Options) running() (*clientconfig.Context, error) {
 	if o.config == (cli.ConfigFlags{}) {
 		return nil, nil

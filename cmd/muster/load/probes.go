@@ -39,7 +39,8 @@ failed (sums) and max (overall maximum). Ctrl-C prints the figures so far and ex
 			"  muster loadtest probes --kind http --targets 10000 --period 10s --cores 1 --runs 5 --report report.html",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("warmup") {
-				cfg.Warmup = -1 // selects the default
+				// A negative value selects the default warm-up time, which is one period plus 2 s.
+				cfg.Warmup = -1
 			}
 			return runProbes(cmd, o, cfg, address)
 		},
@@ -159,7 +160,8 @@ Other machines cannot connect. Kind slow responds to HTTP after --delay, and kin
 	f.DurationVar(&delay, "delay", delay, "response delay of kind slow, 0 to 1m")
 	f.StringVar(&caFile, "ca-file", "", "give kind https a certificate chain for \"localhost\", and write its root to this file")
 	f.BoolVar(&driven, "driven", false, "print the connection counts for each line on stdin, and exit at EOF")
-	f.Lookup("driven").Hidden = true // only the load tests pass it
+	// The flag --driven is hidden, because only the load tests use it, when they start this command as a child process.
+	f.Lookup("driven").Hidden = true
 	o.OutputFlag(cmd)
 	return cmd
 }

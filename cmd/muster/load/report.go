@@ -41,7 +41,7 @@ func Measure[P, R any, PR result[R]](cmd *cobra.Command, o *Options, run func(co
 	if r == nil {
 		return nil, err
 	}
-	// Write the report before printing the result, because printing to a closed stdout terminates the process.
+	// Write the report before printing the result. If stdout is a closed pipe, printing terminates the process, and the report would be lost.
 	if o.report != "" {
 		var page bytes.Buffer
 		reportErr := r.Report(&page)

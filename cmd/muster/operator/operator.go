@@ -1,6 +1,6 @@
-// Package operator automates the admin's routine work when muster runs on Kubernetes. "muster operator" keeps valid
-// tokens and client configs in Secrets (secrets.go). It also updates and removes outposts when their Kubernetes Nodes
-// change (outposts.go). start.go decides whether a starting coordinator creates a cluster or joins one.
+// Package operator automates the admin's routine work when muster runs on Kubernetes. "muster operator" keeps valid tokens and client
+// configs in Secrets (secrets.go). It also updates and removes outposts, which are agents that only probe targets, when their Kubernetes
+// Nodes change (outposts.go). start.go decides whether a starting coordinator creates a cluster or joins one.
 package operator
 
 import (
@@ -22,27 +22,29 @@ import (
 )
 
 const (
-	// interval is the pause between two rounds. When a Node is deleted, its outpost must be removed within 48 s after
-	// it stops. Otherwise, the alert NodeLost fires.
+	// interval is the pause between two runs of the operator's loop. It must be short. When a Kubernetes Node is deleted, the outpost (the
+	// probing agent) on that Node stops. The operator must then remove the outpost within 48 s, or the alert NodeLost fires.
 	interval = 10 * time.Second
-	// retryPause is the pause while a coordinator or a Secret is not ready.
+	// retryPause is the pause before the next try while a coordinator or a Secret is not ready.
 	retryPause = 2 * time.Second
 )
 
 // operator has the flags, the API clients and the cached tokens of "muster operator".
 type operator struct {
 	name, coordinator, server string
-	// clients maps the name of each client config that the operator keeps to its role.
+	// clients is the value of --clients. The operator keeps one client config for each entry. The key is the name of the client, and the
+	// value is the client's role, such as "viewer".
 	clients map[string]string
 
 	kube   *kube.Client
 	muster *object.Client
 	log    *slog.Logger
-	// created has the latest token that was created for each Secret. If a Secret loses the token or can't be written,
-	// the same token is written again. Creating a new one in each round would soon reach trust.MaxTokens.
+	// created maps the name of a Secret to the latest join token that was created for it. If the Secret loses the token or can't be written,
+	// the operator writes the same token again. A new token for each try would soon reach the limit trust.MaxTokens.
 	created map[string]string
-	// tokens caches the result of ListTokens, and listed is the time of that call.
+	// tokens caches the result of the last ListTokens call.
 	tokens []*musterv1.Token
+	// listed is the time of the last ListTokens call.
 	listed time.Time
 }
 
@@ -81,8 +83,8 @@ The Helm chart runs this command in each coordinator's pod, with an admin's clie
 	return cmd
 }
 
-// run repeats the operator's round until ctx ends. A round does nothing unless op.coordinator is the leader. Each round
-// reads the client config again, because the coordinator renews it.
+// run repeats the operator's work in a loop until ctx ends. It skips the work unless op.coordinator is the leader. Each iteration reads the
+// client config again, because the coordinator renews that file.
 func (op *operator) run(ctx context.Context, o *command.Options) {
 	var repeats telemetry.Repeats
 	var pause time.Duration

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// ownerLabel marks the outposts that have joined with the operator's token. Only a token or an admin can label an outpost.
+	// ownerLabel marks the outposts (agents that only probe targets) that have joined with the operator's token. An outpost can't set this
+	// label itself, because its labels come only from its join token or from an admin.
 	ownerLabel = "muster.dev/kubernetes"
 	zoneLabel  = "topology.kubernetes.io/zone"
 )
@@ -38,8 +39,8 @@ func (n *node) leaving() bool {
 	return n.Metadata.DeletionTimestamp != "" || slices.Contains(n.Spec.Taints, taint{"ToBeDeletedByClusterAutoscaler"})
 }
 
-// followNodes updates the operator's outposts from their Nodes. It deletes an outpost that is disconnected and whose
-// Node is gone or leaving.
+// followNodes keeps the operator's outposts (agents that only probe targets) in sync with the Kubernetes Nodes on which they run. It
+// deletes a disconnected outpost if its Node is gone or is being removed.
 func (op *operator) followNodes(ctx context.Context) error {
 	var outposts []*musterv1.Node
 	for n, err := range client.List[*musterv1.Node](ctx, op.muster, &musterv1.ListNodesRequest{LabelSelector: ownerLabel + "=" + op.name}) {
@@ -50,8 +51,8 @@ func (op *operator) followNodes(ctx context.Context) error {
 			outposts = append(outposts, n)
 		}
 	}
-	// List the Nodes after the outposts. In the other order, a new outpost could be listed without its Node, and would
-	// be deleted.
+	// List the Kubernetes Nodes after muster's outposts. In the opposite order, a new Node and its outpost could appear between the two
+	// requests. That outpost would seem to have no Node, and could be deleted.
 	nodes, err := kube.List[node](ctx, op.kube, kube.Nodes, "", "")
 	if err != nil {
 		return err
@@ -67,7 +68,8 @@ func (op *operator) followNodes(ctx context.Context) error {
 		name := outpost.Meta.Name
 		switch n := staying[name]; {
 		case n == nil && !outpost.SessionUp:
-			// A connected outpost is not deleted, because it would just join again.
+			// The Kubernetes Node is gone or is being removed. Delete its outpost only after the outpost has disconnected, because a
+			// connected outpost would just join again.
 			op.log.Info("removing an outpost whose Node was deleted", "node", name)
 			_, failed = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
 		case n != nil && n.copyTo(outpost):
@@ -78,16 +80,16 @@ func (op *operator) followNodes(ctx context.Context) error {
 	return err
 }
 
-// copyTo gives an outpost the zone of its Node, and turns off its alerts while the Node is cordoned. It reports whether
-// it has changed the outpost.
+// copyTo copies the zone label of the Kubernetes Node n to the outpost (the probing agent) that runs on n. It also turns off the outpost's
+// alerts while the Node is cordoned. It reports whether it has changed the outpost.
 func (n *node) copyTo(outpost *musterv1.Node) bool {
 	before, meta := proto.Clone(outpost), outpost.Meta
 	if zone := n.Metadata.Labels[zoneLabel]; zone != "" {
 		meta.Labels[zoneLabel] = zone
 	}
-	// An admin may also set the annotation that turns off alerts, and the operator must not remove that one. So the
-	// operator sets Unschedulable together with its own annotation, as a marker. That field has no other effect on an
-	// outpost.
+	// An annotation turns off the outpost's alerts. The operator must remove this annotation only if the operator has set it, and not if
+	// an admin has. To remember that it has set the annotation, the operator also sets outpost.Unschedulable. That field has no other
+	// effect, because an outpost runs no pods.
 	switch {
 	case n.Spec.Unschedulable && meta.Annotations[spec.AnnotationAlert] == "":
 		outpost.Unschedulable = true

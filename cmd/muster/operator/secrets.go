@@ -18,10 +18,10 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// The keys in the Secrets.
+// These constants are keys in the data of the operator's Secrets. tokenKey is the key of a token. configKey is the key of a client config.
 const tokenKey, configKey = "token", "client.yaml"
 
-// listInterval is how long the list of tokens is cached, because each ListTokens is a line in the audit log.
+// listInterval is how long the list of tokens is cached. The list is cached because each ListTokens call adds a line to the audit log.
 const listInterval = 10 * time.Minute
 
 // secretData is the content of a Secret. In a patch, a nil value removes its key.
@@ -59,7 +59,8 @@ func (op *operator) renewSecrets(ctx context.Context) error {
 	return err
 }
 
-// renewToken replaces a token that is no longer fresh.
+// renewToken keeps a usable join token in the Secret "NAME-SUFFIX". It replaces the token if the token is missing, invalid, or
+// more than half used up (see isFreshToken).
 func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1.CreateTokenRequest) error {
 	name := op.name + "-" + suffix
 	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
@@ -92,14 +93,15 @@ func (op *operator) renewToken(ctx context.Context, suffix string, req *musterv1
 func (op *operator) isFreshToken(text string) bool {
 	// If the text is not a token, CAHash is empty, and the comparison below fails.
 	token, _ := identity.ParseToken(text)
-	ca, _ := op.muster.Target.ParseCA() // it can't fail, because the client has parsed the same CA
+	// ParseCA can't fail, because the client has already parsed the same CA.
+	ca, _ := op.muster.Target.ParseCA()
 	return token.CAHash == identity.CAHash(ca) && slices.ContainsFunc(op.tokens, func(t *musterv1.Token) bool {
 		return t.GetId() == token.ID && t.GetUsesLeft() > trust.MaxUses/2 && time.Until(t.GetExpireTime().AsTime()) > trust.MaxTTL/2
 	})
 }
 
-// renewConfig keeps a fresh client config in the named Secret. For the role viewer, it also adds a random token for
-// "muster ui --token-file", which is never replaced.
+// renewConfig keeps a working client config in the named Secret, and replaces the config before it expires. For the role viewer, it also
+// adds a random token for "muster ui --token-file". That token is never replaced.
 func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 	return editSecret(ctx, op.kube, name, func(data secretData) (secretData, error) {
 		changes := secretData{}
@@ -112,7 +114,8 @@ func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 		op.log.Info("renewing a client config", "secret", name)
 		issued, err := op.muster.IssueContext(ctx, role, name)
 		issued.Server, issued.Coordinators = op.server, nil
-		changes[configKey], _ = yaml.Marshal(clientconfig.Config{Contexts: []clientconfig.Context{issued}}) // never fails
+		// Marshal never fails for a client config.
+		changes[configKey], _ = yaml.Marshal(clientconfig.Config{Contexts: []clientconfig.Context{issued}})
 		return changes, err
 	})
 }

@@ -20,8 +20,8 @@ import (
 // Only the first coordinator may create a cluster, and only if there is no sign of an earlier cluster. Two conditions
 // must hold: the Secret has no join token, and each other coordinator has confirmed that its data directory is empty.
 //
-// A coordinator confirms this by adding a key to the Secret. Keys from an earlier start may be out of date. So the
-// first coordinator removes all of them once, and then waits until the others have added theirs again.
+// A coordinator confirms that its data directory is empty by adding a key to the Secret. Keys from an earlier start may be out of date. So
+// the first coordinator removes all these keys once, and then waits until the other coordinators have added their keys again.
 type Start struct {
 	DataDir, Secret string
 	// Address is HOST:PORT of this coordinator. All has the addresses of all coordinators, and must have the same order
@@ -29,7 +29,8 @@ type Start struct {
 	Address string
 	All     []string
 
-	// cleared is true once the old confirmations are removed.
+	// cleared is true once the first coordinator has removed the old keys from the Secret with which
+	// the other coordinators confirmed that they have no cluster.
 	cleared bool
 }
 

@@ -202,8 +202,8 @@ If systemd stops the agent because the machine shuts down, the agent stops its p
 	return cmd
 }
 
-// SupervisorCommand returns a hidden command that acts as the supervisor. It is used by builds that do not embed the separate
-// supervisor binary.
+// SupervisorCommand returns a hidden command that acts as a supervisor (the parent process of a pod's containers). The
+// command is used by builds that do not embed the separate supervisor binary.
 func SupervisorCommand() *cobra.Command {
 	self := []string{"muster", "pod-supervisor"}
 	return &cobra.Command{

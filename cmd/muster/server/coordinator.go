@@ -209,7 +209,7 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 	return cmd
 }
 
-// HistoryFlags declares the settings about the latency of checks. Both "muster coordinator" and "muster dev" have these flags.
+// HistoryFlags declares the flags for the stored latency history of checks. Both "muster coordinator" and "muster dev" have these flags.
 func HistoryFlags(f *pflag.FlagSet, to *series.Config) {
 	f.IntVar(&to.Targets, "check-history-targets", series.Defaults.Targets,
 		"number of targets whose latency is kept for 30 days, at most 100000; 0 turns that off and deletes it")

@@ -66,9 +66,9 @@ func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.C
 	}
 }
 
-// ReadSettings returns the settings that a server would have if it were started with the given config file and
-// environment. The server is "agent" or "coordinator", and the keys of the result are the names of its flags. The file
-// may be missing. After an error, the result has the settings that were read up to that point.
+// ReadSettings returns the settings that a server would have if it were started with the given config file and environment. The
+// parameter server is "agent" or "coordinator". The keys of the result are the names of that server's flags. The file may be
+// missing. After an error, the result has the settings that were read up to that point.
 func ReadSettings(server, file string, environ []string) (map[string]string, error) {
 	flags := pflag.NewFlagSet(server, pflag.ContinueOnError)
 	if server == "agent" {

@@ -37,7 +37,7 @@ import (
 )
 
 const (
-	// checkTimeout limits each check.
+	// checkTimeout limits the duration of each check of "muster doctor".
 	checkTimeout = 20 * time.Second
 	// maxClockSkew is the largest accepted difference from the coordinator's clock. Certificates fail only at a
 	// difference of about an hour, but a much smaller one already makes the times in logs and events misleading.
@@ -88,7 +88,8 @@ func (m *machine) assumeRole() {
 	switch {
 	case m.join != "":
 	case m.joined(agent):
-		// The agent writes this file only if it has learned other addresses, so it may be missing.
+		// The agent writes the file "coordinators" only after it has learned more addresses of
+		// coordinators. So the file may be missing, and the error is ignored.
 		learned, _ := os.ReadFile(m.dataFile(agent, "coordinators"))
 		given := strings.TrimSuffix(strings.TrimPrefix(m.settings[agent]["join"], "["), "]")
 		m.known = strings.Fields(string(learned) + strings.ReplaceAll(given, ",", " "))
@@ -182,7 +183,8 @@ func checkKernel(context.Context) *problem {
 
 func checkCgroups(context.Context) *problem {
 	const remedy = "mount cgroup v2 at /sys/fs/cgroup, writable, and remove cgroup_disable= from the kernel's command line"
-	groups, err := cgroup.New(cgroup.Config{DataDir: fmt.Sprint("/doctor-", os.Getpid())}) // the path only names the group
+	// This directory does not have to exist. Its path is only used to derive the name of the cgroup.
+	groups, err := cgroup.New(cgroup.Config{DataDir: fmt.Sprint("/doctor-", os.Getpid())})
 	if err != nil {
 		return fails(remedy, "%v", err)
 	}
@@ -222,7 +224,8 @@ func (m *machine) checkImages(ctx context.Context) *problem {
 
 // checkAddress fails if --advertise is an IP address that this machine does not have, which is usually a typo.
 func (m *machine) checkAddress(context.Context) *problem {
-	host, _, _ := net.SplitHostPort(m.advertise) // it is empty without a port
+	// If m.advertise has no port, SplitHostPort fails and host is empty. The next line then uses m.advertise as it is.
+	host, _, _ := net.SplitHostPort(m.advertise)
 	if ip, err := netip.ParseAddr(cmp.Or(host, m.advertise)); err == nil && !ip.IsLoopback() {
 		if assigned, _ := localaddr.State(ip); !assigned {
 			return fails(`pass an address that "ip -brief address" shows; behind NAT, set advertise in `+configDir+" instead",
@@ -252,13 +255,14 @@ func (m *machine) listeners() (all []listener) {
 
 func (l listener) port() int {
 	_, port, _ := net.SplitHostPort(l.address)
-	n, _ := strconv.Atoi(port) // checkPorts reports an invalid address
+	// An invalid address gives port 0 here. checkPorts reports that problem to the user.
+	n, _ := strconv.Atoi(port)
 	return n
 }
 
 func (m *machine) checkPorts(ctx context.Context) *problem {
-	// Ports that muster's running servers use are fine. If the list can't be read, these ports are reported as taken
-	// too.
+	// A port that is in use is no problem if a running server of muster uses it. If the list of muster's
+	// ports can't be read, the check reports those ports as taken too.
 	used, _ := localaddr.Listening()
 	for _, l := range m.listeners() {
 		if slices.Contains(used.Muster, int32(l.port())) {
@@ -274,8 +278,8 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 			socket.Close()
 			continue
 		}
-		// The guard's port is announced by the agent, but the guard keeps running when the agent stops. So a port that
-		// is in use is also fine if a guard answers there.
+		// The guard is a helper process that keeps running when the agent stops. Only a running agent adds the guard's port to the list of
+		// muster's ports. So a port that is in use is also no problem if a guard answers there.
 		if l.setting != "guard-listen" || membership.QueryGuard(ctx, l.address).State != membership.GuardAnswered {
 			return fails(fmt.Sprintf(`stop the program that "ss -tulnp sport = %d" shows, or change %s in %s`,
 				l.port(), l.setting, configFile(l.server)), "%v", err)
@@ -285,8 +289,8 @@ func (m *machine) checkPorts(ctx context.Context) *problem {
 }
 
 // checkCoordinator checks that a coordinator of the right cluster answers at the address, and sets *remote to its time.
-// It does not verify the coordinator's certificate, because that would fail if the local clock is wrong. This is safe,
-// because it sends no secret.
+// It does not verify the coordinator's certificate, because the verification would fail if the local clock is wrong.
+// Skipping the verification is safe, because the request contains no secret.
 func (m *machine) checkCoordinator(ctx context.Context, address string, remote *time.Time) *problem {
 	if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
 		return fails("add the port, which is 7700 by default", "%q is not HOST:PORT", address)
@@ -301,7 +305,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	}}
 	resp := &musterv1.GetTimeResponse{}
 	err := locator.Join(ctx, address, cfg, musterv1.CoordinatorService_GetTime_FullMethodName, &musterv1.GetTimeRequest{}, resp)
-	// A gRPC server that lacks the method is reachable. The checks below find out whether it is muster.
+	// The error Unimplemented comes from a gRPC server that lacks the method GetTime, so that server is
+	// reachable. The code below finds out whether the server is muster.
 	answered := err == nil || status.Code(err) == codes.Unimplemented
 	if len(chains) == 0 || !answered {
 		return fails(`check the address, "systemctl status muster-coordinator" on that machine, and the firewalls on the way`,
@@ -314,7 +319,8 @@ func (m *machine) checkCoordinator(ctx context.Context, address string, remote *
 	if resp.GetTime() != nil {
 		*remote = resp.GetTime().AsTime()
 	}
-	token, _ := identity.ParseToken(m.token) // load has checked it
+	// The error can be ignored, because the method load has already validated the token.
+	token, _ := identity.ParseToken(m.token)
 	if m.token != "" && !slices.ContainsFunc(chain, func(c *x509.Certificate) bool { return identity.CAHash(c) == token.CAHash }) {
 		return fails(`create a token with "muster token create" in that cluster`, "the token is not from the CA of %s", address)
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// These match lines in the output of "nft list ruleset" and of iptables-save.
+// These regular expressions match lines in the output of "nft list ruleset" and of iptables-save.
 var (
 	dropsInput    = regexp.MustCompile(`hook input .*policy drop|^:INPUT DROP|^-A INPUT -j (DROP|REJECT)|^table inet firewalld`)
 	dropsForward  = regexp.MustCompile(`hook forward .*policy drop`)
@@ -33,9 +33,9 @@ func (p port) String() string { return fmt.Sprint("port ", p.number, "/", p.prot
 
 // blockedBy returns why a listing of firewall rules blocks one of the ports or the pod network, or "".
 //
-// It can't evaluate the rules exactly, because it does not know the other machines' addresses. It assumes that any rule
-// that accepts a source or an interface lets those machines in. So it may miss a fault, but should not report a false
-// one. The agent later tests the pod network with real packets.
+// blockedBy can't evaluate the rules exactly, because it does not know the other machines' addresses. If a rule accepts any
+// source address or interface, blockedBy assumes that the rule lets the other machines in. So it may miss a fault, but should
+// not report a false one. The agent later tests the pod network with real packets.
 func blockedBy(rules string, ports []port) string {
 	var closed, noForwarding, openToPeers, forwardsPeers, inForward, skip bool
 	open := map[port]bool{}
@@ -47,7 +47,7 @@ func blockedBy(rules string, ports []port) string {
 		if skip {
 			continue
 		}
-		// A forward chain lasts from its hook until the next chain begins.
+		// The rules of a forward chain begin at the line with "hook forward", and end where the next chain begins.
 		if strings.Contains(line, "hook forward") {
 			inForward = true
 		} else if strings.HasPrefix(line, "chain ") {
@@ -90,7 +90,8 @@ func blockedBy(rules string, ports []port) string {
 func inRanges(list string, port int) bool {
 	return slices.ContainsFunc(portRange.FindAllStringSubmatch(list, -1), func(m []string) bool {
 		first, _ := strconv.Atoi(m[1])
-		last, _ := strconv.Atoi(m[2]) // 0 for a single port
+		// For a single port, m[2] is empty and last is 0.
+		last, _ := strconv.Atoi(m[2])
 		return first <= port && port <= max(first, last)
 	})
 }

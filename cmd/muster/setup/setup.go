@@ -4,11 +4,12 @@
 // The commands never change /etc/muster/SERVER.yaml, which belongs to the package and the administrator. They write to the directory
 // SERVER.yaml.d next to it.
 //
-// A user who wants only checks needs no cgroups. So if a new machine fails only the checks for pods, "muster init" and "muster join"
-// continue, and give its agent the setting no-pods. The agent then reports a pod limit of 0. A machine that has already joined may
-// have pods, so the commands fail there unless they get --no-pods. "muster doctor" as root still fails, because scripts use it to
-// ask whether pods can run. Three alternatives were rejected:
-//   - Making the machine an outpost. That needs another token, denies private addresses, and needs a new join to become a node.
+// A user who only monitors external services needs no cgroups. So if a new machine lacks only what pods need, "muster init" and "muster
+// join" continue, and give its agent the setting no-pods. The agent then reports a pod limit of 0. A machine that has already joined
+// may have pods, so the commands fail there unless they get --no-pods. "muster doctor" as root still fails, because scripts use it to
+// ask whether pods can run. Three alternatives to the setting no-pods were rejected:
+//   - Making the machine an outpost (an agent that only probes checks). An outpost needs another token, refuses private
+//     addresses as targets, and must join again to become a node.
 //   - Running pods without limits. One pod could stop the machine, and the checks with it.
 //   - A taint. "muster join" has no right to set one, and a pod that tolerates all taints would still be placed.
 package setup
@@ -52,7 +53,7 @@ const agent, coordinator, page = "agent", "coordinator", "ui"
 
 func unit(server string) string { return "muster-" + server + ".service" }
 
-// configDir has the config files that the units name.
+// configDir is the directory of the config files that the systemd units pass to the servers.
 const configDir = "/etc/muster"
 
 func configFile(server string) string { return filepath.Join(configDir, server+".yaml") }
@@ -69,10 +70,11 @@ type machine struct {
 	join, token                   string
 	coordinator, outpost, noAgent bool
 	node, advertise               string
-	// noPods is the agent's setting no-pods. If podsOptional is true, the method report sets noPods when the machine
-	// can't run pods, instead of failing.
+	// noPods is the agent's setting no-pods. podsOptional is true if the setup may continue on a machine that
+	// can't run pods. The method report then sets noPods instead of failing.
 	noPods, podsOptional bool
-	// known has the coordinators of a machine that has joined. "muster doctor" uses it if join is empty.
+	// known has the addresses of the coordinators that this machine knows from an earlier
+	// join. "muster doctor" tests them if --join is not given.
 	known      []string
 	skipDoctor bool
 	timeout    time.Duration
@@ -161,7 +163,8 @@ func (m *machine) load() (err error) {
 // variable matches an assignment in a unit's EnvironmentFile.
 var variable = regexp.MustCompile(`(?m)^\s*(MUSTER_\w+)=["']?(.*?)["']?\s*$`)
 
-// readSettings returns the settings with which a server's unit would start it. Even after an error, it has the default data directory.
+// readSettings returns the settings with which a server's unit would start it. Even after an
+// error, the result has at least the default data directory.
 func readSettings(name string) (map[string]string, error) {
 	text, _ := os.ReadFile(filepath.Join(configDir, name+".env")) // the file is optional
 	var environ []string
@@ -185,7 +188,7 @@ func (m *machine) joined(server string) bool {
 	return exists(m.dataFile(agent, "identity.pem"))
 }
 
-// refuseSecondCluster fails if "muster init" would create a new cluster on a node of another one.
+// refuseSecondCluster fails if "muster init" would create a new cluster on a machine that is already a node of another cluster.
 func (m *machine) refuseSecondCluster() error {
 	if m.join != "" || !m.joined(agent) || m.joined(coordinator) {
 		return nil
@@ -203,7 +206,8 @@ func (m *machine) setUp(ctx context.Context) error {
 	if err := needSystemd(ctx); err != nil {
 		return err
 	}
-	host, _ := os.Hostname() // the check below rejects an empty name
+	// If Hostname fails, host is empty. CheckNodeName below rejects an empty node name.
+	host, _ := os.Hostname()
 	m.node = cmp.Or(m.node, m.settings[agent]["node"], strings.ToLower(host))
 	if why := validation.CheckNodeName(m.node); why != "" && !m.noAgent {
 		return cli.Usagef("--node %q: %s", m.node, why)
@@ -338,23 +342,24 @@ func (m *machine) mergeSettings(server string, old []byte, settings map[string]a
 	if err := yaml.Unmarshal(old, &merged); err != nil {
 		return nil, err
 	}
-	// The server has no data, so any old settings belong to an installation that is gone.
+	// If the server has not joined a cluster, any old settings belong to an installation whose data is gone. Drop them.
 	if !m.joined(server) {
 		clear(merged)
 	}
-	// Don't keep an old value of join, because a restored coordinator refuses to start with it.
+	// Don't keep an old value of the setting "join". A coordinator that was restored from a snapshot refuses to start if "join" is set.
 	delete(merged, "join")
 	maps.DeleteFunc(settings, func(_ string, value any) bool { return value == "" || value == false })
 	maps.Copy(merged, settings)
 	return yaml.Marshal(merged)
 }
 
-// start writes the non-empty settings, and enables and starts a server. The token is on disk only until the server has started. If
-// the start fails, the settings are as before, and a server that was not enabled is stopped.
+// start writes the non-empty settings, and enables and starts a server. The token is on disk only until the server has started. If the
+// start fails, the old settings are restored. The server is then also stopped and disabled, unless it was enabled before the call.
 func (m *machine) start(ctx context.Context, server, token string, settings map[string]any) (err error) {
 	dir := configFile(server) + ".d"
 	file, tokenFile := filepath.Join(dir, "setup.yaml"), filepath.Join(dir, "token.yaml")
-	old, _ := os.ReadFile(file) // it is missing at first
+	// The error is ignored, because the file does not exist before the first setup.
+	old, _ := os.ReadFile(file)
 	text, err := m.mergeSettings(server, old, settings)
 	if err := errors.Join(err, os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
@@ -401,9 +406,9 @@ func (m *machine) start(ctx context.Context, server, token string, settings map[
 	return nil
 }
 
-// awaitSession reports whether the agent gets a session before ctx ends. The state of the unit is not enough: if the
-// agent has joined before, systemd counts it as started even without a session. systemd offers the agent's readiness
-// checks only as status text, so this function reads that text.
+// awaitSession reports whether the agent gets a session (its connection to the leader) before ctx ends. The state of the unit
+// is not enough: if the agent has joined before, systemd counts it as started even without a session. systemd offers the
+// agent's readiness checks only as status text, so this function reads that text.
 func awaitSession(ctx context.Context) bool {
 	for {
 		text, _ := exec.CommandContext(ctx, "systemctl", "show", "--value", "--property=StatusText", unit(agent)).Output()

@@ -38,8 +38,8 @@ func (p Process) IsSupervisor() bool {
 	return slices.Contains(p.argv[min(1, len(p.argv)):min(3, len(p.argv))], "pod")
 }
 
-// role is the type of a process on a node. Processes are killed in ascending order of role. Agents, guards and supervisors thus
-// die before they can react to the death of a container.
+// role is the type of a process on a node. Processes are killed in ascending order of role. So the agent and its helper processes (the
+// node's guard and the pods' supervisors) die first, and can't react to the death of a container.
 type role int
 
 const (
@@ -113,8 +113,8 @@ func (p Process) role(c dirSet) role {
 	return roleNone
 }
 
-// inPod reports whether the process is part of a pod on one of the servers in c. It checks the process's environment variables.
-// Checking the parent is not enough: without PID namespaces, a process can detach from its supervisor.
+// inPod reports whether the process is part of a pod on one of the servers in c. It checks the process's environment variables. Checking
+// the parent is not enough: without PID namespaces, a process can detach from its parent, the pod's supervisor.
 func (p Process) inPod(c dirSet) bool {
 	env, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/environ", p.PID)) // empty if the process has exited or belongs to another user
 	for v := range strings.SplitSeq(env, "\x00") {
@@ -160,7 +160,8 @@ func pathSpellings(dir string) []string {
 // Find returns the processes of the server with this data directory, in the right order for [Kill].
 func Find(dataDir string) ([]Process, error) { return findProcesses(singleDir(dataDir), dataDir) }
 
-// FindBelow is like Find, for all servers directly below dir. dataDirs are those of their data directories that still exist.
+// FindBelow is like Find, for all servers directly below dir. dataDirs lists the data
+// directories of these servers that still exist on disk.
 func FindBelow(dir string, dataDirs []string) ([]Process, error) {
 	return findProcesses(subdirsOf(dir), dataDirs...)
 }
@@ -168,10 +169,10 @@ func FindBelow(dir string, dataDirs []string) ([]Process, error) {
 // findProcesses returns the processes of the servers that c selects, including their guards, supervisors, containers and all
 // descendants. The result is in the right order for killing them. It never includes the calling process.
 //
-// The optional arguments are data directories. A process that has locked one of these directories also counts as a server.
+// The parameter holders lists data directories. A process that has locked one of these directories also counts as a server.
 func findProcesses(c dirSet, holders ...string) ([]Process, error) {
 	all := listProcesses()
-	// The list can't really be empty, because it includes this process.
+	// A correct list includes at least this process. So an empty list means that /proc could not be read.
 	if len(all) == 0 {
 		return nil, errors.New("cannot list the processes in /proc")
 	}

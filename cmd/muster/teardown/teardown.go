@@ -25,13 +25,15 @@ func StopNode(ctx context.Context, dataDir string, grace time.Duration) error {
 	find := func() ([]Process, error) { return Find(dataDir) }
 	found, err := find()
 	for _, p := range found {
-		// The guard and the DNS server keep running for now, because the pods need both while they stop.
+		// Send no SIGTERM to the node's guard process and DNS server, because the pods need both
+		// while they stop. Kill ends these two processes later.
 		if r := p.role(set); r != roleGuard && r != roleDNS {
 			err = errors.Join(err, p.Signal(syscall.SIGTERM))
 		}
 	}
 	isPod := func(p Process) bool { return p.role(set) == rolePod }
-	// After SIGTERM, a supervisor exits when its last container has exited. Wait for that until the grace period ends.
+	// After SIGTERM, a supervisor (the parent process of a pod's containers) exits when its last
+	// container has exited. Wait for that until the grace period ends.
 	end := time.Now().Add(grace)
 	for err == nil && slices.ContainsFunc(found, isPod) && time.Now().Before(end) {
 		if !wake.Sleep(ctx, 100*time.Millisecond) {

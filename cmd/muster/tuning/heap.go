@@ -2,10 +2,10 @@
 // and the kernel's timer slack (slack.go). These settings affect the whole process, so the agent and coordinator packages
 // must not change them. [RaiseTimerSlack] even re-executes the program.
 //
-// An agent runs with a timer slack of 1 ms. While a Go program is active, the runtime's monitor thread sleeps for only 20 µs at a time.
-// A node with probes is never fully idle, so with the kernel's default slack of 50 µs, that thread wakes 14,000 times a second. With
-// 1 ms, the runtime notices a blocked thread up to 1 ms later. No timer of the agent needs more precision. Containers get the original
-// slack back.
+// An agent runs with a timer slack of 1 ms. While a Go program is active, the runtime's monitor thread sleeps for only 20 µs
+// at a time. A node with probes is never fully idle, so with the kernel's default slack of 50 µs, that thread wakes 14,000
+// times a second. With a slack of 1 ms, the runtime notices a blocked thread up to 1 ms later. That delay is accepted, because
+// no timer of the agent needs more precision. Containers get the original slack back.
 package tuning
 
 import (
@@ -67,8 +67,8 @@ type Heap struct {
 // adaptGCPercent chooses GOGC during startup, and schedules itself to run again after the next garbage collection.
 //
 // A collection takes time only for memory that contains pointers. If the heap consists of many small objects,
-// collections are expensive, and it gets the high startupGCPercent. If it consists of large values, they are cheap, and
-// it gets the low steadyGCPercent.
+// collections are expensive, so GOGC is set to the high startupGCPercent. If the heap consists of large
+// values, collections are cheap, so GOGC is set to the low steadyGCPercent.
 func (h *Heap) adaptGCPercent(struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -97,8 +97,8 @@ func (h *Heap) BeginStartup(storeBytes int64) {
 	}
 }
 
-// RequestHugePages asks the kernel for huge pages for the next bytes of the heap. It touches no memory, and does nothing if there is a
-// memory limit or if that much memory is not available.
+// RequestHugePages asks the kernel for huge pages for the memory that the heap will use next. The parameter size is the length of that
+// memory in bytes. RequestHugePages touches no memory. It does nothing if Go has a memory limit, or if that much memory is not available.
 func (h *Heap) RequestHugePages(size int) {
 	if debug.SetMemoryLimit(-1) != math.MaxInt64 || !hugePagesOnRequest() {
 		return
@@ -130,8 +130,8 @@ func hugePagesOnRequest() bool {
 	return err == nil && bytes.Contains(b, []byte("[madvise]"))
 }
 
-// EndStartup tunes the heap for low memory use. It starts the pacer and turns huge pages off, because they would keep freed
-// heap memory in RAM.
+// EndStartup tunes the heap for low memory use. It starts the timer that adjusts GOGC periodically. It also
+// turns huge pages off, because they would keep freed heap memory in RAM.
 func (h *Heap) EndStartup() {
 	h.mu.Lock()
 	if h.adapting {

@@ -19,10 +19,11 @@ const (
 	// maxLeanGoroutines is the highest number of goroutines per CPU at which leanGCPercent is used. It corresponds to
 	// about 700 agents. With more agents, frequent collections would delay the lease renewals.
 	maxLeanGoroutines = 5000
-	// takeoverGCPercent is the GOGC value during a takeover. It usually postpones the next collection until all leases are renewed.
+	// takeoverGCPercent is the GOGC value just after this coordinator has become the leader. The high value usually
+	// postpones the next garbage collection until all nodes have renewed their leases.
 	takeoverGCPercent = 100
-	// takeoverIntervals is the length of a takeover, counted in paceIntervals. Within that time, the agents should have
-	// reconnected to the new leader.
+	// takeoverIntervals is how long a new leader uses takeoverGCPercent, as a number of paceIntervals. Within
+	// that time, the agents should have reconnected to the new leader.
 	takeoverIntervals = int(time.Minute / paceInterval)
 )
 
@@ -37,12 +38,12 @@ const (
 //     returned to the kernel.
 //   - Busy: any other load. GOGC is steadyGCPercent.
 type pacer struct {
-	// allocated is the total of all allocations, in bytes. burst is the part that was allocated since the process was
-	// last resting.
+	// allocated is the total of all allocations, in bytes. burst is the number of bytes
+	// allocated since the process was last in the state Resting.
 	allocated, burst uint64
 	// average is a moving average of the live heap.
 	average uint64
-	// takeover is the number of intervals until the current takeover ends, or 0 if there is none.
+	// takeover is the number of paceIntervals for which the state Takeover still lasts. It is 0 in all other states.
 	takeover int
 }
 
@@ -73,13 +74,13 @@ func (p *pacer) observe(live, allocated uint64, goroutines int) (percent int, re
 	return leanGCPercent, release
 }
 
-// pace applies the pacer's decision, and runs again after paceInterval.
+// pace sets GOGC to the value that pacer.observe chooses, and schedules itself to run again after paceInterval.
 func (h *Heap) pace() {
 	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/gogc:percent"}}
 	metrics.Read(heap)
 	h.mu.Lock()
 	percent, release := h.pacer.observe(heap[0].Value.Uint64(), heap[1].Value.Uint64(), runtime.NumGoroutine()/runtime.GOMAXPROCS(0))
-	// Call SetGCPercent only for a change, because each call stops the world.
+	// Call SetGCPercent only if the value changes, because each call stops the world.
 	if uint64(percent) != heap[2].Value.Uint64() {
 		debug.SetGCPercent(percent)
 	}

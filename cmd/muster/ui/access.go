@@ -21,7 +21,7 @@ import (
 // cookieAge is how long a browser keeps the token after it has opened the link.
 const cookieAge = 90 * day
 
-// Link returns the address of the page, with the token if it needs one.
+// Link returns the URL of the page. The URL includes the access token, unless the page is public.
 func (s *Server) Link() string {
 	u := url.URL{Scheme: "http", Host: s.listener.Addr().String(), Path: "/"}
 	if s.cfg.TLS != nil {
@@ -61,8 +61,8 @@ func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why 
 	if valid(r.URL.Query().Get("token")) {
 		behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
 		secure := r.TLS != nil || behindHTTPS
-		// The cookie has no Path. The browser then uses the directory of the URL that it sees, which also works behind
-		// a proxy.
+		// The cookie has no Path attribute on purpose. The browser then uses the directory of the URL that it has
+		// requested. That directory is correct even if a proxy adds a path prefix.
 		http.SetCookie(w, &http.Cookie{
 			Name: name, Value: s.cfg.Token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
 		})
@@ -104,7 +104,7 @@ func (s *Server) ownHost(r *http.Request) bool {
 
 var validToken = regexp.MustCompile(`^[A-Za-z0-9._~-]{16,256}$`)
 
-// LoadToken returns the token in a file. If the file does not exist, it creates it with a random token.
+// LoadToken returns the token in a file. If the file does not exist, LoadToken creates the file with a random token.
 func LoadToken(path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

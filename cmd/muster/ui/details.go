@@ -18,20 +18,24 @@ import (
 )
 
 const (
-	// refreshInterval is the time between two refreshes of details, for all open views together.
+	// refreshInterval is the time between two periodic refreshes of details from the coordinator. All open views share
+	// this rate: with n open views, each view is refreshed every n intervals.
 	refreshInterval = time.Second
-	// A view counts as open for openTime after a request. Its details are dropped after keepTime.
+	// openTime is how long a view counts as open in a browser after its last HTTP request. keepTime is how
+	// long the view's details stay in the cache after that request.
 	openTime, keepTime = 5 * time.Second, 2 * time.Minute
 	// maxViews limits the number of views whose details are kept. That also limits the number of concurrent calls.
 	maxViews = 256
-	// detailTimeout limits the calls for one view. An HTTP request waits at most detailWait for these calls. If they
-	// take longer, it gets the previous details.
+	// detailTimeout limits the duration of the calls to the coordinator for one view. detailWait is how long an HTTP request waits for
+	// these calls. If the calls take longer, the request gets the previous details.
 	detailTimeout, detailWait = 5 * time.Second, 500 * time.Millisecond
-	// A view shows at most maxEvents events. From a log, it shows at most logLines lines and maxLogBytes bytes.
+	// maxEvents limits the events that a view shows. logLines limits the lines of a container's
+	// log in a view, and maxLogBytes limits their size in bytes.
 	maxEvents, logLines, maxLogBytes = 20, 50, 32 << 10
 )
 
-// details is what the view of one object shows in addition to the snapshot. It is never modified after its calls have returned.
+// details is the extra data for the view of one target, node or pod, such as events and logs. The shared snapshot lacks this data, so it is
+// read from the coordinator on request. A details value is never modified after it has been read.
 type details struct {
 	Time time.Time
 	// Errors has the error of each part that could not be read, by the name of its field.
@@ -56,7 +60,7 @@ type parts map[string]func(context.Context, *client.Client, *details) error
 // change of an object's state, causes additional calls.
 type detailCache struct {
 	client *client.Client
-	// work is the context of all calls, and running tracks their goroutines.
+	// work is the context of all calls to the coordinator. The field running tracks the goroutines of these calls.
 	work    context.Context
 	running sync.WaitGroup
 
@@ -66,17 +70,17 @@ type detailCache struct {
 
 type cachedView struct {
 	current *details
-	// version is the state of the object when the last calls began.
+	// version is the object's status at the start of the last refresh. A different status causes a new refresh.
 	version        string
 	began, lastUse time.Time
-	// done is closed when those calls have returned.
+	// done is closed when the last refresh has finished.
 	done chan struct{}
 	busy bool
 }
 
-// get returns the details of a view, and starts a refresh if one is due. The details are empty if the view's first
-// calls are still running, or if too many views are open. If needs is nil, get makes no calls. If all calls of a
-// refresh fail, the previous details are kept.
+// get returns the details of a view, and starts a refresh if one is due. The details are empty if the view's
+// first calls are still running, or if too many views are open. If the parameter needs is nil, get makes no
+// calls. If all calls of a refresh fail, the previous details are kept.
 func (c *detailCache) get(ctx context.Context, view, version string, needs parts) *details {
 	c.mu.Lock()
 	open := 0
@@ -152,8 +156,8 @@ func targetParts(t *target, since time.Duration) parts {
 			return err
 		},
 		"Record": func(ctx context.Context, c *client.Client, d *details) error {
-			// Read the clock before the call. The record ends when the coordinator reads it, and any later time would
-			// wrongly count as measured.
+			// Read the clock before the call. The target's history reaches only up to the moment when the coordinator reads it. With a later
+			// value of now, the uptime would count the time after that moment as measured.
 			now := time.Now()
 			r, err := c.Checks.GetCheckHistory(ctx, &musterv1.GetCheckHistoryRequest{Namespace: namespace, Name: name, Target: url})
 			if err != nil {

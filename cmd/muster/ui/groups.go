@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// The overview shows at most maxGroups groups. It divides pageRows rows among them, but shows at least minGroupRows
-// rows of each.
+// maxGroups limits the groups that the overview shows. The overview divides pageRows rows among these groups.
+// minGroupRows is the smallest number of rows that a group gets in this division.
 const maxGroups, minGroupRows = 24, 6
 
 // group has the rows whose checks have the same label "group".
@@ -27,9 +27,9 @@ type group[R hasRow] struct {
 
 func (r *row) group() string { return r.meta.GetLabels()[check.LabelGroup] }
 
-// groupTitle returns the name of a row's group for display. A label can't have spaces, so an annotation with the same
-// key may have a readable spelling. The annotation is used only if it converts to the label's value, so it is ignored
-// once the label has changed.
+// groupTitle returns the name of a row's group for display. The label "group" can't have spaces, so an annotation with the
+// same key may have a readable spelling. groupTitle uses the annotation only if converting it to a label gives the label's
+// current value. So an old annotation is ignored after the label has changed.
 func (r *row) groupTitle() string {
 	if text := r.meta.GetAnnotations()[check.LabelGroup]; text != "" && r.group() != "" && display.LabelText(text) == r.group() {
 		return excerpt.Truncate(text, spec.MaxDisplayName)
@@ -64,7 +64,8 @@ func grouped[R hasRow](list []R) (groups []*group[R]) {
 	return groups
 }
 
-// overviewGroups returns the first groups with their first rows.
+// overviewGroups returns the groups for the overview, at most maxGroups. If there are more
+// than pageRows targets, each group keeps only its first rows.
 func overviewGroups(list []*target) []*group[*target] {
 	groups := first(grouped(list), maxGroups)
 	for _, g := range groups {

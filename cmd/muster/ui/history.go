@@ -24,7 +24,8 @@ type timeRange struct {
 
 var timeRanges = []timeRange{{"1h", "1 hour", time.Hour}, {"24h", "24 hours", day}, {"7d", "7 days", 7 * day}, {"30d", "30 days", 30 * day}}
 
-// selectRange returns the range of the query, or the one with the given name if the query has no valid one.
+// selectRange returns the time range that the query parameter "range" names. If that name is missing or
+// invalid, selectRange uses the name in the parameter otherwise.
 func selectRange(query url.Values, otherwise string) timeRange {
 	index := func(name string) int {
 		return slices.IndexFunc(timeRanges, func(r timeRange) bool { return r.Name == name })
@@ -43,14 +44,14 @@ func plainTime(t *timestamppb.Timestamp) time.Time {
 	return t.AsTime().Truncate(time.Second)
 }
 
-// outage is a row of a list of outages. On a target's page, it has no row and no link.
+// outage is a row of a list of outages. On a target's page, the fields row and Link are empty.
 type outage struct {
 	*musterv1.Outage
 	row
 	Link string
 }
 
-// outagesSince returns the outages that are ongoing or ended after from, newest first.
+// outagesSince returns the outages that are ongoing or ended after the given time, newest first.
 func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
 	for _, o := range s.outages {
 		if t := s.targets[key(o.GetNamespace(), o.GetCheck(), o.GetTarget())]; t != nil && endOf(o, s.Time).After(from) {
@@ -64,7 +65,7 @@ func outageWords(o *outage) string {
 	return o.GetTarget() + " " + display.CheckReason(o.GetReason(), o.GetMessage()) + " check=" + title(o.GetNamespace(), o.GetCheck())
 }
 
-// endOf returns the end of an outage, or now while it lasts.
+// endOf returns the end time of an outage. If the outage is ongoing, it returns the parameter now.
 func endOf(o *musterv1.Outage, now time.Time) time.Time {
 	return cmp.Or(o.GetEndTime(), timestamppb.New(now)).AsTime()
 }
@@ -76,7 +77,7 @@ type history struct {
 	// passed.
 	From, PeakTime time.Time
 	Mean, Peak     *durationpb.Duration
-	// HasAttempts means that the plot is short enough to show single attempts.
+	// HasAttempts is true if the plot covers at most one hour. The plot then also shows each single attempt.
 	HasAttempts bool
 	// Plot is the data for page.js, in JSON.
 	Plot string
@@ -85,7 +86,8 @@ type history struct {
 	Changes []change
 }
 
-// tile shows one time range. Uptime is nil if nothing was measured in it, and Down is how long the target was Down.
+// tile is a box on a target's page with the uptime in one time range. Uptime is nil if nothing was
+// measured in that range. Down is how long the target was Down.
 type tile struct {
 	timeRange
 	Uptime *float64
@@ -114,13 +116,13 @@ type change struct {
 // plot is the data of the latency plot. Its times are Unix seconds, and its durations are milliseconds.
 type plot struct {
 	From, To float64
-	// A point has the start and the end of its interval, the mean and the longest duration, and the share of failed attempts.
-	// The durations are 0 if all attempts failed.
+	// Points has five numbers for each interval: its start, its end, the mean duration, the longest duration, and the
+	// share of failed attempts. Both durations are 0 if all attempts failed.
 	Points [][5]float64
-	// An attempt has its time and its duration. Only passing ones are listed.
+	// Attempts has two numbers for each passing attempt: its time and its duration. Failed attempts are left out.
 	Attempts [][2]float64
 	Outages  [][2]float64
-	// Edits has the times at which the URL was replaced.
+	// Edits has the times at which the target's URL was changed.
 	Edits []float64
 }
 

@@ -17,23 +17,23 @@ import (
 )
 
 const (
-	// barDays is the number of UTC days in a bar. The coordinator keeps as many.
+	// barDays is the largest number of UTC days in an uptime bar. The coordinator keeps the history of the same number of days.
 	barDays = 90
 	day     = spec.Day
 	// minorOutage separates warnings from failures in a bar. A day on which less than this share of the measured time
 	// was Down is drawn as a warning.
 	minorOutage = 0.01
-	// A lane is a time axis with one mark for each attempt. lanePeriods is its length, in periods. The coordinator
-	// keeps the same number of attempts per node.
+	// lanePeriods is the length of a lane, in periods of the probe or check. A lane is a time axis with one mark for
+	// each attempt. The coordinator keeps the same number of attempts per node.
 	lanePeriods = 20
-	// markWidth is the width of a mark in a lane, in percent. The style sheet has the same value.
+	// markWidth is the width of the mark for one attempt, in percent of the time axis. The style sheet has the same value.
 	markWidth = 2
 )
 
-// mark is a rectangle in a bar or a lane. Both its colour and its height show its level.
+// mark is a rectangle in an uptime bar, or in a lane (a time axis of attempts). Both its colour and its height show its level.
 type mark struct {
 	Level level
-	// X is its place in a lane, in percent.
+	// X is the horizontal position of the mark on a time axis, in percent of the axis. It is not used in an uptime bar.
 	X     float64
 	Title string
 }
@@ -58,7 +58,7 @@ func (s strip) HTML() template.HTML {
 	return template.HTML(b.String())
 }
 
-// firstAdded returns when the oldest target was added, or now if there is none.
+// firstAdded returns the time at which the oldest of the targets was added. Without targets, it returns the parameter now.
 func firstAdded(now time.Time, targets ...*musterv1.CheckTarget) time.Time {
 	oldest := now
 	for _, t := range targets {
@@ -75,7 +75,7 @@ func barLength(now time.Time, targets ...*musterv1.CheckTarget) int {
 	return min(barDays, int(now.Sub(firstAdded(now, targets...).Truncate(day))/day)+1)
 }
 
-// dayBar draws the last days of one or more targets, at most barDays.
+// dayBar draws an uptime bar for one or more targets, with one mark per day, up to today. The parameter days must not exceed barDays.
 func dayBar(now time.Time, days int, targets ...*musterv1.CheckTarget) (bar strip) {
 	start := now.Truncate(day).Add(-time.Duration(days-1) * day)
 	var measured, down [barDays]time.Duration
@@ -103,7 +103,8 @@ func dayBar(now time.Time, days int, targets ...*musterv1.CheckTarget) (bar stri
 				m.Level = warning
 			}
 		} else if measured[i] < time.Millisecond {
-			// Allow a small remainder. The coordinator computes the unmeasured time with the monotonic clock, which differs a little.
+			// A measured time below 1 ms counts as not measured. The coordinator computes the unmeasured time with the monotonic clock, so
+			// subtracting that time from the length of a day can leave a small remainder.
 			m.Level, m.Title = unknown, "not measured"
 		}
 		m.Title = start.Add(time.Duration(i)*day).UTC().Format("Jan 2: ") + m.Title
@@ -140,8 +141,8 @@ type attempt interface {
 	GetOutcome() musterv1.ProbeOutcome
 }
 
-// lane draws the attempts of the last 20 periods on a time axis that ends at end. If a retry follows closely, the mark before it
-// moves to the left, so that both are visible.
+// lane draws the attempts of the last 20 periods as marks on a time axis. The parameter end is the time at the right edge. If a retry
+// follows closely, the mark before it moves to the left, so that both are visible.
 func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, describe func(A) string) (s strip) {
 	x := 100.0
 	newestFirst := func(a, b A) int { return b.GetTime().AsTime().Compare(a.GetTime().AsTime()) }
@@ -155,7 +156,7 @@ func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, d
 	return s.ofAttempts()
 }
 
-// laneStart returns where the time axis of a lane begins.
+// laneStart returns the time at the left edge of a lane (a time axis with one mark for each attempt).
 func laneStart(end time.Time, period *durationpb.Duration) time.Time {
 	return end.Add(-lanePeriods * period.AsDuration())
 }
@@ -191,8 +192,8 @@ type segment struct {
 	X, Width float64
 }
 
-// stack draws the phases that took any time as segments of one bar. The full width of the bar stands for scale, or for
-// the sum of the phases if that is longer.
+// stack draws the phases that took any time as segments of one bar. The parameter scale is the duration that the full width of the bar
+// represents. If the sum of the phases is longer, the full width represents that sum.
 func stack(phases []display.Phase, scale time.Duration) (segments []segment) {
 	var total time.Duration
 	for _, p := range phases {
@@ -209,7 +210,7 @@ func stack(phases []display.Phase, scale time.Duration) (segments []segment) {
 	return segments
 }
 
-// longest returns the scale for the bars of a list, so that their lengths can be compared.
+// longest returns the longest duration in a list. All bars of the list use it as their scale, so that their lengths can be compared.
 func longest[T any](list []T, duration func(T) *durationpb.Duration) (scale time.Duration) {
 	for _, item := range list {
 		scale = max(scale, duration(item).AsDuration())

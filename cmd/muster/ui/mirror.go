@@ -22,18 +22,18 @@ const (
 	// contactInterval is the time between two calls of ListCoordinators. These calls show whether the cluster answers,
 	// and which coordinator leads.
 	contactInterval = 400 * time.Millisecond
-	// contactTimeout limits such a call. It is longer than an ordinary election.
+	// contactTimeout limits one call of ListCoordinators or GetPodDiagnosis. It is longer than an ordinary election of a leader.
 	contactTimeout = 3 * time.Second
-	// listTimeout limits the other polls.
+	// listTimeout limits one poll of the status, alerts, notices, outages or uptime.
 	listTimeout = time.Minute
 	// buildInterval is the shortest time between two snapshots.
 	buildInterval = 100 * time.Millisecond
-	// The mirror keeps a diagnosis for at most maxExplained problems with pods. It requests each diagnosis again after
-	// diagnosisAge.
+	// maxExplained limits the number of pods for which the mirror keeps a diagnosis (the result of "muster why").
+	// diagnosisAge is the age at which the mirror requests a diagnosis again.
 	maxExplained, diagnosisAge = 50, 10 * time.Second
-	// The mirror keeps the newest maxOutages outages of the last outageAge.
+	// maxOutages is how many of the newest outages the mirror keeps. outageAge is how far into the past the mirror looks for them.
 	maxOutages, outageAge = 2000, 30 * day
-	// contactSource is the name of the source whose failure means that the cluster can't be reached.
+	// contactSource is the name of the poll that calls ListCoordinators. If this poll fails, the cluster counts as unreachable.
 	contactSource = "coordinators"
 )
 
@@ -56,8 +56,8 @@ type mirror struct {
 	copied
 }
 
-// copied is the mirror's copy of the cluster's state. Snapshots share its messages, so these are replaced and never
-// modified.
+// copied is the mirror's copy of the cluster's state. Snapshots point to the same proto messages, so
+// a message is never modified. An update replaces the message.
 type copied struct {
 	checks       map[string]*musterv1.Check
 	targets      map[string]*musterv1.CheckTarget
@@ -73,8 +73,8 @@ type copied struct {
 	notices      []*musterv1.Notice
 	outages      outageList
 
-	// behind maps the name of each source that is out of date to the cause. contact is the last time at which all
-	// sources were up to date, or zero.
+	// behind has an entry for each source (a watch or a poll) that is out of date. The key is the source's name, and the value is the
+	// cause. contact is the last time at which all sources were up to date, or zero.
 	behind  map[string]error
 	contact time.Time
 }
@@ -93,7 +93,8 @@ type outageList struct {
 	Omitted []string
 }
 
-// diagnosis is the summary of "muster why" for a pod. It is valid only while the pod's status equals word.
+// diagnosis is the summary of "muster why" for a pod. It is valid only while the pod has
+// the status in the field word, such as "CrashLoopBackOff".
 type diagnosis struct {
 	word, summary string
 	time          time.Time
@@ -189,7 +190,7 @@ func (m *mirror) update(change func()) {
 	wake.Notify(m.changed)
 }
 
-// report records whether a source is up to date.
+// report records the state of a source (a watch or a poll). A nil error means that the source is up to date.
 func (m *mirror) report(source string, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -213,10 +214,11 @@ func targetKey(t *musterv1.CheckTarget) string {
 	return key(t.GetNamespace(), t.GetCheck(), t.GetTarget())
 }
 
-// key identifies an object, or a target of a check. Only the last part can contain a space.
+// key returns the map key of an object, or of a target of a check. The key is unambiguous, because only its last part can contain a space.
 func key(namespace, name, target string) string { return namespace + " " + name + " " + target }
 
-// follow returns a source that keeps a map equal to the objects of a watch. The source returns only errors that end the watch.
+// follow returns a function that runs a watch, and keeps the map *into equal to the watched objects. That function returns
+// only if an error ends the watch. A lost connection does not end the watch.
 func follow[T proto.Message](
 	m *mirror, into *map[string]T, req proto.Message, key func(T) string,
 ) func(context.Context, string) (time.Duration, error) {
@@ -263,7 +265,8 @@ func (m *mirror) pollCoordinators(ctx context.Context, _ string) (time.Duration,
 	return contactInterval, err
 }
 
-// pollStatus reads the warnings, receivers and failovers. The coordinator counts all pods for it, so the pause grows with their number.
+// pollStatus reads the warnings, receivers and failovers, and returns the pause until the next poll. The coordinator
+// counts all pods to answer, so the pause grows with the number of pods.
 func (m *mirror) pollStatus(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -292,7 +295,8 @@ func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error
 	return 2*time.Second + time.Duration(len(list.Alerts))*3*time.Millisecond, nil
 }
 
-// pollNotices reads the notices with their current windows. The coordinator counts the checks of each, so the pause grows with them.
+// pollNotices reads the notices (maintenances and incidents), and returns the pause until the next poll. The coordinator counts the
+// checks that each notice selects, so the pause grows with the number of notices.
 func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -308,7 +312,8 @@ func (m *mirror) pollNotices(ctx context.Context, _ string) (time.Duration, erro
 	return 2*time.Second + time.Duration(len(list))*20*time.Millisecond, nil
 }
 
-// pollOutages reads the newest outages. The coordinator visits all targets for it, so the pause grows with their number.
+// pollOutages reads the newest outages, and returns the pause until the next poll. The coordinator visits all
+// targets to answer, so the pause grows with the number of targets.
 func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -344,9 +349,9 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 			return 0, err
 		}
 		pause += 3 * time.Millisecond
-		// The list and the watch can be out of step. Use the listed target only if the watch has not changed it in the
-		// meantime, and if both show the same state. The list then can't overwrite a newer event, or run ahead of the
-		// next one.
+		// The listed target can be older or newer than the last event of the watch. Use the listed target only if the watch
+		// has not changed the target since this poll began, and if both versions show the same state. So the list never
+		// overwrites a newer event, and never shows a change before the watch does.
 		m.update(func() {
 			if k := targetKey(listed); before[k] != nil && before[k] == m.targets[k] && sameState(before[k], listed) {
 				m.targets[k] = listed

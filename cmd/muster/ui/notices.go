@@ -12,11 +12,12 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// A page shows a notice from noticeLead before its start. It shows an Incident until incidentAge after its end. It
-// shows at most maxNotices notices.
+// noticeLead is how long before its start a page shows a notice (a maintenance or an incident). incidentAge is how long a page still
+// shows an incident after its end. maxNotices limits the number of notices on a page.
 const noticeLead, incidentAge, maxNotices = 7 * day, 14 * day, 50
 
-// notice is one time window of a Notice, as a page shows it. The fields with tags appear in the public JSON.
+// notice is a maintenance or an incident as a page shows it, with one start time and one
+// end time. The fields with tags appear in the public JSON.
 type notice struct {
 	Type string `json:"type"`
 	// Phase is "Active", "Planned" or "Resolved". A page shows the phases in this order.
@@ -32,8 +33,8 @@ type notice struct {
 	updated time.Time
 }
 
-// currentNotices returns the notices to show. In each phase, the one that begins nearest to now comes first.
-// about returns the field About, or nil to leave a notice out.
+// currentNotices returns the notices to show, sorted by phase. In each phase, the notice whose start is nearest to the current time comes
+// first. The callback about returns the value for the field About, or nil to leave the notice out.
 func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.Notice) []string) (list []*notice) {
 	for _, pb := range all {
 		s := pb.GetSpec()

@@ -10,24 +10,25 @@ import (
 )
 
 const (
-	// These are the sizes of a picture of paths, in pixels. charWidth is that of the font in page.css.
+	// These are the sizes in the picture of network paths, in pixels. trackWidth is the width of one node's column. stopHeight is the height
+	// of one row, and noteHeight is the extra height of a row with a note. charWidth is the width of a character in the font of page.css.
 	trackWidth, stopHeight, noteHeight, charWidth = 14, 24, 14, 7.3
-	// maxStopLabel is the length of the longest IPv6 address.
+	// maxStopLabel limits the length of a node's name in the picture. The value is the length of the longest IPv6 address.
 	maxStopLabel = 39
 )
 
-// pathPicture draws the paths of several nodes from top to bottom, like the graph of a Git history. Each stop has its
-// own row, so labels never overlap. Each node has a vertical track. If several nodes share a stop or a line, it is
-// drawn on the track of the first of these nodes.
+// pathPicture draws the network paths from several nodes to a target, from top to bottom, like the graph of a Git history. Each stop (a
+// point on a path, such as a router) has its own row, so labels never overlap. Each node has its own column, called a track. If several
+// nodes share a stop or a line, the shared part is drawn on the track of the first of these nodes.
 type pathPicture struct {
-	// Votes has the votes with a path.
+	// Votes has the results of the nodes that have traced a path to the target.
 	Votes []*musterv1.NodeVote
 	Stops []*stop
 	// LabelX is where the labels begin.
 	LabelX, Width, Height int
 }
 
-// stopKey identifies a stop. Two paths may share a stop only if their keys for it are equal.
+// stopKey identifies a stop (a point on a network path, such as a router). Two paths may share a stop only if its key is the same in both.
 type stopKey struct {
 	// Class is a list of CSS classes.
 	Class, Label, Note string
@@ -36,21 +37,22 @@ type stopKey struct {
 	after *stop
 }
 
-// stop is a node, a router, a run of hops that are silent or in a loop, or the end of a path.
+// stop is one row in the picture of network paths. It stands for a node, a router, or the end of a path. It can
+// also stand for consecutive hops that did not answer or that form a loop.
 type stop struct {
 	stopKey
 	X, Y int
-	// Lines lead here from other stops.
+	// Lines has the lines that lead from other stops to this stop.
 	Lines []*line
-	// lastOf counts the incomplete paths on which this stop gave the last answer.
+	// lastOf counts the paths that did not reach the target, and on which this stop was the last one to answer.
 	lastOf int
 }
 
-// line joins two stops. Between their rows, it follows the track at x.
+// line connects two stops in the picture. The field x is the horizontal position of the line's vertical part.
 type line struct {
 	from, to *stop
 	x        int
-	// Complete means that the line is part of a path that has reached its address.
+	// Complete is true if the line is part of a path that has reached the target's address.
 	Complete bool
 }
 
@@ -61,7 +63,7 @@ func (l *line) Shape() string {
 	return fmt.Sprintf("%s V%d Q%d %d %d %d", leave, l.to.Y-bend, l.x, l.to.Y, l.to.X, l.to.Y)
 }
 
-// connect adds a line from another stop, unless there is one.
+// connect adds a line from another stop to s. If that line already exists, connect only updates its field Complete.
 func (s *stop) connect(from *stop, track int, complete bool) {
 	for _, l := range s.Lines {
 		if l.from == from {
@@ -72,7 +74,7 @@ func (s *stop) connect(from *stop, track int, complete bool) {
 	s.Lines = append(s.Lines, &line{from, s, track, complete})
 }
 
-// newPathPicture returns nil if no vote has a path.
+// newPathPicture draws the network paths that the nodes have traced to a target. It returns nil if no node has reported a path.
 func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
 	p := &pathPicture{}
 	for _, vote := range votes {
@@ -100,11 +102,12 @@ func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
 	return p
 }
 
-// add merges the path of a vote into the picture. It reuses an existing stop only if that is below the path's previous
-// stop, so all lines lead downwards.
+// add merges one node's network path into the picture. The path shares a stop (a row, such as a router) with an earlier path
+// only if that stop is below the path's previous stop. So all lines lead downwards.
 func (p *pathPicture) add(vote *musterv1.NodeVote, track int) {
 	var previous, lastAnswer *stop
-	var own []*stop // the new stops since the last shared one
+	// own has the stops that only this path uses, since the last stop that it shares with another path.
+	var own []*stop
 	next, complete := 0, vote.GetPath().GetReached()
 	for _, key := range stopsOf(vote) {
 		if key.Class == "silent" || key.Class == "loop" {
@@ -149,7 +152,8 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 		case address == "":
 			class = "silent"
 		case address == previous:
-			// A router that rejects the packet also answers for the next TTL. That is no loop.
+			// The same address has answered twice in a row. That is no routing loop: a router that rejects the
+			// packet also answers for the next TTL. Skip the repeated hop.
 			continue
 		case path.GetReached() && address == path.GetAddress():
 			// The traced address is added below, as the last stop.
@@ -179,7 +183,7 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 	return append(stops, end)
 }
 
-// runWords describes the hops of a run, by the class of its stop.
+// runWords has the end of the label for consecutive hops that share one row, as in "3 hops in a loop". The key is the row's CSS class.
 var runWords = map[string]string{"silent": " without an answer", "loop": " in a loop"}
 
 // counted returns a text such as "1 hop" or "2 hops".

@@ -23,11 +23,12 @@ import (
 
 const (
 	jsonPath, feedPath = "status.json", "feed.atom"
-	// The public page lists publicOutages outages. Its JSON and its feed have up to feedOutages.
+	// publicOutages limits the outages that the public page lists. feedOutages limits the outages in the page's JSON and Atom feed.
 	publicOutages, feedOutages = 10, 100
-	// youngDays is the age of the oldest target up to which a mark in a bar stands for less than a day.
+	// youngDays is the number of days for which the uptime bars use a finer scale. While the oldest target is
+	// not older than this, each mark in a bar stands for less than a day.
 	youngDays = 7
-	// maxLogo limits the file of a logo, in bytes.
+	// maxLogo limits the size of a logo's file, in bytes.
 	maxLogo = 256 << 10
 )
 
@@ -35,11 +36,11 @@ const (
 // template can't reveal them by mistake.
 type publicLists struct {
 	Checks []*publicCheck
-	// Days is the number of days in a bar. In the first week, a bar instead divides the time since Young into equal
-	// parts. After that week, Young is zero.
+	// Days is the number of days in an uptime bar. Young is the time at which the oldest target was added, and is set only in the first week
+	// after that time. While Young is set, a bar does not show days, but divides the time since Young into equal parts.
 	Days  int
 	Young time.Time
-	// PastOutages is sorted newest first. OutagesOmitted means that there were more.
+	// PastOutages is sorted newest first. OutagesOmitted is true if some outages are missing from that list.
 	PastOutages    []*publicOutage
 	OutagesOmitted bool
 }
@@ -49,14 +50,14 @@ type publicCheck struct {
 	row
 	Uptime       *float64
 	FailureRatio float64
-	// name is the name in the URL of its badge.
+	// name is the check's name as it appears in the URL of the check's badge.
 	name    string
 	targets []*musterv1.CheckTarget
 	outages []*publicOutage
 }
 
-// Bar draws the history of a public check. In the first week, it divides the time into barDays equal parts. With one
-// mark per day, the bar would have so few marks that a short outage would colour most of it.
+// Bar draws the uptime bar of a public check. Normally, each mark stands for one day. In the first week after the oldest target was added,
+// Bar instead divides the time into barDays equal parts. With one mark per day, a short outage would colour most of such a short bar.
 func (s *snapshot) Bar(c *publicCheck) strip {
 	if s.Young.IsZero() {
 		return dayBar(s.Time, s.Days, c.targets...)
@@ -177,9 +178,9 @@ func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now ti
 		}
 		merged := c.outages[len(c.outages)-1]
 		down := o.GetDuration().AsDuration()
-		// room is the most Down time that this outage may add to the merged one. The outage of a flapping target has
-		// several periods at unknown times. They were probably the same as those of the other targets, so only the time
-		// after merged.end counts.
+		// room is the most Down time that the outage o may add to the merged outage. If the target was flapping, o
+		// consists of several Down periods whose times are unknown. These periods probably overlap with those of the
+		// check's other targets, so only the time after merged.end may be added.
 		room := end.Sub(merged.end)
 		if o.GetCount() <= 1 {
 			room = spec.Later(merged.end, end).Sub(merged.start) - merged.Duration
@@ -242,8 +243,8 @@ type feedLink struct {
 	Href string `xml:"href,attr"`
 }
 
-// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the notice or outage
-// ends. A notice with a changed message gets a new ID, so that feed readers show it again. external may be nil.
+// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the notice or outage ends. A notice with a
+// changed message gets a new ID, so that feed readers show it again. The parameter external is the page's URL, and may be nil.
 func publicFeed(v *view, external *url.URL) *feed {
 	page := feedLink{cmp.Or(external, &url.URL{Path: "./"}).String()}
 	f := &feed{ID: "urn:muster:" + url.QueryEscape(v.Site), Title: v.Site, Author: v.Site, Updated: time.Unix(0, 0).UTC(), Link: page}
@@ -288,7 +289,7 @@ func loadLogo(path string) (*response, error) {
 	return newResponse(contentType, string(data)), nil
 }
 
-// badge is the data of a check's picture. The widths are in pixels.
+// badge has the data for the small SVG picture that shows a check's name and status. The widths are in pixels.
 type badge struct {
 	Name, Value, Colour    string
 	NameWidth, ValueWidth  int

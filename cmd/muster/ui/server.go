@@ -54,7 +54,7 @@ const (
 
 // Config describes a page.
 type Config struct {
-	// Listen is HOST:PORT. If it is empty, the page uses defaultAddress, or another port if that one is in use.
+	// Listen is HOST:PORT. If it is empty, the page uses defaultAddress. If defaultAddress is in use too, the page takes a free port.
 	Listen string
 	// ExternalURL is the address that browsers use, if it differs from Listen. Its path ends with a slash. It may be nil.
 	ExternalURL *url.URL
@@ -64,7 +64,8 @@ type Config struct {
 	Token string
 	// Site is the name at the top. The default is the name of the client's context.
 	Site string
-	// Public selects the status page. It shows the checks that match Selector, in Namespace if that is set.
+	// Public is true for the public status page, which shows only the checks that match Selector. If
+	// Namespace is set, the checks must also be in that namespace.
 	Public              bool
 	Selector, Namespace string
 
@@ -91,7 +92,7 @@ func Listen(address string) (net.Listener, error) {
 	return listener, err
 }
 
-// New returns a page for the result of Listen. The cluster need not be reachable.
+// New returns a Server that serves the page on the given listener, which comes from [Listen]. The cluster does not have to be reachable.
 func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *slog.Logger) (*Server, error) {
 	c, err := client.New(client.Config{
 		Server: cluster.Server, Coordinators: cluster.Coordinators, Learned: cluster.Learned, File: cluster.File, Context: cluster.Name,
@@ -167,7 +168,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, u.Path, http.StatusFound)
 		return
 	} else if u != nil {
-		path = strings.TrimPrefix(path, u.Path) // a proxy may have removed it already
+		// Remove the path prefix of the external URL, unless a proxy has removed it already.
+		path = strings.TrimPrefix(path, u.Path)
 	}
 	resp, err := s.respond(r.Context(), strings.TrimPrefix(path, "/"), r.URL.Query())
 	if resp != nil && resp == s.cfg.logo {
@@ -202,7 +204,8 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 	wake.WaitAtMost(ctx, s.mirror.loaded, loadWait)
 	all := s.mirror.current.Load()
 	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.logo != nil, Details: &details{}}
-	query.Del("token") // the links of a view repeat its query
+	// Remove the token from the query. The links in a view copy the query, and would otherwise contain the token.
+	query.Del("token")
 	name, isBadge := strings.CutPrefix(path, "badge/")
 	isPublicView := path == "" || path == jsonPath || path == feedPath
 	isPrivateView := path == "" || slices.Contains(views, path)

@@ -19,18 +19,20 @@ import (
 )
 
 const (
-	// publicGrace is how long the public page hides a lost connection to the cluster. This keeps a short takeover
-	// invisible to its visitors.
+	// publicGrace is how long the public page hides a lost connection to the cluster. This keeps a
+	// short change of the leader invisible to the page's visitors.
 	publicGrace = 10 * time.Second
-	// maxRendered limits the responses that a snapshot keeps.
+	// maxRendered limits the number of rendered HTTP responses that a snapshot caches.
 	maxRendered = 128
 )
 
-// snapshot is everything that the views show, apart from details. It is never modified. Its lists have problems first.
+// snapshot is the cluster's state at one moment, prepared for display. It has everything that the views show, except the data in the type
+// details. It is never modified. In its lists, the objects with problems come first.
 type snapshot struct {
 	Time     time.Time
 	Headline state // only Level and Word are set
-	// Stale is why the data may be out of date, or nil. Contact is when it was last complete, or zero.
+	// Stale is the error because of which the data may be out of date, or nil. Contact is
+	// the last time at which all data was up to date, or zero.
 	Stale       error
 	Unreachable bool
 	Contact     time.Time
@@ -45,7 +47,7 @@ type snapshot struct {
 	Coordinators *musterv1.ListCoordinatorsResponse
 	Receivers    []*musterv1.Receiver
 	alertList
-	// NoReceiver means that checks exist, and their alerts go nowhere.
+	// NoReceiver is true if checks exist, but no receiver is configured for their alerts.
 	NoReceiver bool
 	// Counts has the number of targets, nodes and pods with each status.
 	Counts map[string][]count
@@ -56,7 +58,8 @@ type snapshot struct {
 	targets map[string]*target
 	nodes   map[string]*node
 	pods    map[string]*pod
-	// unexplained has one pod for each of the first problems with pods.
+	// unexplained has the pods for which the mirror requests a diagnosis. It has one pod for each
+	// line about pods in Problems, and at most maxExplained pods.
 	unexplained []*pod
 	rendered    *lru.Cache[string, *response]
 }
@@ -68,7 +71,7 @@ type row struct {
 	// "default".
 	Title string
 	meta  *musterv1.ObjectMeta
-	// order sorts the rows of one level.
+	// order is the sort key among the rows that have the same State.Level.
 	order string
 }
 
@@ -93,7 +96,7 @@ type (
 		*musterv1.Node
 		row
 		Bound []*pod
-		// Failing has the targets for which this node votes Fail. Others has the remaining targets that it probes.
+		// Failing has the targets that fail when this node probes them. Others has the remaining targets that this node probes.
 		Failing, Others []nodeTarget
 	}
 	nodeTarget struct {
@@ -111,10 +114,10 @@ type problem struct {
 	State state
 	// Kind and Title name the first object, and URL is set if that is a target.
 	Kind, Title, URL string
-	// Of names what the objects belong to, such as "check shop", and Count is their number.
+	// Of names the owner of the objects on this line, such as "check shop". Count is the number of these objects.
 	Of    string
 	Count int
-	// Link leads to the first object, and Others to all.
+	// Link is the URL of the first object's view. Others is the URL of a view that lists all objects of this line.
 	Link, Others string
 }
 
@@ -156,7 +159,7 @@ func (r *row) base() *row { return r }
 // Labels returns the object's labels as KEY=VALUE.
 func (r *row) Labels() []string { return display.Labels(r.meta.GetLabels()) }
 
-// rows converts objects, and returns them by key and in the order of the page.
+// rows converts each object to a row. It returns the rows twice: as a map with the objects' keys, and as a list in display order.
 func rows[M any, R hasRow](objects map[string]M, convert func(M) R) (map[string]R, []R) {
 	byKey := make(map[string]R, len(objects))
 	list := make([]R, 0, len(objects))
@@ -182,7 +185,8 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	if err := c.behind[contactSource]; err != nil && !errors.Is(err, errConnecting) {
 		s.Stale, s.Unreachable = err, true
 	} else if len(c.behind) > 0 {
-		// Take the source with the first name, so that the text does not change from one snapshot to the next.
+		// Several watches or polls may be out of date. Show the error of the one whose name sorts first, so
+		// that the text does not change from one snapshot to the next.
 		s.Stale = c.behind[slices.Min(slices.Collect(maps.Keys(c.behind)))]
 	}
 	if public {
@@ -195,7 +199,8 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
 		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
 		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), targetState(t))
-		// Put the namespace in front of a display name too, but not twice.
+		// Put the namespace in front of the title, even if the title is a custom display name. The title may
+		// already begin with the namespace, so remove that prefix first.
 		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/"))
 		return &target{t, r, check.GetSpec()}
 	})
@@ -227,7 +232,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	return s
 }
 
-// addVotes gives each node its targets.
+// addVotes adds each target to the list Failing or Others of every node that probes the target.
 func (s *snapshot) addVotes() {
 	for _, t := range s.Targets {
 		for _, v := range t.GetVotes() {
@@ -344,7 +349,7 @@ func (s *snapshot) addProblems(c *copied) {
 	}
 }
 
-// problemsOf returns the rows that are problems. The list must be sorted, so that they come first.
+// problemsOf returns the rows that are problems. The list must be sorted with the problems first.
 func problemsOf[R hasRow](list []R) []R {
 	if i := slices.IndexFunc(list, func(r R) bool { return !r.base().State.IsProblem() }); i >= 0 {
 		return list[:i]
@@ -356,8 +361,10 @@ func problemsOf[R hasRow](list []R) []R {
 type headline []clause
 
 type clause struct {
-	level       level
-	noun, claim string // without a noun, the claim is the whole clause
+	level level
+	// noun is the kind of the objects, such as "node". claim describes their problem, such as "is
+	// lost". If noun is empty, claim is the whole text of the clause.
+	noun, claim string
 	n, total    int
 }
 

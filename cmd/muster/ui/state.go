@@ -18,8 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// A new pod may be unready for readyTime, and its containers may take startTime to be created. Only after that does it
-// count as a problem.
+// readyTime is how long a new pod may run without being ready. startTime is how long the creation of its containers may take.
+// The page shows the pod as a problem only after one of these limits has passed.
 const readyTime, startTime = 10 * time.Second, 5 * time.Minute
 
 // restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing would look healthy most of the time.
@@ -134,7 +134,7 @@ func probeState(p *musterv1.ProbeState) state {
 	return s
 }
 
-// claimBlocked is the claim about a node whose only problem is the condition NetworkBlocked.
+// claimBlocked is the headline's text for a node whose only problem is the condition NetworkBlocked.
 const claimBlocked = "has a blocked network path"
 
 func nodeState(n *musterv1.Node) state {
@@ -203,7 +203,8 @@ func podState(p *musterv1.Pod, now time.Time) state {
 	case ready.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE:
 		s.Level, s.Word = ok, "Ready"
 	case strings.HasSuffix(s.Word, "CrashLoopBackOff"):
-		s.Since = nil // the time of the latest crash would make the problem look new
+		// Show no start time for this problem. The time of the latest crash would make an old problem look new.
+		s.Since = nil
 	case s.Word == "Running", s.Word == "Completed":
 		// The pod has not succeeded, so "Completed" means here that only some of its containers have finished.
 		s.Word = "NotReady"
@@ -280,8 +281,8 @@ func justStarted(p *musterv1.Pod, now time.Time) bool {
 		!slices.ContainsFunc(p.GetStatus().GetInitContainers(), func(c *musterv1.ContainerStatus) bool { return !finished(c) && late(c) })
 }
 
-// deploymentState returns the problems of a Deployment that its pods don't show. These are a stuck rollout, and
-// deferred restarts that need an operator's decision.
+// deploymentState returns a problem of a Deployment that the states of its pods don't show. There are two such problems: a rollout is
+// stuck, or muster has postponed restarts after failed liveness probes and needs an operator's decision.
 func deploymentState(d *musterv1.Deployment) state {
 	for _, c := range d.GetStatus().GetConditions() {
 		s := state{Level: warning, Word: c.GetType(), Reason: c.GetMessage(), Since: c.GetTransitionTime(), claim: "has deferred restarts"}

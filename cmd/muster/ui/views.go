@@ -33,7 +33,8 @@ import (
 const (
 	// pageRows is the number of rows on a page of a table.
 	pageRows = 100
-	// A page of nodes has about pageSquares pods. A node shows at most nodeSquares.
+	// The list of nodes draws each pod as a square. pageSquares is the approximate number of squares on one
+	// page of that list. nodeSquares limits the squares of one node.
 	pageSquares, nodeSquares = 400, 120
 	// maxFilter limits the text of a filter, in bytes. The rest is ignored.
 	maxFilter = 256
@@ -118,7 +119,7 @@ func message(err error) string {
 
 // view is the data of a template.
 type view struct {
-	// The lists of the snapshot have only the rows that the view shows. All has the whole lists.
+	// The embedded snapshot is a copy whose lists have only the rows that this view shows. All is the original, with the complete lists.
 	*snapshot
 	All *snapshot
 	// Name selects the template, and Site is the name of the cluster or of the public page.
@@ -161,7 +162,8 @@ func (v *view) With(name, value string) string {
 	return "?" + query.Encode()
 }
 
-// pager describes which part of a list a view shows. The links are empty at the ends.
+// pager describes which part of a list a view shows. The link Previous is empty on the
+// first page, and the link Next is empty on the last page.
 type pager struct {
 	First, Last, Total int
 	Previous, Next     string
@@ -170,7 +172,8 @@ type pager struct {
 // paged returns the part of a list that the query's "page" selects. A number beyond the end selects the last page.
 func paged[T any](v *view, list []T, size int) []T {
 	last := max(1, (len(list)+size-1)/size)
-	n, _ := strconv.Atoi(v.query.Get("page")) // anything else selects the first page
+	// A missing or invalid number gives 0, which selects the first page.
+	n, _ := strconv.Atoi(v.query.Get("page"))
 	n = min(max(n, 1), last)
 	to := func(n int) string {
 		if n < 1 || n > last {
@@ -202,7 +205,8 @@ func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 	})
 }
 
-// targetWords returns what the filter finds in a target, in addition to its row. "group=" finds the targets without a group.
+// targetWords returns more text in which the filter searches for a target: its URL, check, group and nodes. For a target without a
+// group, the text has the word "group=", so that a user can search for such targets.
 func targetWords(t *target) string {
 	words := []string{t.GetTarget(), "check=" + title(t.GetNamespace(), t.GetCheck()), "group=" + t.group()}
 	for _, v := range t.GetVotes() {
@@ -311,7 +315,7 @@ func troubledContainer(p *pod) string {
 	return containers(p)[0]
 }
 
-// certificate returns the earliest expiry that a node has seen, or nil.
+// certificate returns the expiry time of the target's TLS certificate, or nil. If nodes have seen different times, it returns the earliest.
 func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 	for _, v := range t.GetVotes() {
 		seen := v.GetCause().GetCertificateExpiry()

@@ -11,10 +11,11 @@ package delivery
 import "time"
 
 const (
-	// MaxEndWait is how long the end of an alert waits for a failing receiver before it is dropped. It is long enough for a weekend.
+	// MaxEndWait is how long the notification about an ended alert is retried for a failing receiver. After that time,
+	// the notification is dropped. The time is long enough to cover a weekend.
 	MaxEndWait = 72 * time.Hour
-	// endRefreshTime is how long the end of an alert is repeated to Alertmanager. Alertmanager ignores an end that is ahead of its own
-	// clock, so a single request is not enough.
+	// endRefreshTime is how long an ended alert is sent to Alertmanager again and again. A single request is not enough,
+	// because Alertmanager ignores an end time that is ahead of its own clock.
 	endRefreshTime = 15 * time.Minute
 )
 
@@ -56,9 +57,9 @@ type Notification struct {
 
 // Receiver has the facts about one receiver.
 type Receiver struct {
-	// Alertmanager means that the receiver forgets an alert that is not repeated.
+	// Alertmanager is true if the receiver is an Alertmanager. It forgets an alert that is not sent again regularly.
 	Alertmanager bool
-	// Collects means that a person reads each message, so several changes should share one.
+	// Collects is true if a person reads each message, as in a chat. Several changes of alerts are then collected into one message.
 	Collects bool
 	// RepeatInterval is the time between two reminders. 0 turns them off.
 	RepeatInterval time.Duration
@@ -85,25 +86,26 @@ const (
 // Finished reports whether the receiver gets nothing more about the alert.
 func (e Expiry) Finished() bool { return e == EndDelivered || e == EndDropped }
 
-// Expire decides whether the delivery of an alert is finished. tooManyAlerts means that the store has reached its limit of alerts.
+// Expire decides whether the delivery of an alert is finished. tooManyAlerts is true if the store has reached its limit of alerts.
 //
-// The end of an alert stays in the store until its receivers have it. A dead receiver must not fill the store, so an end is dropped
-// after MaxEndWait, or when there are too many alerts.
+// An ended alert stays in the store until all its receivers know that it has ended. A dead receiver must not fill the store, so
+// its notification is dropped after MaxEndWait, or when there are too many alerts.
 func Expire(r Receiver, n Notification, tooManyAlerts bool, now time.Time) Expiry {
 	if n.Firing {
 		return StillFiring
 	}
 	age := now.Sub(n.Since)
 	if n.Waiting {
-		// An end can also be old because the cluster was off, or the clock has jumped. So it is only dropped after this leader has
-		// tried to deliver it.
+		// Drop the notification about an ended alert only after this leader has tried to deliver it. Its age alone does not prove that
+		// the receiver fails: the cluster may have been off, or the clock may have jumped.
 		overLimit := age >= MaxEndWait || tooManyAlerts
 		if overLimit && r.Retrying {
 			return EndDropped
 		}
 		return EndWaits
 	}
-	// A failing receiver recovers only by accepting a request. So it keeps getting the end, even after endRefreshTime.
+	// A receiver is marked as failing until it accepts a request. So keep sending the ended alert to a failing Alertmanager,
+	// even after endRefreshTime. Without requests, the mark would never be cleared.
 	needsRequests := age < endRefreshTime || r.Failing
 	if r.Alertmanager && needsRequests {
 		return EndRefreshes

@@ -7,29 +7,33 @@ import (
 )
 
 const (
-	// CollectQuiet is how long a chat's message waits after the last change, because more changes may follow.
+	// CollectQuiet is how long a message to a chat waits after the last change of an alert, so that further changes can share the message.
 	CollectQuiet = 10 * time.Second
-	// maxCollect limits how long the first change waits for the others.
+	// maxCollect limits how long a message to a chat waits for further changes of alerts, counted from the first change.
 	maxCollect = 30 * time.Second
-	// MaxDoublings limits how often CollectQuiet and maxCollect are doubled. When many targets fail together, their alerts begin over
-	// a whole period, which can be minutes. So both times double with each message that is sent while changes keep coming.
+	// MaxDoublings limits how often the waiting times CollectQuiet and maxCollect are doubled. When many targets fail
+	// together, their alerts begin one by one during a whole period of the check, which can be minutes. To send fewer
+	// messages, both times double with each message that is sent while changes keep coming.
 	MaxDoublings = 2
 
 	// refreshInterval is how often Alertmanager gets all alerts again. It forgets an alert that is not repeated.
 	refreshInterval = time.Minute
-	// firstEndRefresh is when Alertmanager gets an end for the second time. After that, the end is repeated with the other alerts.
+	// firstEndRefresh is the delay before an ended alert is sent to Alertmanager for the second time. After that, the ended
+	// alert is repeated together with the other alerts, every refreshInterval.
 	firstEndRefresh = 10 * time.Second
-	// maxIdle is how far ahead Plan.Next can be.
+	// maxIdle is the longest time between two calls of [Due]. Plan.Next is never further in the future.
 	maxIdle = time.Hour
 )
 
-// Schedule is what [Due] needs to know about a receiver's earlier messages. The zero value is the schedule at the start of a term.
+// Schedule is what [Due] needs to know about a receiver's earlier messages. The zero value is the schedule with which a new leader starts.
 type Schedule struct {
 	// Reminded is when the receiver last accepted a reminder.
 	Reminded time.Time
-	// Doublings is how often the times for collecting are doubled. It applies only to changes that begin no later than QuietAt.
+	// Doublings is how often the waiting times CollectQuiet and maxCollect are doubled for the next message. It goes
+	// back to 0 if the first change for that message comes after QuietAt.
 	Doublings int
-	// QuietAt is when the changes of the last message would have counted as complete, had no limit ended the wait earlier.
+	// QuietAt is when the last message would have been sent if maxCollect did not limit the wait. It is the time of the last change
+	// in that message, plus the current value of CollectQuiet with its doublings.
 	QuietAt time.Time
 }
 
@@ -54,7 +58,7 @@ type Plan struct {
 	Schedule Schedule
 }
 
-// Due decides which notifications a receiver gets now. Leave out those that [Expire] has finished.
+// Due decides which notifications a receiver gets now. The caller must leave out the notifications that [Expire] has reported as finished.
 //
 // All changes are sent together. So are all reminders: when the first one is due, the others are sent early.
 func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Plan {
@@ -73,8 +77,9 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 		}
 	}
 
-	// The times of reminders are not stored. If one was due before this term, the previous leader has sent it. Continue in the same
-	// rhythm, so that a takeover causes no extra message. Alertmanager is refreshed at once, because no person reads its requests.
+	// The times of reminders are not stored. If a reminder was due before this leader started, assume that the previous
+	// leader has sent it. Continue at the same intervals, so that a change of the leader causes no extra message.
+	// Alertmanager gets its alerts again at once, because no person reads its requests.
 	if remindAt.Before(r.TermStart) && !r.Alertmanager {
 		s.Reminded = now.Add(-(now.Sub(remindAt) % r.RepeatInterval))
 		remindAt = s.Reminded.Add(r.RepeatInterval)
@@ -101,7 +106,8 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 	return plan
 }
 
-// reminderInterval returns the time after which a receiver gets an accepted state again, or 0 if it never does.
+// reminderInterval returns the time after which an alert is sent again to a receiver that has
+// already accepted it. It returns 0 if the alert is not repeated.
 func reminderInterval(r Receiver, s Schedule, n Notification) time.Duration {
 	if r.Alertmanager {
 		repeated := n.Since.Before(s.Reminded)
@@ -116,13 +122,14 @@ func reminderInterval(r Receiver, s Schedule, n Notification) time.Duration {
 	return 0
 }
 
-// collect returns when a receiver gets the changes that were made between first and last. If that is now, the returned schedule has
-// longer times for the changes that follow at once.
+// collect returns the time at which a receiver gets the waiting changes of alerts. The parameters first and last are the times of the
+// oldest and the newest change. If the changes are due now, the returned schedule has doubled waiting times for the next message.
 func collect(r Receiver, s Schedule, first, last, now time.Time) (sendAt time.Time, _ Schedule) {
 	if !r.Collects {
 		return now, s
 	}
-	// The longer times are for a stream of changes. They don't apply after a quiet time, and must not delay a retry.
+	// The waiting times stay doubled only while changes keep coming. Go back to the normal times after a period
+	// without changes. Also go back during a retry, which must not be delayed.
 	if first.After(s.QuietAt) || r.Retrying {
 		s.Doublings = 0
 	}

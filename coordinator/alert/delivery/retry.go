@@ -8,22 +8,24 @@ import (
 const (
 	// minRetry is the pause after the first failure. It doubles with each further failure.
 	minRetry = time.Second
-	// MaxRetry limits the doubling.
+	// MaxRetry is the longest pause between two retries. The pause stops doubling at this value.
 	MaxRetry = 30 * time.Second
-	// These limits apply instead if the message may have arrived. They are longer, because each retry may be a duplicate.
+	// minUncertainRetry and maxUncertainRetry replace minRetry and MaxRetry after a timeout, when the message may have
+	// arrived. They are longer, because each retry may then deliver a duplicate.
 	minUncertainRetry, maxUncertainRetry = time.Minute, 4 * time.Minute
 	// permanentRetry is the extra pause after a permanent refusal.
 	permanentRetry = 10 * time.Minute
 	// maxRetryAfter limits the pause that a receiver can ask for.
 	maxRetryAfter = time.Hour
-	// maxPauseInAttempt limits the pause that a receiver can ask for without ending the attempt.
+	// maxPauseInAttempt is the longest Retry-After that the sender waits for between two requests of one delivery
+	// attempt. If a receiver asks for a longer pause, the attempt ends.
 	maxPauseInAttempt = time.Minute
 
-	// firstRefusals is the number of refusals that end an attempt in which the receiver has accepted nothing. Such a receiver may
-	// refuse everything, and must not get a request for each alert.
+	// firstRefusals is the number of refused requests after which a delivery attempt ends, if the receiver has accepted nothing in that
+	// attempt. The number is low, because such a receiver may refuse everything, and must not get a separate request for each alert.
 	firstRefusals = 2
-	// maxRefusals is the number of refusals in a row that end any other attempt. It is enough to halve the largest batch down to one
-	// alert.
+	// maxRefusals is the number of refused requests in a row after which a delivery attempt ends, if the receiver has accepted something in
+	// that attempt. A refused batch of alerts is halved, and this number is enough to halve the largest batch down to one alert.
 	maxRefusals = 20
 )
 
@@ -71,8 +73,9 @@ func BlamesContent(f Failure, backoff time.Duration) bool {
 // RepeatsBatch reports whether a batch is sent again within the same attempt, after the pause that the receiver has asked for. total
 // is the number of notifications in the attempt.
 //
-// A receiver with a rate limit may throttle each request after the first. If that ended the attempt, the next one would start again
-// with the message that is too large, and a split would never finish.
+// A message that is too large is split into several batches. A receiver with a rate limit may ask for a pause
+// at each request after the first. If such a response ended the attempt, the next attempt would start again
+// with the whole message, and the batches would never be delivered.
 func RepeatsBatch(f Failure, batch, total int) bool {
 	shortPause := 0 < f.RetryAfter && f.RetryAfter <= maxPauseInAttempt
 	return shortPause && batch < total
@@ -126,8 +129,9 @@ func Split(f Failure, backoff time.Duration, p Progress, refusals []int) (_ Acti
 	return Halve, len(refusals) / 2
 }
 
-// StaysPermanent reports whether the last failure of an exhausted attempt still counts as permanent. untried means that the next alert
-// in line has never been refused alone. The receiver may accept that alert, so it must not wait for the long pause.
+// StaysPermanent is called when a delivery attempt ends after too many refusals. It reports whether the last failure is still treated as
+// permanent, which causes a long pause before the next attempt. untried is true if the next alert to send has never been refused in a
+// message of its own. The receiver may accept that alert, so the alert must not wait for the long pause.
 func StaysPermanent(f Failure, untried bool) bool {
 	nextMayPass := f.Refused && untried
 	return f.Permanent && !nextMayPass

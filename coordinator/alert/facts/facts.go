@@ -24,12 +24,14 @@ import (
 )
 
 const (
-	// saveInterval is the time between two writes of the waits. A takeover loses at most this much of their progress.
+	// saveInterval is the time between two writes of the rules' timers (rules.Wait), which track how long each problem has
+	// lasted. After a change of the leader, the timers lose at most this much time.
 	saveInterval = 10 * time.Second
-	// whyTimeout limits how long an alert waits for the cause of a pod's state. keepTime is how long the Collector remembers such a
-	// cause, and a failed Job that may have been deleted.
+	// whyTimeout limits how long an alert waits for Deps.Why to explain a pod's state. keepTime is how long the Collector remembers such an
+	// explanation. It is also how long the Collector remembers a failed Job, which may have been deleted since.
 	whyTimeout, keepTime = 7 * time.Second, 15 * time.Second
-	// whyWorkers limits the concurrent calls of Deps.Why, maxQuestions the queued calls, and maxCause the bytes of a result.
+	// whyWorkers limits the concurrent calls of Deps.Why. maxQuestions limits the calls that wait in
+	// the queue. maxCause limits the length of a result in bytes.
 	whyWorkers, maxQuestions, maxCause = 8, 1000, 1000
 	// pausePerPod is the pause between two collections, for each unhealthy pod. It limits the CPU time in a large outage: with 100,000
 	// unhealthy pods, the facts are collected every 10 s.
@@ -41,7 +43,7 @@ var waitsKey = store.Key{Family: store.Config, Name: "alertwaits"}
 
 // Deps are the sources of the facts.
 type Deps struct {
-	// Off ends all alerts about the cluster, and begins none.
+	// Off is true if the alerts about the cluster are turned off. Firing alerts then end, and no new ones begin.
 	Off bool
 	// PlannedStart is when a user started the whole cluster, or zero. The cluster was off on purpose before that time, so a monitoring
 	// gap that began earlier gets no alert.
@@ -51,12 +53,13 @@ type Deps struct {
 	// Control and Why are called in the background, and may take some seconds. Why returns the cause of a pod's state.
 	Control func(context.Context) rules.Control
 	Why     func(context.Context, spec.ObjectName) string
-	// ReportGaps calls its argument for each monitoring gap that is not reported yet. It is the method of checks.Checks.
+	// ReportGaps calls its argument for each monitoring gap (a time without a leader) that is not
+	// reported yet. Set it to the method checks.Checks.ReportGaps.
 	ReportGaps func(func(verdict.Gap) (done bool))
 	Log        *slog.Logger
 }
 
-// Collector runs the rules about the cluster during one term.
+// Collector runs the rules about the cluster while this coordinator is the leader.
 type Collector struct {
 	deps      Deps
 	questions chan spec.ObjectName
@@ -81,13 +84,14 @@ type cause struct {
 	asked time.Time
 }
 
-// New returns a Collector with the stored waits. The cache must be ready.
+// New returns a Collector. It loads the rules' timers (rules.Wait) that the previous leader has stored. The cache must be ready.
 func New(deps Deps) *Collector {
 	var waits []rules.Wait
 	if err := json.Unmarshal(storedWaits(deps.Cache), &waits); err != nil {
 		deps.Log.Warn("cannot read the stored waits of alerts: they begin again", "err", err)
 	}
-	// A user has just started the cluster. Drop the old waits, or several planned restarts would count as a flapping problem.
+	// If a user has just started the cluster, drop the stored timers of the rules. With the old timers, the problems during several
+	// planned restarts would add up, and look like one problem that keeps coming back.
 	if time.Since(deps.PlannedStart) < time.Minute {
 		waits = nil
 	}
@@ -150,7 +154,7 @@ func offer[T any](queue chan<- T, item T) {
 func (c *Collector) save(ctx context.Context, waits []rules.Wait) {
 	data, _ := json.Marshal(waits) // never fails
 	if !bytes.Equal(data, storedWaits(c.deps.Cache)) {
-		// The error is ignored, because the next call writes again. If the store fails for longer, StoreAlmostFull reports that.
+		// The error is ignored, because the next call writes again. If the store fails for longer, the alert StoreAlmostFull reports that.
 		_, _ = c.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: waitsKey, Value: &spec.Blob{Data: data}}}})
 	}
 }
@@ -241,8 +245,8 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 }
 
-// Delivered marks a monitoring gap as reported when a receiver has accepted its alert. Until then, each new leader reports the gap again.
-// Pass it as alert.Deps.Delivered.
+// Delivered marks a monitoring gap (a time without a leader) as reported when a receiver has accepted its alert. Until
+// then, each new leader reports the gap again. Pass it as alert.Deps.Delivered.
 func (c *Collector) Delivered(alerts map[rules.Key]*rules.Alert) {
 	c.deps.ReportGaps(func(gap verdict.Gap) bool { return alerts[rules.GapKey(gap)] != nil })
 }

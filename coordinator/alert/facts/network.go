@@ -43,5 +43,5 @@ func (o *objects) collectBlocked() {
 	}
 }
 
-// getsAlerts reports whether a node exists, and is neither muted nor part of a load test.
+// getsAlerts reports whether a node exists, has its alerts turned on, and is not part of a load test.
 func (o *objects) getsAlerts(node string) bool { return o.nodeResolution(node) == "" }

@@ -30,12 +30,12 @@ type objects struct {
 	suspects  map[spec.ObjectName]bool
 	nodes     map[string]*rules.Node
 	workloads map[string]*rules.Workload
-	// unready has the status of each node that is not Ready. Unlike nodes, it includes those whose alerts are turned off. simulatedLoss
-	// is true if a node of a load test is not Ready.
+	// unready has the status of each node that is not Ready. Unlike the field nodes, it includes the nodes whose alerts are
+	// turned off. simulatedLoss is true if a node of a load test is not Ready.
 	unready       map[string]*spec.NodeStatus
 	simulatedLoss bool
-	// blocked is the value for rules.ClusterFacts.Blocked. unblocked has the causes whose last nodes were deleted or muted. Its values
-	// are the resolutions with which their alerts end.
+	// blocked has the nodes with the condition NetworkBlocked, by the cause of the condition. unblocked has the causes whose remaining nodes
+	// were all deleted or had their alerts turned off. Each value of unblocked is the reason with which the alert about that cause ends.
 	blocked   map[string][]rules.BlockedNode
 	unblocked map[string]string
 }
@@ -55,7 +55,8 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	o.collectNodes()
 	o.collectStatuses()
 	o.collectMoves()
-	// Use a new map, because a map never shrinks, and the first collection has all pods in o.suspects.
+	// Build a new map instead of deleting from o.suspects. A Go map never releases its memory, and
+	// o.suspects contains all pods of the cluster during the first collection.
 	unwell := map[spec.ObjectName]bool{}
 	for name := range o.suspects {
 		if pod, ok := fleet.LookupPod(view, name); ok && o.addPod(&pod, e.Now) {
@@ -128,7 +129,7 @@ func (o *objects) collectNodes() {
 }
 
 // collectMoves lists, for each node that is not Ready, the pods that have moved since it was lost. A node that shuts down moves its pods
-// shortly before its verdict changes, so the moves of the minute before that count too.
+// shortly before its verdict changes, so the list also includes the moves from the minute before the change.
 func (o *objects) collectMoves() {
 	for move := range store.AllOf[*spec.Failover](o.view, store.Failovers) {
 		planned := move.Cause == "drain" || move.Cause == "move"
@@ -160,8 +161,8 @@ func (o *objects) collectStatuses() {
 					w.Waiting = status.Waiting
 				}
 			case *spec.JobStatus:
-				// By default a Job fails only after 10 minutes of retries, and its CronJob may replace it before that. So a Job
-				// that keeps failing counts as unavailable while it waits for a retry.
+				// Treat a Job whose pods keep failing as unavailable while it waits for a retry. Waiting for the Job itself to fail could miss the
+				// problem: by default that takes 10 minutes of retries, and a CronJob may replace the Job earlier.
 				backsOff := status.ConsecutiveFailures > 1 && status.Active == 0
 				noneReady = backsOff && status.Finished() == nil && status.Holds(spec.JobSuspended) == nil
 				if job := failedJob(o.view.Lookup(key), record); job != nil {
@@ -268,8 +269,8 @@ func (o *objects) lookup(kind string, name spec.ObjectName) spec.Object {
 	return object
 }
 
-// workload returns the facts of an object's topmost owner, and adds them to o.workloads. If the owner is deleted, or alerts are turned
-// off, the result is not added. The caller can still fill it in, but no rule sees it.
+// workload returns the facts of an object's topmost owner, and adds them to o.workloads. If the owner is deleted, or alerts are turned off,
+// the result is not added to o.workloads. The caller can still set fields of the result, but no rule sees it.
 func (o *objects) workload(kind string, object spec.Object) *rules.Workload {
 	if object == nil || isObjectMuted(object) {
 		return &rules.Workload{}

@@ -25,7 +25,7 @@ type delivery struct {
 	url     url.URL
 	session *matrixSession
 	dial    dialFunc
-	// dry stops the delivery before it uses the network.
+	// dry is true for a trial that only validates the URL. The delivery then stops before it uses the network.
 	dry bool
 
 	ctx context.Context
@@ -46,8 +46,8 @@ type delivery struct {
 // the error only for a Matrix account that is in no room.
 var errNotSent = errors.New("found no room or chat to send to")
 
-// send returns nil if the receiver has accepted the message and no request has failed. The library's own result is not trusted. It is
-// only used to explain why nothing was sent.
+// send returns nil if the receiver has accepted the message and no request has failed. The result of the library shoutrrr is not trusted,
+// because the library can hide failures. Its error is only used to explain why nothing was sent.
 func (d *delivery) send(ctx context.Context) (err error) {
 	defer func() {
 		// The library indexes some parts of a URL without checking that they exist, and then panics.
@@ -94,7 +94,8 @@ func (d *delivery) destinationList() *[]string {
 	return d.destinations(d.config)
 }
 
-// explain returns why a message was not delivered. A failed request says more than the library's error, which may be nil.
+// explain returns why a message was not delivered. It prefers the error of a failed HTTP request, because
+// the error of the library shoutrrr has less detail and may be nil.
 func (d *delivery) explain(libraryErr error) error {
 	switch {
 	case d.failure != nil:
@@ -120,7 +121,8 @@ func (d *delivery) open() (library types.Service, err error) {
 			return nil, err
 		}
 	}
-	// Some services already use the client in Initialize, and others replace it there. So set it both before and after that call.
+	// Set the HTTP client both before and after Initialize. Some services of the library already use the
+	// client in Initialize, and other services replace the client there.
 	if setter, ok := library.(types.HTTPClientSetter); ok {
 		client := &http.Client{Transport: d}
 		setter.SetHTTPClient(client)
@@ -147,7 +149,8 @@ func (d *delivery) RoundTrip(req *http.Request) (*http.Response, error) {
 	if d.exchange != nil {
 		exchange = d.exchange
 	}
-	body, _ := io.ReadAll(req.Body) // is in memory
+	// The read can't fail, because the body is in memory.
+	body, _ := io.ReadAll(req.Body)
 	answer, err := exchange(d, request{
 		method: req.Method, url: d.server, header: req.Header, body: body, successPattern: d.successPattern, insecure: d.insecure,
 	})

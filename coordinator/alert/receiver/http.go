@@ -29,7 +29,7 @@ type request struct {
 	// successPattern is a regular expression that the response's body must match. The status is not enough, because some
 	// services also answer 200 when they fail.
 	successPattern string
-	// insecure accepts any certificate.
+	// insecure is true if the server's TLS certificate is not verified.
 	insecure bool
 }
 
@@ -118,7 +118,8 @@ var (
 	// explanation finds the cause of a failure in a response. It matches the usual JSON fields, or a whole body that is one short line
 	// without markup.
 	explanation = regexp.MustCompile(`"(?:description|error|errorMessage|message|msg|errmsg)": *"([^"]+)|^([^<{\n]{1,200})$`)
-	// pauseInBody finds the pause before a retry, which Telegram and Discord also put into the body. It matches every text.
+	// pauseInBody finds the pause before a retry, which Telegram and Discord also put into the body. The
+	// alternative "$" makes it match every text, so FindSubmatch never returns nil.
 	pauseInBody = regexp.MustCompile(`"retry_after": *([\d.]+)|$`)
 )
 

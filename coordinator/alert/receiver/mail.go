@@ -48,11 +48,11 @@ func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 	return parseHTTP("http://"+server.Host) != nil
 }
 
-// sendMail sends the message as a mail. shoutrrr only parses the URL, because its sender takes no context, writes no Message-ID and hides
-// the server's reply.
+// sendMail sends the message as a mail. It uses the library shoutrrr only to parse the URL. shoutrrr's own sender is not used,
+// because it takes no context, writes no Message-ID and hides the server's reply.
 //
-// go-mail writes the mail and speaks SMTP. Its package smtp is used instead of its mail.Client, which can't send to a local name, refuses
-// a server without 8BITMIME, and keeps only the text of some replies.
+// The library go-mail writes the mail and speaks SMTP. sendMail uses go-mail's package smtp, and not its mail.Client. That client can't
+// send to a local name such as "root", refuses a server without 8BITMIME, and keeps only the text of some replies.
 func (d *delivery) sendMail() error {
 	c := d.config.(*mailurl.Config)
 	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // docs/alerts.md says that LOGIN is not supported
@@ -169,7 +169,8 @@ func composeMail(c *mailurl.Config, n note) *mail.Msg {
 	return m
 }
 
-// classify marks a 5xx reply as permanent (RFC 5321, 4.2.1). aboutContent means that the reply is to the mail's content.
+// classify marks a 5xx reply as permanent (RFC 5321, 4.2.1). aboutContent is true if the
+// server sent the reply after it received the mail's content.
 func classify(err error, aboutContent bool) error {
 	if reply, ok := errors.AsType[*textproto.Error](err); ok && reply.Code >= 500 {
 		return &Error{quote: err.Error(), Permanent: true, Refused: aboutContent}

@@ -22,13 +22,13 @@ var matrixService = service{
 type matrixSession struct {
 	// login has the server's responses to the login requests, by HTTP method. They are reused until the server refuses the token.
 	login sync.Map
-	// accepted has the text that each room has accepted. If a message goes to several rooms and one fails, the retry skips the others. It
-	// is cleared when all rooms have the message.
+	// accepted has the text that each room has accepted. If a message goes to several rooms and one fails, the retry
+	// skips the others. The map is cleared when all rooms have the message.
 	accepted sync.Map
 }
 
 // exchangeWithMatrix makes a request to a Matrix server. The library logs in for each message, and a retry sends to all rooms again. So
-// requests that have already succeeded are answered from the session.
+// exchangeWithMatrix does not repeat a request that has already succeeded. It returns the result that d.session remembers.
 func (d *delivery) exchangeWithMatrix(r request) (answer response, err error) {
 	switch room, last := path.Split(r.url); {
 	case last == "login":

@@ -2,7 +2,7 @@
 // succeeds only if the receiver accepts the message. Queues and retries belong to package alert.
 //
 // The library shoutrrr parses the URLs of chats and builds their requests. This package sends those requests and judges the responses
-// itself. The library would hide failures and lose the message at a redirect, and its timeout is either 10 s or missing.
+// itself. If the library sent them, it would hide failures and lose the message at a redirect, and its timeout is either 10 s or missing.
 //
 // The table in services.go has one entry for each service, with all that is special about it.
 package receiver
@@ -36,8 +36,8 @@ const (
 )
 
 const (
-	// Timeout limits one call of [Receiver.Send]. It is long, because a slow receiver may still accept the message after a timeout. The
-	// retry would then deliver it twice.
+	// Timeout limits one call of [Receiver.Send]. It is long, to avoid duplicates. A slow receiver may still accept a message after
+	// the call has timed out, and the retry then delivers the message a second time.
 	Timeout = 30 * time.Second
 	// maxResponseBytes limits what is read from a receiver.
 	maxResponseBytes = 64 << 10
@@ -48,11 +48,12 @@ type Receiver struct {
 	// Name is what a check lists in spec.receivers. Several receivers may share it.
 	Name string
 	Kind Kind
-	// ID depends only on the URL, and on the destination if the URL has several.
+	// ID identifies the receiver. It is a hash of the URL. If the URL lists several chats or mail
+	// addresses, the hash also covers this receiver's chat or address.
 	ID string
-	// Service is the scheme of a chat, such as "ntfy", or else the kind.
+	// Service is the scheme of the URL for a receiver from --notify, such as "ntfy". For other receivers, it equals Kind.
 	Service string
-	// Destination is the server, and the mail address or chat if the URL lists them.
+	// Destination is the host of the server. If the URL lists mail addresses or chats, Destination also has this receiver's address or chat.
 	Destination string
 	// Collects means that a person reads each message. Changes then wait for a short time, so that several can share one message.
 	Collects bool
@@ -94,7 +95,8 @@ type Error struct {
 	Unreachable bool
 	// Uncertain means that the receiver did not answer in time. The message may have arrived.
 	Uncertain bool
-	// Refused means that the receiver refuses this content. It may accept a part of the alerts.
+	// Refused is true if the receiver refuses the content of this message. The receiver may
+	// still accept a message with only some of the alerts.
 	Refused bool
 	// Permanent means that a mail server has answered 5xx.
 	Permanent bool

@@ -33,13 +33,14 @@ import (
 
 // service has everything that is special about one scheme of --notify. Only library and example are required.
 type service struct {
-	// library is a value of the library's type for the service. It is only used to create more values of that type. The library's
-	// router would do that too, but it also links the services that muster refuses, and a client for MQTT.
+	// library is a value of the type with which the library shoutrrr implements the service. It is only used to
+	// create more values of that type. shoutrrr's router could create them too, but importing the router would add
+	// an MQTT client and the services that muster refuses to the binary.
 	library types.Service
 	// example is a valid URL without its scheme, for error messages.
 	example string
 	style   style
-	// successPattern is the value of request.successPattern.
+	// successPattern is a regular expression that the body of the response must match for the message to count as accepted.
 	successPattern string
 	// textLimit limits the bytes of a message. 0 means maxText.
 	textLimit int
@@ -50,7 +51,7 @@ type service struct {
 
 	// destinations returns the list of chats or addresses in the library's config. Each of them becomes a receiver of its own.
 	destinations func(config any) *[]string
-	// allowsEmptyDestination means that "" is a valid item of that list.
+	// allowsEmptyDestination is true if "" is a valid item in the list that the field destinations returns.
 	allowsEmptyDestination bool
 
 	// complete reports whether the URL has the parts that the library needs but does not check.
@@ -68,7 +69,8 @@ type service struct {
 // maxText is the usual limit for the bytes of a message. Several chats accept 2,000 characters.
 const maxText = 1950
 
-// Values of request.successPattern. A page of HTML is no acceptance, because it comes from a login portal or from the wrong server.
+// These are values for request.successPattern. An HTML response usually does not count as success,
+// because it comes from a login portal or from the wrong server.
 const (
 	anyBody    = ""
 	notHTML    = `^([^<]|$)`
@@ -94,7 +96,7 @@ var services = map[string]service{
 		library: new(discord.Service), example: "TOKEN@ID", style: markdown, successPattern: notHTML,
 		adapt: func(d *delivery, _ types.Params) {
 			c := d.config.(*discord.Config)
-			// When the library splits a message into lines, later lines overwrite the first ten.
+			// Turn SplitLines off, because it loses text. When the library splits a message into lines, later lines overwrite the first ten.
 			c.SplitLines = false
 			c.JSON = false
 			d.extra = object{"allowed_mentions": object{"parse": []string{}}}
@@ -102,7 +104,7 @@ var services = map[string]service{
 	},
 	"generic": {
 		library: new(generic.Service), example: "example.test/hook", successPattern: anyBody,
-		// The title parameter is only used if the URL asks for JSON. So the text needs the title too.
+		// The library sends the parameter "title" only if the URL asks for JSON. So put the title into the text too.
 		adapt: func(d *delivery, _ types.Params) { d.text = d.titled() },
 	},
 	"googlechat": googleChat,
@@ -183,7 +185,7 @@ var services = map[string]service{
 	"zulip": {
 		library: new(zulip.Service), example: "BOT%40example.test:KEY@zulip.example.test?stream=STREAM&topic=TOPIC",
 		style: markdown, successPattern: notHTML, showsNoTitle: true,
-		// The library registers an event queue on the server, only to learn the server's limits.
+		// Skip the request with which the library registers an event queue on the server. The library makes it only to learn the server's limits.
 		skips: func(req *http.Request) bool { return req.URL.Path == "/api/v1/register" },
 	},
 }
@@ -193,17 +195,20 @@ var googleChat = service{
 	style: markdown, successPattern: notHTML, showsNoTitle: true,
 }
 
-// teamsService sends to a workflow or to a connector of Teams. Both take the same card, but the library only knows workflows.
+// teamsService sends to Microsoft Teams, which has two kinds of webhooks: workflows and connectors. Both accept the same
+// message format (a card), but the library shoutrrr supports only workflows.
 var teamsService = service{
 	library: new(teams.Service), example: "?host=ESCAPED_URL_OF_THE_WORKFLOW", style: markdown,
 	// A connector answers "1" if it accepts a message, and otherwise a sentence about the failure.
 	successPattern: `^\w*$|^\{`,
 	complete:       func(d *delivery) bool { return !isTeamsConnector(d) || strings.Count(d.url.Path, "/") >= 3 },
 	adapt: func(d *delivery, _ types.Params) {
-		// A card has no code spans, so it would treat the Markdown in a reason as formatting.
+		// The cause in an alert's text is enclosed in backticks, but Teams does not support such code spans. Teams would
+		// treat characters such as * in the cause as formatting, so replace them.
 		d.text = codeSpan.ReplaceAllStringFunc(d.text, withoutEmphasis)
 		if isTeamsConnector(d) {
-			// Give the library the address of a workflow, and send its request to the connector instead.
+			// The library supports only the Teams webhooks of the kind "workflow", and this URL is of the kind "connector". So give the library a
+			// dummy workflow address, and send its request to the connector's address instead.
 			c := d.config.(*teams.Config)
 			d.endpoint = fmt.Sprintf("https://%s/webhookb2/%s@%s/IncomingWebhook%s", c.Host, d.url.User, d.url.Host, d.url.Path)
 			c.Host = "https://unused.logic.azure.com/workflows/"

@@ -14,7 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Limits in bytes. A name and a reason together fit into the 998 bytes of a line in a mail.
+// These constants limit the parts of a message, in bytes. A name (maxName) and a reason (maxReason)
+// together fit into one line of a mail, which may have 998 bytes.
 const (
 	maxTitle, maxName, maxPage = 100, 300, 300
 	minReason, maxReason       = 200, 600
@@ -44,7 +45,7 @@ func isReport(alert *rules.Alert) bool { return alert.Labels["alertname"] == rul
 
 // note is a message for people.
 type note struct {
-	// text can be understood without the title, and ends with the link.
+	// The field text is the body of the message. It can be understood without the title, and ends with the link.
 	title, text, link string
 	urgency           int
 	// to is the mail address or chat, if the URL lists them.
@@ -87,8 +88,9 @@ func compose(m Message, limit int, style style) note {
 		n.link = m.link("/")
 	}
 
-	// Not all alerts may fit. The first alert of each kind gets rank 0, the second rank 1, and so on. So many alerts of one kind can't
-	// push out another kind. Details get higher ranks than headlines, so they are left out first.
+	// The message may be too short for all alerts, so each part gets a rank, and the parts with the lowest ranks are kept. The
+	// first alert of each kind gets rank 0, the second rank 1, and so on. So many alerts of one kind can't push out another
+	// kind. Details get higher ranks than headlines, so they are left out first.
 	var parts []*part
 	turns := map[string]int{}
 	alerts = joinByLastHop(alerts)
@@ -121,7 +123,8 @@ func compose(m Message, limit int, style style) note {
 	return n
 }
 
-// minJoined is how many targets must have the same last hop before they share one line of a message.
+// minJoined is how many Down targets must be behind the same router before they share one line of a message.
+// That router is the last one that answers on the path to these targets.
 const minJoined = 3
 
 // joinByLastHop merges the alerts about targets that are Down behind the same router into one alert. The merged alert takes the place of
@@ -160,7 +163,8 @@ func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	return joined
 }
 
-// fit joins the parts that fit into room bytes. If it leaves some out, it adds a line with their number.
+// fit concatenates as many parts as fit into the size limit, which the parameter room gives in bytes.
+// If fit leaves some parts out, it adds a line with their number.
 func fit(parts []*part, room int) (text string) {
 	missing := map[string]int{}
 	for _, p := range slices.SortedStableFunc(slices.Values(parts), func(a, b *part) int { return a.rank - b.rank }) {
@@ -276,7 +280,8 @@ func safeName(text string) string {
 	return excerpt.Truncate(longWord.ReplaceAllString(withoutMarkup(text), "$1…"), maxName)
 }
 
-// style is the mark that is put before and after a reason, so that the service does not format the reason.
+// style is the delimiter that is put before and after the cause of an alert, such as a backtick. It keeps the
+// chat service from treating characters in the cause as formatting.
 type style string
 
 const (

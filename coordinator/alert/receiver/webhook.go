@@ -14,13 +14,13 @@ import (
 )
 
 const (
-	// expireAfter is when Alertmanager resolves an alert that muster has stopped repeating.
+	// expireAfter is how long Alertmanager keeps an alert firing after muster has last sent it.
 	expireAfter = time.Hour
 	// reportFor is how long an alert about a past event fires in Alertmanager. It must fire for some time, because Alertmanager does not
 	// pass on an alert that ends within its group_wait.
 	reportFor = 10 * time.Minute
-	// maxSkew is the largest difference from Alertmanager's clock that is not corrected. Alertmanager may ignore an end because of such a
-	// difference, but ended alerts are sent several times.
+	// maxSkew is the difference from Alertmanager's clock at which muster starts to correct the times of alerts. A smaller difference may make
+	// Alertmanager ignore an alert's end time. That is accepted, because ended alerts are sent several times.
 	maxSkew = time.Minute
 )
 
@@ -35,8 +35,8 @@ func (m Message) encode(alert *rules.Alert, start, end time.Time) object {
 	}
 }
 
-// sendWebhook sends the JSON of Alertmanager's webhook, version 4. An alert about a past event is listed twice, as firing and as
-// resolved. Many programs ignore the end of an alert that they have not seen firing.
+// sendWebhook sends the JSON of Alertmanager's webhook, version 4. An alert about a past event is listed twice, as firing and as resolved.
+// The first entry is needed because many programs ignore the end of an alert that they have not seen firing.
 func (r *Receiver) sendWebhook(ctx context.Context, m Message) error {
 	for _, alert := range m.Alerts {
 		if isReport(alert) {

@@ -10,7 +10,8 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 )
 
-// DefaultReceiver is the name of a receiver whose setting has none. It gets the alerts that name no receiver.
+// DefaultReceiver is the name that a receiver gets if its flag gives a URL without
+// NAME=. Such receivers get the alerts that name no receiver.
 const DefaultReceiver = "default"
 
 // The names of the alerts.
@@ -37,7 +38,7 @@ const (
 	CronJobMissed          = "CronJobMissed"
 )
 
-// LastHop is the name of the annotation with the last router that answers; see Alert.Annotations.
+// LastHop is the name of the annotation with the last router that answers on the path to a failing target; see Alert.Annotations.
 const LastHop = "last_hop"
 
 // The values of the label "severity". A check can set other values with its own label of that name.
@@ -76,7 +77,7 @@ type Alert struct {
 	EndsAt time.Time `json:"endsAt"`
 	// Page is the path and query of the page about the alert's subject. It begins with a slash, or is empty for the overview.
 	Page string `json:"page,omitempty"`
-	// Receivers has the names that the alert's check lists. Empty means the default.
+	// Receivers has the names of the receivers that the alert's check lists. If it is empty, the alert goes to the default receiver.
 	Receivers []string `json:"receivers,omitempty"`
 	// Targets is set in an alert about a group of targets. It has the same targets as the annotation "targets".
 	Targets []verdict.TargetID `json:"targets,omitempty"`
@@ -94,8 +95,8 @@ func New(name, severity string, since time.Time, title, summary, description str
 // Firing reports whether the alert has not ended.
 func (a *Alert) Firing() bool { return a.EndsAt.IsZero() }
 
-// Ended returns a copy of a firing alert that has ended at the given time. The start may come from the clock of another leader, and be
-// later than the end. In that case the end is set to the start.
+// Ended returns a copy of a firing alert, marked as ended at the given time. The alert's start time may come from the clock of another
+// leader, and so be later than the given time. In that case, the end time is set to the start time.
 func (a *Alert) Ended(resolution string, end time.Time) *Alert {
 	last := *a
 	last.EndsAt = end
@@ -110,10 +111,10 @@ func (a *Alert) Ended(resolution string, end time.Time) *Alert {
 // Evaluation is one run of all rules. A rule sees the changes of the rules before it.
 type Evaluation struct {
 	Now time.Time
-	// TermStart is when this leader began to collect evidence.
+	// TermStart is when this coordinator became the leader and began to evaluate the rules.
 	TermStart time.Time
-	// Restored means that the firing alerts come from a snapshot, and will soon be sent again. Alerts whose problem is gone must then end
-	// without the usual wait.
+	// Restored is true if the firing alerts come from a restored snapshot, and will soon be sent again. If the problem of such an alert is
+	// gone, the rule must end the alert without the usual wait, so that it is not sent as firing.
 	Restored bool
 	// Route returns the sorted names of the existing receivers that get an alert with the given Alert.Receivers.
 	Route func(receivers []string) []string

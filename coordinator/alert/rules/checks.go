@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// maxGroupBytes limits the names of the targets in one alert. Further targets get another alert.
+	// maxGroupBytes limits the total length of the target names in one alert, in bytes. Further targets get another alert.
 	maxGroupBytes = 32 << 10
-	// explainedTargets is the number of a group's targets that are listed with their reason.
+	// explainedTargets applies to an alert about several targets. Only this many targets at
+	// the top of its list can have their own reason shown.
 	explainedTargets = 10
 )
 
@@ -32,7 +33,8 @@ type checkEvaluation struct {
 	failingChecks map[spec.ObjectName]bool
 }
 
-// Checks begins and ends the alerts about targets and suspect nodes. It must run after the rule for NodeLost.
+// Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many targets
+// which other nodes reach). Checks must run after the rule for NodeLost.
 func Checks(e *Evaluation, table *verdict.Table) {
 	c := &checkEvaluation{e, table, map[verdict.TargetID][]string{}, map[spec.ObjectName]bool{}}
 	for key, alert := range e.Firing {
@@ -133,7 +135,7 @@ func causeOf(target *verdict.Facts) string {
 	return "checks"
 }
 
-// begin fires a new alert. It has the labels that all its targets share.
+// begin fires a new alert about the given targets. The alert gets only those labels that have the same value for all these targets.
 func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	rule := group.rule
 	alert := c.describe(rule, targets)
@@ -146,8 +148,8 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 		alert.Labels["severity"] = rule.severity
 	}
 	key := Key{Name: rule.name, Target: targets[0].ID}
-	// Alertmanager identifies an alert by its labels, and would take a second group for a repeat of the first. So each group gets a
-	// unique label "batch".
+	// Give each alert about a group of targets a unique label "batch". Alertmanager identifies an alert by its labels. Without this
+	// label, it would treat the alert about a second group as a repeat of the first alert.
 	if rule.grouped {
 		key = Key{Name: rule.name, Subject: fmt.Sprintf("%.6x", sha256.Sum256(fmt.Append(nil, key, c.Now)))}
 		alert.Labels["cause"] = group.cause
@@ -158,7 +160,7 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 }
 
 // updateAlert updates a firing alert about targets. It ends the alert if all targets have recovered. Otherwise it removes the recovered
-// targets, or applies a change of the receivers or of the last hop.
+// targets, or applies a change of the receivers or of the annotation last_hop (the last router that answers on the path to the target).
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
@@ -292,8 +294,8 @@ func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
 	return labels
 }
 
-// updateSuspects keeps one alert for each suspect node. Suspects are not stored elsewhere, so a new leader restores them from these
-// alerts.
+// updateSuspects keeps one alert firing for each suspect node, which is a node that fails many targets that other nodes reach. These alerts
+// are the only stored record of the suspect nodes, so a new leader restores the list from them.
 func (c *checkEvaluation) updateSuspects() {
 	for key := range c.Firing {
 		if key.Name != CheckNodeSuspect {

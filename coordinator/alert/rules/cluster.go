@@ -11,17 +11,19 @@ import (
 )
 
 const (
-	// clusterWait is how long a problem of the cluster must last before its alert begins. A message must arrive within 90 s of a power
-	// loss. The remaining time is for a takeover and for collecting a chat message.
+	// clusterWait is how long a problem of the cluster must last before its alert begins. A message must arrive within 90 s of a power loss.
+	// The other 40 s are for electing a new leader, and for the delay in which a chat message collects further alerts.
 	clusterWait = 50 * time.Second
-	// outpostWait replaces clusterWait for a lost outpost. It is shorter, because a silent outpost stays Ready for up to 35 s.
+	// outpostWait replaces clusterWait for a lost outpost (an agent that only probes checks). It is shorter, because an outpost that
+	// stops answering still counts as Ready for up to 35 s before this wait begins.
 	outpostWait = 38 * time.Second
-	// effectWait is the wait for problems that a lost node can cause. It is longer than clusterWait, so that NodeLost comes first.
+	// effectWait is how long a problem must last before its alert begins, if a lost node could be the cause. It
+	// is longer than clusterWait, so that the alert NodeLost comes first.
 	effectWait = 65 * time.Second
 	// fullShare is the share of its quota at which the store is almost full.
 	fullShare = 0.8
-	// These constants say how long before its expiry a certificate gets an alert. A coordinator normally renews its certificate 30 days
-	// before the expiry, so the alert means that the renewal fails.
+	// caNotice is how long before the expiry of the cluster's CA an alert begins. coordinatorNotice is the same for a coordinator's
+	// certificate. A coordinator normally renews its certificate 30 days before the expiry, so that alert means that the renewal fails.
 	caNotice, coordinatorNotice = 180 * 24 * time.Hour, 7 * 24 * time.Hour
 	// maxNamedPods limits how many waiting pods, and how many moved pods, an alert about a node lists.
 	maxNamedPods = 5
@@ -42,7 +44,7 @@ type Control struct {
 	// StoreShare is the used share of the quota. StoreError is why the store accepts no writes.
 	StoreShare float64
 	StoreError error
-	// Frozen is why failover is frozen.
+	// Frozen is the reason why the leader has paused moving pods off lost nodes, or "" if failover is not paused.
 	Frozen   string
 	CAExpiry time.Time
 	// SplitGroups is a sentence that lists the groups of nodes that can't reach each other. It is set only for a split in which no node
@@ -61,12 +63,12 @@ type Coordinator struct {
 	Expiry time.Time
 }
 
-// Node is a node or outpost that is not Ready.
+// Node is a node that is not Ready. It may be an outpost (an agent that only probes checks).
 type Node struct {
 	Host, Cause       string
 	Outpost, Cordoned bool
-	// Partitioned means that the node has the verdict Partitioned. Only then is Staying set. It has the unfinished pods that keep running
-	// on the node.
+	// Partitioned is true if the node renews its lease, but the other nodes can't reach it. Staying is set only in
+	// that case. It has the unfinished pods that keep running on the node.
 	Partitioned bool
 	Staying     []Pod
 	// Pods has the pods that wait for the node to return. Moves has a sentence for each pod that has moved because the node was lost.
@@ -74,7 +76,8 @@ type Node struct {
 	Moves []string
 }
 
-// drained reports whether a user has taken the node out of service. A cordon has no effect on an outpost.
+// drained reports whether a user has taken the node out of service: the node is cordoned, and no pod was affected by its
+// loss. An outpost runs no pods, so a cordon does not take it out of service.
 func (n *Node) drained() bool { return n.Cordoned && !n.Outpost && len(n.Pods)+len(n.Moves) == 0 }
 
 // ClusterFacts describes what is wrong with the cluster. It leaves out the objects whose alerts are turned off.
@@ -102,7 +105,8 @@ type Cluster struct {
 	evaluated time.Time
 }
 
-// NewCluster returns the rules for a new term. waits is the last stored result of the previous leader's [Cluster.Waits].
+// NewCluster returns the rules for a new leader. The parameter waits has the timers of the problems,
+// as the previous leader last stored them (see [Cluster.Waits]).
 func NewCluster(waits []Wait) *Cluster {
 	c := &Cluster{waits: map[Key]*Wait{}}
 	for _, w := range waits {
@@ -156,7 +160,8 @@ func (e *Evaluation) reportsNode(name string) bool {
 	return e.Firing[keyOf(NodeLost, name)] != nil || e.Firing[keyOf(NodePartitioned, name)] != nil
 }
 
-// lossIsCovered reports whether a node that is not Ready needs no NodeLost, because it is drained or gets NodePartitioned.
+// lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready. That is the case if a user
+// has drained the node, or if the node gets the alert NodePartitioned instead.
 func (c *Cluster) lossIsCovered(name string, node *Node) bool {
 	return node.drained() || c.isPartitioned(name)
 }
@@ -267,7 +272,7 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 	}
 }
 
-// GapKey returns the key of the alert about a gap.
+// GapKey returns the key of the alert about a monitoring gap, which is a time in which no leader has watched the targets.
 func GapKey(gap verdict.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
 
 // ReportGap reports a past time in which no leader has watched the targets. The alert begins and ends in the same evaluation.

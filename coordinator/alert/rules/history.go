@@ -8,8 +8,9 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// A target flaps if it has been bad flapIntervals times or more, and the first time was at least flapTime ago. Only the times count
-// between which it was well for less than verdict.SteadyAfter.
+// These constants define when a target flaps (keeps changing between good and bad). flapIntervals is how
+// many times the target must have been bad. flapTime is how long ago the first of these times must be. The
+// count starts again when the target stays good for verdict.SteadyAfter.
 const flapIntervals, flapTime = 3, 2 * time.Minute
 
 // interval is a time in which a target was bad without a break.
@@ -29,7 +30,8 @@ func historyOf(target *verdict.Facts, bad func(check.Transition) bool, now time.
 		if state.Paused {
 			return h
 		}
-		// Transitions from a leader whose clock was ahead may be moved to the same time. They have no duration, and don't count.
+		// Skip a state that has no duration. Such states arise if an earlier leader's clock was ahead, because several
+		// of its transitions may then have been moved back to the same time.
 		lasted := state.Time.Before(end) || i == len(target.Transitions)-1
 		if lasted && bad(state) {
 			if oldest := len(h.intervals) - 1; oldest >= 0 && h.intervals[oldest].from.Equal(end) {
@@ -46,8 +48,8 @@ func historyOf(target *verdict.Facts, bad func(check.Transition) bool, now time.
 	return h
 }
 
-// mostlyBad reports whether the target has been bad for at least half of a recent time span. The span ends now, is between wait and 2 ×
-// wait long, and begins at a moment when the target was bad.
+// mostlyBad reports whether the target has been bad for at least half of some recent time span. The span must end now, and begin at a
+// moment when the target was bad. Its length must be at least the parameter wait, and at most twice that.
 func (h history) mostlyBad(wait time.Duration, now time.Time) bool {
 	var bad time.Duration
 	for _, interval := range h.intervals {
@@ -67,7 +69,8 @@ type series struct {
 	longestBreak time.Duration
 }
 
-// series returns the newest intervals, back to the first break that is at least as long as limit.
+// series summarizes the newest intervals in which the target was bad. It goes back in time, and stops at the first
+// break between two intervals that is at least as long as the parameter limit.
 func (h history) series(limit time.Duration) (s series) {
 	for _, interval := range h.intervals {
 		var pause time.Duration
@@ -85,11 +88,13 @@ func (h history) series(limit time.Duration) (s series) {
 	return s
 }
 
-// lasted reports whether a target that is bad now has been mostly bad, or flapping, for the sum of wait and extra.
+// lasted reports whether a target that is bad now has had its problem for long enough. The target must have been
+// mostly bad, or flapping, for the sum of the parameters wait and extra.
 func (h history) lasted(wait, extra time.Duration, now time.Time) bool {
 	recent := h.series(verdict.SteadyAfter)
 	flapWait := max(wait, flapTime)
-	// The target flaps so often that its stored transitions may not reach back far enough for mostlyBad.
+	// If unsteadySince is set, the target changes so often that its older transitions are no longer stored. mostlyBad may then lack the
+	// data to detect the problem. So do not require the minimum flapTime for such a target.
 	if !h.unsteadySince.IsZero() {
 		flapWait = wait
 	}
@@ -97,9 +102,9 @@ func (h history) lasted(wait, extra time.Duration, now time.Time) bool {
 	return flaps || h.mostlyBad(wait+extra, now)
 }
 
-// chanceBreak is for a flaky target, whose attempts fail at random. Several failures in a row then look like a short outage, and the time
-// until the next one proves no recovery. chanceBreak returns how long that time can be. It returns 0 if chance does not explain the
-// outages, because there were too few of them or the last one was too long.
+// chanceBreak handles a flaky target, whose attempts fail at random. Several random failures in a row look like a short outage, and a good
+// period between two such outages does not prove a recovery. chanceBreak returns how long such a good period can last by chance. It returns
+// 0 if the target does not look flaky, because it had too few outages or its last outage was too long.
 func (h history) chanceBreak(period time.Duration) time.Duration {
 	longestOutage, longestBreak := 25*period, 500*period
 	if h.series(longestBreak).count < flapIntervals || h.intervals[0].to.Sub(h.intervals[0].from) > longestOutage {

@@ -9,14 +9,15 @@ import (
 )
 
 const (
-	// partitionWait is how long a node must be Partitioned before its alert begins. After 30 s the leader stops the pods that can move to
-	// other nodes. The wait is a little longer, so that the alert can list the pods that stay.
+	// partitionWait is how long a node must be Partitioned (the other nodes can't reach it) before its alert begins. After 30 s the leader
+	// stops the pods that can move to other nodes. The wait is a little longer, so that the alert can list the pods that stay.
 	partitionWait = 35 * time.Second
 	// maxNamedNodes limits the nodes in the text of NodeNetworkBlocked.
 	maxNamedNodes = 10
 )
 
-// SplitKey identifies the alert NodePartitioned about a cluster that has split into groups. Its subject is no valid node name.
+// SplitKey identifies the alert NodePartitioned about a cluster that has split into groups. Its subject is not a valid
+// node name, so the key never collides with the alert about a single node.
 var SplitKey = keyOf(NodePartitioned, "/split")
 
 // BlockedNode is a node with the condition NetworkBlocked.
@@ -66,9 +67,11 @@ func (c *Cluster) judgeSplit() {
 	}
 }
 
-// withoutPartitioned removes the nodes that are partitioned or part of a split. NodePartitioned already reports their blocked paths.
+// withoutPartitioned removes the nodes that the other nodes can't reach, and the nodes of a cluster that has split into groups.
+// The alert NodePartitioned already reports the network problem of these nodes.
 func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
-	// The alert about a split fires, but its nodes are unknown. A new leader needs some seconds to find the groups again.
+	// The alert about a split of the cluster into groups may fire while the groups are unknown, because a new leader needs some seconds
+	// to find them again. Any node could then be part of the split, so remove all nodes.
 	if c.facts.SplitGroups == "" && c.Firing[SplitKey] != nil {
 		return nil
 	}
@@ -79,11 +82,13 @@ func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
 	return slices.DeleteFunc(slices.Clone(nodes), func(n BlockedNode) bool { return inSplit[n.Name] || c.isPartitioned(n.Name) })
 }
 
-// judgeBlocked is the rule for NodeNetworkBlocked. The nodes have the same cause: the same paths fail on them in the same way.
+// judgeBlocked is the rule for NodeNetworkBlocked. All given nodes are blocked for the same
+// cause: the same network paths fail on them in the same way.
 func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	key := keyOf(NodeNetworkBlocked, cause)
 	nodes = c.withoutPartitioned(nodes)
-	// The condition of a node that is not Ready may be out of date. It keeps an alert firing, but begins none.
+	// If a node is not Ready, its condition NetworkBlocked may be out of date. So a new alert needs at least
+	// one Ready node. An alert that already fires continues without one.
 	anyReady := slices.ContainsFunc(nodes, func(n BlockedNode) bool { return c.facts.Nodes[n.Name] == nil })
 	due := c.due(problem{key: key, wait: effectWait, covered: !anyReady})
 	if !anyReady {

@@ -5,8 +5,8 @@ import "time"
 // These constants count evaluations, which are a second apart. Unlike a time from the clock, the count does not jump when the machine is
 // suspended or its clock is set.
 const (
-	// leaderlessSeconds is how long there must be no leader before the alert begins. A message must arrive within 75 s. The remaining
-	// time is for noticing the loss and for collecting a chat message.
+	// leaderlessSeconds is how long there must be no leader before the alert begins. A message must arrive within 75 s. The other 25 s are for
+	// noticing the loss of the leader, and for the delay in which a chat message collects further alerts.
 	leaderlessSeconds = 50
 	// ledSeconds is how long a leader must stay before the alert ends.
 	ledSeconds = 30

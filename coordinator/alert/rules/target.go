@@ -12,27 +12,29 @@ import (
 const (
 	// reconnectTime is how long a new leader waits for the nodes to reconnect before it reports a target without votes.
 	reconnectTime = 30 * time.Second
-	// dependencyWait limits how long a target waits for the alert about its dependency.
+	// dependencyWait limits how long the alert about a target is delayed while the check that it depends on (dependsOn) is failing. In that
+	// time, an alert about the dependency may begin, and then no alert about the target is needed.
 	dependencyWait = 2 * time.Minute
-	// knownTime is how long a target must have a verdict again before ChecksUnknown ends. It is chosen so that this end and the end of
-	// NodeLost arrive in the same chat message.
+	// knownTime is how long an Unknown target must have another verdict before the alert ChecksUnknown ends. When a lost node returns, both
+	// ChecksUnknown and NodeLost end. The value is chosen so that both ends arrive in the same chat message.
 	knownTime = 25 * time.Second
-	// gapWait is the wait of a push check that is Unknown with the reason Gap. In this time, other coordinators can deliver the pings
-	// that they have queued. The usual wait of verdict.Grace is too long, because the state may end before that.
+	// gapWait is the delay before an alert about a push check whose ping may have been lost (verdict Unknown, reason Gap). In this time,
+	// other coordinators can deliver the pings that they have queued. The usual delay, verdict.Grace, is too long here, because the check
+	// may leave this state before the delay ends.
 	gapWait = 10 * time.Second
 )
 
 // targetRule describes one of the alerts about targets.
 type targetRule struct {
 	name, severity string
-	// title begins the alert's title, and adjective describes its targets.
+	// title is the first part of the alert's title. adjective describes the targets in the alert's text.
 	title, adjective string
 	// begins reports whether a state of a target counts toward the start of the alert. continues reports whether a state keeps the alert
 	// firing.
 	begins, continues func(check.Transition) bool
 	// replacedBy has the names of the more severe alerts. If one of them fires for a target, this alert ends for that target.
 	replacedBy []string
-	// grouped means that targets that become due together share an alert.
+	// grouped is true if targets share one alert when their alerts would begin at about the same time.
 	grouped bool
 }
 
@@ -41,7 +43,7 @@ func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
 func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
 func isFailing(s check.Transition) bool { return isDown(s) || verdict.MayBeDown(s.Reason) }
 
-// isNotPassing is also true for the verdict Unknown, because Unknown is no evidence of a recovery.
+// isNotPassing reports whether the verdict is Down or Unknown. Unknown is included, because it does not show that the target has recovered.
 func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) }
 
 // isFlaky reports whether a target has the reason Flaky, or had it right before it went Down.
@@ -64,8 +66,9 @@ var targetRules = []*targetRule{
 
 var unknownRule = &targetRule{ChecksUnknown, Warning, "Unknown", "Unknown", verdict.Unjudged, verdict.Unjudged, nil, true}
 
-// decision is the reason why an alert about a target begins or not. docs/alerts.md promises an alert for every bad target, with three
-// exceptions: muted, alreadyNamed and covered. All other reasons to wait end after a limited time.
+// decision says whether an alert about a target begins now, and if not, why. docs/alerts.md promises an alert for every
+// bad target. Only the decisions muted, alreadyNamed and covered are exceptions to that promise. Each "awaits" decision
+// only delays the alert for a limited time.
 type decision string
 
 const (
@@ -116,7 +119,8 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 		return covered
 	case !c.hasEvidence(rule, target):
 		return awaitsEvidence
-	// NodeLost already fires for all nodes of the target. Don't wait, so that the same message can name the target.
+	// All nodes that probe this target are lost, and the alert NodeLost already fires for them. Begin this alert at once, so that one message
+	// can report both the nodes and the target.
 	case c.allNodesLost(target):
 		return begins
 	case !c.lasted(rule, target, 0):
@@ -135,8 +139,8 @@ func (c *checkEvaluation) reachesReceivers(dependency, check *check.Check) bool 
 	return !slices.ContainsFunc(c.Route(check.Spec.Receivers), func(name string) bool { return !slices.Contains(reached, name) })
 }
 
-// hasEvidence reports whether current votes support the target's verdict. While votes are missing, for example after a takeover, a target
-// keeps its old verdict without evidence. That lasts for verdict.Grace at most.
+// hasEvidence reports whether the current votes (the results of the probing nodes) support the target's verdict. Votes can be missing, for
+// example after a change of the leader. The target then keeps its old verdict without evidence, for at most verdict.Grace.
 func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
@@ -151,8 +155,9 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 
 // lasted reports whether a target has been bad for its check's alertAfter plus the extra time.
 //
-// A target may alternate between bad states, such as Down and Unknown, so that no single state lasts long enough. Therefore all bad
-// states count together while no alert names the target. The rule's own state must then last for at most a minute.
+// A target may alternate between bad states, such as Down and Unknown, so that no single state lasts long enough. So if no alert names the
+// target yet, the times of all bad states are added up. When that sum is long enough, the state that this rule is about needs to last only
+// one minute, or alertAfter if that is shorter.
 func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration) bool {
 	if !rule.begins(target.State) {
 		return false
@@ -164,13 +169,15 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	if target.State.Reason == check.ReasonGap {
 		return c.Now.Sub(target.State.Time) >= gapWait+extra
 	}
-	// Unlike Down, this state begins only after the target has waited for more votes. That time counts toward the wait.
+	// Before a target becomes Unconfirmed, it has already been failing while it waited for more votes.
+	// Subtract that time from the wait for the alert.
 	if target.State.Reason == check.ReasonUnconfirmed {
 		waited := target.Undecided - c.Now.Sub(target.State.Time)
 		wait -= min(max(waited, 0), verdict.Grace, wait)
 	}
 	own := historyOf(target, rule.begins, c.Now)
-	// A flaky target has short outages by chance, and CheckWarning already reports it. So flapping alone does not begin CheckDown.
+	// A flaky target fails some of its attempts, so it has short outages by chance. The alert CheckWarning already reports that. So CheckDown
+	// begins only if the target is Down for at least half of the time.
 	if rule.name == CheckDown && isFlaky(target) && c.names(target, CheckWarning) {
 		return own.mostlyBad(wait+extra, c.Now)
 	}
@@ -183,8 +190,8 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	return waitIsOver && own.lasted(min(wait, time.Minute), extra, c.Now)
 }
 
-// groupWait returns how long the first due target of a group waits for the others. Targets with the same problem become due at different
-// times, because their attempts are spread over the check's period.
+// groupWait returns how long an alert for several targets is delayed after its first target is due, so that the other targets can join.
+// Targets with the same problem become due at different times, because their attempts are spread over the check's period.
 func (r *targetRule) groupWait(target *verdict.Facts) time.Duration {
 	if !r.grouped {
 		return 0
@@ -234,7 +241,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	return ending{resolutionFor(target.State.Verdict), recovered, overdue < rule.groupWait(target)}
 }
 
-// keepFiringFor returns how long a target must be well before its alert ends. The name is from Prometheus' alerting rules.
+// keepFiringFor returns how long a target must stay recovered before its alert ends. The name is from Prometheus' alerting rules.
 func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Duration {
 	wait := *target.Check.Spec.AlertAfter
 	keep := min(2*wait, time.Minute)

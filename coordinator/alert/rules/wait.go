@@ -7,14 +7,16 @@ import (
 )
 
 const (
-	// recoveryTime is how long a problem must be absent before its alert ends. After flapping, steadyTime applies instead.
+	// recoveryTime is how long a problem must be absent before its alert ends. steadyTime replaces recoveryTime for a problem that
+	// is flapping (it disappears and returns).
 	recoveryTime, steadyTime = 30 * time.Second, 150 * time.Second
-	// A problem that returns after it was absent for at least minBreak is a relapse. Each relapse counts as a share of the problem's
-	// wait, so that the alert begins after maxRelapses, however short they are.
+	// minBreak is how long a problem must be absent before its return counts as a relapse. maxRelapses is the number of relapses after which
+	// the alert begins, even if the problem was present only briefly each time.
 	minBreak, maxRelapses = 5 * time.Second, 5
-	// notableTime is how long a problem must have lasted to be more than an ordinary start or restart.
+	// notableTime is how long a problem must last before it is taken seriously. An ordinary start or restart causes shorter problems.
 	notableTime = 10 * time.Second
-	// maxStep limits the time that one evaluation adds to a Wait, because the machine may have been suspended since the last one.
+	// maxStep limits the time that one evaluation adds to a Wait. Without it, a suspension of the machine between two evaluations would count
+	// as time in which the problem was observed.
 	maxStep = 5 * time.Second
 	// maxSavedWaits limits the result of Cluster.Waits to about 100 kB.
 	maxSavedWaits = 500
@@ -38,8 +40,8 @@ const (
 //	recovering → dormant     Good reaches the larger of Hold and recoveryTime, and the alert ends
 //	dormant    → (no Wait)   Good reaches the larger of Hold and steadyTime
 //
-// Two shortcuts exist. After a restore, a recovering alert ends when Good reaches minBreak. And a Wait is deleted at once if its alert
-// ends for another reason, such as the deletion of its object.
+// There are two exceptions. After a restore from a snapshot, a recovering alert already ends when Good reaches minBreak. And a Wait is
+// deleted at once if its alert ends for another reason, such as the deletion of its object.
 //
 // These invariants hold after each evaluation:
 //
@@ -48,16 +50,18 @@ const (
 //   - Hold never decreases.
 type Wait struct {
 	Key Key
-	// Bad is the total time for which the problem was present, plus a share of the wait for each relapse. It does not grow while
-	// another alert covers the problem. When the alert ends, Bad is set to notableTime, so that a quick return counts as flapping.
+	// Bad is the total time for which the problem was present. Each return of the problem adds an extra 1/maxRelapses of
+	// problem.wait. Bad does not grow while another alert already reports the cause. When the alert ends, Bad is set to notableTime,
+	// so that a quick return counts as flapping.
 	Bad time.Duration
 	// Good is the time since the problem was last present.
 	Good time.Duration
 	// Hold is how long the problem must be absent before its alert ends. Values below recoveryTime have no effect.
 	Hold time.Duration
-	// Version is the problem's version when it was last present.
+	// Version is the value of problem.version when the problem was last present. It changes with each rollout of a workload.
 	Version string
-	// NamedBy is used only for CoordinatorUnreachable. It is the node whose NodeLost already reports this coordinator.
+	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node whose alert NodeLost
+	// already mentions the unreachable coordinator.
 	NamedBy string
 
 	// start becomes the StartsAt of the alert. It is zero until the problem is present, and again after the alert has ended.
@@ -97,7 +101,8 @@ func (s waitState) hasAlert() bool { return s == firing || s == recovering }
 // problem is something that is wrong in this evaluation.
 type problem struct {
 	key Key
-	// wait is how long the problem must last before its alert begins. hold is the least value for Wait.Hold.
+	// wait is how long the problem must last before its alert begins. hold is the minimum time for which the
+	// problem must be absent before its alert ends.
 	wait, hold time.Duration
 	// covered means that another firing alert already reports the cause. The problem's own alert then neither begins nor ends.
 	covered bool
@@ -141,8 +146,8 @@ func (c *Cluster) begin(key Key, severity, title, summary, description string) *
 	return alert
 }
 
-// countRecoveries updates the waits whose problems are absent in this evaluation. It ends their alerts when they have been absent for
-// long enough.
+// countRecoveries updates the waits whose problems are absent in this evaluation. If a problem has
+// been absent for long enough, its alert ends.
 func (c *Cluster) countRecoveries() {
 	for key, w := range c.waits {
 		if w.seen.Equal(c.Now) {
@@ -165,8 +170,8 @@ func (c *Cluster) countRecoveries() {
 	}
 }
 
-// Waits returns the waits that the next leader needs for NewCluster. The result does not change while the cluster is steady, even if
-// alerts fire. So it rarely causes a write to the store.
+// Waits returns the waits that must be stored, so that the next leader can pass them to NewCluster. The result stays the same while no
+// problem appears or disappears, even if alerts are firing. So it rarely causes a write to the store.
 func (c *Cluster) Waits() (waits []Wait) {
 	for _, w := range c.waits {
 		if saved := *w; c.stateOf(w).hasAlert() {

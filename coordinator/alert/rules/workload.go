@@ -11,13 +11,15 @@ import (
 )
 
 const (
-	// unavailableWait is the wait for WorkloadUnavailable. It is long enough for a rollout to stop and start a workload's only pod.
+	// unavailableWait is how long a workload must have no ready pod before the alert WorkloadUnavailable begins. It is long enough for a
+	// rollout to stop and start a workload's only pod.
 	unavailableWait = 150 * time.Second
 	// maxCrashHold limits how long a pod must run before PodCrashLooping ends. After the same time, an agent forgets a container's
 	// earlier crashes.
 	maxCrashHold = 10 * time.Minute
-	// maxRunDelay is how late the run of a CronJob may be before CronJobMissed begins. A leader must have been active for the last
-	// catchUpWait of that time. After an outage of the cluster, the run can then still start without an alert.
+	// maxRunDelay is how late the run of a CronJob may be before the alert CronJobMissed begins. catchUpWait is the last part of
+	// that delay, and it counts only while the cluster has a leader. So after an outage of the cluster, the leader has time to
+	// start the late run before an alert begins.
 	maxRunDelay, catchUpWait = 5 * time.Minute, 30 * time.Second
 )
 
@@ -35,7 +37,8 @@ type Workload struct {
 	HasMutedPod bool
 	// Failure is the condition of a failed Job. It is nil if no Job has failed, or if the CronJob has succeeded since then.
 	Failure *spec.Condition
-	// MissedSince and Waiting are from the status of a CronJob whose due run has not started.
+	// MissedSince and Waiting are copied from the status of a CronJob whose due run has not started. MissedSince is when the first
+	// missed run was due. Waiting is the reason why the run has not started.
 	MissedSince time.Time
 	Waiting     string
 }
@@ -44,8 +47,8 @@ type Workload struct {
 type Pod struct {
 	Name spec.ObjectName
 	Node string
-	// Waits means that the pod needs a failover. BacksOff means that a container is in CrashLoopBackOff. Restarted means that a container
-	// has terminated, and is not ready again.
+	// Waits is true if the pod waits for a failover to another node. BacksOff is true if a container is in CrashLoopBackOff. Restarted is true
+	// if a container has terminated and is not ready again. Failed is true if the pod has failed.
 	Waits, BacksOff, Restarted, Failed bool
 	// LastRun is how long a restarted container ran before it terminated. With several of them, it is the longest time.
 	LastRun time.Duration
@@ -70,7 +73,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 
 	backsOff := func(p Pod) bool { return p.BacksOff }
 	if i := slices.IndexFunc(w.Pods, backsOff); i >= 0 {
-		// A container that crashed after some time has only recovered when it has run for much longer than that.
+		// A container that crashed after running for some time may do so again. It counts as recovered only when
+		// it has run for more than twice that time.
 		hold := min(recoveryTime+2*w.Pods[i].LastRun, maxCrashHold)
 		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: reported}, "is crash-looping", backsOff)
 	}
@@ -81,7 +85,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		report(FailoverWaiting, problem{wait: 2 * effectWait, covered: covered}, "waits for a failover", waitsUnreported)
 	}
 
-	// Only a critical alert can cover WorkloadUnavailable. A warning about some pods must not hide the loss of all pods.
+	// The alert WorkloadUnavailable is left out if another alert already reports the cause, but only if that alert is critical. A warning
+	// about some pods must not hide the loss of all pods.
 	critical := func(name string) bool {
 		return c.fires(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
 	}
@@ -98,8 +103,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	}
 }
 
-// beginWorkload fires an alert about a workload. Its description is the cause for the pod w.Pods[index]. A negative index means that
-// there is no such pod. The alert does not begin while the cause is being looked up.
+// beginWorkload fires an alert about a workload. The alert's description explains why the pod w.Pods[index] is not ready. A negative index
+// means that there is no pod to explain. If the explanation is still being looked up, the alert does not begin yet.
 func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 	description := cmp.Or(w.Waiting, "There is no pod to examine")
 	if index >= 0 {

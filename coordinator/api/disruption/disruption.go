@@ -6,7 +6,8 @@ package disruption
 
 import "github.com/musterhq/muster/internal/model/spec"
 
-// NoReplicas is the Pod.Replicas of an owner without a desired size, such as a Job. Its pods count like pods without an owner.
+// NoReplicas is the value of Pod.Replicas if the pod's owner has no replica count, such as a Job. A budget
+// treats such a pod like a pod without an owner.
 const NoReplicas = -1
 
 // Pod contains the state of a pod that matters to disruption budgets.

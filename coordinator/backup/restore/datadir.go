@@ -64,7 +64,8 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	case len(entries) > 0:
 		return nil, nil, fmt.Errorf("data directory %s %w", dir, ErrNotEmpty)
 	}
-	// The old coordinator may have shut down gracefully after the snapshot was taken. That extends the leases to ShutdownTTL.
+	// Find the longest lease that a node may still have. It is at least ShutdownTTL, because a coordinator that shuts down gracefully extends
+	// all leases to that value. The old coordinator may have done so after the snapshot was taken.
 	longest := fence.ShutdownTTL
 	sum, err := snapshot.Read(file, func(r snapshot.Record) error {
 		if r.Family() == string(store.NodeLeases) {
@@ -111,8 +112,8 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 	if err := mark.CheckSpace(minFreeBytes); err != nil {
 		return err
 	}
-	// The time of this file tells the coordinator when the cluster last ran. Set it to the time of the snapshot, because the verdicts of
-	// checks are unknown since then.
+	// The modification time of this file tells the coordinator when the cluster last ran. Set it to the time of the snapshot, because the
+	// restored store has no results of checks after that time.
 	alive := filepath.Join(dir, datadir.AliveFile)
 	if err := errors.Join(os.WriteFile(alive, nil, 0o600), os.Chtimes(alive, state.Time, state.Time)); err != nil {
 		return err
@@ -191,8 +192,8 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 			return false, err
 		}
 	case store.NodeLeases:
-		// The node may have opened its lease again after the snapshot was taken. To be safe, restore the lease as open, with the
-		// longest possible TTL.
+		// A lease that is closed in the snapshot may have been opened again afterwards, so the node may still run its pods. To be safe, restore
+		// every lease as open, with the longest possible TTL.
 		l := *value.(*spec.NodeLease)
 		l.State = spec.LeaseOpen
 		l.TTL = state.Longest

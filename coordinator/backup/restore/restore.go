@@ -1,5 +1,5 @@
-// Package restore restores a coordinator from a snapshot without ever running a fenced pod twice. CreateDataDir creates the data
-// directory, and Recovery restricts the coordinator that starts on it.
+// Package restore restores a coordinator from a snapshot. It ensures that a fenced pod (one that must never run twice) has only one
+// instance even then. CreateDataDir creates the data directory, and Recovery restricts the coordinator that starts on it.
 //
 // After the snapshot was taken, pods may have moved, finished or been recreated. Restored bindings therefore start out
 // unconfirmed, and each agent reports its local pods when it connects. If a node still has a pod at the restored epoch, the
@@ -7,7 +7,8 @@
 // the failover class "fast", this happens when their node connects. Other pods wait until every lease granted by the lost
 // coordinator has expired. See docs/decisions/0029.
 //
-// An epoch numbers one binding of one pod. The [Generation] belongs to the whole cluster, and increases with each restore.
+// A binding is the record that puts a pod on a node. Its epoch is a number that increases with each new binding of that pod. The
+// [Generation] belongs to the whole cluster, and increases with each restore.
 package restore
 
 import (
@@ -39,8 +40,8 @@ type State struct {
 	RestoreTime time.Time `json:"restore_time"`
 	// Longest is the longest lease TTL that a coordinator may have granted before the restore.
 	Longest time.Duration `json:"longest_ns"`
-	// Pending is true during the recovery period, in which agents confirm that they still have the restored pods. Unconfirmed
-	// bindings get new epochs before the period ends.
+	// Pending is true during the recovery period, in which agents confirm that they still have the restored pods. Before the period ends, the
+	// unconfirmed pods are bound to their nodes again (see Recovery.Rewrites).
 	Pending bool `json:"pending"`
 	// Replaced is true once all pods with the failover class "fast" are ready after the restore. Agents may then stop the pods
 	// that are no longer assigned to them (see Recovery.SpareOthers).
@@ -78,8 +79,8 @@ type binding struct {
 	epoch int64
 }
 
-// Recovery tracks the recovery period after a restore. During that period, fenced pods may keep running, but must not start on
-// another node. A Recovery is safe for concurrent use.
+// Recovery tracks the recovery period after a restore. During that period, fenced pods (those that must never run twice) may keep running,
+// but must not start on another node. A Recovery is safe for concurrent use.
 type Recovery struct {
 	now   func() time.Duration
 	until time.Duration
@@ -89,7 +90,8 @@ type Recovery struct {
 	mu sync.Mutex
 	// confirmed contains the restored bindings whose agent has reported that it still has the pod.
 	confirmed map[binding]bool
-	// superseded contains the UIDs of the pods that an agent has reported with a later epoch than the restored one.
+	// superseded contains the UIDs of the pods that were bound again after the snapshot was taken. An agent has reported each of them with a
+	// higher epoch (the version of a binding) than the snapshot has.
 	superseded map[string]bool
 	// reported contains the nodes whose agents have reported their pods.
 	reported map[string]bool
@@ -173,8 +175,8 @@ func (w *Recovery) MayAssign(v *store.View, p *fleet.Pod) bool {
 }
 
 // SpareOthers reports whether agents should keep running the pods that are not assigned to them. After a restore, such pods may have
-// started after the snapshot was taken. They keep serving until their replacements are ready. Fenced pods are an exception: agents
-// always stop them if they are not assigned.
+// started after the snapshot was taken. They keep serving until their replacements are ready. Pods that must never run twice (fenced pods)
+// are an exception: agents always stop them if they are not assigned.
 func (w *Recovery) SpareOthers(v *store.View) bool {
 	s, pending := w.pending(v)
 	return pending && !s.Replaced
@@ -234,8 +236,9 @@ func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus 
 	return &next
 }
 
-// Rewrites returns transactions that give new epochs to the bindings restored from a snapshot. A binding needs a new epoch if its
-// agent has not confirmed having the pod, or if any agent has the pod with a later epoch.
+// Rewrites returns transactions that write restored bindings again. A binding puts a pod on a node, and each write gives
+// it a higher version number, the epoch. A binding needs a new epoch if its agent has not confirmed having the pod, or if
+// any agent has the pod with a later epoch.
 //
 // Leases granted before the restore may remain valid for a while. Until they expire, Rewrites handles only pods of the failover
 // class "fast", because those may briefly run twice. During that time, it also skips nodes that have not reported their pods yet.

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// timeLayout is the end of a scheduled snapshot's file name. Names in this format sort by time.
+	// timeLayout is the time format for the last part of a scheduled snapshot's file name. Names in this format sort by time.
 	timeLayout = "20060102T150405Z.snapshot"
 	// maxSleep limits how long Scheduler.Run sleeps. Waking up regularly lets it retry a failed snapshot and notice clock changes.
 	maxSleep = time.Minute

@@ -25,7 +25,7 @@ import (
 	"github.com/musterhq/muster/internal/version"
 )
 
-// Format is the version that this build reads and writes. It covers the encoding of the records too.
+// Format is the version of the file format that this build reads and writes. The version also applies to the encoding of the records.
 const Format = 2
 
 const (
@@ -241,7 +241,7 @@ func read(f io.ReaderAt, size int64, each func(Record) error) (*Summary, error) 
 		return nil, fmt.Errorf("%w: it is empty", ErrNotSnapshot)
 	}
 	if text := head[:min(n, len(magic))]; !bytes.HasPrefix([]byte(magic), text) {
-		// A corrupt magic string cannot be distinguished from a different file format.
+		// The file does not begin with the magic string. It may be another kind of file or a damaged snapshot, so return both errors.
 		return nil, fmt.Errorf("%w, or %w", ErrNotSnapshot, ErrDamaged)
 	}
 	body := size - sha256.Size

@@ -34,7 +34,8 @@ type trace struct {
 	started time.Time
 	address string
 	network netip.Prefix
-	// forComparison means that the trace was requested for a passing vote, and that the node has not failed at the traced address since.
+	// forComparison is true if the node reaches its target, and traces only so that users can compare its path with that of a failing node. It
+	// becomes false when the node itself fails at the traced address.
 	forComparison bool
 	path          *check.Path
 }
@@ -44,7 +45,8 @@ func (t *trace) requested() bool { return t.state == running || t.state == finis
 
 // finish ends a running trace with the node's response.
 func (t *trace) finish(path check.Path) {
-	// An outpost is not trusted, so it can't choose an earlier time or another address.
+	// The response may come from an outpost, which is an untrusted agent outside of the cluster. So don't accept a time before the request,
+	// or another address than the requested one.
 	if path.Time.Before(t.started) {
 		path.Time = t.started
 	}
@@ -66,8 +68,8 @@ func (t *trace) checkTimeout(now time.Time) {
 	}
 }
 
-// explains reports whether the trace can show the cause of a failure that began at the given time. It can't if it is older than the
-// failure, or if it is the complete path of a passing vote.
+// explains reports whether the trace can show the cause of a failure that began at the given time. A trace that started before the failure
+// can't. Neither can a trace that was made for comparison and has reached the target.
 func (t *trace) explains(failure time.Time) bool {
 	showsSuccess := t.forComparison && t.path != nil && t.path.Reached
 	return !failure.After(t.started) && !showsSuccess

@@ -10,13 +10,16 @@ import (
 const (
 	// traceInterval is the shortest time between two traces from one node to one network, because routers limit their ICMP errors.
 	traceInterval = time.Minute
-	// traceTimeout is how long a node may take to respond. It is enough for a full queue, and for 30 hops that each need two packets.
+	// traceTimeout is how long a node may take to respond. It is enough for the trace to wait in the node's full queue of traces, and then to
+	// measure 30 hops that each need two packets.
 	traceTimeout = 2 * time.Minute
 	// MaxRunning limits the traces for which a node has not responded yet.
 	MaxRunning = 16
-	// maxRecent limits all traces of a node within traceTimeout. A node starts one trace a second, so only a hostile node reaches it.
+	// maxRecent limits how many traces a node is asked for within traceTimeout. An honest node starts only one trace a second, so only a
+	// hostile node can respond fast enough to reach this limit.
 	maxRecent = 200
-	// firstHandle is where the handles of traces begin. A request is sent as a trial, and the handles of users' trials begin at 1.
+	// firstHandle is the base of the handles (request IDs) of traces. A trace request uses the same message as a user's trial run of a check.
+	// The handles of those runs begin at 1, so this high value keeps the two ranges apart.
 	firstHandle = 1 << 63
 )
 
@@ -51,7 +54,8 @@ func (t *Tracker) Observe(node string, handle uint64, path check.Path) {
 
 // Update sets the Evidence of all votes for the target with the given URL. It returns the requests that the caller must send.
 func (t *Tracker) Update(url string, votes []Vote, now time.Time) (requests []Request) {
-	// failing is a trace of a vote that does not pass. A missing vote keeps its trace, because all votes are missing after a takeover.
+	// failing is the trace of any vote that fails or is missing. Missing votes are included, because all votes are missing after a change of
+	// the leader, and their traces must not be dropped then.
 	var failing *trace
 	for i := range votes {
 		vote := &votes[i]
@@ -97,10 +101,11 @@ func (t *Tracker) updateTrace(requests []Request, url string, vote *Vote, now ti
 	return requests
 }
 
-// compare gives a trace to one passing vote, unless one has a trace already. It appends to requests.
+// compare lets one node that reaches the target trace it too, so that users can compare a working path with the failing one. It does
+// nothing if a passing vote already has a trace. It appends to requests.
 //
-// The passing node traces the address of its own attempt. If it used the failing node's address, an outpost could make it send
-// packets to any host.
+// The passing node traces the address of its own attempt, and not the address that the failing node has reported. The failing node may be
+// untrusted (an outpost), and could otherwise make the passing node send packets to any host.
 func (t *Tracker) compare(requests []Request, votes []Vote, failing *trace, now time.Time) []Request {
 	if slices.ContainsFunc(votes, func(vote Vote) bool { return vote.passes() && vote.Evidence.trace != nil }) {
 		return requests
@@ -113,7 +118,8 @@ func (t *Tracker) compare(requests []Request, votes []Vote, failing *trace, now 
 		}
 		var shared *trace
 		shared, requests = t.traceFor(requests, vote, now)
-		// The node may fail at another target in the same network. The trace of that failure is no use for a comparison.
+		// traceFor may return an existing trace that this node made for a failure at another target in the same network. Such a trace
+		// does not show a working path, so skip it.
 		if shared.forComparison {
 			vote.Evidence.trace = shared
 			break

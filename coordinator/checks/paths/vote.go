@@ -11,7 +11,7 @@ type Vote struct {
 	Node string
 	// CanTrace means that the node traces on request.
 	CanTrace bool
-	// Vote is VoteMissing if the node's vote does not count. Since is when the node's reported vote began.
+	// Vote is the node's result, or VoteMissing if that result does not count. Since is when the node began to report its current result.
 	Vote  check.Vote
 	Since time.Time
 	// Cause is the latest attempt that agrees with the vote. It may be nil only for VoteMissing.
@@ -38,7 +38,8 @@ func (e Evidence) Path() *check.Path { return e.path }
 func (v *Vote) passes() bool { return v.Vote == check.VotePass || v.Vote == check.VoteWarn }
 func (v *Vote) fails() bool  { return v.Vote == check.VoteFail }
 
-// pathToShow returns the path of the vote's trace, with two exceptions for a vote that does not pass.
+// pathToShow returns the path that users see for the vote. That is usually the path of the vote's trace. The comments below describe two
+// exceptions for a vote that fails or is missing.
 func (v *Vote) pathToShow() *check.Path {
 	if v.Evidence.trace == nil {
 		return nil
@@ -47,7 +48,8 @@ func (v *Vote) pathToShow() *check.Path {
 	if v.passes() {
 		return path
 	}
-	// The vote keeps a broken path until another broken one arrives. A later trace may be complete only because the fault has ended.
+	// If the vote shows a broken path (one that ends before the target), replace it only with a newer broken path. A newer trace may reach the
+	// target only because the fault has just ended, and would hide where the fault was.
 	showsBroken := v.Evidence.path.End() != ""
 	newIsBroken := path != nil && path.Hops != nil && !path.Reached
 	if showsBroken && !newIsBroken {
@@ -60,7 +62,8 @@ func (v *Vote) pathToShow() *check.Path {
 	return path
 }
 
-// Replaces reports whether the vote, with its path, should replace the node's vote in the target's stored transition.
+// Replaces reports whether this vote and its path should be stored in place of the given stored vote. The stored vote is the same node's
+// vote in the target's last transition (change of the verdict).
 func (v *Vote) Replaces(stored check.NodeVote) bool {
 	path := v.Evidence.path
 	if path == nil || !v.Evidence.trace.requested() {
@@ -70,7 +73,8 @@ func (v *Vote) Replaces(stored check.NodeVote) bool {
 	if stored.Vote == check.VoteFail && !v.fails() {
 		return false
 	}
-	// Only a newer path is stored. Otherwise an outpost could cause endless writes by alternating between two paths.
+	// Store only a path that is newer than the stored one. Otherwise an untrusted node (an outpost) could cause endless
+	// writes by alternating between two paths.
 	return stored.Path == nil || path.Time.After(stored.Path.Time)
 }
 

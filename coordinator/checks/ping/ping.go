@@ -29,13 +29,13 @@ import (
 
 const (
 	requestTimeout = 10 * time.Second
-	// maxHeaderBytes gives a limit of 8 KiB, because net/http adds 4 KiB.
+	// maxHeaderBytes limits the headers of a request. The effective limit is 8 KiB, because net/http adds 4 KiB to this value.
 	maxHeaderBytes = 4 << 10
 	maxBodyBytes   = 100_000
 	// MaxConnections is the number of connections that the listener of a Server should allow.
 	MaxConnections = 1000
-	// maxRate limits the pings per second for one check. All unknown tokens together have the same limit, because each costs a call to the
-	// leader.
+	// maxRate limits the pings per second for one check. All pings with unknown tokens share one more limit of this size, because
+	// each of them causes a call to the leader.
 	maxRate = 10
 	// stopTimeout limits each of the two steps of a shutdown: finishing the open requests, and passing on the queue.
 	stopTimeout = 500 * time.Millisecond
@@ -43,7 +43,7 @@ const (
 
 // Deps are the components that a Server uses.
 type Deps struct {
-	// Cache has the tokens. It need not be ready.
+	// Cache is used to look up the tokens of push checks. The Server also works before the cache has read the store.
 	Cache *store.Cache
 	// Send calls PingCheck on the leader. Its errors are those of gRPC.
 	Send func(context.Context, *musterv1.PingCheckRequest) error
@@ -60,12 +60,13 @@ type Server struct {
 	unknowns *rate.Limiter
 
 	mu sync.Mutex
-	// limits has a rate limiter for the hash of each known token. It was built from the views checks and secrets.
+	// limits has a rate limiter for the hash of each known token. The fields checks and secrets are the views
+	// of the store from which limits was built.
 	limits          map[string]*rate.Limiter
 	checks, secrets *store.View
 }
 
-// New returns a Server. Its queue is passed on only during Run.
+// New returns a Server. Queued pings are sent to the leader only while Run is running.
 func New(deps Deps) *Server {
 	s := &Server{
 		deps: deps, queue: newQueue(deps.Send), unknowns: rate.NewLimiter(maxRate, maxRate), checks: &store.View{}, secrets: &store.View{},
@@ -92,7 +93,8 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	s.queue.run(ctx)
 	for _, stop := range []func(context.Context) error{server.Shutdown, s.queue.drain} {
 		stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
-		_ = stop(stopping) // the log below has the result
+		// The error is ignored. If pings are left in the queue, the warning below reports them.
+		_ = stop(stopping)
 		cancel()
 	}
 	server.Close()
@@ -137,8 +139,8 @@ func (s *Server) receive(r *http.Request) int {
 	}
 	p.exitCode = int32(exitCode)
 	limit, ready := s.limitOf(p.token)
-	// A token that this coordinator does not know may belong to a check that was just created, so the leader is asked. But such a ping
-	// never gets a place in the queue.
+	// A token that this coordinator does not know may belong to a check that was just created. So the ping is still sent to the leader. But if
+	// that call fails, the ping is not queued for a retry.
 	unknown := ready && limit == nil
 	switch {
 	case unknown && !s.unknowns.Allow():

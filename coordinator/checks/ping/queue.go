@@ -22,10 +22,11 @@ const (
 	// sendTimeout limits a call to the leader. It is well below the 5 s for which the client runitor waits for its response.
 	sendTimeout = 2 * time.Second
 	retryPause  = 250 * time.Millisecond
-	// The queue keeps the newest maxPerToken pings of each token. If the whole queue has reached the size crowded, a token's share stops
-	// growing at two pings, which is enough for a start and an end.
+	// maxPerToken limits the queued pings of one token; the oldest ping is dropped first. crowded is the total number of pings at
+	// which the queue counts as nearly full. From then on, a token that has two or more pings gets no additional room. Two pings are
+	// enough for the start and the end of a run.
 	maxPerToken, crowded = 100, 10_000
-	// senders is the number of tokens that are passed on at a time, so that their writes share commits.
+	// senders is the number of tokens whose pings are sent to the leader concurrently. The leader can then store several pings in one commit.
 	senders = 32
 )
 
@@ -35,8 +36,8 @@ type ping struct {
 	exitCode int32
 	evidence string
 	arrived  time.Time
-	// lag is the duration of the longest call that has sent this ping. The age in the request does not include that time, so the leader may
-	// see the ping as younger by up to lag.
+	// lag is the duration of the slowest call that has sent this ping. The leader computes the ping's time from the age in the request, and
+	// that age does not include the duration of the call. So the leader's time for the ping may be too late by up to lag.
 	lag time.Duration
 }
 
@@ -46,7 +47,7 @@ type queue struct {
 	woken chan struct{}
 
 	mu sync.Mutex
-	// waiting has the pings of each token, oldest first. count is their sum.
+	// waiting has the pings of each token, oldest first. count is the total number of pings in waiting.
 	waiting map[string][]*ping
 	count   int
 }
@@ -67,14 +68,15 @@ func (q *queue) send(ctx context.Context, p *ping) error {
 	return err
 }
 
-// has reports whether pings of a token wait. A new one must not overtake them.
+// has reports whether the queue has pings for a token. If so, a new ping for that token must be
+// queued too, so that the pings stay in order.
 func (q *queue) has(token string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.waiting[token] != nil
 }
 
-// add reports false if the queue is full.
+// add queues a ping, and reports false if the queue is full. It may drop the token's oldest ping to make room.
 func (q *queue) add(p *ping) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -103,8 +105,8 @@ func (q *queue) remove(p *ping) {
 		if len(pings) == 1 {
 			delete(q.waiting, p.token)
 		} else {
-			// The leader may have dated the removed ping later by its lag. Date the next one at least as late, or the end of a short run
-			// could seem to come before its start.
+			// The leader's time for the removed ping may be too late by up to p.lag. Give the next ping at least that time. Otherwise the end of a
+			// short run could seem to come before its start.
 			pings[1].arrived = spec.Later(pings[1].arrived, p.arrived.Add(p.lag))
 		}
 	}
@@ -127,7 +129,7 @@ func (q *queue) run(ctx context.Context) {
 	}
 }
 
-// drain passes on the pings that wait now, those of a token in their order. It stops at the first error.
+// drain sends the pings that are in the queue now to the leader. The pings of each token are sent in order. It stops at the first error.
 func (q *queue) drain(ctx context.Context) error {
 	q.mu.Lock()
 	// The slices can be read without the lock, because add and remove never overwrite an item.

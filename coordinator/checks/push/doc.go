@@ -8,9 +8,10 @@
 // The next ping is due one period after the last run, or at the next time of the schedule. Its deadline is the due time plus the
 // check's grace. If the job reports a start, the run must also end within the grace.
 //
-// A gap is a time in which a coordinator could not receive pings, such as a restart or a change of the leader. If the expected ping
-// may have been lost in a gap, the job gets an extended deadline. That deadline is computed as if the ping had arrived at the end of
-// the gap. The job is Unsure between the original deadline and the extended one.
+// A gap is a time in which a coordinator could not receive pings, such as a restart or a change of the leader. If the expected ping may
+// have been lost in a gap, the job gets an extended deadline. That deadline is computed as if the ping had arrived at the end of the gap.
+// The job is Unsure between the original deadline and the extended one. The record keeps the original deadline in the field GapTime.
+// Despite its name, that field is not the time of a gap.
 //
 // # States
 //
@@ -25,14 +26,18 @@
 //	any state -- a run succeeds --> Healthy
 //	any state -- a run fails -----> Failed
 //
-// A new job is Waiting. Only the end of a run leaves Late or Failed. The start of a run changes no state, but it can bring the
-// deadline forward. [State] gives the verdict for each state.
+// A new job is Waiting. A job leaves Late or Failed only when a run ends. The start of a run changes no state, but it can make the deadline
+// earlier. [State] gives the verdict for each state.
+//
+// The diagram omits one transition, which needs no ping. If the clock was ahead by more than a minute and is set back, [Job.Rewind] forgets
+// the original deadline. An Unsure job then becomes Healthy again, or Waiting if no run has ended yet.
 //
 // Package verdict overrides that verdict with Unknown in two cases: the check has no usable token, or the job is Late or Failed while
 // the check that it depends on is Down. Neither case is a state of the job.
 //
 // # Storage
 //
-// A job may ping every second, so most pings stay in memory. [Job.Receive] and [Job.MustStore] say when the record must be stored. A
-// new leader therefore may lack the pings of up to one minute. It adds that minute to the deadline until the next run ends.
+// A job may ping every second, so most pings stay in memory. [Job.Receive] and [Job.MustStore] say when the record must be stored. The
+// job's last ping may therefore be up to one minute newer than the record that a new leader reads. So the new leader adds one minute to the
+// deadline until the next run ends. This minute (Job.takeoverGrace) comes on top of the check's grace.
 package push

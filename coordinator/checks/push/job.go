@@ -8,11 +8,14 @@ import (
 )
 
 const (
-	// writePause is how long after a stored ping further pings with the same result stay only in memory.
+	// writePause limits the store writes for a job that pings often. After a ping is stored, further pings with the same
+	// result stay only in memory for this long.
 	writePause = time.Minute
-	// maxGaps limits how many gaps may extend the deadline between two runs. Otherwise endless restarts would hide a dead job.
+	// maxGaps limits how many gaps (times in which pings may have been lost) may extend the deadline between two runs. Without a limit, a
+	// coordinator that keeps restarting would extend the deadline forever, and a dead job would never become Late.
 	maxGaps = 5
-	// minUnsure is the shortest time between the original deadline and the extended one. It is long enough for the alert about Unsure.
+	// minUnsure is the shortest time between the original deadline and the extended one. The job is Unsure in that time, which must be long
+	// enough for the alert about this state to begin.
 	minUnsure = 20 * time.Second
 	// smallClockStep is how far the clock may be set back without a change of the deadline.
 	smallClockStep = time.Minute
@@ -22,7 +25,8 @@ const (
 type Ping struct {
 	// Time is when the ping reached a coordinator. That may be long ago, because pings wait in a queue while there is no leader.
 	Time time.Time
-	// Start is true for the start of a run. Failed and Message describe the end of a run.
+	// Start is true if a run starts, and false if a run ends. Failed is true if the run has ended with a failure. Message is the text that
+	// the job has sent with the end of the run.
 	Start, Failed bool
 	Message       string
 }
@@ -32,26 +36,32 @@ type Gap struct{ From, To time.Time }
 
 // Job is the state of one push check. Its methods call Round(0) on the times that they keep, because deadlines use the wall clock.
 //
+// In the record, GapTime is not the time of a gap. It is the original deadline, which applied before a gap extended
+// it. It is zero if there is no extension.
+//
 // These invariants hold for the record:
 //   - Missed is never true while Attempt is a failure. So a job is not Late and Failed at once.
 //   - Gaps is at most maxGaps, and it is at least 1 if GapTime is set.
 //   - The extended deadline is at least minUnsure after GapTime. Further gaps extend it again, but they don't change GapTime.
 //   - The end of a run sets Since and Attempt, and clears Missed, GapTime and Gaps.
 type Job struct {
-	// record may be newer than the stored record. Its field Since moves with the end of a run, with a gap that extends the deadline,
-	// with a new schedule, and with a repaired token.
+	// record is the job's current state, which may be newer than the stored record. The next due time is computed from record.Since. That
+	// field is set when a run ends, a gap extends the deadline, the schedule changes, or an unusable token is repaired.
 	record check.PingRecord
 	probe  *check.Probe
 	// nextDue returns when the next ping is due after a ping at the given time.
 	nextDue func(time.Time) time.Time
-	// takeoverGrace is added to the deadline. It is writePause after a takeover or an extension, because a leader may then have lost
-	// a later ping that was only in memory. It is 0 for a new job, and after the end of a run.
+	// takeoverGrace is extra time that is added to the deadline. It is separate from the grace that the user sets in the check. It allows for
+	// a ping that a leader had only in memory, and that was lost with that leader.
+	//
+	// takeoverGrace is set to writePause when a new leader restores the job (a takeover). Despite its name, it is also set whenever a gap
+	// extends the deadline, even under the same leader. It is 0 for a new job, and after the end of a run.
 	takeoverGrace time.Duration
-	// lastStoredPing is the time of the last ping for which Receive has asked for a write. It is zero after a takeover.
+	// lastStoredPing is the time of the last ping for which Receive has asked for a write. It is zero until this leader has asked for one.
 	lastStoredPing time.Time
 }
 
-// New returns the job of a new check. Its first deadline counts from now. probe must be that of a valid push check.
+// New returns the job of a new check. Its first deadline counts from now. The parameter probe must come from a valid push check.
 func New(probe *check.Probe, now time.Time) *Job {
 	return &Job{record: check.PingRecord{Since: now.Round(0)}, probe: probe, nextDue: probe.Timetable()}
 }
@@ -63,8 +73,8 @@ func Restore(probe *check.Probe, stored check.PingRecord, lastGap Gap) *Job {
 	return job
 }
 
-// Edit applies new settings, and reports whether the record must be stored. A new schedule applies only to later times. Otherwise
-// the job could be Late at once, for a time at which no ping was expected.
+// Edit applies new settings, and reports whether the record must be stored. A new schedule applies only from now on. If it applied to the
+// past, the job could be Late at once for missing a run that the old schedule did not have.
 func (j *Job) Edit(probe *check.Probe, now time.Time) (store bool) {
 	rescheduled := probe.Push.Schedule != j.probe.Push.Schedule || probe.Push.TimeZone != j.probe.Push.TimeZone
 	j.probe = probe
@@ -91,7 +101,8 @@ type Receipt struct {
 	Store bool
 }
 
-// Receive applies a ping. lastGap is the latest gap, and stored is the record that was last stored.
+// Receive applies a ping. lastGap is the latest interval in which pings may have been lost. The parameter
+// stored is the record that was last stored.
 func (j *Job) Receive(ping Ping, lastGap Gap, stored check.PingRecord, now time.Time) (receipt Receipt) {
 	ping.Time = ping.Time.Round(0)
 	if j.outdated(ping, now) {
@@ -113,8 +124,8 @@ func (j *Job) Receive(ping Ping, lastGap Gap, stored check.PingRecord, now time.
 	return receipt
 }
 
-// outdated reports whether a ping is older than the end of the last run. If that end is in the future, the clock was ahead at the
-// time, and every ping counts.
+// outdated reports whether a ping is older than the end of the last run. If that end is in the future, it was recorded by a clock that was
+// ahead. The comparison then means nothing, so no ping is outdated.
 func (j *Job) outdated(ping Ping, now time.Time) bool {
 	last := j.record.Attempt
 	return last != nil && ping.Time.Before(last.Time) && !now.Before(last.Time)
@@ -137,8 +148,9 @@ func (j *Job) endRun(ping Ping) *check.Attempt {
 	return attempt
 }
 
-// meetsSchedule reports whether the job has met a scheduled time that is still open in the stored record. Without a write, a new
-// leader would wait for that ping again. The takeover grace would not help, because the next ping may be a day away.
+// meetsSchedule reports whether the job has pinged for a scheduled run that the stored record still waits for. The record must then be
+// stored, or a new leader would wait for that ping again and make the job Late. The extra minute of takeoverGrace would not prevent that,
+// because the next ping may be a day away.
 func (j *Job) meetsSchedule(stored check.PingRecord) bool {
 	return j.probe.Period == 0 && !j.nextDue(stored.Since).After(j.record.Since)
 }
@@ -146,15 +158,20 @@ func (j *Job) meetsSchedule(stored check.PingRecord) bool {
 // writePauseIsOver reports whether enough time has passed to store another ping with the same result.
 func (j *Job) writePauseIsOver(ping Ping) bool {
 	last := j.lastStoredPing
-	// A stored start costs a second write when its run ends. So a job that runs often stores only the ends of its runs.
+	// If the start of a run is stored, its end must be stored too, which costs a second write. So a start is not stored if the
+	// previous run has ended less than writePause ago.
 	if ping.Start && j.record.Attempt != nil {
 		last = spec.Later(last, j.record.Attempt.Time)
 	}
 	return ping.Time.Sub(last).Abs() >= writePause
 }
 
-// window returns the interval in which the ping that ends the next run is expected. It begins before the due time, because a job may
-// be a little early.
+// window returns the interval in which the ping that ends the next run is expected. It begins before the due
+// time, because a job may be a little early.
+//
+// StartTime is zero if no run is in progress, and GapTime (the original deadline) is zero if no gap has extended the deadline. window
+// needs no special case for them. The zero time.Time is in the year 1, so it acts as "long ago": a zero StartTime is before Since, and a
+// zero GapTime is never the later deadline.
 func (j *Job) window() (from, deadline time.Time) {
 	due := j.nextDue(j.record.Since)
 	grace := *j.probe.Push.Grace
@@ -178,24 +195,30 @@ func (j *Job) Deadline() time.Time {
 func (j *Job) NoteGap(gap Gap) {
 	from, deadline := j.window()
 	touchesWindow := !gap.To.Before(from) && gap.From.Before(deadline)
-	// After an extension, the window is that of the next run. But the overdue ping could still arrive until its original deadline.
+	// After an extension, the window is that of the next run. But the ping of the earlier run could still arrive until its original deadline,
+	// which is GapTime. So a gap that begins before GapTime may have lost that ping.
 	touchesOriginalWindow := gap.From.Before(j.record.GapTime)
 	mayBeLost := touchesWindow || touchesOriginalWindow
 	if !mayBeLost || j.Down() || j.record.Gaps >= maxGaps {
 		return
 	}
-	// The takeover grace allows for unknown pings within writePause. A gap of that length would have lost the pings that follow
-	// those too. So the grace does not delay the state Unsure.
+	// The variable deadline becomes the original deadline, at which the job turns Unsure. It may include the extra minute of takeoverGrace.
+	// That minute is for this case: the last ping was only in memory and is up to a minute newer than the record, so the next ping comes up to
+	// a minute later than the record suggests.
+	//
+	// If the gap lasted a minute or more, it is long enough to have lost that later ping too. Waiting the extra minute for the ping would then
+	// only delay the state Unsure, so subtract the minute. The extended deadline still includes it.
 	if gap.To.Sub(gap.From) >= writePause {
 		deadline = deadline.Add(-j.takeoverGrace)
 	}
 	j.extendDeadline(deadline, gap.To)
 }
 
-// extendDeadline treats the expected ping as if it had arrived at the end of a gap.
+// extendDeadline treats the expected ping as if it had arrived at the end of a gap. The parameter original is the deadline before this
+// extension. The first extension keeps it in record.GapTime.
 func (j *Job) extendDeadline(original, gapEnd time.Time) {
-	// An upgrade restarts several coordinators in a row. All gaps that end before the original deadline concern the same ping, so
-	// they count as one.
+	// An upgrade restarts several coordinators in a row, which causes several gaps. All gaps that end before the original deadline (GapTime)
+	// concern the same ping, so they count as one.
 	if gapEnd.After(j.record.GapTime) {
 		j.record.Gaps++
 	}
@@ -206,8 +229,11 @@ func (j *Job) extendDeadline(original, gapEnd time.Time) {
 	j.takeoverGrace = writePause
 }
 
-// Rewind corrects the times that are in the future, because they would delay the deadline. They come from a clock that was ahead.
-// After a small step of the clock, Since stays. Otherwise a scheduled time that the job has just met would be due again.
+// Rewind corrects the times in the record that are in the future. They come from a clock that was ahead, and would delay the deadline. When
+// Rewind corrects Since, it also clears the original deadline (GapTime). So an Unsure job becomes Healthy or Waiting again, without a ping.
+//
+// Since is not corrected if it is ahead by at most smallClockStep. Otherwise a scheduled run for which
+// the job has just pinged would be due again.
 func (j *Job) Rewind(now time.Time) {
 	now = now.Round(0)
 	if j.record.Since.Sub(now) > smallClockStep {
@@ -231,13 +257,14 @@ func (j *Job) MustStore(stored check.PingRecord, now time.Time) bool {
 	missedChanged := record.Missed != stored.Missed
 	gapsChanged := record.Gaps != stored.Gaps
 	extendedAgain := record.Gaps > 0 && record.Since.After(stored.Since)
-	// A start is stored when its run has lasted for writePause. When a stored run ends, StartTime is zero, which is long ago. So
-	// that end is stored at once.
+	// The start of a run is stored once the run has lasted for writePause. When such a run ends, StartTime becomes the zero time, which acts
+	// as "long ago". So the condition is true again, and the end is stored at once.
 	runChanged := !record.StartTime.Equal(stored.StartTime) && now.Sub(record.StartTime) >= writePause
 	return missedChanged || gapsChanged || extendedAgain || runChanged
 }
 
-// IdleUntil returns when time alone can next change the state of a Healthy job, or the result of MustStore.
+// IdleUntil returns the time until which a Healthy job needs no evaluation, unless a ping or a gap is reported. Before that time, neither
+// its state nor the result of MustStore changes.
 func (j *Job) IdleUntil(stored check.PingRecord) time.Time {
 	until := j.Deadline()
 	if !j.record.StartTime.Equal(stored.StartTime) {

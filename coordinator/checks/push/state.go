@@ -16,8 +16,8 @@ const (
 	Waiting State = "Waiting"
 	// Healthy means that the last run has succeeded, and that no deadline has passed since. The verdict is Up.
 	Healthy State = "Healthy"
-	// Unsure means that a ping is overdue, but may have been lost in a gap. The original deadline has passed, and the extended one
-	// has not. The verdict is Unknown, with the reason Gap.
+	// Unsure means that a ping is overdue, but may have been lost while a coordinator could not receive pings. The original deadline (GapTime
+	// in the record) has passed, and the extended one has not. The verdict is Unknown, with the reason Gap.
 	Unsure State = "Unsure"
 	// Late means that the deadline has passed, with all its extensions. The verdict is Down, with the reason Late.
 	Late State = "Late"

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// Frames is the number of frames in both rings together. The frames of the steps have the lower indexes.
+	// Frames is the total number of frames. They form two ring buffers: one for the steps (five minutes by default), and one for the hours.
+	// The frames of the steps have the lower indexes.
 	Frames = keptSteps + keptHours
 
 	keptSteps, keptHours, stepsPerHour = 288, 720, 12
@@ -24,7 +25,7 @@ const (
 
 // Config has the cluster's settings.
 type Config struct {
-	// Targets is the number of slots, from 0 to check.MaxClusterTargets. Further targets have no series.
+	// Targets is the number of targets whose latency is kept, from 0 to check.MaxClusterTargets. Further targets have no latency history.
 	Targets int
 	// Step is the length of the shortest interval, from 1 s to 5 min. What this package calls an hour is always twelve steps.
 	Step time.Duration
@@ -44,8 +45,8 @@ func (c Config) Check() error {
 	return nil
 }
 
-// Recorder has the frames, and counts the attempts of the current step. It identifies a target by the address of its record, and writes
-// only Slot and SlotTime there. It is not safe for concurrent use.
+// Recorder keeps the latency history of all targets, and counts the attempts of the current interval. It identifies a target by the pointer
+// to its record, and writes only the fields Slot and SlotTime of that record. It is not safe for concurrent use.
 type Recorder struct {
 	cfg    Config
 	frames [Frames]frame
@@ -60,7 +61,7 @@ type Recorder struct {
 
 type slot struct {
 	owner *check.TargetRecord
-	// sum has the attempts that are in no frame yet.
+	// sum has the attempts of the current step that have not been written to a frame yet.
 	sum sum
 }
 
@@ -84,7 +85,8 @@ func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Re
 // Frame returns the bytes to store for an index, or nil if there are none. They must not be modified.
 func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
 
-// Claim gives a target the slot that its stored record names. If two records name the same slot, the one with the later SlotTime wins.
+// Claim gives a target the slot (position in each frame) that its stored record names. If two records name the same slot,
+// the record with the later SlotTime gets it.
 func (r *Recorder) Claim(target *check.TargetRecord) {
 	if target.Slot < 1 || int(target.Slot) > r.cfg.Targets {
 		return
@@ -113,8 +115,9 @@ func (r *Recorder) owns(target *check.TargetRecord) bool {
 	return target.Slot > 0 && int(target.Slot) <= len(r.slots) && r.slots[target.Slot-1].owner == target
 }
 
-// Add counts an attempt that has passed or failed, and reports whether it has changed the target's record. A target without a slot gets a
-// free one. So call Claim for all stored targets first, or Add may give their slots away.
+// Add counts an attempt that has passed or failed, and reports whether it has changed the target's record. If the
+// target has no slot (position in each frame), it gets a free one. So call Claim for all stored targets first.
+// Otherwise Add may give their slots to other targets.
 func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now time.Time) (changed bool) {
 	r.Tick(now)
 	if !r.owns(target) {
@@ -151,8 +154,8 @@ func (r *Recorder) Tick(now time.Time) {
 		hour := f.start().Truncate(r.hour())
 		made := r.frames[r.index(hour, r.hour())].start()
 		stillRunning := hour.Add(r.hour()).After(now)
-		// The place in the ring may have this hour already, or a later one. A frame from the future comes from a clock that was
-		// ahead, and is replaced.
+		// Skip the hour if its place in the ring buffer already has the frame of this hour or of a later one. A frame that starts in the future
+		// is an exception. It comes from a clock that was ahead, and is replaced.
 		alreadyMade := !made.Before(hour) && made.Before(now)
 		if f == nil || stillRunning || alreadyMade {
 			continue
@@ -212,7 +215,8 @@ func (r *Recorder) frame(start time.Time, length time.Duration) frame {
 	return nil
 }
 
-// stepSum returns the attempts of one step. The current step may have a frame too, from the previous leader.
+// stepSum returns a target's attempts in the step that begins at the given time. For the current step, it adds the attempts in memory to
+// those of any frame that the previous leader has stored for this step.
 func (r *Recorder) stepSum(start time.Time, target *check.TargetRecord) sum {
 	total := r.frame(start, r.cfg.Step).sumOf(target)
 	if start.Equal(r.start) {
@@ -221,8 +225,8 @@ func (r *Recorder) stepSum(start time.Time, target *check.TargetRecord) sum {
 	return total
 }
 
-// Points returns a target's series since from, oldest first. Each point sums up the stored intervals that begin within it. A point is step
-// long, or as long as the stored intervals if those are longer. A time without attempts has no point.
+// Points returns a target's latencies between the times from and now, oldest first. Each point sums up the stored intervals that begin
+// within it. The parameter step is the length of a point, unless the stored intervals are longer. A time without attempts has no point.
 func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step time.Duration) (points []check.Point) {
 	if !r.owns(target) {
 		return nil
@@ -265,7 +269,7 @@ func (r *Recorder) Step(since time.Duration) time.Duration {
 	return r.cfg.Step
 }
 
-// Lacks reports whether a target has no slot, and none is free.
+// Lacks reports whether a target can't get a latency history, because other targets use all slots.
 func (r *Recorder) Lacks(target *check.TargetRecord) bool {
 	return !r.owns(target) && r.free == r.cfg.Targets
 }

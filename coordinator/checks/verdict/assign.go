@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// replaceAfter is how long a node may be unready before its targets move.
+	// replaceAfter is how long a node may be unready before its targets are assigned to other nodes.
 	replaceAfter = 5 * time.Second
 	zoneLabel    = "topology.kubernetes.io/zone"
 )
@@ -19,13 +19,13 @@ const (
 // pool is the set of nodes that may probe a check, including lost nodes. Checks with the same requirements share a pool.
 type pool struct {
 	nodes []*nodeState
-	// moved has the nodes of the pool whose nodeState.moved is true.
+	// moved has those nodes of the pool whose rank or eligibility has changed since the last Reassign (see nodeState.moved).
 	moved []*nodeState
 	// lost has an entry for each zone with an unavailable node. The value is the latest time at which such a node stopped being Ready.
 	lost map[string]time.Time
 	// lacksUpgrade means that the cluster has an agent that is too old for the check.
 	lacksUpgrade bool
-	// lacksTrust means that an outpost is left out only because the check has a Secret.
+	// lacksTrust is true if an outpost (an untrusted agent that only probes checks) is excluded only because the check uses a Secret.
 	lacksTrust bool
 }
 
@@ -124,8 +124,8 @@ func (t *Table) Reassign(now time.Time) {
 	clear(t.unsettled)
 }
 
-// Await delays the replacement of the nodes that are about to reconnect. Call it before each Tick. After a takeover, nodes reconnect in
-// batches. Without this delay, the first batch would get the targets of the whole fleet.
+// Await keeps the targets of nodes that are about to reconnect from being assigned to other nodes. Call it before each Tick. After a change
+// of the leader, nodes reconnect in batches. Without Await, the first batch would get the targets of the whole fleet.
 func (t *Table) Await(returning func(node string) bool, now time.Time) {
 	for name, node := range t.nodes {
 		if !node.Ready && !node.Outpost && node.available && returning(name) {
@@ -149,7 +149,8 @@ func (t *Table) reassign(target *targetState, now time.Time) {
 		}
 	}
 	chosen := choose(target.hash, candidates, size, target.unsound)
-	// An unsound node needs a substitute. The best one may be outside of the candidates, so rank all nodes.
+	// A chosen node is unsound (its results say nothing about the target), so the target needs an additional node. The best one may not be
+	// among the candidates, so rank all nodes of the pool.
 	if len(candidates) < len(pool.nodes) && slices.ContainsFunc(chosen, target.unsound) {
 		chosen = choose(target.hash, pool.nodes, size, target.unsound)
 	}
@@ -157,9 +158,11 @@ func (t *Table) reassign(target *targetState, now time.Time) {
 	t.setNodes(target, chosen, now)
 }
 
-// choose returns the nodes of a target by rendezvous hashing. It takes the best node of each zone first, and then the best of the rest. An
-// unsound node stays, so that its recovery is noticed, but it gets a substitute. The result has at most twice the size. Unavailable nodes
-// only fill places that would otherwise stay empty.
+// choose returns the nodes that probe a target, by rendezvous hashing. It takes the best node of each zone first, and then the best of the
+// rest. Unavailable nodes only fill places that would otherwise stay empty.
+//
+// The parameter size is the wanted number of nodes. A node is unsound if its results say nothing about the target. Such a node is kept, so
+// that its recovery is noticed, and one more node is chosen as its substitute. The result has at most 2*size nodes.
 func choose(targetHash uint64, candidates []*nodeState, size int, unsound func(*nodeState) bool) (chosen []*nodeState) {
 	sound := 0
 	avoidOutposts := false
@@ -176,7 +179,8 @@ func choose(targetHash uint64, candidates []*nodeState, size int, unsound func(*
 		case !unsound(best):
 			sound++
 		case best.Outpost:
-			// The target may be in a private network. Other outposts would then fail in the same way, so prefer a node of the cluster.
+			// An outpost (an agent outside of the cluster) can't probe the target. The target may be in a private network, where other outposts
+			// would fail too. So prefer a node of the cluster as the substitute.
 			avoidOutposts = true
 		}
 	}
@@ -224,7 +228,8 @@ func hash(text string) uint64 {
 	return mix(h.Sum64())
 }
 
-// mix is the finalizer of splitmix64. FNV alone gives similar names very unequal shares.
+// mix is the finalizer of splitmix64, which spreads the bits of a hash. With FNV alone, nodes with similar
+// names get very unequal numbers of targets.
 func mix(x uint64) uint64 {
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
@@ -269,7 +274,7 @@ func (t *Table) setNodes(target *targetState, nodes []*nodeState, now time.Time)
 type AssignedTarget struct {
 	Handle uint64
 	URL    string
-	// Urgent means that the target needs this node's vote soon, because the passing votes of the other nodes don't rule out Down.
+	// Urgent is true if the node should probe the target soon. Too few other nodes pass so far, so the target could still turn out to be Down.
 	Urgent bool
 }
 
@@ -300,8 +305,9 @@ func (t *Table) Assignment(node string, name spec.ObjectName) (_ *check.Check, t
 	return check.Check, targets
 }
 
-// TrialNodes returns the nodes that probe each target of a valid check, or that would do so. With all, it returns every node that
-// may probe the check. whyNone is the explanation for an empty result.
+// TrialNodes returns the nodes that probe each target of a valid check, by URL. For a check that is not stored, it
+// returns the nodes that would be chosen. If the parameter all is true, it returns every node that may probe the check.
+// whyNone is the explanation for an empty result.
 func (t *Table) TrialNodes(check *check.Check, all bool) (nodes map[string][]string, whyNone string) {
 	nodes = map[string][]string{}
 	trial := &checkState{Check: check, pool: t.newPool(check)}

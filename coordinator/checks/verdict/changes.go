@@ -4,7 +4,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Changes is the work that a Table has for its caller.
+// Changes lists what has changed in a Table, so that the caller can inform agents and watchers, and store the records.
 type Changes struct {
 	// Assignments has, for each node, the checks whose Table.Assignment has changed. The inner map goes from the UID to the name.
 	Assignments map[string]map[string]spec.ObjectName

@@ -38,8 +38,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		target.outvoted.total = 0
 	}
 
-	// Row 1: the failing votes suffice or the attempts have become errored, but all targets of the dependency are Down. Errored attempts
-	// count here, because a broken uplink often cuts off the name servers too.
+	// Row 1: the target fails, but all targets of the check that it depends on are Down, so the target is not blamed. The same applies if the
+	// attempts have become errored (the nodes could not run them), because a broken uplink often cuts off the name servers too.
 	becameErrored := passing == 0 && target.has((*voteState).errored) && !Unjudged(target.current())
 	hasProblem := failuresSuffice || becameErrored
 	if hasProblem && dependency != nil && dependency.down() {
@@ -48,7 +48,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
 	}
 
-	// Row 2: the failing votes suffice. A new outage first waits for evidence about the dependency.
+	// Row 2: enough nodes fail to make the target Down. If the check depends on another check, a new outage first
+	// waits until that check has been probed again.
 	if failuresSuffice {
 		if t.awaitDependency(target, dependency, now) {
 			return unchanged
@@ -58,7 +59,7 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.commonest(check.Down, (*voteState).fails)
 	}
 
-	// Row 3: the missing votes could complete a quorum of failing votes. Wait for them, but for at most Grace.
+	// Row 3: too few nodes fail so far, but the nodes without a vote could make the target Down. Wait for their votes, but for at most Grace.
 	if t.awaitMissingVotes(target, now) {
 		return unchanged
 	}
@@ -68,7 +69,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.unknown(now)
 	}
 
-	// Row 5: a vote fails, and only one outpost passes. An outpost is not trusted, so it can't clear a target alone.
+	// Row 5: a node fails, and the only passing node is an outpost (an agent outside of the cluster). An outpost is not trusted, so
+	// its vote alone can't make the target Up.
 	if failing != nil && passing == 1 && target.find((*voteState).passes).node.Outpost {
 		if target.undecided.total < Grace && !Unjudged(target.current()) {
 			return unchanged
@@ -76,7 +78,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 		return target.unknown(now)
 	}
 
-	// Row 6: failing votes have been outvoted for partialAfter, or most passing votes have a warning.
+	// Row 6: the target is Warning in two cases. Either some nodes have failed for partialAfter while others
+	// passed, or most passing votes have a warning.
 	longOutvoted := target.outvoted.total >= partialAfter || target.reason == check.ReasonPartial
 	if failing != nil && longOutvoted {
 		target.undecided.total = 0
@@ -97,9 +100,11 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	return conclusion{verdict: check.Up}
 }
 
-// awaitMissingVotes starts, continues or ends the wait for votes that could complete a quorum. It reports whether the verdict is held.
+// awaitMissingVotes starts, continues or ends the wait for missing votes that could make the target Down. It reports whether
+// the target keeps its old verdict for now.
 func (t *Table) awaitMissingVotes(target *targetState, now time.Time) bool {
-	// The failing votes are no quorum now. If they become one again, the dependency must pass again.
+	// Too few votes fail now to make the target Down. Forget that the dependency has passed, so that it is probed again
+	// before a later outage (see awaitDependency).
 	target.dependencyPassed = time.Time{}
 	passing, failing := target.count((*voteState).passes), target.count((*voteState).fails)
 	missing := target.size() - passing - failing
@@ -120,13 +125,15 @@ func (t *targetState) expectsVote(now time.Time) bool {
 	})
 }
 
-// wait reports whether the target may still wait for evidence. At the start of a wait, it triggers the nodes without a vote.
+// wait reports whether the target may keep its old verdict and wait for more evidence. At the start of a wait, it
+// asks the nodes without a vote to probe now.
 func (t *Table) wait(target *targetState, now time.Time) bool {
 	if target.waiting.IsZero() {
 		target.waiting = now
 		t.trigger(target, func(vote *voteState) bool { return vote.effective == check.VoteMissing })
 	}
-	// The votes of a flapping target could start one wait after another. So all waits together also end after Grace.
+	// The votes of a flapping target could start one wait after another, and so keep the target Up forever. So the total time
+	// of these waits is also limited to Grace.
 	waitedOften := target.undecided.running && target.undecided.total >= Grace && up(target.current().Verdict)
 	return now.Sub(target.waiting) < Grace && !waitedOften
 }
@@ -139,9 +146,9 @@ func (t *Table) dependencyOf(check *checkState) *checkState {
 	return t.checks[spec.ObjectName{Namespace: check.Namespace, Name: check.Spec.DependsOn}]
 }
 
-// awaitDependency reports whether a target whose failing votes suffice must wait before it is Down. The order of the evidence matters:
-// the target failed, then the dependency passed, and then the target failed again. Otherwise a short outage of the uplink would count
-// against the target.
+// awaitDependency reports whether a target with enough failing votes must still wait before it is Down. If its check depends on another
+// check, three things must happen in this order: the target fails, the dependency passes, and the target fails again. Otherwise a short
+// outage of the dependency, such as the uplink, would be recorded as an outage of the target.
 func (t *Table) awaitDependency(target *targetState, dependency *checkState, now time.Time) bool {
 	if dependency == nil || target.current().Verdict == check.Down {
 		return false
@@ -157,7 +164,8 @@ func (t *Table) awaitDependency(target *targetState, dependency *checkState, now
 	return !target.suffices(failedAgain)
 }
 
-// probeDependency triggers the dependency until one of its targets has passed after this target failed. Then it triggers this target.
+// probeDependency asks the dependency's nodes to probe now, at most once a second. When a target of the dependency has passed after this
+// target's last failure, it asks this target's failing nodes to probe again.
 func (t *Table) probeDependency(target *targetState, dependency *checkState, now time.Time) {
 	failed := target.lastFailure()
 	lacksPass := func(vote *voteState) bool {
@@ -178,7 +186,7 @@ func (t *Table) probeDependency(target *targetState, dependency *checkState, now
 	}
 }
 
-// lastFailure returns the start of the latest attempt behind a failing vote.
+// lastFailure returns when the latest failed attempt began, among the nodes whose votes fail.
 func (t *targetState) lastFailure() (last time.Time) {
 	for _, vote := range t.votes {
 		if vote.fails() && vote.cause.Time.After(last) {
@@ -211,7 +219,7 @@ func (t *targetState) commonest(verdict check.Verdict, selected func(*voteState)
 	return best
 }
 
-// unknown explains a target whose votes suffice for no verdict.
+// unknown returns the verdict Unknown with its reason and message. It is used when the votes are not enough for any other verdict.
 func (t *targetState) unknown(now time.Time) conclusion {
 	explain := func(vote *voteState) string { return vote.node.Name + ": " + vote.missing(t.check, now) }
 	switch errored := t.find((*voteState).errored); {

@@ -20,7 +20,8 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 		report.Since = spec.Later(report.Since, vote.earliestSince(report.Vote, probe, now))
 	}
 	vote.apply(report, len(target.votes))
-	// A target gets its slot in the series with its first attempt. If it has no transition yet, the first one will store the slot.
+	// The target's first attempt gives it a slot (a position in the latency history), which changes its record. Store the record now, unless
+	// it has no transition yet. In that case, the slot is stored with the first transition.
 	if vote.measures(report) && t.Series.Add(&target.record, report.Attempt, now) && len(target.record.Transitions) > 0 {
 		t.publishRecord(target)
 	}
@@ -33,7 +34,7 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	if vote.reportsFailure() != wasFailing && vote.spendTrigger(probe.Period, now) {
 		t.trigger(target, func(other *voteState) bool { return other.reportsFailure() != vote.reportsFailure() })
 	}
-	// Fast path: most reports only repeat the vote for an idle target, and need no evaluation.
+	// Fast path: most reports only repeat the node's vote for a target that is steadily Up (idle). They need no evaluation.
 	onlyRenewed := vote.reported == vote.effective && vote.missing(target.check, target.check.idleUntil) == ""
 	if !onlyRenewed || t.active[target] || target.check.due(t.ticked, now) {
 		t.evaluate(target, now)
@@ -41,7 +42,8 @@ func (t *Table) Observe(node string, report check.VoteReport, now time.Time) (Ta
 	return target.id(), true
 }
 
-// Tick applies the passage of time: it replaces nodes, ends waits and updates the suspects. Call it about once per second.
+// Tick applies the passage of time. It replaces unready nodes, ends the waits for missing votes, and decides which nodes are suspect (seem
+// to have a broken network). Call it about once per second.
 func (t *Table) Tick(now time.Time) {
 	t.Reassign(now)
 	t.Series.Tick(now)
@@ -71,7 +73,8 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 	t.updateActive(target)
 }
 
-// updateVotes decides which of the reported votes count. It triggers the nodes that have failed only while they were disconnected.
+// updateVotes decides which of the reported votes count. If a node has failed only while it was
+// disconnected, updateVotes asks it to probe again now.
 func (t *Table) updateVotes(target *targetState, now time.Time) {
 	for _, vote := range target.votes {
 		effective := vote.reported

@@ -15,28 +15,31 @@ type Facts struct {
 	Check *check.Check
 	// State is the last transition, with the current reason and message.
 	State check.Transition
-	// Transitions and UnsteadySince come from the target's record, but leave out the time of a previous URL. Transitions is never empty.
+	// Transitions has the changes of the verdict since the target got its current URL. It is never empty. UnsteadySince is copied from the
+	// target's record. It is zero if Transitions omits the changes of a previous URL.
 	Transitions   []check.Transition
 	UnsteadySince time.Time
-	// Rewound is when the record's times were corrected because a clock had been ahead, or zero. The true age of the state at that moment
-	// is unknown.
+	// Rewound is when the record's times were corrected because a clock had been ahead, or zero. After such a correction, it is unknown how
+	// long the target has really been in its state.
 	Rewound time.Time
-	// Undecided is how long votes have failed without giving a verdict, in this term.
+	// Undecided is how long some nodes have been failing without making the target Down or Warning. Only the
+	// time under the current leader is counted.
 	Undecided time.Duration
-	// Nodes is the number of the target's nodes. Passing, Warning and Failing count their valid votes, and Passing includes Warning. A push
-	// check has no nodes, and its job counts as one vote.
+	// Nodes is the number of nodes that probe the target. Passing, Warning and Failing are the numbers of their valid votes with each result.
+	// A vote with a warning also counts in Passing. A push check has no nodes, and its job counts as one vote.
 	Nodes, Passing, Warning, Failing int
-	// AttemptFailed means that the latest attempt of a node has failed, and that this node is Ready and not suspect. Its vote may still
-	// pass, because the failure threshold is not reached yet.
+	// AttemptFailed is true if the latest attempt of some node has failed. That node's vote may still pass, because the failure threshold is
+	// not reached yet. Nodes that are not Ready or are suspect (seem to have a broken network) are ignored.
 	AttemptFailed bool
-	// Errored means that the latest attempt of a node is errored.
+	// Errored is true if some node could not run its latest attempt (the outcome Errored).
 	Errored bool
-	// LastHop is like CheckTarget.LastHop.
+	// LastHop is the router after which the traced paths of the failing nodes end, or "". See CheckTarget.LastHop.
 	LastHop string
 	// Unready has the target's nodes that are not Ready.
 	Unready []string
-	// Dependencies is set for the reason Dependency. It has the failing check that this one depends on, then the one that that check
-	// depends on, and so on. It is empty if the dependency has recovered and this target waits for new evidence.
+	// Dependencies is set only if the target's reason is Dependency. It is the chain of failing checks: first the check
+	// that this target depends on, then the dependency of that check, and so on. It is empty if the dependency has
+	// recovered and this target waits for new evidence.
 	Dependencies []*check.Check
 }
 

@@ -10,18 +10,18 @@ import (
 )
 
 const (
-	// maxTransitions limits the transitions of a record. explainedTransitions limits those that keep their votes and their message; see
-	// dropExplanations.
+	// maxTransitions limits the transitions (changes of the verdict or the pause) in a record. explainedTransitions is the number of latest
+	// transitions that keep their votes and their message; see dropExplanations.
 	maxTransitions, explainedTransitions = 50, 5
 	// recentTransitions is the number of latest transitions that dropTransitions never touches, because the alert rules read them.
 	recentTransitions = 10
 	// uptimeDays is the number of UTC days, including today, over which CheckTarget.Uptime is computed.
 	uptimeDays = 30
-	// A target is flapping after flapTransitions within flapWindow.
+	// A target is flapping if it has had at least flapTransitions transitions within the last flapWindow.
 	flapTransitions, flapWindow = 6, 10 * time.Minute
 )
 
-// Gap is an interval in which no coordinator ran. It is not measured for any target.
+// Gap is an interval in which no coordinator ran. It counts as neither uptime nor downtime of any target.
 type Gap struct {
 	From, To time.Time
 	// Unreported is true until the alert about the gap is delivered.
@@ -77,8 +77,8 @@ func (t *Table) applyConclusion(target *targetState, next conclusion, now time.T
 	target.reason, target.message = next.reason, next.message
 	paused := now.Before(target.check.pausedUntil)
 	was := target.current()
-	// Usually a new reason alone is no transition. But alerts depend on the reasons of push checks, and on those that mean that the
-	// target may be Down. So these must be stored.
+	// Usually no transition is recorded if only the reason changes. There are two exceptions, because alerts depend on them: the reasons of
+	// push checks, and the reasons that mean that the target may be Down.
 	reasonMatters := MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil
 	newReason := next.reason != was.Reason && reasonMatters
 	if next.verdict != was.Verdict || paused != was.Paused || newReason {
@@ -110,13 +110,15 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 	if verdict != was.Verdict {
 		target.decided = now
 	} else {
-		// The verdict is unchanged, so cancelOutages must not undo this transition.
+		// Only the pause or the reason has changed. Clear target.decided, because cancelOutages would otherwise take this
+		// transition for the start of an outage and undo it.
 		target.decided = time.Time{}
 	}
 	t.publishRecord(target)
 }
 
-// dropTransitions makes room in a record. Pauses go first, so that a nightly maintenance does not push out the outages.
+// dropTransitions removes one or two old transitions from a full record. It prefers those of pauses, so that a nightly
+// maintenance does not push out the outages.
 func dropTransitions(record *check.TargetRecord) {
 	all := record.Transitions
 	drop := func(i, count int) {
@@ -136,7 +138,8 @@ func dropTransitions(record *check.TargetRecord) {
 			return
 		}
 	}
-	// No pause can go, so the oldest transition does. If it begins a series of quick transitions, remember when that series began.
+	// No pause can be removed, so remove the oldest transition. It may be part of a series of quick transitions (flapping). In that case, keep
+	// the start of that series in UnsteadySince.
 	if record.UnsteadySince.IsZero() {
 		record.UnsteadySince = all[0].Time
 	}
@@ -146,9 +149,9 @@ func dropTransitions(record *check.TargetRecord) {
 	drop(0, 1)
 }
 
-// dropExplanations removes the votes and the message from old transitions, to save space. The last explainedTransitions keep them. So do
-// the last explainedTransitions that have nothing to do with a pause. A change of the URL also keeps its message, which names the previous
-// URL.
+// dropExplanations removes the votes and the message from old transitions, to save space. Three groups of transitions keep them: the
+// latest explainedTransitions, the latest explainedTransitions among those that do not involve a pause, and all changes of the URL. The
+// message of such a change names the previous URL.
 func dropExplanations(transitions []check.Transition) {
 	unrelated := 0
 	for i, transition := range slices.Backward(transitions) {
@@ -222,8 +225,9 @@ func (t *Table) undoTransition(target *targetState) {
 	t.publishRecord(target)
 }
 
-// outageStart returns when a new outage began. Usually a vote has just completed the quorum, and the outage began with that vote's first
-// failed attempt. If no vote has changed, the cause is a change of the rules or of the nodes. The outage then begins now.
+// outageStart returns when a new outage began. Usually one more node has just begun to fail, so that enough nodes fail to make the target
+// Down. The outage then began with that node's first failed attempt. If no vote has changed, the cause is an edit of the check or a change
+// of the nodes. The outage then begins now.
 func (t *targetState) outageStart(now time.Time) time.Time {
 	recent := now
 	if t.check.Spec.DependsOn != "" { // the verdict may have waited for the dependency
@@ -242,7 +246,8 @@ func (t *targetState) outageStart(now time.Time) time.Time {
 	return start
 }
 
-// countDays returns a copy of the daily counters, with the time from a transition until end added (sign 1) or taken away (sign -1).
+// countDays returns a copy of the daily counters of downtime and unmeasured time. It counts the interval from state.Time to end, which the
+// target has spent in that state. With sign 1 the interval is added, and with sign -1 it is subtracted.
 func (t *Table) countDays(days []check.DaySummary, state check.Transition, end time.Time, sign time.Duration) []check.DaySummary {
 	first := dayOf(end) - check.KeptDays + 1
 	days = slices.Clone(days)

@@ -32,8 +32,8 @@ func (t *Table) updateActive(target *targetState) {
 	}
 }
 
-// setActive updates Table.active, and the count of idle votes of the target's nodes. Make a target active before you change its nodes, or
-// those counts become wrong.
+// setActive marks a target as active (evaluated at each Tick) or idle (skipped). It also updates idleVotes in each of the target's nodes.
+// Make a target active before you change its nodes, or those counters become wrong.
 func (t *Table) setActive(target *targetState, active bool) {
 	if t.active[target] == active {
 		return
@@ -65,7 +65,7 @@ func (c *checkState) due(ticked, now time.Time) bool {
 	return now.After(c.idleUntil) || pauseEnded || clockSetBack
 }
 
-// activateDue activates the targets of all due checks.
+// activateDue makes the current Tick evaluate the idle targets of each check for which checkState.due is true.
 func (t *Table) activateDue(now time.Time) {
 	for _, check := range t.checks {
 		if check.due(t.ticked, now) {

@@ -8,7 +8,7 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxOutages limits the outages of a record, and maxOutageText the bytes of their messages and URLs.
+// maxOutages limits the outages in a record. maxOutageText limits the message and the URL of each outage, in bytes.
 const maxOutages, maxOutageText = 50, 160
 
 // isOutage reports whether a transition begins or continues an outage.

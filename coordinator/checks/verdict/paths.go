@@ -12,7 +12,7 @@ import (
 type TraceRequest struct {
 	Node, Address string
 	Check         *check.Check
-	// Target has the handle for Table.ObservePath.
+	// Target has the target's URL, and the handle (request ID) that must be passed to Table.ObservePath with the response.
 	Target AssignedTarget
 }
 
@@ -57,8 +57,8 @@ func (t *Table) updatePaths(target *targetState, now time.Time) {
 	}
 }
 
-// storedVote returns the votes of the current transition, and the index of a node's vote in them. The index is -1 if the node has no
-// vote there. It is also -1 while the target is Up, because no paths are stored then.
+// storedVote returns the votes of the current transition, and the index of a node's vote in them. The index is -1 if the node has no vote
+// there. It is also -1 while the target is Up, because the callers store or read traced paths, and an Up target stores none.
 func (t *targetState) storedVote(node *nodeState) ([]check.NodeVote, int) {
 	state := t.current()
 	return state.Votes, slices.IndexFunc(state.Votes, func(vote check.NodeVote) bool {
@@ -74,15 +74,16 @@ func (t *targetState) replaceStoredVote(index int, vote check.NodeVote) {
 	current.Votes[index] = vote
 }
 
-// restorePath gives a new vote the path that the current transition has for its node, for example after a takeover.
+// restorePath gives a new vote the traced network path that is stored for its node in the target's last transition. So a new leader still
+// shows the paths that the previous leader has collected.
 func (t *targetState) restorePath(vote *voteState) {
 	if votes, i := t.storedVote(vote.node); i >= 0 && votes[i].Path != nil {
 		vote.evidence = paths.Restore(votes[i].Path)
 	}
 }
 
-// lastHop returns check.TargetStatus.LastHop. After a takeover, all votes are missing for a moment, and the result must not change.
-// So the path of a missing vote counts too.
+// lastHop returns the router after which the traced paths of the failing nodes end (check.TargetStatus.LastHop). The paths of missing votes
+// are included. Otherwise the result would change after a change of the leader, when all votes are missing for a moment.
 func (t *targetState) lastHop() string {
 	var shown []*check.Path
 	for _, vote := range t.votes {

@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
-// maxLatency is about the longest duration that a series can store. The duration of a longer run is not added to the series.
+// maxLatency is about the longest duration that the latency history (package series) can store. If a job's run takes
+// longer, it is not added to that history.
 const maxLatency = time.Minute
 
 // pushTarget is the additional state of a push check's target. Such a target has no nodes. Package push has its rules.
@@ -67,7 +68,8 @@ func (t *Table) setTokenUsers(token string, targets []*targetState) {
 		return cmp.Or(a.record.CreateTime.Compare(b.record.CreateTime), a.check.Key().Compare(b.check.Key()))
 	})
 	t.tokenUsers[token] = targets
-	// The first target may have just got the token, and the second may have just lost it. The next Tick must evaluate both.
+	// If several checks have the same token, only the oldest gets the pings. That may have just changed from the second target in the list to
+	// the first, so make the next Tick evaluate both.
 	for _, target := range targets[:min(2, len(targets))] {
 		target.check.idleUntil = time.Time{}
 	}
@@ -81,8 +83,8 @@ func (t *Table) PushTarget(token string) (id TargetID, found bool) {
 	return id, false
 }
 
-// NotePingGap tells all push checks about an interval in which pings may have been lost. A new leader must call it for the time
-// before its term, and must do so before it adds the checks.
+// NotePingGap tells all push checks about an interval in which pings may have been lost. A new leader must call it for the time in which
+// the cluster had no leader, and must do so before it adds the checks.
 func (t *Table) NotePingGap(gap push.Gap) {
 	t.lastPingGap = gap
 	for _, targets := range t.tokenUsers {
@@ -127,7 +129,8 @@ func (t *Table) decidePush(target *targetState, now time.Time) conclusion {
 	return result
 }
 
-// concludePush applies the table in docs/push.md. Its first two rows depend on other checks. The job's state gives the other rows.
+// concludePush returns the verdict of a push check, by the table in docs/push.md. The first two rows of that table, about the token and the
+// dependency, are decided here. The job's state decides the other rows.
 func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 	job := target.push.job
 	switch users := t.tokenUsers[target.push.token]; {

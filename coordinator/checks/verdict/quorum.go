@@ -23,8 +23,8 @@ func (t *targetState) quorum() int {
 	return max(1, min(wanted, size))
 }
 
-// suffices reports whether the selected votes are a quorum. If the check sets no quorum of its own, votes from a single zone are enough
-// only if no other zone could disagree.
+// suffices reports whether the selected votes are enough to make the target Down. Their number must reach the quorum. If they all come from
+// one zone, another zone may have to confirm them (see otherZoneCounts). That rule does not apply if the check sets its own quorum.
 func (t *targetState) suffices(selected func(*voteState) bool) bool {
 	if t.count(selected) < t.quorum() {
 		return false
@@ -46,11 +46,12 @@ func (t *targetState) suffices(selected func(*voteState) bool) bool {
 	return !t.otherZoneCounts(first.node.zone, since)
 }
 
-// otherZoneCounts is for a failure that only one zone has seen, since the given time. It reports whether another zone must confirm it.
+// otherZoneCounts reports whether another zone must confirm a failure that only the given zone has seen. The
+// parameter since is when the failure began.
 //
-// That is the case if another zone has a node that can probe the target. A node that can't probe it does not count, or it would hide every
-// outage. It is also the case if a node of another zone was lost at about the time of the failure. The one zone may then have a broken
-// uplink, which cuts it off from both the node and the target.
+// A confirmation is needed in two cases. First, another zone has a node that can probe the target. Nodes that can't probe it are ignored,
+// because they would never confirm any outage. Second, a node of another zone was lost at about the time of the failure. The failing zone
+// may then have a broken uplink, which cuts it off from both that node and the target.
 func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	// The failure may be older than its votes, because an edit or a restart replaces the votes.
 	if t.current().Verdict == check.Unknown && t.lastKnown() != check.Unknown {
@@ -73,11 +74,13 @@ func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 	})
 }
 
-// failedBeforeSuspectReturned reports whether a node is suspect, and a vote fails by an attempt from before that node connected.
+// failedBeforeSuspectReturned reports whether the given node is suspect, and some vote fails because of an attempt from before that node
+// connected. A suspect node seems to have a broken network, so its own votes don't count.
 //
-// When a broken uplink works again, the nodes of the other zones reconnect before the failing nodes make their next attempts. A sound
-// node then still has to vote, and that holds the verdict. A suspect has no vote that counts. So its zone must count until the failing
-// nodes have tried again, or the old failures would make a healthy target Down.
+// This matters when one zone's broken uplink works again. The nodes of the other zones then reconnect before the failing nodes have
+// probed again. Normally the verdict waits for the vote of a reconnected node, but it does not wait for a suspect node. The old
+// failures alone would then make a healthy target Down. So the suspect's zone still counts as one that must confirm the failure,
+// until the failing nodes have probed again.
 func (t *targetState) failedBeforeSuspectReturned(node *nodeState) bool {
 	if !node.suspect() || t.current().Verdict == check.Down {
 		return false

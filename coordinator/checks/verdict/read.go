@@ -143,7 +143,8 @@ func (t *Table) Outages(id TargetID, now time.Time) (outages []check.Outage, sin
 	return record.Outages, record.OutagesSince
 }
 
-// Points is like series.Recorder.Points. kept is false if the target can't get a series.
+// Points returns a target's latency history; see series.Recorder.Points. The result kept is false if no history is kept for the target,
+// because the limit of targets is reached.
 func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (points []check.Point, kept bool) {
 	target := t.target(id)
 	if target == nil {
@@ -152,7 +153,8 @@ func (t *Table) Points(id TargetID, from, now time.Time, step time.Duration) (po
 	return t.Series.Points(&target.record, from, now, step), !t.Series.Lacks(&target.record)
 }
 
-// SetNotified records the first delivery of a notification about a target's current verdict. It ignores other verdicts.
+// SetNotified records when the first notification about a target's current verdict was delivered. It does nothing if
+// the given verdict is not the current one.
 func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 	target := t.target(id)
 	if target == nil || len(target.record.Transitions) == 0 {
@@ -167,7 +169,8 @@ func (t *Table) SetNotified(id TargetID, verdict check.Verdict, now time.Time) {
 
 // Results returns the last attempts of a check's current nodes, oldest first. An empty URL selects all targets.
 func (t *Table) Results(id TargetID, limit int) (results []check.Result) {
-	// oldest is the time of the oldest result that trim has kept. Earlier attempts can't be among the newest.
+	// oldest is the time of the oldest result that the function trim has kept, in Unix nanoseconds. Earlier attempts are skipped,
+	// because enough newer ones have been found.
 	var oldest int64
 	trim := func() {
 		slices.SortStableFunc(results, func(a, b check.Result) int { return a.Attempt.Time.Compare(b.Attempt.Time) })

@@ -9,32 +9,36 @@ import (
 )
 
 const (
-	// A node is outvoted if it fails at a target that most other nodes reach. suspectHosts is the number of hosts at which that must happen
-	// before the node is suspect. With fewer hosts, the cause may be a single bad route.
+	// suspectHosts is the number of different hosts at which a node must fail, while most other nodes reach them, before the node is suspect.
+	// The votes of a suspect node don't count, because its own network seems broken. With fewer hosts, the cause may be a single bad route.
 	suspectHosts = 5
 	// clearAfter is how long a suspect must agree with the other nodes before its votes count again.
 	clearAfter = time.Minute
-	// cancelWithin limits cancelOutages. Only an outage that is younger than this is taken back.
+	// cancelWithin is the maximum age of an outage that cancelOutages removes. It does so when a node whose vote caused the
+	// outage turns out to have a broken network.
 	cancelWithin = time.Minute
 )
 
 // suspicion is the evidence that a node's own network is broken.
 type suspicion struct {
-	// suspectSince is zero unless the node is suspect. lastDoubt is the last time at which at least a quarter of its votes were outvoted.
+	// suspectSince is when the node became suspect, so that its votes stopped counting. It is zero if the node is not suspect. lastDoubt is
+	// the last time at which the node failed at a quarter or more of the targets that most nodes reach.
 	suspectSince, lastDoubt time.Time
-	// cleared means that an earlier suspicion has ended.
+	// cleared is true if the node was suspect earlier, and this Table has ended that suspicion.
 	cleared bool
-	// These fields count the node's votes for targets that a majority reaches. Other targets prove nothing about the node.
+	// agreed and outvoted count only targets that most nodes reach, because other targets prove nothing about this node. agreed is the number
+	// of those targets that this node reaches too. outvoted is the number at which it fails.
 	agreed, outvoted int
 	outvotedHosts    []string // at most suspectHosts
-	// idleVotes counts the node's votes for idle targets. They all agree with the other nodes. They need their own counter, because Tick
-	// calls tally only for active targets.
+	// idleVotes counts the node's votes for idle targets, which are those that all their nodes reach. These votes belong in the count agreed.
+	// They need their own counter, because Tick skips idle targets and does not call tally for them.
 	idleVotes int
 }
 
 func (s *suspicion) suspect() bool { return !s.suspectSince.IsZero() }
 
-// tally adds the votes for a target to the evidence about its nodes. It uses the reported votes, because those of a suspect don't count.
+// tally counts, for each node of the target, whether it agrees with a passing majority. It uses the votes as the nodes have reported them.
+// The effective vote of a suspect node is always missing, and could never show that the node has recovered.
 func (t *targetState) tally() {
 	if 2*t.count((*voteState).passes) <= t.size() {
 		return
@@ -63,7 +67,8 @@ func (v *voteState) contradictedBy(other *voteState) bool {
 	return !other.cause.Time.Before(v.since) && !v.cause.Time.Before(spec.Later(other.since, other.node.Connected))
 }
 
-// judgeNodes decides which nodes are suspect, and resets their counts. It cancels outages last, so the order of the nodes has no effect.
+// judgeNodes decides which nodes are suspect (seem to have a broken network), and resets their counters. It cancels the outages that new
+// suspects have caused only after all nodes are judged, so the order of the nodes has no effect.
 func (t *Table) judgeNodes(now time.Time) {
 	var newSuspects []*nodeState
 	for _, node := range t.nodes {
@@ -90,7 +95,8 @@ func (t *Table) judgeNodes(now time.Time) {
 	}
 }
 
-// cancelOutages takes back the recent outages that needed the vote of a new suspect.
+// cancelOutages is called when a node has become suspect, so that its votes no longer count. It undoes each recent outage that has too few
+// failing votes without the suspect nodes.
 func (t *Table) cancelOutages(node *nodeState, now time.Time) {
 	for c := range node.checks {
 		for _, target := range c.targets {
@@ -108,7 +114,7 @@ func (t *Table) cancelOutages(node *nodeState, now time.Time) {
 	}
 }
 
-// Suspects returns the suspect nodes, each with the time at which it became suspect.
+// Suspects returns the nodes whose votes don't count because their own network seems broken. The value is when the node became suspect.
 func (t *Table) Suspects() map[string]time.Time {
 	suspects := map[string]time.Time{}
 	for name, node := range t.nodes {
@@ -119,9 +125,9 @@ func (t *Table) Suspects() map[string]time.Time {
 	return suspects
 }
 
-// InheritSuspect makes a node suspect because an earlier leader found it so. This leader might never reach that result itself, because a
-// node needs more evidence to become suspect than to stay suspect. InheritSuspect ignores an unknown node, and a node that this Table has
-// already cleared.
+// InheritSuspect marks a node as suspect (its votes don't count) because an earlier leader did so. This leader might never reach that
+// result itself, because a node needs more evidence to become suspect than to stay suspect. InheritSuspect ignores an unknown node, and a
+// node whose suspicion this Table has already ended.
 func (t *Table) InheritSuspect(name string, now time.Time) {
 	if node := t.nodes[name]; node != nil && !node.suspect() && !node.cleared {
 		node.suspectSince, node.lastDoubt = now, now

@@ -23,7 +23,7 @@ type Node struct {
 	Outpost bool
 	// Trace means that the node traces paths on request.
 	Trace bool
-	// Ready means that the node is connected and healthy. The votes of other nodes are missing.
+	// Ready is true if the node is connected and healthy. The votes of a node that is not Ready count as missing.
 	Ready bool
 	// Lost means that the node is known to be dead, so it is replaced without a wait.
 	Lost bool
@@ -37,7 +37,8 @@ type Node struct {
 
 // Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease.
 type Table struct {
-	// Series gets the attempts. At first it keeps nothing. Replace it before the first SetCheck.
+	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing. To keep
+	// latencies, replace it before the first SetCheck.
 	Series *series.Recorder
 
 	nodes   map[string]*nodeState
@@ -58,14 +59,14 @@ type Table struct {
 	// pathVotes is a buffer for updatePaths, so that an evaluation allocates nothing.
 	pathVotes []paths.Vote
 
-	// active has the targets that are not idle; see updateActive.
+	// active has the targets that each Tick evaluates. The other targets are idle: they are steadily Up. See updateActive.
 	active map[*targetState]bool
 	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with pauses and stored times.
 	ticked time.Time
 
 	lastHandle uint64
-	// moved and unsettled are the work for the next Reassign. moved is true if any nodeState.moved is. unsettled has the checks with a
-	// target whose nodes must be chosen again.
+	// moved and unsettled tell the next Reassign what to do. moved is true if the rank or eligibility of any node has changed. unsettled has
+	// the checks with a target whose nodes must be chosen again.
 	moved     bool
 	unsettled map[spec.ObjectName]*checkState
 }
@@ -92,9 +93,9 @@ type checkState struct {
 	targets     []*targetState // sorted by URL
 	poolKey     string
 	pool        *pool
-	// triggered is when all targets were last triggered for a check that depends on this one.
+	// triggered is when this check's nodes were last asked to probe at once, because a check that depends on this one was failing.
 	triggered time.Time
-	// idleUntil is when the check's idle targets need their next evaluation. None of their votes expires before it.
+	// idleUntil is when the check's idle (steadily Up) targets need their next evaluation. None of their votes expires before that time.
 	idleUntil time.Time
 }
 
@@ -111,7 +112,7 @@ func New(gaps []Gap) *Table {
 // SetGaps replaces the intervals in which no coordinator ran.
 func (t *Table) SetGaps(gaps []Gap) { t.gaps = gaps }
 
-// SetNode adds or updates a node. A new node that is not Ready gets the usual time to connect.
+// SetNode adds or updates a node. A new node that is not Ready has the time replaceAfter to connect before other nodes get its targets.
 func (t *Table) SetNode(update Node, now time.Time) {
 	node := t.nodes[update.Name]
 	if node == nil {
@@ -221,7 +222,8 @@ func (t *Table) drop(target *targetState) {
 	t.setNodes(target, nil, time.Time{})
 	delete(t.handles, target.handle)
 	delete(t.active, target)
-	// Restart the wait only if the old nodes have voted. Otherwise a series of quick edits would keep the old verdict forever.
+	// A target without enough votes keeps its old verdict for a limited time. Restart that time only if the old nodes have voted. Otherwise a
+	// series of quick edits would keep the old verdict forever.
 	if hadResult {
 		target.endWait()
 	}

@@ -39,7 +39,8 @@ type targetState struct {
 	rewound time.Time
 	// waiting is when the target began to keep its old verdict while it waits for more evidence. It is zero outside of such a wait.
 	waiting time.Time
-	// dependencyPassed is when the dependency was seen to work during this wait, or zero.
+	// dependencyPassed is when the check that this target depends on was seen to pass, during the current wait for
+	// evidence. It is zero if that has not happened.
 	dependencyPassed time.Time
 	// undecided measures how long votes have failed without leading to a verdict. outvoted measures how long one vote has failed while
 	// another has passed.
@@ -82,7 +83,8 @@ func (t *targetState) find(selected func(*voteState) bool) *voteState {
 
 func (t *targetState) has(selected func(*voteState) bool) bool { return t.find(selected) != nil }
 
-// unsound reports whether a node's attempts say nothing about the target, because they are errored or the node is suspect.
+// unsound reports whether a node's attempts say nothing about the target. That is the case if the node can't run them (they are errored),
+// or if its own network seems broken (it is suspect).
 func (t *targetState) unsound(node *nodeState) bool {
 	vote := t.voteOf(node.Name)
 	errored := vote != nil && vote.errored()

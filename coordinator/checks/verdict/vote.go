@@ -21,9 +21,11 @@ type voteState struct {
 	since               time.Time
 	// changed is when effective last changed.
 	changed time.Time
-	// triggersPaid is the state of the rate limit in spendTrigger. It is the time at which the node has its full allowance again.
+	// triggersPaid is the state of the rate limit in spendTrigger, which limits how often this node may make the other nodes probe at once.
+	// Each use moves this time forward by half a period. After this time, earlier uses no longer count.
 	triggersPaid time.Time
-	// last is the latest attempt, counted is the latest that passed or failed, and cause is the latest that agrees with the vote.
+	// last is the node's latest attempt. counted is its latest attempt that passed or failed, so it is never errored. cause is its latest
+	// attempt whose result agrees with the vote.
 	last, counted, cause *check.Attempt
 	recent               recentAttempts
 	// evidence has the path that the vote shows.
@@ -32,7 +34,8 @@ type voteState struct {
 
 // apply stores the reported vote, and keeps the attempt as evidence. nodes is the number of the target's nodes.
 func (v *voteState) apply(report check.VoteReport, nodes int) {
-	// Errored attempts have let the vote expire. It must not count again until a new attempt agrees with it.
+	// If the node could not run its attempts for some time (they were errored), its vote has expired. Clear the cause in that case too, so
+	// that the vote counts again only after a new attempt agrees with it.
 	expired := v.errored() && v.effective == check.VoteMissing
 	if v.reported != report.Vote || expired {
 		v.cause = nil
@@ -53,9 +56,9 @@ func (v *voteState) apply(report check.VoteReport, nodes int) {
 	}
 }
 
-// earliestSince returns the earliest start that an outpost may claim for its vote. Without this limit, it could backdate an outage. An
-// unchanged vote keeps its start. A new vote can't be older than the attempts that it needs to reach the failure threshold, plus Grace.
-// Each of those attempts takes at most the timeout or two seconds, whichever is longer.
+// earliestSince returns the earliest start time that is accepted for a vote of an outpost (an untrusted agent). Without this limit, an
+// outpost could backdate an outage. An unchanged vote keeps its start. A new vote can't be older than the attempts that it needs to reach
+// the failure threshold, plus Grace. Each of those attempts takes at most the timeout or two seconds, whichever is longer.
 func (v *voteState) earliestSince(vote check.Vote, probe *check.Probe, now time.Time) time.Time {
 	if vote == v.effective {
 		return v.since
@@ -63,8 +66,9 @@ func (v *voteState) earliestSince(vote check.Vote, probe *check.Probe, now time.
 	return now.Add(-Grace - time.Duration(probe.FailureThreshold)*max(probe.Timeout, 2*time.Second))
 }
 
-// spendTrigger reports whether a change of the vote may trigger the other nodes. An outpost gets two triggers in each period, for the
-// start and the end of an outage. Otherwise it could make the other nodes flood a target.
+// spendTrigger reports whether a change of this vote may make the other nodes probe at once, and counts that use. Only an outpost
+// (an untrusted agent) is limited, because it could otherwise make the other nodes flood a target. It gets two uses in each
+// period, for the start and the end of an outage.
 func (v *voteState) spendTrigger(period time.Duration, now time.Time) bool {
 	if v.node.Outpost && v.triggersPaid.Sub(now) > period {
 		return false
@@ -81,7 +85,7 @@ func (v *voteState) measures(report check.VoteReport) bool {
 	return check.VoteOf(attempt.Outcome) != check.VoteMissing && !report.Resent && !offline && !v.node.suspect()
 }
 
-// reportsFailure is like fails, but also true for a vote that does not count.
+// reportsFailure reports whether the node has sent a failing vote. Unlike the method fails, it is also true if that vote does not count.
 func (v *voteState) reportsFailure() bool { return v.reported == check.VoteFail }
 
 func (v *voteState) passes() bool { return v.effective == check.VotePass || v.warns() }
@@ -96,12 +100,13 @@ func (v *voteState) errored() bool { return v.last != nil && v.last.Outcome == s
 
 func (v *voteState) denied() bool { return v.errored() && v.last.Reason == check.ReasonDenied }
 
-// failedOffline reports whether the vote fails, but only by attempts that began before the node connected.
+// failedOffline reports whether the vote fails, but only because of attempts from before the node connected. The
+// node's own link may have been down then.
 func (v *voteState) failedOffline() bool {
 	return v.reported == check.VoteFail && v.cause != nil && v.cause.Time.Before(v.node.Connected)
 }
 
-// needsRetry reports whether the node has failed offline, and has made no attempt since.
+// needsRetry reports whether the node has failed only while it was disconnected, and has made no attempt since it connected.
 func (v *voteState) needsRetry() bool {
 	return v.failedOffline() && v.last.Time.Before(v.node.Connected)
 }
@@ -130,7 +135,8 @@ func (v *voteState) missing(check *checkState, now time.Time) string {
 	return "no recent attempt"
 }
 
-// Each vote keeps its last maxRecent attempts. If a target has few nodes, each keeps more, so that together they have RecentAttempts.
+// maxRecent is the number of attempts that are kept for each node of a target. RecentAttempts is the number that all nodes of a target
+// should have together. If a target has too few nodes for that, each node keeps more than maxRecent.
 const maxRecent, RecentAttempts = 20, 50
 
 // recentAttempt is a past attempt in 24 bytes.

@@ -31,7 +31,8 @@ import (
 var (
 	// ErrNotLeader means that this coordinator did nothing, because it is not the leader.
 	ErrNotLeader = errors.New("not the leader")
-	// ErrHandOver is the cause with which a leader ends its term for the benefit of another coordinator.
+	// ErrHandOver is the cause with which a leader voluntarily ends its term (its period of
+	// leadership), so that another coordinator takes over.
 	ErrHandOver = errors.New("it hands over to another coordinator")
 )
 
@@ -39,13 +40,15 @@ var (
 var Key = store.Key{Family: store.Leader, Name: "leader"}
 
 const (
-	// pollInterval is how often a candidate looks whether it may claim the key.
+	// pollInterval is how often a coordinator checks whether it may write the leader key, and so become the leader.
 	pollInterval = 25 * time.Millisecond
 	// retryDelay is the pause after a store error.
 	retryDelay = 200 * time.Millisecond
-	// leaseTTL is how long the key outlives its owner in an external etcd. It is the shortest lease that etcd grants by default.
+	// leaseTTL is how long the leader key stays in an external etcd after the leader has died. It is the
+	// shortest lease that etcd grants by default.
 	leaseTTL = 2 * time.Second
-	// abstention is how long a coordinator leaves the key to the others after ErrHandOver.
+	// abstention is how long a coordinator does not try to become the leader after it has handed over (ErrHandOver).
+	// Another coordinator can win in that time.
 	abstention = time.Second
 )
 
@@ -53,25 +56,26 @@ const (
 type Raft interface {
 	// Leads reports whether the member believes that it leads Raft. A member that hangs can be wrong for a long time.
 	Leads() bool
-	// Alone reports whether there has never been another member. Removed members count too, because one that was just removed may still be
-	// certain of its term.
+	// Alone reports whether there has never been another member. Removed members count too, because a member that was just removed may
+	// still act as the leader for a short time.
 	Alone() bool
 }
 
 // Config identifies a candidate.
 type Config struct {
 	Name string
-	// Home identifies the data directory. Only one process can lock that directory. So if the key has this Home, its owner was an earlier
-	// run of this coordinator, and the key may be claimed. A copy of the directory must have another Home.
+	// Home identifies the coordinator's data directory, and is stored in the leader key. Only one process can lock that directory. So
+	// if the key has this Home, an earlier run of this coordinator wrote it and has ended, and this run may take the key at once. A
+	// copy of the directory must have another Home.
 	Home string
 	// Raft is nil with an external etcd.
 	Raft Raft
 	// Now reads a monotonic clock that keeps counting while the machine is suspended.
 	Now func() time.Duration
-	// Yield is called before each claim with the embedded etcd. If it returns true, the previous leader continues its term, and no claim is
-	// made. It may be nil.
+	// Yield is called before each attempt to become the leader, if etcd is embedded. If it returns true, the previous leader continues,
+	// and the attempt is skipped. It may be nil.
 	Yield func(context.Context) bool
-	// StoreFull is called each time that the store has no room for a claim. It may be nil.
+	// StoreFull is called each time that the leader key can't be written because the store is full. It may be nil.
 	StoreFull func()
 }
 
@@ -88,8 +92,9 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) *Elector {
 	return &Elector{cfg: cfg, store: s, cache: c, log: log}
 }
 
-// Run campaigns until ctx is canceled, and calls lead for each term. At that call, the cache has all writes of earlier terms. The context
-// of lead ends with the term, and its cause says why. If lead returns, the term ends. If lead fails, Run returns its error.
+// Run tries to become the leader until ctx is canceled. It calls the function lead for each term (period of leadership) that it wins. At
+// that call, the cache has all writes of earlier terms. The context of lead ends with the term, and its cause says why. If lead returns,
+// the term ends. If lead fails, Run returns its error.
 func (e *Elector) Run(ctx context.Context, lead func(context.Context, *Term) error) error {
 	var repeats telemetry.Repeats
 	var pause time.Duration
@@ -145,7 +150,8 @@ func (e *Elector) claim(ctx context.Context, revision int64) (_ *Term, err error
 	request := ctx
 	if !e.alone() {
 		var cancel context.CancelFunc
-		// The certainty counts from the request. If the response takes longer than that, the term would be uncertain from its start.
+		// A confirmation by the store lets this coordinator act as the leader for fence.Certainty, counted from the request. A response that
+		// takes longer than that is useless, so stop waiting then.
 		request, cancel = context.WithTimeout(ctx, fence.Certainty)
 		defer cancel()
 		t.Wait = fence.TakeoverWait
@@ -166,7 +172,8 @@ func (e *Elector) claim(ctx context.Context, revision int64) (_ *Term, err error
 	return t, nil
 }
 
-// run calls lead, and ends the term when the leadership is lost or in doubt.
+// run calls the function lead. It ends the term when another coordinator takes over, or when the store has
+// not confirmed the leadership for too long.
 func (t *Term) run(lead func(context.Context, *Term) error) (err error) {
 	defer t.revoke()
 	e := t.elector
@@ -185,7 +192,7 @@ func (t *Term) run(lead func(context.Context, *Term) error) (err error) {
 	return err
 }
 
-// revoke deletes the key from an external etcd, so that the next leader need not wait for its lease.
+// revoke deletes the leader key from an external etcd, so that the next leader need not wait until the key's lease expires.
 func (t *Term) revoke() {
 	if t.lease != 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)

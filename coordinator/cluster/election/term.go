@@ -15,17 +15,20 @@ import (
 )
 
 const (
-	// verifyInterval is the time between two verifications of the key. Three in a row may fail before the certainty ends.
+	// verifyInterval is how often the leader asks the store to confirm that it still owns the leader key. One confirmation is valid for
+	// fence.Certainty, so three requests in a row may fail before it expires.
 	verifyInterval = fence.Certainty / 4
-	// maxDoubt is how long a term may continue without certainty, as long as its member still leads Raft. The machine is then probably
-	// overloaded. It would win the next term too, and all agents would have to reconnect to it.
+	// maxDoubt is how long a leader stays in office after the store's last confirmation has expired, provided that its etcd member
+	// still leads Raft. Such a leader is probably only overloaded. If it stepped down, it would win the next election too, and all
+	// agents would have to reconnect for nothing.
 	maxDoubt = 5 * time.Second
 )
 
 var (
 	errReplaced  = errors.New("the key of the leader has changed")
 	errUncertain = fmt.Errorf("the store has not confirmed it for %v", fence.Certainty)
-	// absentKey is never stored, so its deletion changes nothing. It still counts as a write, and needs a quorum.
+	// absentKey is a key that is never stored. The method verify deletes it to confirm the leadership. That deletion changes nothing, but etcd
+	// still treats it as a write, which needs a quorum.
 	absentKey = store.Key{Family: store.Leader, Name: "none"}
 )
 
@@ -33,16 +36,17 @@ var (
 type Term struct {
 	// ID is the coordinator's name, a slash and a random text.
 	ID string
-	// Revision is the store revision of the claim. All writes of earlier terms have lower revisions.
+	// Revision is the store revision at which this leader wrote the leader key. All writes of earlier terms have lower revisions.
 	Revision int64
-	// Wait is how long earlier leaders may still acknowledge renewals after the start of this term.
+	// Wait is how long earlier leaders may still renew the leases of nodes after the start of this term.
 	Wait time.Duration
 
 	elector *Elector
 	lease   store.LeaseID // 0 with the embedded etcd
-	until   atomic.Int64  // the end of the certainty, on the clock Config.Now
-	ctx     context.Context
-	end     context.CancelCauseFunc
+	// until is when the store's last confirmation of this term expires, on the clock Config.Now.
+	until atomic.Int64
+	ctx   context.Context
+	end   context.CancelCauseFunc
 }
 
 // End ends the term. The coordinator campaigns again, after a pause if the cause is ErrHandOver.
@@ -50,7 +54,8 @@ func (t *Term) End(cause error) { t.end(cause) }
 
 func (t *Term) left() time.Duration { return time.Duration(t.until.Load()) - t.elector.cfg.Now() }
 
-// Certain reports whether this term may acknowledge a renewal now. It never waits for the store.
+// Certain reports whether this coordinator is sure that it is still the leader, so that it may renew a node's
+// lease now. It never waits for the store.
 func (t *Term) Certain() bool { return t.ctx.Err() == nil && (t.left() > 0 || t.elector.alone()) }
 
 // Confirm makes the cache safe for a linearizable read. It returns nil once a quorum has confirmed the term, and the cache has all
@@ -113,8 +118,9 @@ func (t *Term) keepVerifying(requests *sync.WaitGroup) error {
 	}
 }
 
-// verify extends the certainty if a quorum confirms that the term still owns the key. For an external etcd it uses a transaction, because
-// some versions of etcd renew leases and answer linearizable reads without a quorum (docs/decisions/0015).
+// verify asks a quorum to confirm that this term still owns the leader key. On success, it extends the time in which Certain
+// is true. For an external etcd it uses a transaction, because some versions of etcd renew leases and answer linearizable
+// reads without a quorum (docs/decisions/0015).
 func (t *Term) verify() {
 	until := int64(t.elector.cfg.Now() + fence.Certainty)
 	ctx, cancel := context.WithTimeout(t.ctx, fence.Certainty)
@@ -131,7 +137,7 @@ func (t *Term) verify() {
 	if err != nil {
 		return
 	}
-	// Verifications overlap, so a later one may have finished first. Never move the end of the certainty back.
+	// Calls of verify overlap, so a later call may have finished first. Never replace t.until with an earlier time.
 	for {
 		was := t.until.Load()
 		if until <= was || t.until.CompareAndSwap(was, until) {

@@ -27,13 +27,14 @@ const (
 	maxAnswerGap = 3 * heartbeatInterval
 	// handOverTimeout limits a hand-over.
 	handOverTimeout = time.Second
-	// maxClockOffset is the largest difference between two clocks that causes no warning. It allows for a response that is maxSilence old.
+	// maxClockOffset is the largest difference between the clocks of a follower and the leader that causes no warning. The follower's time
+	// comes from a heartbeat response, which may take up to maxSilence to arrive. So the limit must be larger than that.
 	maxClockOffset = 2 * maxSilence
 	// maxLag is the number of revisions that a coordinator may lack and still count as in sync.
 	maxLag = 1000
-	// These constants limit the hand-overs that a coordinator starts by itself: handOverBurst at once, and then one in each handOverPause.
-	// Without a limit, the leadership could circle among coordinators that are equally bad. The burst allows a retry, because a hand-over
-	// can fail, or an election can undo it.
+	// handOverBurst is the number of times that a coordinator may pass on the leadership by its own decision in quick succession. After that,
+	// it may do so once per handOverPause. Without a limit, the leadership could circle among coordinators that are equally bad. The burst
+	// allows a retry, because a hand-over can fail, or an election can undo it.
 	handOverPause, handOverBurst = 30 * time.Second, 3
 )
 
@@ -61,13 +62,13 @@ type answer struct {
 	*peerv1.HeartbeatResponse
 	at  time.Time
 	lag int64
-	// advanced is when the follower last had no lag, or had a new revision.
+	// advanced is the last time at which the follower's copy of the store was up to date, or had made progress.
 	advanced time.Time
 	// slow is when a response last came after a pause of more than maxAnswerGap.
 	slow time.Time
 }
 
-// TermDeps are the parts of a term that Followers uses.
+// TermDeps has the functions that Followers needs from components that run only on the leader.
 type TermDeps struct {
 	// Admit checks the token of a joining coordinator, and returns its credentials. It calls the callback before it uses up the token,
 	// and fails if the callback does.
@@ -76,7 +77,8 @@ type TermDeps struct {
 	Nodes func() (onTime int, arriving bool)
 }
 
-// Followers returns the view for a new term. Call its method Run.
+// Followers returns the leader's view of the other coordinators, for a new term (period of
+// leadership). The caller must call Run on the result.
 func (p *Peers) Followers(t *election.Term, deps TermDeps) *Followers {
 	return &Followers{Peers: p, term: t, termDeps: deps, began: time.Now(), answers: map[string]answer{}}
 }
@@ -103,15 +105,16 @@ func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	return last
 }
 
-// Yield is called when this member has won an election of Raft. If the previous leader is still in its term, Yield gives Raft's leadership
-// back to it, and reports whether it did. In a large fleet, a busy moment is enough to cause such an election. A new term would then cost a
-// full sync of every node, and make the next leader even busier.
+// Yield is called when this coordinator's etcd member has won a Raft election. If the previous leader is still active, Yield gives Raft's
+// leadership back to it, and reports whether it did. In a large fleet, a leader that is busy for a moment can cause such an election.
+// Changing the leader would then cost a full sync of every node, and make the next leader even busier.
 func (p *Peers) Yield(ctx context.Context) bool {
 	nodes := p.deps.Cache.View().Len(store.NodeLeases)
 	if nodes < locator.LargeFleet {
 		return false
 	}
-	// Agents wait longer than this for a silent leader, so the question does not delay a takeover.
+	// Ask the other coordinators whether one of them is still the leader. If the leader is dead, this wait does not delay the takeover,
+	// because agents wait longer than this timeout for a silent leader anyway.
 	question, cancel := context.WithTimeout(ctx, time.Duration(nodes)*locator.SpreadPerNode/2)
 	defer cancel()
 	var leader atomic.Uint64
@@ -160,7 +163,8 @@ func (p *Peers) ask(ctx context.Context, asking *sync.WaitGroup, req *peerv1.Hea
 	}
 }
 
-// Run announces the term until ctx ends. It promotes learners, and hands over if another coordinator would be a better leader.
+// Run sends heartbeats to the other coordinators until ctx ends, so that they know the leader. It gives a vote to new coordinators
+// (learners) that are in sync, and hands over if another coordinator would be a better leader.
 func (f *Followers) Run(ctx context.Context) error {
 	self := &Leader{Self: true, Address: f.cfg.Address, term: f.term.ID, revision: f.term.Revision}
 	f.handingOver.Store(false)
@@ -175,7 +179,8 @@ func (f *Followers) Run(ctx context.Context) error {
 	working.Go(func() { f.supervise(ctx) })
 	req := &peerv1.HeartbeatRequest{Term: self.term, Revision: self.revision, Address: self.Address}
 	for ctx.Err() == nil {
-		// A leader that is not certain of its term may be cut off. It sends no heartbeats, so that followers stop passing calls to it.
+		// If the store has not confirmed the leadership recently, this leader may be cut off. It then sends no heartbeats, so
+		// that followers stop passing calls to it.
 		if f.term.Certain() {
 			f.mu.Lock()
 			f.contact = time.Now()
@@ -234,7 +239,8 @@ func (f *Followers) statuses() (all []status) {
 	return all
 }
 
-// count returns the number of voters, and how many of them may fail before the cluster stops. That number is negative without a quorum.
+// count returns the number of coordinators that have a vote. The result spare is how many more of them may fail before the cluster stops.
+// spare is negative if the cluster has no quorum.
 func (f *Followers) count(all []status) (voters, spare int) {
 	for _, s := range all {
 		if s.votes {
@@ -250,7 +256,8 @@ func (f *Followers) count(all []status) (voters, spare int) {
 	return voters, spare - (voters/2 + 1)
 }
 
-// settled is like statuses, but in a new term it waits up to 1 s for the first answers. Until then, all followers would look dead.
+// settled is like statuses, but a new leader first waits up to 1 s for the responses to its first heartbeats.
+// Without them, all followers would look dead.
 func (f *Followers) settled() []status {
 	for {
 		all := f.statuses()
@@ -352,8 +359,9 @@ func (f *Followers) Reachable() (addresses []string) {
 	return addresses
 }
 
-// HasOlderBuild reports whether a coordinator may be unable to read the verdict Partitioned. Such a coordinator exits when it finds that
-// verdict in the store. Its last response in this term decides. Without one, any other version than the leader's counts as older.
+// HasOlderBuild reports whether a coordinator may be too old to read the node verdict Partitioned. Such a coordinator exits when it finds
+// that verdict in the store. A coordinator says in its heartbeat responses whether it can read the verdict. If it has not responded to this
+// leader yet, it counts as too old if its version differs from the leader's.
 func (f *Followers) HasOlderBuild() bool {
 	all := f.statuses()
 	ownVersion := ""
@@ -380,7 +388,8 @@ func (f *Followers) supervise(ctx context.Context) {
 		all := f.statuses()
 		f.promote(ctx, all)
 		why := f.weakness(all)
-		// Hand over only if the reason is seen twice in a row. When agents reconnect, they all ask the other coordinators for a moment.
+		// Hand over only if the same reason is seen twice in a row. Reconnecting agents briefly ask all coordinators for the leader. For a
+		// moment, it can then seem that more agents reach another coordinator.
 		if why != "" && why == before && f.handOvers.Allow() {
 			f.HandOver(ctx, why)
 		}
@@ -394,8 +403,9 @@ func (f *Followers) weakness(all []status) string {
 	if raft := f.deps.Raft; ok && raft != nil && raft.DiskFull() {
 		return "its disk is full"
 	}
-	// Agents also turn to the other coordinators if this leader is overloaded. A hand-over would not help then, because the successor would
-	// have even more work. Slow heartbeats are the sign of that case.
+	// Agents that can't reach this leader wait at the other coordinators. But they also do so if this leader is only overloaded. A
+	// hand-over would not help then, because the successor would have even more work. So don't hand over if the responses to heartbeats
+	// are slow, which is the sign of overload.
 	overloaded := time.Since(best.at) > maxAnswerGap || time.Since(best.slow) < maxSilence
 	if best.GetWaitingNodes() > 0 && !overloaded {
 		if onTime, arriving := f.termDeps.Nodes(); !arriving && int(best.GetWaitingNodes()) > onTime {

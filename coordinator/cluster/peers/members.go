@@ -29,7 +29,7 @@ const (
 var (
 	// ErrQuorumRisk means that the removal of a coordinator would stop or endanger the cluster.
 	ErrQuorumRisk = errors.New("its removal endangers the quorum")
-	// ErrBusy means that a coordinator must join later.
+	// ErrBusy means that a coordinator can't join now, because two others have joined and have no vote yet. It may try again later.
 	ErrBusy = errors.New("two other coordinators have no vote yet")
 )
 
@@ -86,8 +86,8 @@ func (f *Followers) Join(ctx context.Context, req *peerv1.JoinRequest) (*peerv1.
 	return resp, nil
 }
 
-// newMember checks a request against the roster, and returns the entry for the joining coordinator. A coordinator that has joined but never
-// started may repeat its request, and keeps its ID.
+// newMember checks a join request against the list of coordinators, and returns the entry for the joining coordinator. A coordinator that
+// has joined but never started may repeat its request, and keeps its ID.
 func (f *Followers) newMember(req *peerv1.JoinRequest) (Member, error) {
 	m := Member{ID: req.GetDirectory(), Directory: req.GetDirectory(), Name: req.GetName(), Address: req.GetAddress()}
 	if f.deps.Raft != nil {

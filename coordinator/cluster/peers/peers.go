@@ -44,10 +44,11 @@ const (
 	maxSilence = 2 * time.Second
 	// electionTime is how long a coordinator expects a new leader, after it has lost the old one.
 	electionTime = 2 * time.Second
-	// lastAnswers is how long a follower still waits for the responses of a replaced leader.
+	// lastAnswers is how long a follower still waits for responses to the calls that it has passed on to
+	// a leader, after that leader is replaced.
 	lastAnswers = 200 * time.Millisecond
-	// waitPerNode makes GetLeader wait longer in a large fleet. Each waiting node adds this much, so all nodes together call at most 200
-	// times a second.
+	// waitPerNode makes GetLeader block longer in a large fleet. Each node that waits in GetLeader adds this much to the timeout. So all nodes
+	// together repeat the call at most 200 times a second.
 	waitPerNode = 5 * time.Millisecond
 	// window is the size of the flow control window between coordinators, in bytes.
 	window = 1 << 20
@@ -60,12 +61,13 @@ var ErrNoQuorum = errors.New("no quorum")
 type Config struct {
 	// Certificate has this coordinator's certificate. It may be nil.
 	Certificate *identity.Holder
-	// ID is the coordinator's ID in the roster. See RaftID.
+	// ID is the coordinator's ID in the roster, which is the stored list of coordinators. See RaftID.
 	ID   string
 	Name string
 	// Address is HOST:PORT of its API.
 	Address string
-	// Known has the addresses of all coordinators, as this one knew them in its last run. They are used until the cache has the roster.
+	// Known has the addresses of all coordinators, as this coordinator knew them in its last run. They are used until the
+	// current list has been read from the store.
 	Known []string
 	// TLS returns a configuration that has its certificate, and verifies the other coordinators.
 	TLS func() *tls.Config
@@ -90,12 +92,12 @@ type Deps struct {
 	Cache *store.Cache
 	// Raft is nil with an external etcd.
 	Raft Raft
-	// Relay sends a notification for the leader.
+	// Relay delivers an alert notification on behalf of the leader.
 	Relay func(context.Context, *peerv1.RelayRequest) (*peerv1.RelayResponse, error)
 	Log   *slog.Logger
 }
 
-// Leader is a term, as a coordinator knows it.
+// Leader is what a coordinator knows about the leader. Each new period of leadership (term) gets a new Leader value.
 type Leader struct {
 	// Self is true on the leader.
 	Self bool
@@ -121,8 +123,8 @@ type Peers struct {
 
 	mu     sync.Mutex
 	leader *Leader
-	// contact is the last time at which this coordinator was the leader or got a heartbeat, or zero. lost is when it started, or when its
-	// leader last changed.
+	// contact is the last time at which this coordinator was the leader or got a heartbeat, or zero. lost is when this coordinator last got or
+	// lost a leader. Before that, it is when this coordinator started.
 	contact, lost time.Time
 	changesSeen   int
 	addresses     []string
@@ -146,7 +148,7 @@ func New(cfg Config, deps Deps) *Peers {
 	return p
 }
 
-// Run follows the roster until ctx is canceled. It returns etcd.ErrRemoved if this coordinator was removed.
+// Run watches the stored list of coordinators until ctx is canceled. It returns etcd.ErrRemoved if this coordinator was removed.
 func (p *Peers) Run(ctx context.Context) error {
 	defer close(p.stopped)
 	defer p.setAddresses(nil, false)
@@ -257,7 +259,7 @@ func (p *Peers) NoteFullStore() {
 	p.storeFull = time.Now()
 }
 
-// followLocked makes l the leader. With nil, there is none.
+// followLocked records l as the current leader. If l is nil, this coordinator has no leader.
 func (p *Peers) followLocked(l *Leader) {
 	if p.leader != nil {
 		time.AfterFunc(lastAnswers, p.leader.cancel)
@@ -362,8 +364,8 @@ func (p *Peers) GetLeader(ctx context.Context, req *musterv1.GetLeaderRequest) (
 		if crowd < locator.LargeFleet {
 			break
 		}
-		// In a large fleet, only the leader responds early, and it spreads its responses over time. A node still learns of the new leader,
-		// because it waits at all coordinators.
+		// In a large fleet, the nodes must not all reconnect at once. So a follower does not respond before the timeout, and the leader responds
+		// after a random delay. A node still learns of the new leader, because it calls GetLeader on all coordinators.
 		if state.GetLeads() {
 			wake.Sleep(ctx, rand.N(time.Duration(crowd)*locator.SpreadPerNode))
 			break
@@ -421,7 +423,8 @@ func (p *Peers) Dial(address string) (*grpc.ClientConn, error) {
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, MaxDelay: heartbeatInterval},
 			MinConnectTimeout: maxSilence,
 		}),
-		// gRPC also uses the timeout for unacknowledged data. After a cut, a new connection is faster than TCP's retransmissions.
+		// gRPC also closes a connection if sent data is not acknowledged within this Timeout. After a network outage, a new connection then works
+		// sooner than TCP's retransmissions would repair the old one.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * maxSilence}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)),
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))

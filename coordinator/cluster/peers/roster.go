@@ -18,7 +18,7 @@ import (
 // maxRemoved limits Roster.Removed. The oldest IDs are dropped.
 const maxRemoved = 100
 
-// RosterKey has the Roster, as JSON.
+// RosterKey is the key under which the store keeps the Roster, as JSON.
 var RosterKey = store.Key{Family: store.Config, Name: "coordinators"}
 
 // Roster lists the coordinators of the cluster.
@@ -34,24 +34,25 @@ type Roster struct {
 
 // Member is one coordinator. The leader creates the entry at a join, and the coordinator completes it at each start.
 type Member struct {
-	// ID is the result of RaftID with the embedded etcd, and otherwise Directory.
+	// ID identifies the coordinator. With the embedded etcd, it is the result of RaftID. With an external etcd, it equals Directory.
 	ID string
-	// Directory is the ID of its data directory.
+	// Directory is the ID of the coordinator's data directory.
 	Directory string
 	Name      string
-	// Address and Gossip are HOST:PORT of its API and its gossip.
+	// Address is the HOST:PORT of the coordinator's API. Gossip is the HOST:PORT of its gossip listener.
 	Address, Gossip string
-	// Version is empty before its first start.
+	// Version is the coordinator's version. It is empty until the coordinator has started for the first time.
 	Version string
-	// RotationStep is the trust.Authority.Step with which it has started.
+	// RotationStep is the step of the CA rotation (trust.Authority.Step) with which the coordinator has started.
 	RotationStep int `json:",omitempty"`
 }
 
-// RaftID returns the ID of the coordinator that has this member of the embedded etcd.
+// RaftID converts the ID of a member of the embedded etcd to the ID of the coordinator that runs this member.
 func RaftID(id uint64) string { return strconv.FormatUint(id, 16) }
 
 func (m Member) raftID() uint64 {
-	id, _ := strconv.ParseUint(m.ID, 16, 64) // only called with the embedded etcd
+	// Parsing can't fail, because raftID is called only with the embedded etcd, where m.ID comes from RaftID.
+	id, _ := strconv.ParseUint(m.ID, 16, 64)
 	return id
 }
 
@@ -142,7 +143,8 @@ func (p *Peers) Register(ctx context.Context, s store.Store, self Member) error 
 	}
 	return p.updateRoster(ctx, s, func(r *Roster) error {
 		if slices.Contains(r.Removed, self.ID) {
-			return nil // Run reports it
+			// This coordinator was removed from the cluster. Do not add it again. Peers.Run reports the removal.
+			return nil
 		}
 		if other, taken := r.find(func(m Member) bool { return m.Name == self.Name && m.ID != self.ID }); taken {
 			if was, ok := r.find(func(m Member) bool { return m.ID == self.ID }); ok {

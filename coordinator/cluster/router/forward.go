@@ -15,15 +15,17 @@ import (
 	"github.com/musterhq/muster/internal/reason"
 )
 
-// frame is a message of any type. Protobuf keeps unknown fields, so it passes through unchanged.
+// frame can carry a protobuf message of any type. Protobuf keeps unknown fields, so a message that
+// is decoded into a frame is sent on unchanged.
 type frame = emptypb.Empty
 
-// forward passes a call on, and ends it when the leader changes or falls silent.
+// forward passes a call on to the leader. It ends the call if the leader changes or stops responding.
 func forward(caller context.Context, leader *peers.Leader, c call) error {
 	ctx, cancel := until(caller, leader.Context)
 	defer cancel()
 	err := c.forward(trust.OnBehalf(ctx), leader.Address)
-	// An error of the leader itself has a reason. Without one, Unavailable comes from the connection.
+	// Errors that the leader itself returns carry a reason (see reason.Of). An Unavailable error without a reason
+	// therefore means that the connection has failed.
 	disconnected := status.Code(err) == codes.Unavailable && reason.Of(err) == ""
 	leaderGone := status.Code(err) == codes.Canceled && caller.Err() == nil
 	lost := disconnected || leaderGone
@@ -53,7 +55,8 @@ func (r *Router) forwardUnary(ctx context.Context, leader, method string, req an
 	return resp, to.RecvMsg(resp)
 }
 
-// forwardStream uses a connection of its own. A connection has a limit of streams, and long watches must not block other callers.
+// forwardStream passes a streaming call on to the leader, over a new connection. A connection allows only a limited number of streams, so
+// long watches on a shared connection could block other callers.
 func (r *Router) forwardStream(ctx context.Context, leader, method string, shape *grpc.StreamDesc, from grpc.ServerStream) error {
 	conn, err := r.peers.Dial(leader)
 	if err != nil {
@@ -64,7 +67,8 @@ func (r *Router) forwardStream(ctx context.Context, leader, method string, shape
 	if err != nil {
 		return errNotBegun
 	}
-	go func() { // it ends with the call
+	// This goroutine exits when the call ends.
+	go func() {
 		if errors.Is(relay(from, to), io.EOF) {
 			_ = to.CloseSend() // never fails
 		}

@@ -1,4 +1,5 @@
-// Package router decides where a gRPC call runs. The gRPC server lives as long as the process, but most services live for one term.
+// Package router decides where a gRPC call runs. The gRPC server lives as long as the process, but most services live for one term, which
+// is one period in which this coordinator is the leader.
 //
 // On the leader, a call runs in the services of the current term, and ends with that term. A follower passes the call on to the
 // leader, with the caller's identity (forward.go). While a leader is being elected, the call waits. Only the streams of a node's
@@ -73,7 +74,7 @@ type Router struct {
 	peers Peers
 	own   Services
 	term  atomic.Pointer[term]
-	// begun is closed and replaced when a term begins to serve.
+	// begun is closed and replaced whenever this coordinator starts to serve calls as the leader.
 	begun atomic.Pointer[chan struct{}]
 }
 
@@ -84,15 +85,16 @@ type term struct {
 	indexed  <-chan struct{}
 }
 
-// New returns a Router. Every coordinator serves the methods in own itself.
+// New returns a Router. The parameter own contains the methods that every coordinator serves itself, without passing them on to the leader.
 func New(p Peers, own Services) *Router {
 	r := &Router{peers: p, own: own}
 	r.begun.Store(new(make(chan struct{})))
 	return r
 }
 
-// Serve routes calls to the services of a term until ctx ends. A user's call first waits for confirm, so that a leader that has been
-// replaced does not answer with old data. Until indexed is closed, only ResumeLease runs, and all other calls wait.
+// Serve routes calls to the given services while this coordinator is the leader, which is until ctx ends. Before a user's call runs,
+// the callback confirm must succeed, so that a replaced leader does not answer with old data. Until the channel indexed is closed,
+// only ResumeLease runs, and all other calls wait.
 func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error, indexed <-chan struct{}) {
 	r.term.Store(&term{ctx, services, confirm, indexed})
 	close(*r.begun.Swap(new(make(chan struct{}))))
@@ -193,7 +195,8 @@ func (r *Router) route(ctx context.Context, c call) error {
 		switch t := r.term.Load(); {
 		case t != nil && t.ctx.Err() == nil:
 			err = t.serve(ctx, c)
-		case leader != nil && leader.Self: // the term's services are being built
+		// This coordinator has won the election, but is still starting the leader's services.
+		case leader != nil && leader.Self:
 			err = errNotBegun
 			start = time.Now()
 			wake.WaitAtMost(ctx, *begun, maxBuildPause)
@@ -218,7 +221,7 @@ func (r *Router) route(ctx context.Context, c call) error {
 	}
 }
 
-// until returns a context that also ends with another one.
+// until returns a child of ctx that is also canceled when the second context ends.
 func until(ctx, other context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(other, cancel)

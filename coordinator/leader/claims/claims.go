@@ -26,7 +26,8 @@ type Claim struct {
 	// Users has all other bound pods that refer to the claim, including finished ones. They delay the claim's deletion. The
 	// caller may leave the field empty while the claim is not being deleted.
 	Users []Rival
-	// NodeLost and NodeCordoned describe the DataNode.
+	// NodeLost is true if the node that has the claim's data (see DataNode) is Lost.
+	// NodeCordoned is true if that node is cordoned.
 	NodeLost, NodeCordoned bool
 	// Earlier is the data that a node still has of an earlier claim with the same name, or zero. The store has no record of that
 	// claim, for example because it was created after the snapshot that was restored.
@@ -68,7 +69,7 @@ type Rival struct {
 	Stuck bool
 }
 
-// Node is a node that may have data.
+// Node is a node that may store the data of claims.
 type Node struct {
 	Name string
 	// Info is nil until an agent registers the node. Input.Nodes and similar sequences never contain such a node.
@@ -99,8 +100,8 @@ type Set struct {
 	SharedID string
 	// NewVolumes counts the local claims without a Volume.
 	NewVolumes int
-	// Missing and Blocked explain why the pod can't be bound now. Missing is set if a claim does not exist, and Blocked for any
-	// other reason.
+	// Missing explains that the pod can't be bound because one of its claims does not exist.
+	// Blocked explains any other reason why a claim keeps the pod from being bound. Both may be empty.
 	Missing, Blocked string
 	// Remedy is the end of the message for a pod that does not fit on Node. It may be empty.
 	Remedy string
@@ -166,8 +167,8 @@ func (s *Set) addShared(c *Claim) (node, why string) {
 		s.SharedID = c.Volume.SharedID
 	}
 	for _, rival := range c.Rivals {
-		// The rival was bound to a previous agent, so its node's name may now belong to another machine. Make the pod wait, and
-		// do not send it to that node.
+		// If Withheld is set, the other pod was bound to a previous agent of its node. The node's name may now belong to another machine. So the
+		// new pod must wait, and must not follow the other pod to that node.
 		if rival.Withheld != "" {
 			why = "is in use by pod " + rival.Name + ": " + rival.Withheld
 		} else if !c.onePod() {

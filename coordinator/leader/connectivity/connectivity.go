@@ -27,15 +27,16 @@ type Facts struct {
 	Local bool
 	// Renewing is true if the node renews its lease on time.
 	Renewing bool
-	// Session is the number of the session in which the node renews. It is 0 if the node is not Renewing, or only resumes its lease.
+	// Session is the number of the session in which the node renews its lease. It is 0 if Renewing is false. It is also 0 after a leader
+	// change, while the node renews its lease but has not opened a new session yet.
 	Session int64
-	// Lost is true if the node has that verdict.
+	// Lost is true if the leader has declared the node Lost.
 	Lost bool
 	// Member is the node's state in the gossip: "alive", "dead", "left", or empty if unknown.
 	Member string
-	// TestsPaths is NodeInfo.TestsPaths.
+	// TestsPaths is true if the node's agent can test network paths at the leader's request. It is a copy of NodeInfo.TestsPaths.
 	TestsPaths bool
-	// PodsReachable is false while the node is part of the pod network, but has not passed its self-test.
+	// PodsReachable is false if the node is part of the pod network, but that network does not work on the node yet. Otherwise it is true.
 	PodsReachable bool
 }
 
@@ -46,14 +47,17 @@ func (f *Facts) servesTests() bool { return f.Session != 0 && f.TestsPaths }
 type Node struct {
 	Name  string
 	facts Facts
-	// lastRenewal is when the node last renewed its lease. renewingSince is when it last began to renew on time.
+	// lastRenewal is when the node last renewed its lease.
+	// renewingSince is when the node's current run of on-time renewals began.
 	lastRenewal, renewingSince time.Duration
 	removed                    bool
 
 	mesh *mesh
 	// wasReached is true if another node has ever reached this one.
 	wasReached bool
-	// pool and zone say where the node is listed as a possible witness. pool is nil if the node cannot be a witness.
+	// pool is the list of possible witnesses that contains this node. A witness tests a silent node for the leader.
+	// pool is nil if this node cannot be a witness.
+	// zone is the zone under which the pool lists the node.
 	pool *pool
 	zone string
 
@@ -61,26 +65,27 @@ type Node struct {
 	partition partition
 }
 
-// Tracker follows the connectivity of all nodes during one term. Points in time are durations on the leader's monotonic clock. A Tracker
-// is not safe for concurrent use.
+// Tracker follows the connectivity of all nodes while one coordinator is the leader. Points in time are durations on the leader's monotonic
+// clock. A Tracker is not safe for concurrent use.
 type Tracker struct {
 	random *rand.Rand
 	nodes  map[string]*Node
-	// storedMeshes has the meshes that an earlier leader has stored, by ID.
+	// storedMeshes contains the meshes (sets of nodes that have reached each other) that an earlier leader has stored, by ID.
 	storedMeshes map[string]*mesh
 
 	witnesses witnessPools
-	// testers has the nodes that can be witnesses in the rounds of other nodes.
+	// testers contains the nodes that the leader may ask to test the paths to other healthy nodes.
 	testers set[*Node]
-	// dueRounds has the nodes that wait for a round, oldest first.
+	// dueRounds contains the nodes that wait for a test of their paths (a Round), oldest first.
 	dueRounds []*Node
 
-	// troubled has the meshes that need a survey.
+	// troubled contains the meshes in which some nodes may be unreachable. Each of these meshes needs a Survey.
 	troubled  set[*mesh]
 	surveying bool
-	// nextSurvey is when the next survey may begin. If gossip reports a change, hastenSurvey brings it forward to earliestSurvey.
+	// nextSurvey is when the next Survey may begin.
+	// earliestSurvey is the time to which hastenSurvey moves nextSurvey forward if gossip reports a change.
 	nextSurvey, earliestSurvey time.Duration
-	// splits has the meshes that have fallen into groups.
+	// splits contains the meshes whose nodes have split into groups that can't reach each other, without a majority.
 	splits set[*mesh]
 }
 
@@ -89,8 +94,8 @@ func NewTracker(random *rand.Rand) *Tracker {
 	return &Tracker{random: random, nodes: map[string]*Node{}, storedMeshes: map[string]*mesh{}}
 }
 
-// Node returns the state of the named node. For a new node, it continues from the stored status, which may be nil. wall is the
-// wall-clock time at now.
+// Node returns the state of the named node. If the Tracker does not know the node yet, it starts from the stored status, which may be nil.
+// The parameters now and wall are the current time on the monotonic clock and on the wall clock.
 func (t *Tracker) Node(name string, stored *spec.NodeStatus, now time.Duration, wall time.Time) *Node {
 	n := t.nodes[name]
 	if n != nil {
@@ -172,8 +177,8 @@ func (t *Tracker) list(n *Node) {
 // Evidence says which results of a poll must not be taken as a sign that the node is lost. The zero value accepts all results.
 // That is also the value for a node whose paths have not been tested yet, so that its failover does not wait for a test.
 type Evidence struct {
-	// RefusalIsVoid is true if the leader's connections to the node's guard were already refused or blocked while the node was
-	// healthy. A refused connection then does not show that muster has stopped on the node.
+	// RefusalIsVoid is true if the leader's connections to the node's guard (a small process that outlives the agent) were already refused or
+	// blocked while the node was healthy. A refused connection then does not show that muster has stopped on the node.
 	RefusalIsVoid bool
 	// SilenceIsVoid is true if the paths that the leader and the witnesses use were already blocked while the node was healthy. A
 	// poll without a response then does not show that the machine is down.
@@ -188,8 +193,9 @@ func (n *Node) Evidence() Evidence {
 	blockedForNodes := blocked(spec.PathGuard, spec.FromNodes) &&
 		blocked(spec.PathGossipUDP, spec.FromNodes) &&
 		blocked(spec.PathGossipTCP, spec.FromNodes)
-		// A Partitioned node is an exception. Its paths have worked before, and its pods have already lost their traffic. If it also
-		// stops renewing its lease, no sign of life is left, so the silence counts.
+		// If all paths from other nodes are blocked, failed tests by these nodes normally prove nothing. A Partitioned node is an exception. Its
+		// paths have worked before, and its pods have already lost their traffic. If it also stops renewing its lease, no sign of life is left,
+		// so its silence may be taken as a sign that it is lost.
 	witnessesAreBlind := blockedForNodes && n.partition.state != partitioned
 	return Evidence{
 		RefusalIsVoid: n.tests.guardRefused || blocked(spec.PathGuard, spec.FromCoordinator),

@@ -10,13 +10,13 @@ type mesh struct {
 	members set[*Node]
 	// participants has the members for which Node.participates is true.
 	participants set[*Node]
-	// suspects has the participants that the next survey must include.
+	// suspects contains the participants that may be unreachable. The next Survey must test them.
 	suspects set[*Node]
 	split    split
 }
 
-// participates reports whether the node counts in the surveys of its mesh. A node counts only after a witness has reached its
-// pods at least once. Before that, the tests may fail although the pods get their traffic.
+// participates reports whether surveys, which search for unreachable nodes, include this node. A node is included only if it is not Lost,
+// and another node has reached its pods at least once. Before that, the tests may fail although the pods get their traffic.
 func (n *Node) participates() bool {
 	return n.tests.record != nil && n.tests.record.PodsReached && !n.facts.Lost
 }
@@ -34,13 +34,13 @@ func (t *Tracker) loadMesh(n *Node, stored *spec.NodePaths) {
 	n.mesh.members.add(n)
 }
 
-// link records that a witness has reached a node, and whether it has also reached the node's pods.
+// link records that the node witness has reached the node n in a test, and whether it has also reached the pods of n.
 func (t *Tracker) link(witness, n *Node, podsReached bool) {
 	if witness.removed {
 		return
 	}
-	// Every site reaches the leader's machine, even if the sites cannot reach each other. A node on that machine must therefore
-	// not merge their meshes. It joins only the mesh of the first witness that reaches it.
+	// Every site reaches the leader's machine, even if the sites cannot reach each other. A node on that machine must therefore not merge the
+	// sites into one mesh (a set of connected nodes). It joins only the mesh of the first node that reaches it.
 	mayJoinSites := n.facts.Local && n.wasReached
 	n.wasReached = true
 	if witness.mesh != n.mesh && !mayJoinSites {

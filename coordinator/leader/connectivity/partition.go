@@ -11,24 +11,25 @@ import (
 )
 
 const (
-	// PartitionAfter is how long witnesses must fail to reach a node before it is Partitioned.
+	// PartitionAfter is how long other nodes must fail to reach a node before it gets the verdict Partitioned.
 	PartitionAfter = 10 * time.Second
 	// MoveAfter is how long a node must be Partitioned before its pods move.
 	MoveAfter = 30 * time.Second
-	// maxEvidenceGap is the longest allowed time between two surveys that confirm a cut. After a longer gap, the wait of
-	// PartitionAfter starts again.
+	// maxEvidenceGap is the longest allowed time between two surveys (see Survey) that both find a node unreachable. After a longer
+	// gap, the wait of PartitionAfter starts again.
 	maxEvidenceGap = 5 * time.Second
-	// samplePerOutsider is how many random nodes a survey needs for each node outside the largest group. If a third of the mesh
-	// is outside that group, only one sample in 400,000 contains none of those nodes. If a sample contains some, the next sample
-	// is larger, up to the whole mesh.
+	// samplePerOutsider sets the size of the random sample of nodes that a Survey tests. The sample has this many nodes for each outsider,
+	// which is a node that the largest group can't reach. If a third of the nodes are outsiders, only one sample in 400,000 contains none of
+	// them. If a sample contains some, the next sample is larger, up to the whole mesh.
 	samplePerOutsider = 32
-	// minSample is the number of random nodes in a survey if no node is known to be outside the largest group. The sample must be
-	// large enough that most of its nodes are on the larger side of a cut.
+	// minSample is the number of random nodes that a Survey tests if no node is known to be unreachable. If the network has split, most nodes
+	// of the sample must be on the larger side. The sample must be large enough for that.
 	minSample = 16
-	// The pause after a survey is pausePerQuestion for each question that it has asked, but at least minSurveyPause and at most
-	// maxSurveyPause. There is no pause while a node waits for its verdict.
+	// pausePerQuestion sets the pause after a Survey. The pause grows by this time for each test that the survey has run.
+	// minSurveyPause is the lower limit of the pause, and maxSurveyPause is the upper limit.
+	// There is no pause while a node seems unreachable but is not Partitioned yet.
 	minSurveyPause, maxSurveyPause, pausePerQuestion = time.Second, 30 * time.Second, 5 * time.Millisecond
-	// surveySpeedup is the factor by which that pause is shortened if gossip reports a change.
+	// surveySpeedup is the factor by which the pause between two surveys is shortened if gossip reports a change.
 	surveySpeedup = 6
 )
 
@@ -50,7 +51,7 @@ const (
 	// outside means that the largest group has not reached the node. That is not enough for a verdict, because the group may be
 	// too small, or its witnesses may be at fault.
 	outside
-	// cutOff means that the largest group is a majority, and that two of its witnesses have confirmed the cut.
+	// cutOff means that the largest group is a majority, and that two of its nodes have confirmed that they can't reach the node.
 	cutOff
 	// partitioned means that the node has been cut off for PartitionAfter.
 	partitioned
@@ -59,23 +60,26 @@ const (
 // partition is the state of one node in the surveys.
 type partition struct {
 	state partitionState
-	// gossip describes the last failed gossip probe from or to the node. It is "" if there was none since a witness reached it.
+	// gossip describes the last failed gossip probe from or to the node. It is "" if no probe has failed since a survey last reached the node.
 	gossip string
-	// reachedBy is the name of the last witness that has reached the node in a survey.
+	// reachedBy is the name of the node that last reached this node in a Survey.
 	reachedBy string
-	// firstConfirmed and lastConfirmed are the times of the first and the latest survey that have confirmed the current cut.
-	// firstConfirmed is 0 if no survey has.
+	// firstConfirmed is when a Survey first confirmed that the node is unreachable, or 0 if none has.
+	// lastConfirmed is when a Survey last confirmed it.
 	firstConfirmed, lastConfirmed time.Duration
 
-	// These fields are set only in the state partitioned. since is when that state began, and evidence describes the cut for
-	// users. mayMove is true if a survey has confirmed the cut at least MoveAfter later.
+	// The following fields are set only in the state partitioned.
+	// since is when that state began.
+	// evidence tells users which nodes can't reach this node.
+	// mayMove is true if a Survey has found the node still unreachable at least MoveAfter later. Its pods may then move.
 	since    time.Duration
 	evidence string
 	mayMove  bool
 }
 
-// load takes over the verdict Partitioned from an earlier leader, including the time that the node has already waited. That time
-// depends on the earlier leader's clock, which may be wrong. Pods therefore move only after a new survey has confirmed the cut.
+// load takes over the verdict Partitioned from an earlier leader, including the time that the node has already waited.
+// That time depends on the earlier leader's clock, which may be wrong. Pods therefore move only after a new survey has
+// confirmed that the node is still unreachable.
 func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.Time) {
 	if stored.Partition == "" {
 		return
@@ -84,8 +88,8 @@ func (p *partition) load(stored *spec.NodeStatus, now time.Duration, wall time.T
 	*p = partition{state: partitioned, since: now - age, evidence: stored.Partition}
 }
 
-// interrupt handles a node that has stopped renewing its lease. The node may be down, so failed tests no longer say anything
-// about the network. The confirmation of a cut must start again. A node that is already Partitioned keeps that verdict.
+// interrupt handles a node that has stopped renewing its lease. The node may be down, so failed tests no longer say anything about the
+// network. Earlier confirmations that the node is unreachable are discarded. A node that is already Partitioned keeps that verdict.
 func (p *partition) interrupt() {
 	p.firstConfirmed = 0
 	p.mayMove = false
@@ -94,13 +98,14 @@ func (p *partition) interrupt() {
 	}
 }
 
-// CutOff reports whether a majority of the nodes fails to reach this one. It is then the last choice as a witness.
+// CutOff reports whether a majority of the nodes fails to reach this node. Such a node is the last choice for testing other nodes.
 func (n *Node) CutOff() bool { return n.partition.state >= cutOff }
 
 // Partition returns the evidence for the verdict Partitioned, or "" if the node does not have it.
 func (n *Node) Partition() string { return n.partition.evidence }
 
-// MustEvacuate reports whether the node has been Partitioned for MoveAfter, and witnesses have confirmed the cut since then.
+// MustEvacuate reports whether the node's pods must move. That is the case if the node has been Partitioned for MoveAfter, and other nodes
+// have then confirmed that they still can't reach it.
 func (n *Node) MustEvacuate() bool { return n.partition.mayMove }
 
 // Suspect records that the node suspect has not answered the gossip probes of the node reporter. Either of the two may be cut
@@ -122,11 +127,11 @@ func (t *Tracker) Suspect(reporter, suspect string) {
 	t.hastenSurvey()
 }
 
-// hastenSurvey shortens the pause after the last survey, because gossip has reported a change. Without it, the change could go
-// unnoticed for a long time: the surveys of a large, lasting cut have long pauses.
+// hastenSurvey shortens the pause after the last survey, because gossip has reported a change. Without it, the change could go unnoticed
+// for a long time: while many nodes stay unreachable, each survey runs many tests, and is followed by a long pause.
 func (t *Tracker) hastenSurvey() { t.nextSurvey = min(t.nextSurvey, t.earliestSurvey) }
 
-// suspect includes a node in the next survey of its mesh.
+// suspect marks a node as possibly unreachable, so that the next Survey of its mesh tests it.
 func (t *Tracker) suspect(n *Node) {
 	if n.participates() {
 		n.mesh.suspects.add(n)
@@ -153,7 +158,8 @@ func (t *Tracker) NextSurvey(now time.Duration) *Survey {
 	return s
 }
 
-// sample returns the suspects of a mesh and some random nodes. Those that are most likely in the largest group come first.
+// sample returns the nodes that a Survey of the mesh tests: the possibly unreachable nodes, and some random ones. The nodes that
+// are most likely in the largest group come first.
 func (t *Tracker) sample(m *mesh) []*Node {
 	var sample set[*Node]
 	outsiders := 0
@@ -189,9 +195,9 @@ type conclusion uint8
 const (
 	// inconclusive means that the sample was too small, or that answers are missing.
 	inconclusive conclusion = iota
-	// majority means that one group is the largest, and the other nodes are at most a third.
+	// majority means that one group of connected nodes is the largest, and at most a third of the nodes are outside that group.
 	majority
-	// noMajority means that the mesh has fallen into groups, and no verdict may follow.
+	// noMajority means that the nodes have split into groups, and no group is a majority. No node may then become Partitioned.
 	noMajority
 )
 
@@ -202,8 +208,8 @@ func (s *Survey) conclude() (*group, conclusion) {
 	}
 	largest := slices.MaxFunc(s.groups, func(a, b *group) int { return s.count(a.has).remote - s.count(b.has).remote })
 	outsiders := s.count(largest.excludes)
-	// Shortly after a leader change, the only connected witnesses may all be in a small group. The nodes that none of them
-	// reaches could then be the majority, so the survey must not conclude that there is none.
+	// Shortly after a leader change, only a few nodes have reconnected and can run tests. They may all be in a small group. The nodes that
+	// they can't reach could then be the majority, so the survey must not conclude that no majority exists.
 	ungrouped := s.count(func(n *surveyed) bool { return s.groupOf(n) == nil })
 	mayMissMajority := len(s.groups) < maxGroups && 3*ungrouped.all >= 2*len(s.nodes)
 	switch {
@@ -217,8 +223,8 @@ func (s *Survey) conclude() (*group, conclusion) {
 	return largest, inconclusive
 }
 
-// FinishSurvey records the result of a survey that has ended at now. If verdictsAllowed is false, no node becomes Partitioned. A
-// cut is then reported as a split without a majority.
+// FinishSurvey records the result of a survey that has just ended. If verdictsAllowed is false, no node becomes Partitioned. Unreachable
+// nodes are then reported as a network split without a majority.
 func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed bool) {
 	t.surveying = false
 	largest, result := s.conclude()
@@ -226,8 +232,8 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 		result = noMajority
 	}
 	mayKeepVerdicts := result != noMajority && !s.hasTooManyVerdicts()
-	// The mesh may have shrunk to one node, or to nodes on the leader's machine, which cannot be witnesses. No survey can then
-	// reach any node, so a split would never end. Reset the nodes' states in that case.
+	// The mesh may have shrunk to one node, or to nodes on the leader's machine, which may not test other nodes. No survey can then reach any
+	// node, so a recorded network split would never end. Reset the nodes' states in that case.
 	hasNoPeers := s.total < 2 || s.total == s.count(func(n *surveyed) bool { return n.local }).all
 	waiting := false
 	for _, one := range s.nodes {
@@ -261,8 +267,8 @@ func (t *Tracker) FinishSurvey(s *Survey, now time.Duration, verdictsAllowed boo
 	t.earliestSurvey = now + max(minSurveyPause, pause/surveySpeedup)
 }
 
-// hasTooManyVerdicts reports whether the nodes that are cut off are no longer a small minority. This happens if other nodes are
-// lost or deleted. It uses the nodes' states and not the survey's answers, because no witness may be left to answer.
+// hasTooManyVerdicts reports whether the nodes that are cut off are no longer a small minority. This happens if other nodes are lost or
+// deleted. It uses the nodes' states and not the survey's answers, because there may be no node left that can run a test.
 func (s *Survey) hasTooManyVerdicts() bool {
 	verdicts := s.count(func(n *surveyed) bool { return n.node.CutOff() })
 	others := s.count(func(n *surveyed) bool { return !n.node.CutOff() })
@@ -271,12 +277,13 @@ func (s *Survey) hasTooManyVerdicts() bool {
 	return 3*verdicts.all > s.total || outnumbered
 }
 
-// withdraw takes a verdict back although no witness has reached the node.
+// withdraw takes a node back from the state cutOff or partitioned to the state outside, although the node is still unreachable. It is
+// called when the other nodes are no longer a majority.
 func (p *partition) withdraw() {
 	*p = partition{state: outside, gossip: p.gossip}
 }
 
-// judgeNode advances the state of one node after a survey that ran from started until now.
+// judgeNode updates the partitionState of one node after a survey. The parameters started and now are the survey's start and end.
 func judgeNode(one *surveyed, largest *group, result conclusion, started, now time.Duration) {
 	n := one.node
 	p := &n.partition
@@ -285,8 +292,8 @@ func judgeNode(one *surveyed, largest *group, result conclusion, started, now ti
 		return
 	}
 	if p.state == outside && largest.has(one) && result != inconclusive {
-		// The node is in the largest group, but no witness has reached it. It is that group's only witness, so no other node
-		// could have tested it.
+		// The node is in the largest group, although no other node has reached it. It is the only node of that group that can run tests, so no
+		// other node could have tested it. Treat it as connected.
 		p.state = connected
 	}
 	renewedThroughout := n.facts.Renewing && n.renewingSince <= started
@@ -335,7 +342,8 @@ func namesOf(nodes []*surveyed) []string {
 
 // split describes a mesh that has fallen into groups without a majority.
 type split struct {
-	// since and last are the ends of the first and the last survey that found it.
+	// since is the end time of the first survey that found the split.
+	// last is the end time of the latest survey that found it.
 	since, last time.Duration
 	groups      string
 	nodes       []string
@@ -367,7 +375,8 @@ func describeGroups(s *Survey, largest *group) string {
 	byGroup := map[*group][]string{}
 	for _, n := range s.nodes {
 		switch {
-		case n.local && largest.has(n): // it may be in every group
+		// Leave out a node on the leader's machine, because every group may reach it.
+		case n.local && largest.has(n):
 		case largest.has(n):
 			byGroup[largest] = append(byGroup[largest], n.name)
 		case largest.excludes(n):

@@ -8,25 +8,27 @@ import (
 )
 
 const (
-	// A healthy node gets a round every minRoundInterval. In a large cluster, the interval is roundIntervalPerNode times the
-	// number of nodes, so that the leader's work stays constant. That is 5 minutes with 5,000 nodes.
+	// minRoundInterval is the usual time between two rounds of a healthy node. A round tests all network paths to the node.
+	// roundIntervalPerNode times the number of nodes is the interval in a large cluster, so that the leader's work stays
+	// constant. That is 5 minutes with 5,000 nodes.
 	minRoundInterval, roundIntervalPerNode = 30 * time.Second, 60 * time.Millisecond
 	// blockedSpeedup is how much more often a node with a blocked path is tested, because a person may be waiting for the result.
 	blockedSpeedup = 3
-	// retryInterval is the pause after a round with an unconfirmed failure, or with a path that could not be tested.
+	// retryInterval is the pause before a node's paths are tested again. It applies if a path could not be tested, or
+	// has failed too few times to count as blocked.
 	retryInterval = time.Second
-	// failuresToBlock is how many rounds in a row a path must fail before it counts as blocked. One failure is not enough: with
-	// 20% packet loss, a working path fails in one round in fifty.
+	// failuresToBlock is how many tests in a row a path must fail before it counts as blocked. One failure is not enough: with 20% packet
+	// loss, a working path fails one test in fifty.
 	failuresToBlock = 3
 	// startupRounds limits the quick retries for a path that could not be tested. They apply only to the first rounds of a
 	// session, because an agent starts its gossip and its pod network after it has connected.
 	startupRounds = 5
-	// maxTimeAlone is how long a node keeps its recorded results from witnesses while its rounds have no witness. After a leader
-	// change, the other nodes may simply not have reconnected yet.
+	// maxTimeAlone applies if no other node is available to test the paths to a node. It is how long the earlier results from other nodes are
+	// kept in that case. After a leader change, the other nodes may simply not have reconnected yet.
 	maxTimeAlone = 15 * time.Second
-	// roundWitnesses is the usual number of witnesses in a round.
+	// roundWitnesses is the usual number of witnesses in a Round. A witness is another node that tests the paths to the node.
 	roundWitnesses = 3
-	// maxFailingWitnesses limits the failing witnesses that the next round asks again.
+	// maxFailingWitnesses limits how many of the witnesses that failed to reach a node are asked again in the node's next Round.
 	maxFailingWitnesses = 2
 )
 
@@ -37,11 +39,11 @@ type Round struct {
 	// Paths has the paths that the witnesses test. The leader tests them too, except for the pod network.
 	Paths     []spec.NodePath
 	Witnesses []string
-	// TestCoordinator is true if the node must test the leader's gossip port over TCP, through which it joins.
+	// TestCoordinator is true if the node must also test the leader's TCP gossip port. Nodes use that port to join the gossip.
 	TestCoordinator bool
 
 	FromCoordinator, ToCoordinator spec.PathReport
-	// FromWitnesses is in the order of Witnesses.
+	// FromWitnesses contains the report of each witness, in the same order as Witnesses.
 	FromWitnesses []spec.PathReport
 	Ports         Ports
 
@@ -50,19 +52,19 @@ type Round struct {
 	series  []*series
 }
 
-// series has the recent results of one tester for one node.
+// series contains the recent results of one machine's tests of the paths to or from one node.
 type series struct {
-	// witness is nil if the tester is the leader or the node itself.
+	// witness is the other node that runs the tests. It is nil if the leader or the tested node itself runs them.
 	witness *Node
 	paths   map[spec.NodePath]streak
 }
 
 // streak describes the latest results on one path.
 type streak struct {
-	// outcome is that of the last round. It may be PathUntested, which leaves the counts as they are.
+	// outcome is the result of the last test of the path. If it is PathUntested, the counts below were not changed.
 	outcome spec.PathOutcome
-	// failures counts the failed rounds since the last success. repeats counts how many of the latest ones in a row had the
-	// outcome lastFailure.
+	// failures counts the failed tests since the last success.
+	// repeats counts how many of the latest failures in a row had the outcome lastFailure.
 	failures, repeats int
 	lastFailure       spec.PathOutcome
 }
@@ -102,7 +104,7 @@ func (s *series) answers() (n int) {
 	return n
 }
 
-// pathTests is the state of a node's rounds.
+// pathTests is the state of the regular tests (see Round) of the network paths to one node.
 type pathTests struct {
 	// record is nil before the first result. It is replaced, never modified.
 	record *spec.NodePaths
@@ -111,15 +113,15 @@ type pathTests struct {
 	busy bool
 	// rounds counts the finished rounds of the current session.
 	rounds int
-	// aloneSince is the time since which all rounds have had no witness. It is 0 if the last round had one.
+	// aloneSince is the time since which no other node has been available to test this node. It is 0 if one took part in the last round.
 	aloneSince time.Duration
 
 	fromCoordinator, toCoordinator series
 	// witnesses has the results of the witnesses that the next round asks again.
 	witnesses []*series
-	// unreached has the paths on which all witnesses failed in the last round.
+	// unreached contains the paths on which all other nodes in the last round failed to reach this node.
 	unreached []spec.NodePath
-	// guardRefused is true if the leader's last test of the guard was refused.
+	// guardRefused is true if the leader's last connection to the node's guard process was refused.
 	guardRefused bool
 }
 
@@ -226,8 +228,8 @@ func (t *Tracker) newRound(n *Node, now time.Duration) *Round {
 	for _, s := range n.tests.witnesses {
 		add(s)
 	}
-	// This is the first round of a session. The witnesses that failed in an earlier session, or under an earlier leader, are
-	// known only from the stored record. Ask them again.
+	// In the first round of a session, ask the nodes again that failed to reach this node earlier. Take their names from the stored record,
+	// because the results in memory do not survive a new session or a leader change.
 	if n.tests.rounds == 0 {
 		for _, blocked := range n.tests.blocked() {
 			for _, name := range blocked.Witnesses {
@@ -262,8 +264,9 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 			t.link(s.witness, n, r.FromWitnesses[i].PodNetwork.Reached())
 		}
 	}
-	// Count failures only if the node has kept its session throughout the round. If the machine has just died, all its paths
-	// fail. Recording them as blocked would set Evidence.SilenceIsVoid, and so delay the failover.
+	// Count failures only if the node has kept its session throughout the round. If the machine has just died, all its paths fail. If
+	// they were recorded as blocked, the leader would no longer take the node's silence as a sign of its loss (see
+	// Evidence.SilenceIsVoid). That would delay the failover.
 	if n.facts.Session != r.session {
 		return
 	}
@@ -295,39 +298,44 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 	}
 }
 
-// followUp schedules further tests because of a witness's report: a survey of the node, or a round for the witness itself.
+// followUp schedules further tests after another node, the witness, has tested n. If the witness could not reach n at all, n is included in
+// the next Survey. The paths to the witness itself may also be tested again.
 func (t *Tracker) followUp(n *Node, s *series, report *spec.PathReport, now time.Duration) {
 	if AnswerOf(report) == Missed {
 		t.suspect(n)
 	}
-	// A new failure may be the fault of the witness. A round for the witness shows whether that is so.
+	// If a path has failed for the first time, the fault may be at the node that ran the test (the witness).
+	// Test the paths to the witness soon, to find out.
 	newFailure := slices.ContainsFunc(spec.AllNodePaths, func(path spec.NodePath) bool {
 		st := s.paths[path]
 		known := slices.Contains(s.witness.tests.unreached, path) || n.tests.find(path, spec.FromNodes, spec.FromSomeNodes) != nil
 		return st.failed() && st.failures == 1 && !known
 	})
-	// The first node of a cluster had no witness for its own round. Now that a second node exists, test the first one again.
+	// When the first node of a cluster joined, no other node could test it. If this witness is such a node,
+	// test it again, because a second node exists now.
 	neverTested := !s.witness.wasReached && len(s.witness.tests.unreached) == 0 && n.tests.rounds == 1
 	if newFailure || neverTested {
 		s.witness.tests.hasten(now)
 	}
 }
 
-// judgement is what follows from one round.
+// judgement contains the conclusions from one Round, such as the paths that count as blocked.
 type judgement struct {
 	round     *Round
 	blocked   []spec.BlockedPath
 	unreached []spec.NodePath
-	// failing has the witnesses whose failures count.
+	// failing contains the results of the nodes whose tests have failed. It omits a node if the fault is in that node's own network.
 	failing []*series
-	// unconfirmed is true if a failure must be repeated before it changes the record. untested is true if a result is missing.
+	// unconfirmed is true if a path has failed, but too few times to count as blocked.
+	// untested is true if the result for a path is missing.
 	unconfirmed, untested bool
 }
 
 func judgeRound(r *Round, now time.Duration) *judgement {
 	j := &judgement{round: r}
 	p := &r.node.tests
-	// If the node has had no witness for a while, there are no other nodes. The paths from other nodes then don't matter.
+	// If no other node has been available to test this node for maxTimeAlone, assume that no other nodes exist.
+	// The paths from other nodes then don't matter.
 	isAlone := p.aloneSince != 0 && now-p.aloneSince > maxTimeAlone
 	for _, path := range r.Paths {
 		if path != spec.PathPodNetwork {
@@ -343,7 +351,7 @@ func judgeRound(r *Round, now time.Duration) *judgement {
 	return j
 }
 
-// judgeTester judges a path that has only one tester.
+// judgeTester decides whether a path between the leader and the node is blocked. Only one machine tests such a path.
 func (j *judgement) judgeTester(path spec.NodePath, direction spec.PathDirection, st streak) {
 	previous := j.round.node.tests.find(path, direction)
 	switch {
@@ -360,7 +368,8 @@ func (j *judgement) judgeWitnesses(path spec.NodePath) {
 	works := slices.ContainsFunc(all, func(s *series) bool { return s.paths[path].outcome == spec.PathAnswered })
 	var failing []*series
 	for _, s := range all {
-		// If a firewall surrounds the witness, all its tests fail. Report that as a problem of the witness, and not of this node.
+		// The witness is the node that ran the test. If a firewall isolates the witness, all its tests fail. That is a problem of the
+		// witness, so do not count it against the tested node.
 		witnessIsBlocked := works && slices.Contains(s.witness.tests.unreached, path)
 		// Use the count of failures and not the last outcome, so that a round without an answer does not end a series of
 		// failures.
@@ -395,7 +404,8 @@ func (j *judgement) judgeWitnesses(path spec.NodePath) {
 	j.judgeFailure(entry, previous, longest.paths[path])
 }
 
-// judgeFailure adds an entry once the failure is confirmed. Until then, the previous entry stays, if there is one.
+// judgeFailure records a path as blocked once it has failed failuresToBlock times in a row. Until then, it
+// keeps the path's previous entry, if there is one.
 func (j *judgement) judgeFailure(entry spec.BlockedPath, previous *spec.BlockedPath, st streak) {
 	if st.failures < failuresToBlock {
 		j.unconfirmed = j.unconfirmed || st.failed()
@@ -417,9 +427,9 @@ func (j *judgement) keep(previous *spec.BlockedPath) {
 	}
 }
 
-// witnessesToKeep returns the witnesses that the next round must ask again. These are the first failing ones, and the one with
-// the most answers among the others. If all witnesses were drawn at random each time, the record would change from round to
-// round.
+// witnessesToKeep returns the witnesses (the nodes that ran the tests) that the next round must ask again. If some have failed, it
+// returns up to maxFailingWitnesses of them, and the most successful other witness. If all witnesses were chosen at random each time, the
+// stored record would change from round to round.
 func (j *judgement) witnessesToKeep() []*series {
 	var keep, others []*series
 	for _, s := range j.round.series {

@@ -8,16 +8,17 @@ import (
 )
 
 const (
-	// maxGroups limits the groups that a survey explores.
+	// maxGroups limits how many separate groups of connected nodes a Survey searches for.
 	maxGroups = 4
-	// questionsPerWitness limits the tests that one witness runs at the same time.
+	// questionsPerWitness limits how many other nodes one node tests at the same time.
 	questionsPerWitness = 16
-	// A node that a group has not reached is tested by manyWitnesses of its members. If there are more than fewTargets such nodes,
-	// each gets fewWitnesses.
+	// manyWitnesses is how many members of a group test each node that the group has not reached yet.
+	// fewWitnesses replaces manyWitnesses if there are many unreached nodes.
+	// fewTargets is the highest number of unreached nodes for which manyWitnesses applies.
 	manyWitnesses, fewWitnesses, fewTargets = 15, 3, 16
 )
 
-// Question asks a witness whether it reaches the target on any path.
+// Question asks the node Witness whether it can reach the node Target on any network path.
 type Question struct{ Witness, Target string }
 
 // Answer is the result of a Question.
@@ -25,13 +26,13 @@ type Answer uint8
 
 // The possible answers.
 const (
-	// NoAnswer is no evidence, neither about the target nor about the witness.
+	// NoAnswer means that the test gave no usable result. That says nothing about either of the two nodes.
 	NoAnswer Answer = iota
 	Reached
 	Missed
 )
 
-// AnswerOf converts a witness's report. It is Missed only if the witness could test all paths.
+// AnswerOf converts the report of a network test to an Answer. The result is Missed only if all paths were tested and all have failed.
 func AnswerOf(report *spec.PathReport) Answer {
 	if report.Reached() {
 		return Reached
@@ -52,7 +53,7 @@ func AnswerOf(report *spec.PathReport) Answer {
 type Survey struct {
 	mesh    *mesh
 	started time.Duration
-	// nodes is in the order in which they are tried as seeds.
+	// nodes contains the nodes to test. Run tries them as seeds (starting points of a group) in this order.
 	nodes []*surveyed
 	// total is the number of participants in the mesh, of which nodes is a sample.
 	total int
@@ -67,21 +68,21 @@ type surveyed struct {
 	node                             *Node
 	name                             string
 	local, renewing, mayTest, missed bool
-	// reachedBy is the witness that last reached the node.
+	// reachedBy is the name of the node that last reached this node in an earlier survey.
 	reachedBy string
 }
 
-// group is the result of exploring from one seed.
+// group is a set of connected nodes. A Survey finds it by starting at one node, the seed, and adding each node that a member reaches.
 type group struct {
-	// nodes and total are those of the Survey.
+	// nodes is a copy of Survey.nodes, and total is a copy of Survey.total.
 	nodes []*surveyed
 	total int
 	ask   func([]Question) []Answer
 	// questions counts the questions that were passed to ask.
 	questions int
-	// witnesses has the seed, and the reached nodes that may test others.
+	// witnesses contains the members that run tests. The first is the seed, the node at which the group started.
 	witnesses []*surveyed
-	// reachedBy has the first witness that has reached a node.
+	// reachedBy maps each reached node to the first member that reached it.
 	reachedBy map[*surveyed]*surveyed
 	missedBy  map[*surveyed][]*surveyed
 	answers   map[pair]Answer
@@ -98,12 +99,13 @@ func (s *Survey) Run(ask func([]Question) []Answer) {
 			continue
 		}
 		g := s.explore(seed, ask)
-		// The seed may be behind a firewall that lets it reach all other nodes, although they can't reach it. What counts is the
-		// view of those other nodes, so explore again from one of them.
+		// The seed (the starting node) may be behind a firewall that lets it reach all other nodes, although they can't reach it. The seed must
+		// count as unreachable in that case, so explore again from one of them.
 		if better := g.betterSeed(); better != nil {
 			g = s.explore(better, ask)
 		}
-		if len(g.reachedBy)+len(g.missedBy) > 0 { // otherwise the seed has not answered
+		// Keep the group only if it has test results. Without any, the seed has not answered the leader.
+		if len(g.reachedBy)+len(g.missedBy) > 0 {
 			s.groups = append(s.groups, g)
 		}
 		seeds++
@@ -140,8 +142,8 @@ func (s *Survey) explore(seed *surveyed, ask func([]Question) []Answer) *group {
 	return g
 }
 
-// askOnceAboutEach asks one witness about each node that is expected to answer. A node that is reached becomes a witness too, and
-// takes a share of the remaining questions.
+// askOnceAboutEach has each node that is expected to answer tested once, by one member of the group. A node that is reached joins the
+// group, and runs a share of the remaining tests.
 func (g *group) askOnceAboutEach() {
 	var pending []*surveyed
 	for _, n := range g.nodes {
@@ -159,15 +161,14 @@ func (g *group) askOnceAboutEach() {
 		before := len(g.reachedBy)
 		g.put(pairs)
 		if len(g.reachedBy) == before {
-			// No node was reached, so the seed is probably isolated. Stop here, because each further test would take the full
-			// timeout.
+			// No node was reached, so the group's first node is probably isolated. Stop here, because each further test would take the full timeout.
 			return
 		}
 	}
 }
 
-// questionsAboutTheRest returns the questions about the nodes that the group has not reached yet. Several witnesses test each
-// such node. The first two of them also test each other, which confirmsCut needs.
+// questionsAboutTheRest returns the questions about the nodes that the group has not reached yet. Several members of the group test each
+// such node. The first two of them also test each other, so that confirmsCut can rule out a fault on their side.
 func (g *group) questionsAboutTheRest() []pair {
 	var targets []*surveyed
 	for _, n := range g.nodes {
@@ -234,7 +235,8 @@ func (g *group) put(pairs []pair) {
 	}
 }
 
-// betterSeed returns a witness that fails to reach the seed, if most witnesses do. Otherwise it returns nil.
+// betterSeed checks whether most members of the group fail to reach its seed, the node at which the group started. If so, it returns one of
+// these members as a new starting node. Otherwise it returns nil.
 func (g *group) betterSeed() *surveyed {
 	seed := g.witnesses[0]
 	reached := 0
@@ -243,7 +245,7 @@ func (g *group) betterSeed() *surveyed {
 			reached++
 		}
 	}
-	// Add one for the seed itself, which is on the side of the witnesses that reach it.
+	// Compare the members that missed the seed with those that reached it. The +1 counts the seed itself among the latter.
 	if missedBy := g.missedBy[seed]; len(missedBy) > reached+1 {
 		return missedBy[0]
 	}
@@ -253,8 +255,8 @@ func (g *group) betterSeed() *surveyed {
 // excludes reports whether members of the group have tested the node, and none has reached it.
 func (g *group) excludes(n *surveyed) bool { return g.reachedBy[n] == nil && len(g.missedBy[n]) > 0 }
 
-// has reports whether the node is in the group. The seed is in the group, unless other members have tested it and all have
-// failed.
+// has reports whether the node is in the group. The seed (the group's first node) is in the group, unless
+// other members have tested it and all have failed.
 func (g *group) has(n *surveyed) bool {
 	if n == g.witnesses[0] {
 		return !g.excludes(n)
@@ -262,8 +264,8 @@ func (g *group) has(n *surveyed) bool {
 	return g.reachedBy[n] != nil
 }
 
-// confirmsCut reports whether the group has failed to reach the node, and the failure is not the fault of the witnesses. Two of
-// the witnesses that missed the node must have reached each other.
+// confirmsCut reports whether the group has failed to reach the node, and the fault is not with the members that ran the tests. To rule
+// that out, two of the members that failed must have reached each other.
 func (g *group) confirmsCut(n *surveyed) bool {
 	reachEachOther := func(a, b *surveyed) bool { return g.answers[pair{a, b}] == Reached && g.answers[pair{b, a}] == Reached }
 	return g.excludes(n) && slices.ContainsFunc(g.missedBy[n], func(a *surveyed) bool {
@@ -271,8 +273,8 @@ func (g *group) confirmsCut(n *surveyed) bool {
 	})
 }
 
-// size is a number of nodes. remote leaves out the nodes on the leader's machine. Every group can reach those, so they must not
-// decide which group is the largest.
+// size is a number of nodes. The field all counts every node. The field remote omits the nodes on the leader's machine. Every group can
+// reach these nodes, so they must not decide which group is the largest.
 type size struct{ all, remote int }
 
 func (s *Survey) count(matches func(*surveyed) bool) size { return countNodes(s.nodes, matches) }

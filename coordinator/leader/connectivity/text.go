@@ -25,7 +25,7 @@ type finding struct {
 	outcome  spec.PathOutcome
 	testers  string
 	subjects []string
-	// rules has what a firewall must allow.
+	// rules describes the traffic that a firewall must allow, so that these paths work.
 	rules []string
 }
 

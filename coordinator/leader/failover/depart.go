@@ -13,7 +13,8 @@ type Departure uint8
 const (
 	// Stays means that the pod waits until its node returns, or until a user accepts the risk of a move.
 	Stays Departure = iota
-	// AfterFence means that the pod leaves when the node's sealed lease has expired, on condition that the lease is still sealed.
+	// AfterFence means that the pod leaves once its old instance is certainly dead. The leader seals the node's lease (refuses further
+	// renewals), and waits until it has expired. The lease must still be sealed when the pod moves.
 	AfterFence
 	// Overlapping means that the pod leaves now. Its processes may still run, so the store must keep a record of its old binding.
 	Overlapping
@@ -23,15 +24,17 @@ const (
 
 // Stranded describes a pod that is bound to a lost node and has not finished.
 type Stranded struct {
-	// Class is the class with which the pod was bound. It decides whether the node's lease fences the pod.
+	// Class is the failover class with which the pod was bound. It decides whether the pod is killed when the node's lease expires.
 	Class spec.FailoverClass
-	// WantsToStay is true if the pod may move only with a user's consent. Deleting is true if the pod is being deleted.
+	// WantsToStay is true if the pod may move only with a user's consent.
+	// Deleting is true if the pod is being deleted.
 	WantsToStay, Deleting bool
 	// RiskAccepted is true after "muster move --accept-risk".
 	RiskAccepted bool
 }
 
-// Departure returns when the pod may leave. A pod that was bound as fenced never leaves before the fence, whatever a user accepts.
+// Departure returns when the pod may leave. A pod that was bound with the class "fenced" never leaves before its node's lease
+// has expired, even if a user accepts the risk.
 func (p Stranded) Departure() Departure {
 	deletedFast := p.Class == spec.Fast && p.Deleting
 	switch {
@@ -51,7 +54,8 @@ func StuckReason(node *spec.NodeInfo, p *spec.Pod, current *spec.ReportedStatus)
 	switch {
 	case p.Deleting() || current == nil || current.Status.Phase.Final():
 		return ""
-	case len(p.LocalData()) > 0: // even a pod that has not started may find the data of an earlier pod on this node
+	// Keep a pod with local data on its node. Even if the pod has not started, an earlier pod may have left data for it there.
+	case len(p.LocalData()) > 0:
 		return ""
 	case node.CannotStart != "" && !current.Status.Started():
 		return "can't start pods"

@@ -24,8 +24,8 @@
 //
 // move.go records how long each phase of a failover took.
 //
-// Verdicts are tuned for speed and may be wrong. They never affect safety: internal/fence guarantees that a fenced pod does not
-// run twice.
+// Verdicts are tuned for speed and may be wrong. They never affect safety: internal/fence guarantees that a
+// single-instance ("fenced") pod does not run twice.
 //
 // # Confirming a mass loss
 //
@@ -67,27 +67,29 @@ const (
 	NotReadyAfter = 3 * time.Second
 	// PollInterval is how often the leader polls a node that is not Ready.
 	PollInterval = 500 * time.Millisecond
-	// reconnectWait is how long a new leader waits for an agent to reconnect. Agents retry within 5 s. The wait starts again
-	// whenever another node reconnects. It ends early if a poll of the node's guard shows a failure.
+	// reconnectWait is how long a new leader waits for an agent to reconnect. Agents retry within 5 s. The wait starts again whenever another
+	// node reconnects. It ends early if the node's guard (a small process that outlives the agent) does not respond, or reports a failure.
 	reconnectWait = 5 * time.Second
 	// reconnectWaitPerNode is added to reconnectWait for each disconnected node, because TLS handshakes compete for CPU time.
 	reconnectWaitPerNode = 5 * time.Millisecond
 	// maxReconnectWait limits the total time for which a leader waits for an agent to reconnect.
 	maxReconnectWait = 2 * time.Minute
-	// maxReconnectGrace limits Input.grace.
+	// maxReconnectGrace limits how long the leader waits for the next missing node to return. See Input.grace.
 	maxReconnectGrace = 10 * time.Second
 	// manyMissing is the number of late or disconnected nodes above which the leader suspects a common cause on its own side.
 	manyMissing = 100
-	// reconnectGap is the longest time without a reconnection for which Tracker.manyReconnecting stays true.
+	// reconnectGap is the time without any reconnecting node after which the leader assumes that a wave of
+	// reconnections is over. See Tracker.manyReconnecting.
 	reconnectGap = 2 * time.Second
 	// overloadAge is the time without a renewal after which a node counts as late. If more than manyMissing nodes are late, the
 	// coordinator is probably too busy to read their renewals. The value is below MaxRenewalAge, so that the leader notices the
 	// overload before it declares the first of these nodes Unreachable.
 	overloadAge = 1250 * time.Millisecond
-	// maxWitnesses is the maximum number of witnesses in one poll of a node.
+	// maxWitnesses is the maximum number of other nodes (witnesses) that the leader asks to test a silent node in one poll.
 	maxWitnesses = 15
-	// AskAgainAfter is how long the leader waits before it repeats a question to a witness that could not reach a node. This wait
-	// applies only while failover is frozen. Any witness's answer expires after 1.5 × AskAgainAfter.
+	// AskAgainAfter applies to a witness, a node that tests a silent node for the leader. If the witness could not reach the
+	// node, the leader waits this long before it asks again. The wait applies only while failover is frozen (paused). Any answer
+	// of a witness expires after 1.5 × AskAgainAfter.
 	AskAgainAfter = 10 * time.Second
 	// lossWindow is the period over which lost nodes are counted to decide whether to freeze failover.
 	lossWindow = time.Minute
@@ -126,12 +128,13 @@ type Input struct {
 	// reachable counts the nodes that the coordinator can reach, except those on its own machine. A node counts if it renews its
 	// lease on time, or if its machine responds but the agent is down.
 	reachable int
-	// isolatedAt is a copy of Tracker.isolatedAt. impairedAt is when the coordinator was last isolated or starved. In both cases, healthy
-	// nodes cannot renew their leases.
+	// isolatedAt is when the coordinator was last cut off from most nodes. It is a copy of Tracker.isolatedAt.
+	// impairedAt is when the coordinator was last cut off or starved of CPU time. In both cases, healthy nodes cannot renew their leases.
 	isolatedAt, impairedAt time.Duration
-	// lastReconnect is a copy of Tracker.lastReconnect.
+	// lastReconnect is when a node last reconnected after a leader change or a network outage. It is a copy of Tracker.lastReconnect.
 	lastReconnect time.Duration
-	// starved and doubt are the results of doubt.observeLag and doubt.update.
+	// starved is true if the coordinator lacks CPU time (see doubt.observeLag).
+	// doubt is true while nodes may be silent only because the coordinator is busy (see doubt.update).
 	starved, doubt bool
 }
 
@@ -139,10 +142,10 @@ type Input struct {
 type Plan struct {
 	// Status contains the node statuses to write.
 	Status map[string]spec.NodeStatus
-	// Poll contains the nodes that the leader should poll. The value is the number of witnesses to ask.
+	// Poll contains the nodes that the leader should poll. The value is how many other nodes (witnesses) it should ask to test the node.
 	Poll map[string]int
-	// Evacuate contains the nodes whose pods may move. The value is the reason. Fenced pods must still wait until their old
-	// instance is certainly dead.
+	// Evacuate contains the nodes whose pods may move. The value is the reason. Pods that must never run twice still
+	// wait until their old instance is certainly dead.
 	Evacuate map[string]string
 	// Flapping contains the nodes that were lost repeatedly and are now the last choice for placement.
 	Flapping map[string]bool
@@ -172,7 +175,8 @@ type Tracker struct {
 	isolatedAt time.Duration
 	// starvedAt is when the coordinator was last starved of CPU time. See doubt.observeLag.
 	starvedAt time.Duration
-	// isolated is the latest result of isIsolated. It stays false until resumedUntil.
+	// isolated is true if the coordinator reaches fewer than half of the other machines (see isIsolated). After a user has resumed
+	// failover, it stays false until the time resumedUntil.
 	isolated bool
 	// lastReconnect is the last monotonic time at which a node reconnected after a leader change or a network outage.
 	lastReconnect time.Duration

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// decideFreeze either freezes failover, or copies the lost nodes to p.Evacuate. Freezing protects against faults on the
-// coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
+// decideFreeze either freezes (pauses) failover, or lets the pods of the lost nodes move, by copying these nodes to p.Evacuate. Freezing
+// protects against faults on the coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
 //
 // A freeze has no timeout, and continues under a new leader. It ends when its cause ends, or when a user resumes failover.
 // docs/failover.md describes the rule under "When failover freezes".
@@ -68,7 +68,9 @@ func (t *Tracker) countNodes(in *Input) nodeCounts {
 			c.podsOnUnreachable = true
 		}
 		isLost := n.verdict == spec.VerdictLost
-		if n.staleVerdict { // the node has no current verdict, so it counts only if it caused the current freeze
+		// This node's verdict is from an earlier leader, or from before a network outage. Count the node as lost only if it is
+		// one of the nodes that caused the current freeze.
+		if n.staleVerdict {
 			isLost = t.lostAtFreeze[s.Node]
 		}
 		switch {
@@ -112,8 +114,8 @@ func (t *Tracker) confirmLosses(p *Plan, in *Input, c *nodeCounts) bool {
 	return all
 }
 
-// countWitnesses counts the Ready nodes that may be witnesses, by zone. Nodes on the coordinator's machine share its network faults, so
-// they cannot confirm the loss of another machine. remote omits them.
+// countWitnesses counts, by zone, the Ready nodes that may be asked to test a lost node. The result remote omits the nodes on the
+// coordinator's machine. They share the coordinator's network faults, so they cannot confirm the loss of another machine.
 func countWitnesses(in *Input, mayWitness func(*Signals) bool) (ready, remote map[string]int) {
 	ready, remote = map[string]int{}, map[string]int{}
 	for i := range in.Nodes {

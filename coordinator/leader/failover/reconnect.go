@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// observeFleet records the latest observations of all nodes and updates t.isolated. It reports whether the coordinator was
-// isolated and has now reached a node again.
+// observeFleet records the latest observations of all nodes and updates t.isolated. It reports whether the coordinator was cut off from
+// most nodes, and has now reached one of them again.
 func (t *Tracker) observeFleet(in *Input) (reconnected bool) {
 	wasIsolated := t.isolated
 	quiet := in.Now-t.lastReconnect >= reconnectWait
@@ -107,8 +107,8 @@ func (t *Tracker) observeNode(s *Signals, in *Input) *node {
 		t.lastReconnect = in.Now
 	}
 	n.lastSeen, n.renewed = max(n.lastSeen, s.LastSeen), max(n.renewed, s.LastSeen)
-	// Do not count a short lag of the coordinator as silence of the node. A starved coordinator does not make this correction.
-	// Its lag may never end, so a dead node would never become late, and would never be polled.
+	// Do not count a short lag of the coordinator as silence of the node. Skip this correction if the coordinator is starved of CPU time,
+	// because that lag may never end. With the correction, a dead node would then never count as late, and would never be polled.
 	if !in.starved && n.verdict == spec.VerdictReady {
 		n.lastSeen = min(in.Now, n.lastSeen+in.Lag)
 	}

@@ -6,7 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// GuardResult is the result of contacting a node's guard process.
+// GuardResult is the result of contacting a node's guard. The guard is a small process that outlives the agent, and
+// reports whether the agent and the pods still run.
 type GuardResult uint8
 
 // These are the possible results of contacting a guard. The method GuardResult.answered depends on their order.
@@ -72,8 +73,8 @@ type Signals struct {
 	Local bool
 	// Connected is true while the node has a session.
 	Connected bool
-	// Resumed is true after a leader change, from when the node resumes its lease until it has completed its full sync. The node
-	// does not renew its lease during that sync.
+	// Resumed is true while the node returns after a leader change. It is set when the node renews the lease of its old session, and cleared
+	// when the node has completed its full sync. The node does not renew its lease during that sync.
 	Resumed bool
 	// LastSeen is when the node last renewed its lease, on the clock of Input.Now. It is zero if the node has not renewed since
 	// the coordinator started.
@@ -88,19 +89,20 @@ type Signals struct {
 	Member string
 	// Guard is the result of the leader's own attempt to contact the node's guard. It is reset to GuardUnknown when the node is Ready.
 	Guard GuardResult
-	// Witnesses contains the latest report of each witness since the node was last Ready.
+	// Witnesses contains the latest report of each other node that has tested this node since it was last Ready.
 	Witnesses []Witness
 	// Responded is the number of witnesses that responded in the last completed poll, or -1 if no poll has completed.
 	Responded int
 	// SilenceIsVoid is true if the network paths that a poll uses were already blocked while the node was healthy. A poll without
 	// a response then does not show that the machine is down.
 	SilenceIsVoid bool
-	// CutOffFromNodes is true if most other nodes fail to reach the node. Such a node counts as a possible witness only if no
-	// other node does.
+	// CutOffFromNodes is true if most other nodes fail to reach the node. The leader relies on such a node to test
+	// other nodes only if no better node is available.
 	CutOffFromNodes bool
-	// Partition is the evidence for the verdict Partitioned, or "". Only a node that would be Ready gets that verdict.
+	// Partition describes which other nodes can't reach this node, or is "". If it is set, a node that would
+	// otherwise be Ready gets the verdict Partitioned.
 	Partition string
-	// Paths is the value for NodeStatus.Paths.
+	// Paths contains the results of the tests of the network paths to the node. Decide copies it to NodeStatus.Paths.
 	Paths *spec.NodePaths
 	// HasPods is true if an unfinished pod is bound to the node. The caller does not need to set it if OnTime returns true.
 	HasPods bool
@@ -119,7 +121,8 @@ type Signals struct {
 	StoredFrozen bool
 	// StoredSince is NodeStatus.Since in the store.
 	StoredSince time.Time
-	// StoredPartition and StoredPartitionTime are NodeStatus.Partition and PartitionTime in the store.
+	// StoredPartition is NodeStatus.Partition in the store.
+	// StoredPartitionTime is NodeStatus.PartitionTime in the store.
 	StoredPartition     string
 	StoredPartitionTime time.Time
 	// StoredPaths is NodeStatus.Paths in the store.

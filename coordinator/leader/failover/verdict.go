@@ -42,8 +42,8 @@ type node struct {
 	lostInOutage bool
 	// graceExpired is true if the node is Lost because its agent was down for longer than Input.AgentGrace.
 	graceExpired bool
-	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not renewing its lease. A starved
-	// coordinator assumes that the agent runs until the guard reports otherwise.
+	// lastSeenRunning is the last monotonic time at which a poll found the agent running but not renewing its lease. While the coordinator is
+	// starved of CPU time, it also advances this time, unless the agent is known to be down.
 	lastSeenRunning time.Duration
 	// lastSeenDown is the last monotonic time at which a poll found the agent down.
 	lastSeenDown time.Duration
@@ -65,8 +65,8 @@ type node struct {
 // wasReady reports whether the node has been Ready under this leader, or is assumed to have been Ready shortly before.
 func (n *node) wasReady() bool { return n.lastReady >= 0 }
 
-// present reports whether the node has a session and renews on time, apart from the coordinator's own lag. A node that is not Ready
-// needs a real renewal, because awaitReconnect also sets n.lastSeen.
+// present reports whether the node has a session and renews on time, apart from the coordinator's own lag. For a node that is not Ready,
+// only a real lease renewal counts. n.lastSeen is no proof of one, because awaitReconnect also sets that field.
 func (n *node) present(s *Signals, in *Input) bool {
 	onTimeWithoutLag := s.Connected && n.verdict == spec.VerdictReady && in.Now-n.lastSeen <= MaxRenewalAge
 	return s.OnTime(in.Now) || onTimeWithoutLag
@@ -130,7 +130,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	delayed := n.mayBeDelayed(s, in)
 	// If the node is on the coordinator's machine, the same overload may keep its guard from answering.
 	sharesOverload := delayed && s.Local
-	// If the machine was still running when its agent ended, a silent guard is more likely behind a firewall than lost.
+	// The guard is a small process that outlives the agent. If the machine was still running when the agent exited, a guard that does not
+	// respond is probably behind a firewall. The machine is probably not lost.
 	silentAfterExit := s.AgentExited && s.Guard == GuardSilent && !cutOff && n.verdict != spec.VerdictLost
 	hasGrace := s.RestartGrace > 0 || in.Now-n.lastSeen < in.AgentGrace
 	starting := cutOff && n.lastSeenDown > 0 && in.Now-n.lastSeenDown < reconnectWait
@@ -143,8 +144,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	case s.Guard == GuardRefused:
 		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
 	case silentAfterExit && hasGrace && n.lastSeenDown > n.lastSeen:
-		// The guard has answered since the agent ended, so no firewall blocks it, and the machine may really be off. The verdict
-		// Unreachable leaves the pods on the node, but takes them out of their Services.
+		// The node's guard process does not respond now, but it has responded since the agent exited. So no firewall blocks it, and the machine
+		// may really be off. The verdict Unreachable leaves the pods on the node, but takes them out of their Services.
 		n.reason = reason
 		return spec.VerdictUnreachable, why + ", the agent is down and its guard no longer responds", true
 	case silentAfterExit && hasGrace:
@@ -153,7 +154,8 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
 	case s.LeaseExpired && !delayed && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
 		if starting && (n.verdict != spec.VerdictLost || n.graceExpired) {
-			return spec.VerdictAgentDown, why + ", the agent is starting", true // the lease has expired while it was down
+			// The lease has expired while the agent was down. The agent is starting again, so do not declare the node Lost.
+			return spec.VerdictAgentDown, why + ", the agent is starting", true
 		}
 		return spec.VerdictLost, why + ", its lease has expired", true
 	case starting && n.verdict == spec.VerdictAgentDown:
@@ -173,9 +175,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	return spec.VerdictUnreachable, why, true
 }
 
-// needsWrite reports whether the stored status is out of date. That may also be the result of an earlier write that has failed.
-// To save writes, a change of only the cause is usually not stored. There are two exceptions: the node renews its lease, or the
-// reason changes to or from CutOff.
+// needsWrite reports whether the stored status is out of date. That may also be the result of an earlier write that has
+// failed. To save writes, a change of only the cause is usually not stored. It is stored only if the node renews its lease,
+// or if the UnreachableReason changes to or from CutOff.
 func needsWrite(status *spec.NodeStatus, s *Signals) bool {
 	newCause := status.Verdict.Renews() && s.StoredCause != status.Cause
 	newReason := (s.StoredReason == spec.CutOff) != (status.UnreachableReason == spec.CutOff)

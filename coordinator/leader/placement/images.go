@@ -11,8 +11,8 @@ const (
 	// pullPenalty expresses the cost of an image pull as a number of pods. A node that lacks a pod's images is ranked as if it
 	// already ran this many more copies of the pod.
 	pullPenalty = 3
-	// maxPreranked defines when a pod's images are rare: at most this many nodes have all of them. To save time, the scheduler ranks
-	// these few nodes before it searches the other nodes.
+	// maxPreranked is the limit for rare images. A pod's images are rare if at most this many nodes have all of them. To save time, the
+	// scheduler then ranks these few nodes before it searches the other nodes.
 	maxPreranked = 256
 )
 

@@ -25,7 +25,7 @@ type node struct {
 // owned is the number of pods that one owner has on a node.
 type owned struct{ owner, pods int32 }
 
-// addPod reserves resources and host ports for a pod. The owner argument is the index of the pod's owner (see scheduler.owner), or -1.
+// addPod reserves resources and host ports for a pod. The parameter owner is the index of the pod's workload (see scheduler.owner), or -1.
 func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes
@@ -134,8 +134,8 @@ func (n *node) hostRefusal(p *Pod) string {
 	return n.HostPolicy.Refusal(p.RunAs, n.Lacks&RunImages == 0)
 }
 
-// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. It checks only the resources that the pod
-// requests, so the pod may fit even if another resource is overcommitted.
+// filterResources checks ExcludeNode, the pod limit, host ports, CPU and memory. It checks CPU or memory only if the pod requests that
+// resource. For example, a pod without a CPU request fits on a node whose CPU is overcommitted.
 func (n *node) filterResources(p *Pod) reason {
 	switch {
 	case p.ExcludeNode != "" && p.ExcludeNode == n.Name:

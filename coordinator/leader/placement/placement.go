@@ -21,9 +21,10 @@
 // Kubernetes adds up weighted scores instead. The defaults could then outweigh the user's preferences, and a choice would be hard to
 // explain.
 //
-// A pod that is being moved does not count on its old node, or its own anti-affinity would repel it. Nodes that are not Ready do not
-// count for topology spread. Otherwise a lost zone would remain the emptiest one, and DoNotSchedule would block the pods that fail over
-// from it. A NoExecute taint does not delete a pod: the leader moves the pod, with the usual fence and a new epoch.
+// The affinity rules ignore the old instance of a pod that is being moved. Otherwise the pod's anti-affinity would conflict with the pod
+// itself. Topology spread ignores the nodes that are not Ready. Otherwise a lost zone would remain the emptiest zone, and DoNotSchedule
+// would block the pods that fail over from that zone. A NoExecute taint does not delete a pod. The leader moves the pod instead, with the
+// same protection against running twice as in any other move.
 //
 // # spec.nodeName is one more filter
 //
@@ -34,8 +35,9 @@
 // Deployment would then create failed pods in a loop. A cordon and a NoSchedule taint apply too, unless the pod tolerates them. Otherwise
 // a manifest could ignore what the node's owner has decided, and the replacement of a drained pod would return at once.
 //
-// "muster get" still prints the binding as spec.nodeName, because scripts read it there. status.muster.chosenNode marks that case, so
-// that applying the output again does not pin the pod.
+// "muster get" still prints the node that the scheduler has chosen as spec.nodeName, because scripts read it there.
+// The field status.muster.chosenNode then shows that the user did not request this node. So a user who applies that
+// output again does not pin the pod to the node.
 package placement
 
 import (
@@ -100,8 +102,8 @@ type Node struct {
 	// CannotStart explains why the node cannot start any pod. It is normally empty.
 	CannotStart string
 	Taints      []spec.Taint
-	// Unreliable is true if the node was recently unreliable: it failed repeatedly, or its lease was sealed repeatedly. Such a
-	// node gets a pod only if no other node fits.
+	// Unreliable is true if the node has recently failed several times, or if the leader has had to seal its lease (refuse further renewals)
+	// several times. Such a node gets a pod only if no other node fits.
 	Unreliable bool
 	// Lacks is the set of features that the node does not provide.
 	Lacks Need
@@ -118,7 +120,7 @@ type Node struct {
 	HostPaths []string
 	// HostPolicy restricts the containers that run a host program.
 	HostPolicy spec.HostPolicy
-	// Rights are the rights that the node can give to containers.
+	// Rights describes the extra rights, such as Linux capabilities, that the node can give to containers.
 	Rights spec.NodeRights
 	// ReservedPorts are not available as host ports.
 	ReservedPorts spec.ReservedPorts
@@ -132,7 +134,7 @@ type Node struct {
 	SharesNetwork bool
 	Allocatable   spec.ResourceList
 	MaxPods       int
-	// Volumes is the number of claims whose data is on the node.
+	// Volumes is the number of PersistentVolumeClaims whose data is on the node.
 	Volumes int
 	// SharedID identifies the node's shared directory. It is empty if the node has none.
 	SharedID string
@@ -163,12 +165,12 @@ type Pod struct {
 	Selector map[string]string
 	// NodeName is the only node that the pod accepts, or "".
 	NodeName string
-	// VolumeNode is the only node that can provide the pod's claims, or "". PodOf does not set it.
+	// VolumeNode is the only node that can provide the pod's PersistentVolumeClaims, or "". The function PodOf does not set it.
 	VolumeNode string
-	// NewVolumes is the number of the pod's claims that have no node yet. PodOf does not set it.
+	// NewVolumes is the number of the pod's PersistentVolumeClaims that have no node yet. The function PodOf does not set it.
 	NewVolumes int
-	// Shared is true if the pod has a shared claim. SharedID identifies the shared directory that has its data, or is "" if any
-	// directory will do. PodOf sets neither field.
+	// Shared is true if the pod has a PersistentVolumeClaim in a directory that several nodes share. SharedID identifies the directory that
+	// has the claim's data, or is "" if any shared directory is acceptable. The function PodOf sets neither field.
 	Shared   bool
 	SharedID string
 	Needs    Need
@@ -179,9 +181,9 @@ type Pod struct {
 	HostPaths   []string
 	HostNetwork bool
 	HostPorts   []spec.HostPort
-	// RunAs is checked against the HostPolicy of each node.
+	// RunAs lists the users and groups that the containers run as. The scheduler checks them against the HostPolicy of each node.
 	RunAs []spec.RunAs
-	// Rights are the rights that the manifest requests.
+	// Rights lists the extra rights, such as Linux capabilities, that the manifest requests.
 	Rights []spec.Right
 	// Affinity is nil if the pod has no affinity rules.
 	Affinity    *spec.Affinity

@@ -12,8 +12,8 @@ type rank struct {
 
 // score measures how well a node matches a pod's preferences. A lower score is better. See score.compare for the priority of the fields.
 type score struct {
-	unusable   bool // the node lacks an image, and the pull policy is Never
-	pulls      bool // a moving pod would have to wait for an image pull
+	unusable   bool // true if the node lacks an image that the pod must never pull
+	pulls      bool // true if the pod moves from another node, and this node must first pull an image
 	lastChoice bool
 	softTaints int32 // number of untolerated PreferNoSchedule taints
 	weight     int64 // total weight of the matching affinity preferences, negated so that lower is better

@@ -171,7 +171,8 @@ func (t *tally) explain(nodes int, p *Pod) string {
 	}
 	var parts []part
 	for r, n := range t.counts {
-		// If spec.nodeName names an existing node, leave out all other nodes. Only the reason for the named node is of interest.
+		// If spec.nodeName names an existing node, all other nodes are rejected with the reason notNamed. Leave them out of the message, because
+		// the user only needs to know why the named node does not fit.
 		if reason(r) == notNamed && n == nodes-1 {
 			nodes = 1
 		} else if n > 0 {

@@ -22,7 +22,7 @@ type order struct {
 	nodes   []int32
 	// usages contains the sort key of each node, by node index.
 	usages []usage
-	// logged is the length of scheduler.log when the nodes were last sorted. That log has one entry for each placed pod.
+	// logged is the length that scheduler.log had when the nodes were last sorted. scheduler.log has one entry for each placed pod.
 	logged int
 }
 
@@ -115,11 +115,12 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 	s.order = o
 }
 
-// noDomainSkew is the skew of a node without the topology label. It exceeds every real skew.
+// noDomainSkew is added to score.skew for a node that lacks the topology label of a spread constraint. The value is larger than any pod
+// count, so such a node ranks behind the nodes that have the label.
 const noDomainSkew = 1 << 40
 
-// scoreBound returns a score that no node can beat. For each of the pod's placement preferences, it assumes the best topology
-// domain. There may be no node that is in all of those domains.
+// scoreBound returns a score that no node can beat. For each of the pod's preferences, it assumes that the node is in the best topology
+// domain, such as the best zone. It is possible that no real node reaches this score.
 func (s *search) scoreBound() score {
 	w := s.bestNodeScore
 	for i := range s.preferred {
@@ -149,8 +150,8 @@ func (s *search) scoreBound() score {
 	return w
 }
 
-// maxWeight returns the highest affinity weight of any node, given the highest weight of any topology domain. The two can differ,
-// because a node without the topology label has the weight 0.
+// maxWeight returns the highest affinity weight that any node can have. The parameter best is the highest weight of any topology domain,
+// such as a zone. A node without the topology label has the weight 0. If such a node exists, the result is therefore at least 0.
 func (t *topology) maxWeight(best int64) int64 {
 	if t.incomplete {
 		return max(best, 0)

@@ -45,8 +45,8 @@ const rankingTTL = 64
 
 // search is a priority queue of nodes. All pods with the same placement requirements share one search (see keyWriter.shape).
 //
-// Placing a pod can only make a node's rank worse, so ranks are updated lazily. If the first node's rank is still up to date,
-// that node is the best one. If a pod does not fit on a node, the node is never tried again.
+// Placing a pod can only make a node's rank worse. The queue therefore recomputes a rank only when its node reaches the front. If the rank
+// is unchanged, that node is the best one. If a pod does not fit on a node, the node is removed from the queue permanently.
 type search struct {
 	owner        int32
 	preferences  []preference
@@ -198,7 +198,8 @@ func (f *scheduler) place(p *Pod) Result {
 
 // findInQueue removes the best node from the priority queue s and returns its index. It returns -1 if no node fits.
 func (f *scheduler) findInQueue(s *search, p *Pod) int {
-	var skipped []rank // nodes skipped because of p.ExcludeNode; they are queued again for other pods
+	// skipped collects the nodes that are rejected only because of p.ExcludeNode. They return to the queue for other pods.
+	var skipped []rank
 	best := none
 	for best == none {
 		r, ok := s.pop()

@@ -129,7 +129,8 @@ func (w *keyWriter) affinity(a *spec.Affinity) {
 func (w *keyWriter) tolerations(all []spec.Toleration) {
 	w.num(int64(len(all)))
 	for i := range all {
-		t := &all[i] // tolerationSeconds affects eviction, but not placement
+		// The key leaves out tolerationSeconds, because that field affects only eviction.
+		t := &all[i]
 		w.text(t.Key)
 		w.text(string(t.Operator))
 		w.text(t.Value)

@@ -13,7 +13,7 @@ type Group struct {
 	Pod Pod
 	// Nodes lists the nodes on which these pods run.
 	Nodes []string
-	// Standby is the standby node that was previously chosen for these pods, if any.
+	// Standby is the node that was previously chosen to pull the images of these pods in advance, or "".
 	Standby string
 }
 
@@ -89,9 +89,11 @@ func (s *standbys) choose(g *Group) (best *node) {
 	return best
 }
 
-// candidates yields possible standby nodes in two passes: first the nodes that already have the images of g.Pod, then all nodes.
-// Each pass begins with the previous standby node, if it qualifies. A hash of the image names selects where the pass continues.
-// Pods with the same images therefore share a standby node, and different images are spread over the cluster.
+// candidates yields the nodes that could be the group's standby node, which pulls the group's images ahead of a failover. The first pass
+// yields the nodes that already have the images (the parameter holders). The second pass yields all nodes.
+//
+// Each pass begins with the previous standby node, if that node belongs to the pass. It then continues at a position that is a hash of the
+// image names. So groups with the same images share a standby node, and different images are spread over the cluster.
 func (s *standbys) candidates(g *Group, holders []int32) iter.Seq[*node] {
 	return func(yield func(*node) bool) {
 		previous := s.byName[g.Standby]

@@ -67,8 +67,8 @@ func (c *cronJob) survey() {
 			st.LastSuccessfulTime = job.Status.CompletionTime
 		}
 		end := job.Status.Finished()
-		// A result shows that the Job has run. This check is needed because a short pod may finish before it is ever seen
-		// running.
+		// MissedSince is the time since which runs have been due without a pod starting. Clear it if a Job that was created since then has a
+		// result. Looking for a running pod is not enough, because a short pod may finish before the leader sees it run.
 		hasResult := end != nil || job.Status.Succeeded+job.Status.Failed > 0
 		if hasResult && !job.CreateTime.Before(st.MissedSince) {
 			st.MissedSince = time.Time{}
@@ -88,7 +88,8 @@ func (c *cronJob) survey() {
 	slices.Sort(st.Active)
 }
 
-// scheduledTime returns when a Job was due, or zero. Users can edit the annotation, so a time in the future does not count.
+// scheduledTime returns the time for which a Job was scheduled, according to its annotation, or zero. Users can edit the annotation, so a
+// time after the Job's creation is treated as invalid and gives zero.
 func scheduledTime(job *spec.Job) time.Time {
 	at, _ := time.Parse(time.RFC3339, job.Annotations[spec.AnnotationScheduledTime])
 	if at.After(job.CreateTime) {
@@ -97,8 +98,8 @@ func scheduledTime(job *spec.Job) time.Time {
 	return at.UTC()
 }
 
-// Unrecorded reports whether owned is a Job whose scheduled time is not yet in the status of its CronJob. The Job is then the
-// only record of that run. It must not be removed yet, or the run would be due again.
+// Unrecorded reports whether the parameter owned is a Job whose scheduled time is not yet in the status of its CronJob, the parameter
+// owner. Such a Job is the only record of its run. If the Job were removed now, the CronJob would start the same run again.
 func Unrecorded(owner, owned spec.Workload) bool {
 	cronJob, isCronJob := owner.(*spec.CronJob)
 	job, isJob := owned.(*spec.Job)
@@ -124,7 +125,8 @@ func (c *cronJob) followSchedule() {
 	}
 }
 
-// findDue leaves at most one run in c.due, skips the others, and updates MissedSince.
+// findDue finds the runs whose scheduled time has passed. It puts at most the latest one into c.due, and skips the others. It also updates
+// MissedSince in the status, which the alert about missed runs uses.
 func (c *cronJob) findDue() {
 	st := &c.status
 	after := slices.MaxFunc([]time.Time{c.CreateTime, st.LastScheduleTime, st.SkippedUntil}, time.Time.Compare)
@@ -143,13 +145,14 @@ func (c *cronJob) findDue() {
 	}
 	first := c.due[0]
 	latest := c.due[len(c.due)-1]
-	// The CronJob was already waiting. If that wait counts as missing a run, MissedSince is already set. Otherwise, as after a
-	// suspension, the run counts as missed only from now.
+	// The variable first becomes MissedSince below, unless that field is already set. If the CronJob was already waiting, use the current
+	// time. Either an earlier decision has set MissedSince, or the wait was intended (a suspension) and must not count as missed time.
 	if c.Status.Waiting != "" {
 		first = c.Now
 	}
-	// The stored status has no separate field for a suspension, so compare with the constant that advance has stored. A change of
-	// that text affects the CronJobs that are suspended during the upgrade.
+	// The status has no field that records a suspension. To detect that the CronJob was suspended until now, compare Waiting with
+	// the message that advance stores for a suspension. If a new version of muster changes that message, this check misses the
+	// CronJobs that are suspended during the upgrade.
 	resumed := c.Status.Waiting == cronJobSuspended
 	eventType := spec.EventWarning
 	if resumed || c.JobRuns {
@@ -202,8 +205,9 @@ func (c *cronJob) advance() {
 			c.waitForJob(job)
 		}
 	case len(c.due) > 0 && st.SkippedUntil.After(c.Status.SkippedUntil):
-		// Some runs were skipped in this decision. Store that first, and create the Job in the next decision. If the leader
-		// changed in between, the new Job's time would hide the skipped runs, and they would never be reported.
+		// This decision has skipped some runs. Store that in the status first, and create the Job only in the next decision. Otherwise the
+		// leader could change after creating the Job and before storing the status. The next leader would only look at runs after that
+		// Job, and would never report the skipped runs.
 	case len(c.due) > 0:
 		c.start(c.due[0])
 	case len(st.Active) == 0 && !st.MissedSince.IsZero():
@@ -234,7 +238,8 @@ func (c *cronJob) waitForJob(job *spec.Job) {
 	}
 }
 
-// missedFor reports whether a run counts as missed, and the given Job has had enough time to start a pod.
+// missedFor reports whether the CronJob has missed a run (MissedSince is set), and the given Job is at least slowPod old. A Job
+// of that age has had enough time to start a pod.
 func (c *cronJob) missedFor(job *spec.Job) bool {
 	return !c.status.MissedSince.IsZero() && c.reached(job.CreateTime.Add(slowPod))
 }

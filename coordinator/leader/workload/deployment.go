@@ -63,14 +63,14 @@ func (r *rollout) collectLive() {
 	}
 }
 
-// holdNewPods calls hold for each pod whose template differs from that of the oldest pod. That includes the pods of a paused or
-// undone rollout.
+// holdNewPods keeps new pods from failing over if they may have crashed their node (see hold). A pod is new if its template differs from
+// the template of the oldest pod. So the rule also covers a rollout that was paused or undone.
 func (r *rollout) holdNewPods() {
 	if len(r.live) == 0 {
 		return
 	}
-	// spare is the number of pods that the rollout can do without. A surge pod counts only while an old pod still runs in its
-	// place.
+	// spare is the number of pods that may be down without violating the update strategy. It is maxUnavailable plus maxSurge. A surge pod may
+	// be down only while an old pod still runs in its place, so the number of old pods limits the second part.
 	spare := r.unavailable + min(r.surge, len(r.live)-count(r.live, r.isCurrent))
 	oldest := slices.MinFunc(r.live, func(a, b Pod) int { return a.CreateTime.Compare(b.CreateTime) })
 	for _, p := range r.live {
@@ -175,7 +175,8 @@ func (r *rollout) scalePaused() {
 		r.shrink(maxPods, all, func(p Pod) bool { return !r.available(p) })
 		r.shrink(maxPods, all, func(Pod) bool { return true })
 	}
-	shrink(r.want() + r.surge) // a paused rollout may keep up to maxSurge extra pods
+	// A paused rollout may keep up to maxSurge extra pods.
+	shrink(r.want() + r.surge)
 	hashes := map[string]bool{}
 	for _, p := range r.live {
 		if !r.gone[p.Pod] {

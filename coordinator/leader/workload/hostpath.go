@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// hostData returns the host paths in which a pod keeps data on its node, separated by commas, or "". It returns "" for any other
-// failover class than Stay. By choosing such a class, the user has declared that the data is shared or unimportant.
+// hostData returns the host paths in which a pod keeps data on its node, separated by commas, or "". It considers only pods of the failover
+// class Stay, which never move automatically. A user who lets a pod move has declared that its data is shared or unimportant.
 func (p Pod) hostData() string {
 	if p.Node == "" || p.FailoverClass() != spec.Stay {
 		return ""
@@ -17,8 +17,8 @@ func (p Pod) hostData() string {
 	return strings.Join(p.Spec.WritableHostPaths(), ", ")
 }
 
-// followData returns the new Status.DataNodes, which maps each pod to the node that has its host data. It records a warning for
-// each pod that was bound to another node than that one.
+// followData returns the new Status.DataNodes, which maps each pod to the node that has its hostPath data. If a pod is now bound to a
+// different node than before, followData records a warning that the data was left behind.
 func (c *statefulSet) followData() map[string]string {
 	nodes := map[string]string{}
 	maps.Copy(nodes, c.Status.DataNodes)

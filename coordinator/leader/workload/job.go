@@ -19,11 +19,12 @@ const (
 	minBackoff, maxBackoff = 10 * time.Second, 6 * time.Minute
 	// minTTL keeps a finished Job long enough for a client that starts to watch it after creating it, as Helm does.
 	minTTL = 5 * time.Second
-	// maxFinishedPods limits the succeeded pods that a Job keeps, and also the failed ones.
+	// maxFinishedPods limits how many succeeded pods a Job keeps. The same limit applies separately to its failed pods.
 	maxFinishedPods = 1000
 )
 
-// ReasonResultUnknown is the reason of a warning that a Job may repeat work, and MayRunAgain is the end of its message.
+// These constants are for the warning that a Job may repeat work, because the result of a pod is unknown. ReasonResultUnknown is the reason
+// of that event. MayRunAgain is the end of its message.
 const (
 	ReasonResultUnknown = "ResultUnknown"
 	MayRunAgain         = ". Its work may have succeeded, and a retry would repeat it"
@@ -71,9 +72,9 @@ type job struct {
 	*spec.Job
 	controller
 	status spec.JobStatus
-	// active has the pods that should go on running, and stopping those that are being deleted and may still run.
+	// active has the pods that should keep running. stopping has the pods that are being deleted and may still run.
 	active, stopping []Pod
-	// done has an entry for each index of an indexed Job, which is true if the index has succeeded.
+	// done has one entry for each index of an indexed Job. An entry is true if a pod with that index has succeeded.
 	done []bool
 	// interruption is set if this decision has counted a deleted pod as failed. It describes that pod, in the same form as the
 	// result of lastFailure.
@@ -84,7 +85,7 @@ func byPodNumber(a, b Pod) int {
 	return cmp.Compare(labelNumber(a, spec.LabelJobPod), labelNumber(b, spec.LabelJobPod))
 }
 
-// explainPause notes why the Job starts no pods for now.
+// explainPause records why the Job starts no pods, if the Job is suspended or its parallelism is 0.
 func (c *job) explainPause() {
 	const apply = ` in its manifest, and run "muster apply -f FILE"`
 	switch {
@@ -191,7 +192,7 @@ func (c *job) advance() {
 	if failure != nil {
 		st.Failed += int32(len(c.active))
 		c.scale(0)
-		// The Job has failed. As in Kubernetes, a pod that still succeeds while it stops no longer counts.
+		// The Job has failed. As in Kubernetes, ignore the results of the pods that are still stopping, even if they succeed.
 		st.DismissedPods = nil
 	} else {
 		c.scale(c.wanted())
@@ -283,8 +284,8 @@ func (c *job) wanted() int {
 	return int(*c.Spec.Parallelism)
 }
 
-// exceedsBackoffLimit reports whether the Job has failed too often. As in Kubernetes, failed pods must exceed backoffLimit, but
-// container restarts only have to reach it.
+// exceedsBackoffLimit reports whether the Job has failed too often. As in Kubernetes, that is the case if the number of failed pods is
+// above backoffLimit, or if the number of container restarts has reached backoffLimit.
 func (c *job) exceedsBackoffLimit() bool {
 	restarts := int32(0)
 	limit := *c.Spec.BackoffLimit
@@ -295,9 +296,9 @@ func (c *job) exceedsBackoffLimit() bool {
 	return c.status.Failures > limit || tooManyRestarts
 }
 
-// scale moves toward the wanted number of pods, and counts the pods in the status. It does not delete a surplus pod at once, but
-// lists it in DismissedPods. The next decision deletes it. The stored status then already shows that the Job has stopped the pod
-// on purpose, so the pod does not count as failed.
+// scale creates or stops pods to reach the wanted number, and updates the pod counts in the status. It only lists a surplus pod
+// in DismissedPods, and the next decision deletes the pod. By then, the stored status shows that the Job stops the pod on
+// purpose. So the pod is not counted as failed.
 func (c *job) scale(want int) {
 	st := &c.status
 	slices.SortFunc(c.active, byPodNumber)
@@ -373,7 +374,7 @@ func (c *job) numberedPod(n int64, index int) *spec.Pod {
 	return p
 }
 
-// prune deletes the oldest pods with the given phase beyond maxFinishedPods.
+// prune keeps at most maxFinishedPods pods with the given phase. It deletes the oldest pods first.
 func (c *job) prune(phase spec.Phase) {
 	matches := func(p Pod) bool { return p.Phase == phase && !p.Deleting() }
 	if surplus := count(c.Pods, matches) - maxFinishedPods; surplus > 0 {

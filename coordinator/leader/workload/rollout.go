@@ -22,9 +22,9 @@ func podCommand(verb string, p Pod) string {
 	return fmt.Sprintf(`"muster %s pod/%s -n %s"`, verb, p.Name, p.Namespace)
 }
 
-// hold keeps a pod with a new template from failing over if its node has failed. The pod may have crashed that node, and would
-// crash the next one too. A held pod counts as unavailable, which stops the rollout. limit is the number of pods that the update
-// strategy can do without. Pods beyond that number fail over as usual.
+// hold keeps a pod with a new template from failing over if its node has failed. The pod may have crashed that node, and could crash the
+// next node too. A held pod is treated as unavailable, which stops the rollout. The parameter limit is the number of pods that the update
+// strategy allows to be down. At most that many pods are held, and the others fail over as usual.
 func (c *controller) hold(p Pod, limit int) {
 	if p.MayHaveKilledNode && !p.Deleting() && len(c.out.Hold) < limit {
 		c.out.Hold = append(c.out.Hold, p.Pod)
@@ -37,7 +37,8 @@ func (c *controller) waitForNode(node, remedy string) {
 		"node %s failed during the update. If the new pod is the cause, run %s. Otherwise: %s", node, c.rolloutCommand("undo"), remedy))
 }
 
-// waitForPods reports the first pod that is stuck on its node, or else the first that is slow to stop or to become ready.
+// waitForPods records which pod the workload waits for (see waitFor). It prefers a pod that is stuck on its node. Otherwise it takes the
+// first pod that is slow to stop or to become ready.
 func (c *controller) waitForPods(pods []Pod) {
 	for _, p := range pods {
 		if p.Stuck != "" {
@@ -60,8 +61,8 @@ func (c *controller) waitForPods(pods []Pod) {
 	}
 }
 
-// removeAndReport completes the decision for a deleted workload, like remove. It also updates the status to say what the deletion
-// waits for. waiting must point to the field Waiting of status.
+// removeAndReport completes the decision for a deleted workload, like remove. It also writes to the status what the deletion waits for. The
+// parameter waiting must point to the field Waiting in the parameter status.
 func (c *controller) removeAndReport(status any, waiting *string) Decision {
 	c.waitForPods(c.Pods)
 	if c.obstacle.Message != *waiting {
@@ -71,7 +72,7 @@ func (c *controller) removeAndReport(status any, waiting *string) Decision {
 	return c.remove()
 }
 
-// waitForDelete reports an old pod that the strategy OnDelete leaves to the user.
+// waitForDelete records that the update waits for the user to delete an old pod, as the update strategy OnDelete requires.
 func (c *controller) waitForDelete(p Pod) {
 	c.waitFor(spec.EventNormal, "WaitingForDelete", "the update strategy is OnDelete: "+podCommand("delete", p)+" updates the next pod")
 }

@@ -58,7 +58,8 @@ type statefulSet struct {
 	replicas []*Pod
 	// surplus has the other pods, highest ordinal first.
 	surplus []*Pod
-	// current is the revision of the last complete rollout. Pods below the partition get its template.
+	// current is the revision of the last complete rollout. The pods below spec.updateStrategy.rollingUpdate.partition
+	// are created from the template of this revision.
 	current *spec.ControllerRevision
 }
 
@@ -90,7 +91,9 @@ func (c *statefulSet) scaleUp() bool {
 		case c.finished(*p), c.ordered() && c.stuck(i):
 			c.delete(*p)
 		case p.Node == "":
-			c.createClaims(p.Name) // a user may have deleted a claim whose node was lost
+			// The pod has no node yet. Create its PersistentVolumeClaims again if they are missing, because a user may have
+			// deleted a claim whose data was on a lost node.
+			c.createClaims(p.Name)
 		}
 		if c.ordered() && !c.healthy(p) {
 			return false
@@ -104,10 +107,10 @@ func (c *statefulSet) updateFails() bool {
 	return slices.ContainsFunc(c.Pods, func(p Pod) bool { return c.isCurrent(p) && !c.healthy(&p) })
 }
 
-// stuck reports whether the pod at index i would block an ordered rollout for ever, because it is outdated and not ready. There
-// are two cases:
+// stuck reports whether the pod at index i must be deleted so that an ordered rollout can continue. Such a pod has an old template and is
+// not ready, so the rollout would wait for it forever. One of these conditions must also be true:
 //   - Its template is from a rollout that was abandoned.
-//   - No old pod is ready, and no pod with the new template fails. The new template may be the fix.
+//   - No old pod is ready, and no pod with the new template fails. So the new template may fix the old pods.
 //
 // In Kubernetes, a user must delete such a pod.
 func (c *statefulSet) stuck(i int) bool {
@@ -122,8 +125,9 @@ func (c *statefulSet) stuck(i int) bool {
 	return !c.updateFails() && !slices.ContainsFunc(c.Pods, oldAndReady)
 }
 
-// scaleDown deletes the surplus pods. An ordered StatefulSet deletes one at a time, and scaleDown returns false until none is left. As in
-// Kubernetes, it keeps an unavailable pod while a lower one is unavailable too.
+// scaleDown deletes the surplus pods, highest ordinal first. An ordered StatefulSet deletes one pod at a time, and
+// scaleDown returns false until no surplus pod is left. As in Kubernetes, it does not delete an unavailable pod while a
+// surplus pod with a lower ordinal is unavailable too.
 func (c *statefulSet) scaleDown() bool {
 	for i, p := range c.surplus {
 		unhealthy := func(p *Pod) bool { return !c.healthy(p) }
@@ -154,7 +158,8 @@ func (c *statefulSet) updating() bool {
 	return false
 }
 
-// holdNewPods calls hold for each pod whose template has not completed a rollout.
+// holdNewPods keeps new pods from failing over during an update if they may have crashed their node (see hold). A pod is new if its
+// template differs from the template of the last complete rollout.
 func (c *statefulSet) holdNewPods() {
 	if !c.updating() {
 		return
@@ -166,7 +171,8 @@ func (c *statefulSet) holdNewPods() {
 	}
 }
 
-// waitForUser reports the old pod with the highest ordinal if the strategy does not replace it.
+// waitForUser records that the update waits for the user. This happens if the next pod to update is below the partition, or if the update
+// strategy is OnDelete. The next pod is the old pod with the highest ordinal.
 func (c *statefulSet) waitForUser() {
 	for i, p := range slices.Backward(c.replicas) {
 		switch {
@@ -195,8 +201,8 @@ func (c *statefulSet) rollingUpdate() {
 		switch {
 		case !c.outdated(i):
 		case !p.Ready:
-			// The pod already counts as unavailable, so replacing it needs no room. But keep it if the new template fails too and
-			// its own template has worked before, because it may still recover.
+			// The pod is already unavailable, so maxUnavailable does not limit its replacement. But keep the pod if a pod with the new template is
+			// unhealthy too, and this pod's template has completed a rollout before. The pod may then still recover.
 			if !fails || p.TemplateHash() != c.current.Hash {
 				c.delete(*p)
 			}

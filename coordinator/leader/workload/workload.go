@@ -23,7 +23,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// minLife is how old a pod must be before it can be replaced for having succeeded or failed.
+// minLife is how old a succeeded or failed pod must be before it is replaced. It prevents a tight loop if pods fail immediately.
 const minLife = 10 * time.Second
 
 // minEvictedLife replaces minLife for a pod that its node has evicted, because the replacement may fill a disk again. The value is
@@ -37,8 +37,8 @@ type Pod struct {
 	Ready bool
 	// Node is the node that the pod is bound to, or "".
 	Node string
-	// Stuck is empty unless the pod is on a node that is not Ready, and muster can neither move nor remove it by itself. It then names
-	// the pod, the node and the command that ends the wait.
+	// Stuck is a message for the user. It is set if the pod's node is not Ready and muster can neither move nor remove the pod by itself. The
+	// message names the pod, the node and the command that resolves the situation.
 	Stuck string
 	// ReadySince is the time at which the pod became ready, according to the clock of its node.
 	ReadySince time.Time
@@ -50,7 +50,7 @@ type Pod struct {
 	MayHaveKilledNode bool
 	// LostWith is the pod's node if the pod has failed because that node was lost.
 	LostWith string
-	// Restarts is the sum over all containers.
+	// Restarts is the total number of restarts of the pod's containers.
 	Restarts int32
 	// Failure describes the pod's latest failure, such as "container main exited with 3". It may be empty.
 	Failure string
@@ -63,7 +63,7 @@ type Node struct {
 	Taints []spec.Taint
 	// Ready is true if the node can start and stop pods now.
 	Ready bool
-	// Since is the time of the node's current verdict.
+	// Since is the time at which the node got its current verdict, such as Ready or Lost.
 	Since time.Time
 }
 
@@ -74,7 +74,7 @@ type Decision struct {
 	Delete []*spec.Pod
 	// Hold has the pods that must not fail over until the next decision, because they may have killed their node.
 	Hold []*spec.Pod
-	// DeleteWorkloads has workloads to mark as deleted. It may include the one that is being decided.
+	// DeleteWorkloads has the workloads to mark as deleted. It may include the workload that this decision is for.
 	DeleteWorkloads []spec.Workload
 	// Remove tells the caller to remove the workload from the store. It is set when a deleted workload has no pods left.
 	Remove bool
@@ -84,8 +84,8 @@ type Decision struct {
 	Forget []*spec.ControllerRevision
 	// Status is a pointer to the new status, such as a *spec.DeploymentStatus. It is nil if the status is unchanged.
 	Status any
-	// Events are what to record about the workload once the decision is stored. Each has a type, a reason and a message. An event
-	// about a pod also has Involved.
+	// Events lists the events to record after the decision is stored. Each event has a type, a reason and a message. An event is about the
+	// workload, unless its field Involved names a pod.
 	Events []spec.Event
 	// Recheck is the time at which Decide must be called again, even if the input is unchanged. It is zero if no such call is needed.
 	Recheck time.Time
@@ -102,11 +102,12 @@ type Input struct {
 	// DeferralUnknown is true if the state of the restart limiter is not known yet. Decide then keeps the existing RestartsDeferred
 	// condition.
 	DeferralUnknown bool
-	// Restoring is true during the wait after a restore from a snapshot. No fenced pod starts in that time.
+	// Restoring is true during the waiting time after the store was restored from a snapshot. Pods that must never run
+	// twice (fenced pods) don't start in that time.
 	Restoring bool
-	// Owned has the workloads that this one has created, with their status, in any order.
+	// Owned has the workloads that this workload has created, such as the Jobs of a CronJob. They include their status, and are not sorted.
 	Owned []spec.Workload
-	// JobRuns is true if a pod of a workload in Owned runs on a node that renews its lease.
+	// JobRuns is true if a Job in Owned has a running pod, and the node of that pod still renews its lease.
 	JobRuns bool
 	// RestoreTime is when the store was last restored from a snapshot, or zero.
 	RestoreTime time.Time
@@ -198,8 +199,9 @@ func (c *controller) updateWaiting(waiting *string) {
 // isCurrent reports whether a pod was created from the current template.
 func (c *controller) isCurrent(p Pod) bool { return p.TemplateHash() == c.hash }
 
-// available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must still wait, the method
-// schedules another check through Decision.Recheck. A held pod is unavailable, even if its last report says otherwise.
+// available reports whether a pod has been ready for at least minReadySeconds. If a ready pod must still wait, the
+// method schedules another check through Decision.Recheck. A pod in Decision.Hold is on a failed node, so it is
+// unavailable even if it last reported itself as ready.
 func (c *controller) available(p Pod) bool {
 	return p.Ready && !slices.Contains(c.out.Hold, p.Pod) && (c.minReady == 0 || c.reached(p.ReadySince.Add(c.minReady)))
 }
@@ -302,7 +304,8 @@ func (c *controller) updateHistory(limit int32, paused bool) {
 	}
 }
 
-// labelNumber returns the number in one of spec.OwnerLabels. Users can't change these labels, so it is always valid.
+// labelNumber returns the value of a pod's label as a number. The label must be in spec.OwnerLabels. Users can't change those
+// labels, so the value is always a valid number.
 func labelNumber(p Pod, label string) int64 {
 	n, _ := strconv.ParseInt(p.Labels[label], 10, 64)
 	return n
@@ -338,7 +341,7 @@ func (c *controller) ownerRef() *spec.OwnerRef {
 // maxName is the length limit of a hostname and of a label's value.
 const maxName = 63
 
-// joinName appends tail to a workload's name, which it shortens if necessary.
+// joinName appends tail to a workload's name. It shortens the name first if the result would be longer than maxName.
 func joinName(name, tail string) string {
 	if room := maxName - len(tail); len(name) > room {
 		name = strings.TrimRight(name[:room], "-.")

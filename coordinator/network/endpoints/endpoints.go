@@ -42,8 +42,8 @@ type member struct {
 	endpoint backend // the ports are unset, because they depend on the Service
 	node     string
 	revision int64
-	// partitioned is true if the pod's node is Partitioned. It stays true if such a node gets another verdict because its agent
-	// is away, unless the verdict is Lost.
+	// partitioned is true if the pod's node is Partitioned: the node reaches the coordinator, but other nodes can't reach the node. If the
+	// node's agent then disconnects, the field stays true until the node is declared Lost.
 	partitioned bool
 }
 
@@ -52,17 +52,17 @@ type backend struct {
 	fallback
 }
 
-// fallback says why a pod that has reported itself as ready is not a ready endpoint.
+// fallback describes a pod that reports itself as ready, but is not a normal ready endpoint. Its fields give the reason.
 type fallback struct {
-	// terminating is true if the only reason is that the pod is being deleted or must leave its node.
+	// terminating is true if the pod would be a ready endpoint, except that it is being deleted or must leave its node.
 	terminating bool
 	// unreachable is true if the pod's node does not respond.
 	unreachable bool
-	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is set if the pod's node is
-	// Unreachable or its failover is frozen, unless the pod is terminating.
+	// lastResort is true if the pod still gets traffic when its Service has no ready pods. It is never set for a terminating pod. It is set if
+	// the pod's node is Unreachable. It is also set if the node's failover is frozen (paused, because the coordinator itself may be at fault).
 	lastResort bool
-	// isolated is true if the Service's clients may be unable to reach the pod, because its node is partitioned. Such a pod gets
-	// traffic only if no other pod of the Service can serve it.
+	// isolated is true if other nodes can't reach the pod's node, so the Service's clients may be unable to reach the pod. Such a pod gets
+	// traffic only if no other pod of the Service can serve the traffic.
 	isolated bool
 }
 
@@ -81,7 +81,8 @@ type entry struct {
 
 // Table contains the endpoints of all Services. It is safe for concurrent use.
 type Table struct {
-	// Serving returns the addresses of a check's targets, and whether each may get traffic. Set it before Run.
+	// Serving returns the addresses of a check's targets, and whether each address may get traffic. A check is an object that probes servers
+	// which muster does not run. Set Serving before calling Run.
 	Serving func(check spec.ObjectName) map[netip.Addr]bool
 
 	cache *store.Cache
@@ -337,7 +338,8 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 		return
 	}
 	uses := func(l label) int { return len(t.labelled[l]) + len(t.selecting[l]) }
-	for key, value := range s.Spec.Selector { // index the Service by its least common label, so that fewer pods need to be checked
+	// Index the Service by the least common label of its selector, so that fewer pods need to be checked.
+	for key, value := range s.Spec.Selector {
 		if l := (label{name.Namespace, key, value}); e.indexLabel == (label{}) || uses(l) < uses(e.indexLabel) {
 			e.indexLabel = l
 		}
@@ -350,11 +352,11 @@ func (t *Table) syncServiceLocked(v *store.View, name spec.ObjectName, dirty map
 	}
 }
 
-// checkLabel returns the key in Table.selecting for the Services that use a check. It can't collide with the label of a pod,
-// because its field key is empty.
+// checkLabel returns the key in Table.selecting for the Services whose endpoints are the targets of the given check. The result can't
+// collide with the label of a pod, because label.key is empty in the result.
 func checkLabel(namespace, check string) label { return label{namespace: namespace, value: check} }
 
-// checkEndpoints returns the endpoints of a Service that uses a check.
+// checkEndpoints returns the endpoints of a Service whose annotation names a check. The endpoints are the addresses that the check probes.
 func (t *Table) checkEndpoints(s *spec.Service) *spec.Endpoints {
 	out := &spec.Endpoints{Meta: s.Meta}
 	var ports []spec.EndpointPort
@@ -370,7 +372,7 @@ func (t *Table) checkEndpoints(s *spec.Service) *spec.Endpoints {
 	return out
 }
 
-// ChecksChanged updates the Services that use one of the checks.
+// ChecksChanged recomputes the endpoints of the Services whose annotation names one of the given checks.
 func (t *Table) ChecksChanged(checks map[spec.ObjectName]bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -392,8 +394,8 @@ func endpoint(s *spec.Service, m *member) (backend, bool) {
 		return backend{}, false
 	}
 	e := m.endpoint
-	// Kubernetes gives an endpoint a host name only if the pod has a hostname and its subdomain is the Service's name. muster
-	// gives the other endpoints a name too, and marks it as an alias.
+	// Kubernetes gives an endpoint a host name only if the pod sets spec.hostname, and its spec.subdomain is the Service's name. muster also
+	// gives a host name to the endpoints of other pods, and marks that name as an alias. A pod with a different subdomain gets none.
 	e.HostnameIsAlias = m.spec.Hostname == "" || m.spec.Subdomain != s.Name
 	if m.spec.Subdomain != "" && m.spec.Subdomain != s.Name {
 		e.Hostname = ""
@@ -419,7 +421,7 @@ func onlyLocalTraffic(s *spec.ServiceSpec) bool {
 // drains reports whether a pod is terminating, and may still get the Service's traffic.
 func (e *entry) drains(b backend) bool { return b.terminating && e.service.Spec.NeedsAddress() }
 
-// hasReachableBackend reports whether a pod that is not isolated can serve the Service's traffic.
+// hasReachableBackend reports whether the Service has a pod that can serve traffic and that other nodes can reach (see fallback.isolated).
 func (e *entry) hasReachableBackend() bool {
 	for _, b := range e.members {
 		serves := b.Ready || e.drains(b)

@@ -183,8 +183,8 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *validation.FieldError {
 		if !a.availableLocked(c, s) {
 			return refuse(path, c.port, "already allocated to service %s", a.owners[c][0])
 		}
-		// Refuse a port that a node has reserved, unless the Service already owns it. An update must not fail because of a port
-		// that the Service has had all along.
+		// Refuse a port that a node has reserved, unless the Service already owns the port. Without this exception, an update of the Service
+		// could fail because of a port that the update does not change.
 		if why := a.conflict(p.Protocol, c.port); why != "" && len(a.owners[c]) == 0 {
 			return refuse(path, c.port, "%s", why)
 		}
@@ -202,7 +202,7 @@ func (a *Allocator) nodePortsLocked(s *spec.Service) *validation.FieldError {
 	return nil
 }
 
-// conflict names a node on which the port is reserved, with the reason. It returns "" if there is none.
+// conflict returns a message that names a node which has reserved the port, and the reason. It returns "" if no node has reserved the port.
 func (a *Allocator) conflict(protocol string, port int32) string {
 	for rec := range a.cache.View().All(store.NodeInfo) {
 		if why := rec.Value.(*spec.NodeInfo).ReservedPorts.Conflict(spec.HostPort{Protocol: protocol, Number: port}); why != "" {

@@ -13,7 +13,7 @@ import (
 // tries to revoke another pod's permit.
 const revokeTimeout = time.Second
 
-// Key names one binding of a pod.
+// Key identifies one placement of a pod on a node. A pod that moves keeps its UID and gets a higher Epoch.
 type Key struct {
 	UID   string
 	Epoch int64
@@ -47,7 +47,7 @@ type Decision struct {
 	Recheck time.Duration
 }
 
-// pod is the limiter's state for one binding.
+// pod is the limiter's state for one pod on one node.
 type pod struct {
 	Pod
 	// known is true if the pod's agent has reported, or if the pod is so new that no earlier coordinator knew it.
@@ -126,7 +126,8 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 	}
 	switch {
 	case w.Allowed:
-		p.maybeAllowed = true // an earlier coordinator may have allowed the pod to restart
+		// The agent has a permit. Record that even if this Limiter has granted none, because an earlier coordinator may have granted it.
+		p.maybeAllowed = true
 	case w.Version == p.version && !p.allowed:
 		p.maybeAllowed = false
 	}
@@ -135,7 +136,8 @@ func (g *Limiter) Observe(now time.Duration, w *spec.RestartReport) {
 		p.deferredSince = now
 	}
 	p.deferred = w.Deferred
-	if w.Restarted { // never reset p.restarted, because the agent's report may be out of date
+	// If the report shows no restart, keep p.restarted as it is, because the report may be out of date.
+	if w.Restarted {
 		p.live = w.Live
 		if at := now - max(0, w.Ago); !p.restarted || at > p.restartedAt {
 			p.restarted, p.restartedAt = true, at
@@ -167,7 +169,8 @@ func (g *Limiter) size() int {
 	return min(max(len(g.pods), int(g.settings.Min)), g.replicas)
 }
 
-// restarting reports whether the pod's last restart still counts against the limit.
+// restarting reports whether the pod still uses up part of the restart limit because of its last restart. This lasts until the pod has
+// passed its liveness probe and settings.Window has passed since the restart.
 func (g *Limiter) restarting(now time.Duration, p *pod) bool {
 	return p.restarted && (!p.live || now < p.restartedAt+g.settings.Window)
 }
@@ -297,7 +300,8 @@ func (g *Limiter) limit(now time.Duration, d *Decision) {
 	}
 	next := waiting[0]
 	if !forced && g.count(func(p *pod) bool { return p != next && g.counted(now, p) }) >= d.Max {
-		return // at the limit; wait until an agent confirms that it will not restart one of the other pods
+		// The other pods already use up the limit. Wait, for example until an agent confirms that it has given up a permit.
+		return
 	}
 	g.set(now, next, true)
 	g.release = &next.Key
@@ -327,7 +331,8 @@ func (g *Limiter) releaseDone(now time.Duration, d *Decision) bool {
 // permits.
 func (g *Limiter) allow(now time.Duration, d *Decision) {
 	counted := g.count(func(p *pod) bool { return g.counted(now, p) })
-	if counted <= d.Max { // let pods keep the restart permits that an earlier coordinator granted
+	// If the limit allows it, let pods keep the restart permits that an earlier coordinator has granted.
+	if counted <= d.Max {
 		for _, p := range g.ordered(func(p *pod) bool { return p.maybeAllowed && p.version == 0 }, byName) {
 			g.set(now, p, true)
 		}

@@ -9,11 +9,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxPodChanges limits the changes in a pod's record. The latest change of each probe is kept even above this limit. The record of the
-// largest possible pod then has fewer than 1,000 changes, and stays below store.MaxValueBytes.
+// maxPodChanges limits the number of verdict changes in a pod's stored record. The latest change of each probe is kept even above this
+// limit. Even for the pod with the most probes, the record then has fewer than 1,000 changes and stays below store.MaxValueBytes.
 const maxPodChanges = 800
 
-// Unstored contains the changes of a pod's verdicts that the store may not have yet. It is never modified.
+// Unstored contains the changes of a pod's probe verdicts that may not be in the store yet. An Unstored value is never modified.
 type Unstored struct {
 	UID string
 	Pod spec.ObjectName
@@ -67,8 +67,8 @@ func (t *Table) Release(u *Unstored) {
 	}
 }
 
-// ShareCauses saves memory. If a probe's cause is also in the pod's stored record, the table drops its own copy and points to the
-// record's.
+// ShareCauses saves memory. A probe's cause is the attempt that led to its verdict. If the stored record r contains the same attempt, the
+// table drops its own copy and points to the copy in r.
 func (t *Table) ShareCauses(r *spec.ProbeRecord) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,8 +99,8 @@ func stored(v *store.View, pod spec.ObjectName, uid string) []spec.VerdictChange
 	return nil
 }
 
-// merge returns a new list with the old and the added changes. An added change that is already known replaces its old version,
-// because it may have a new cause. merge keeps the last spec.MaxVerdictChanges changes of each probe.
+// merge returns a new list with the old and the added changes. If an added change is already in the list, it replaces the old entry,
+// because its field Cause may have changed. merge keeps the last spec.MaxVerdictChanges changes of each probe.
 //
 // The list stays in the order of arrival, because the clock of a node may be wrong or jump back.
 func merge(old []spec.VerdictChange, added ...spec.VerdictChange) []spec.VerdictChange {
@@ -138,8 +138,8 @@ func sameAttempt(a, b *spec.Attempt) bool {
 	return a.Start.Equal(b.Start)
 }
 
-// Declared returns the states of a pod's probes in the given epoch. It takes each verdict from the probe's last change. A probe without a
-// change in that epoch has the verdict unknown.
+// Declared returns the state of each probe in a pod's spec. It takes each verdict from the probe's last change in the given epoch. An epoch
+// identifies one placement of the pod on a node. A probe without a change in that epoch has the verdict unknown.
 func Declared(p *spec.Pod, epoch int64, changes []spec.VerdictChange) []spec.ProbeState {
 	var out []spec.ProbeState
 	for _, c := range p.Spec.AllContainers() {

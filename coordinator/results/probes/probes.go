@@ -27,15 +27,16 @@ const (
 	RingSize = 8
 	// maxText limits each text that is kept from an agent, in bytes. The rest is cut off.
 	maxText = 2 << 10
-	// minGarbage avoids frequent cleanups of a small table. Table.order is cleaned up when its removed pods outnumber the existing ones
-	// by more than this.
+	// minGarbage avoids frequent cleanups of a small table. Removed pods stay in Table.order until their number
+	// exceeds the number of existing pods plus minGarbage.
 	minGarbage = 1000
 )
 
-// Key identifies a probe by its ID and its pod's epoch.
+// Key identifies a probe during one placement of its pod on a node.
 type Key struct {
 	spec.ProbeID
-	// Epoch is the binding's epoch. After a pod has moved, updates from its previous node have an old epoch and are ignored.
+	// Epoch increases each time the pod is bound to a node. After a pod has moved, updates from its
+	// previous node have an old epoch and are ignored.
 	Epoch int64
 }
 
@@ -103,7 +104,7 @@ type pod struct {
 // entry is the state of one probe. With hundreds of thousands of probes, CPU cache misses are the main cost of recording a
 // result. To reduce the misses, all fields needed for recording are at the start of this struct.
 type entry struct {
-	// epoch is a copy of the pod's epoch, or noEpoch after the pod was removed.
+	// epoch is a copy of pod.epoch, which increases when the pod moves. It is noEpoch after the pod was removed.
 	epoch int64
 	// received is the time at which the latest attempt arrived, relative to Table.created.
 	received time.Duration
@@ -232,14 +233,14 @@ func (e *entry) rowWithLast() Row {
 	return r
 }
 
-// Handle is a direct reference to one probe, valid for one epoch of its pod. It saves a table lookup for each result. The zero
-// Handle does not refer to any probe.
+// Handle is a direct reference to one probe. It saves a table lookup for each result. A Handle becomes invalid when the pod is removed or
+// gets a new epoch (is bound to a node again). The zero Handle does not refer to any probe.
 type Handle struct {
 	e     *entry
 	epoch int64
 }
 
-// live returns the probe's state, or nil if the pod was removed or has a different epoch.
+// live returns the probe's state. It returns nil if the pod was removed, or was bound to a node again since the Handle was created.
 func (h Handle) live() *entry {
 	if h.e == nil || h.e.epoch != h.epoch {
 		return nil
@@ -278,8 +279,8 @@ func New() *Table {
 	}
 }
 
-// SetStale sets whether the verdicts from a node may be out of date, and notifies subscribers of a change. uids lists the node's pods.
-// Every node is stale until SetStale is called for it.
+// SetStale sets whether the probe verdicts from a node are stale (may be out of date), and notifies subscribers of a change. uids lists the
+// node's pods. The verdicts of a node are stale until the first call of SetStale for that node.
 func (t *Table) SetStale(node string, stale bool, uids []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -317,9 +318,9 @@ func (t *Table) find(id spec.ProbeID) *entry {
 	return nil
 }
 
-// Declare sets the probes of a pod that is bound to the given node with the given epoch. The probes keep their state if nothing
-// has changed since the previous call. Otherwise their state is reset. Calls with an older epoch are ignored. Declare sorts the
-// caller's slice in place.
+// Declare sets the probes of a pod that is bound to the given node. The epoch increases each time the pod is bound, and calls with an
+// older epoch are ignored. The probes keep their state if nothing has changed since the previous call. Otherwise their state is
+// reset. Declare sorts the caller's slice in place.
 func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int64, probes []spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -341,7 +342,8 @@ func (t *Table) Declare(uid string, name spec.ObjectName, node string, epoch int
 		t.unsorted = append(t.unsorted, p)
 	}
 	if !fresh && p.epoch == epoch && p.node == node {
-		t.updateStaleLocked(p) // a call of SetStale may not have listed this pod yet
+		// The last call of SetStale for this node may not have listed this pod, so update the pod now.
+		t.updateStaleLocked(p)
 		return
 	}
 	p.epoch = epoch
@@ -397,7 +399,7 @@ func (t *Table) forget(p *pod) {
 	}
 }
 
-// Forget removes a pod's probes. It does nothing if the pod's recorded epoch is higher than the given epoch.
+// Forget removes a pod's probes. It does nothing if the pod has been bound to a node again since the given epoch, and so has a higher one.
 func (t *Table) Forget(uid string, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -406,7 +408,8 @@ func (t *Table) Forget(uid string, epoch int64) {
 	}
 }
 
-// Keep removes each pod for which stays(uid) is false. Pods that were bound after the given epoch are always kept.
+// Keep removes each pod for which stays(uid) returns false. A pod's epoch is the store revision at which it was bound to its node. Pods
+// with a higher epoch than the given one are always kept.
 func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -417,7 +420,8 @@ func (t *Table) Keep(stays func(uid string) bool, epoch int64) {
 	}
 }
 
-// Handle returns a direct reference to a probe. Updates through the reference take effect only while the pod has the epoch k.Epoch.
+// Handle returns a direct reference to a probe. Updates through the reference are ignored once the pod's epoch differs from
+// k.Epoch, for example after the pod has moved.
 func (t *Table) Handle(k Key) Handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -440,7 +444,8 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 			continue // SetVerdict has already stored this attempt, including its output
 		}
 		if a.Result != spec.ResultUnknown {
-			// Without an earlier attempt, compare with the verdict.
+			// e.run counts the consecutive attempts with the same result. Compare the result with that of the previous attempt, or
+			// with the verdict if there is no previous attempt.
 			continuesRun := a.Result == e.verdict
 			if last != nil {
 				continuesRun = last.result == uint8(a.Result)
@@ -458,8 +463,8 @@ func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
 	}
 }
 
-// SetVerdict records the probe state that an agent reports, and notifies subscribers if it has changed. A new verdict or cause
-// also becomes an [Unstored] change.
+// SetVerdict records the probe state that an agent reports, and notifies subscribers if the state has changed. If the verdict is new, or
+// the attempt that caused it, SetVerdict also queues the change for the store (see [Unstored]).
 func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -498,7 +503,7 @@ func (t *Table) SetVerdict(h Handle, s *spec.ProbeState) {
 	}
 }
 
-// Digests returns wire.VerdictDigest of each probe, or 0 for an invalid handle.
+// Digests returns a hash of each probe's state (see wire.VerdictDigest), or 0 for an invalid handle.
 func (t *Table) Digests(probes []Handle) []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -511,8 +516,8 @@ func (t *Table) Digests(probes []Handle) []uint64 {
 	return digests
 }
 
-// SetRunLength sets how many results in a row have agreed with the probe's verdict. It replaces SetVerdict if the agent has confirmed the
-// probe's digest, because the rest of the state is then up to date.
+// SetRunLength sets the number of consecutive attempts with the same result. Call it instead of SetVerdict if the agent has confirmed that
+// the probe's hash (see Digests) matches its own state. All other fields are then already up to date.
 func (t *Table) SetRunLength(h Handle, n int32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -21,7 +21,7 @@ const MaxAge = 45 * time.Second
 
 // Container is the resource usage of one container.
 type Container struct {
-	// UID and Epoch identify the pod's binding.
+	// UID identifies the pod. Epoch identifies one placement of that pod on a node, and increases when the pod moves.
 	UID   string
 	Epoch int64
 	Name  string

@@ -20,26 +20,27 @@ import (
 const (
 	// batchPause is the pause after each batch. It leaves the store free for the writes of a failover.
 	batchPause = 50 * time.Millisecond
-	// retryPause is the time until failed and resting keys are tried again.
+	// retryPause is how long Run waits after a failed write. It is also how often Run checks the keys that
+	// must pause between two writes (see Owner.Record).
 	retryPause = 250 * time.Millisecond
-	// maxBatchBytes is the size at which a batch takes no further keys. The last value may exceed it, so it leaves room for the largest
-	// value.
+	// maxBatchBytes is the size above which no further value is added to a batch. The last value can take the batch above this size. The
+	// constant is therefore lower than the store's limit by the size of the largest possible value.
 	maxBatchBytes = store.MaxRoundBytes - store.MaxValueBytes
 )
 
 // Owner is the component whose state a Writer stores.
 type Owner[K comparable] struct {
-	// Mutex guards the state, and the Writer's keys. So a batch never sees half of a change.
+	// Mutex guards the owner's state, and also the Writer's set of changed keys. So a batch never contains a half-finished change.
 	Mutex *sync.Mutex
-	// Record returns the write for a key, or nil if none is needed. The key then rests: Run does not write it again for the returned
-	// duration. Record is called with Mutex held.
+	// Record returns the write for a key, or nil if no write is needed. The result rest is a minimum pause: after this write, Run does not
+	// write the key again for that duration. Record is called with Mutex held.
 	Record func(K) (write *store.Write, rest time.Duration)
 	// Commit stores a batch. Its calls never overlap.
 	Commit func(context.Context, store.Txn) (revision int64, err error)
 	Log    *slog.Logger
 }
 
-// Writer stores the records of marked keys.
+// Writer stores the records of the keys that were marked as changed with MarkLocked.
 type Writer[K comparable] struct {
 	owner Owner[K]
 	woken chan struct{}
@@ -85,11 +86,12 @@ func (w *Writer[K]) Run(ctx context.Context) {
 	w.Flush(ctx)
 }
 
-// Flush writes all marked keys now, including those that rest. It gives up at an error or when ctx ends, and Run retries.
+// Flush writes all keys that are marked as changed, without waiting for the pause between two writes of a key. It stops at the first error
+// or when ctx ends. Run then retries the remaining keys.
 func (w *Writer[K]) Flush(ctx context.Context) { _ = w.FlushSome(ctx, nil) }
 
-// FlushSome is like Flush, but writes only the selected keys. A nil function selects all. If it returns nil, all changes that were marked
-// for these keys before the call are stored.
+// FlushSome is like Flush, but writes only the keys that the callback selects. A nil callback selects all keys. If FlushSome returns nil,
+// the store has all changes that were marked for these keys before the call.
 func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error {
 	for {
 		if full, err := w.writeBatch(ctx, map[K]time.Time{}, selected); err != nil || !full {
@@ -98,7 +100,8 @@ func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error 
 	}
 }
 
-// writeBatch makes at most one commit. full means that more keys may be waiting. resting has the end of each key's rest.
+// writeBatch makes at most one commit. It skips the keys in the map resting, which has the earliest time for the next write of each key.
+// The result full is true if the batch has reached its size limit, so that more keys may be waiting.
 func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, selected func(K) bool) (full bool, err error) {
 	select {
 	case w.writing <- struct{}{}:
@@ -121,7 +124,8 @@ func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, sel
 	return full, err
 }
 
-// takeBatch removes the marks before the commit, so that a change during the commit causes another write.
+// takeBatch returns the writes for the next commit, and removes their keys from w.marked. If one of these keys changes during the
+// commit, it is marked again and gets another write.
 func (w *Writer[K]) takeBatch(resting map[K]time.Time, selected func(K) bool) (batch map[K]store.Write, full bool) {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()

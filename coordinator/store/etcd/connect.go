@@ -61,7 +61,7 @@ func (c *ClientConfig) client() (clientv3.Config, error) {
 	out := clientv3.Config{
 		Endpoints: c.Endpoints, DialTimeout: tryTimeout, Username: c.User,
 		DialKeepAliveTime: 5 * time.Second, DialKeepAliveTimeout: 3 * time.Second, PermitWithoutStream: true,
-		// After a long outage, gRPC's default would leave the cluster without a leader for up to 2 min more.
+		// Reconnect quickly. With gRPC's default backoff, muster could have no leader for up to 2 min after a long etcd outage has ended.
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: retryPause / 10, Multiplier: 2, MaxDelay: retryPause}, MinConnectTimeout: tryTimeout,
 		})},

@@ -37,16 +37,16 @@ const startTimeout = 60 * time.Second
 // These constants limit the Raft entries in memory. An entry contains one whole write. etcd's defaults, 10,000 and 5,000, keep
 // gigabytes of old objects.
 const (
-	// snapshotEntries is the number of entries between two snapshots. At a start, etcd loads all entries since the last one.
+	// snapshotEntries is the number of Raft entries between two snapshots. When etcd starts, it loads all entries since the last snapshot.
 	snapshotEntries = 100
 	// catchUpEntries is the number of entries that stay in memory after a snapshot. A member that is further behind gets the whole
 	// database.
 	catchUpEntries = 100
 )
 
-// Raft's leader sends a heartbeat every tickMs. A member that gets no heartbeat for one to two times electionMs starts an election. With
-// etcd's defaults of 100 and 1,000, the election alone would use up the time that a takeover may take. With 10 and 100, one slow fsync
-// causes an election.
+// tickMs is the interval between the heartbeats of Raft's leader, in milliseconds. electionMs is the election timeout: a member starts an
+// election after one to two such timeouts without a heartbeat. With etcd's defaults (100 and 1,000 ms), the election alone would use up the
+// time that is allowed for replacing a failed leader. With 10 and 100 ms, one slow fsync causes an election.
 const tickMs, electionMs = 30, 300
 
 // These constants control fillLog, which repairs a Raft log that is behind the database.
@@ -68,23 +68,24 @@ type Config struct {
 	UnsafeNoSync bool
 	// If ListFirst is true, all records are loaded while etcd starts. This speeds up the first call of List for the whole store.
 	ListFirst bool
-	// Peers lets the member connect to others. Without it, the store can't grow.
+	// Peers lets this etcd member connect to other members. If it is nil, the store can't grow into a cluster.
 	Peers *Peers
 	Codec Codec
 	Log   *slog.Logger
 
-	snapshotEntries uint64 // 0 selects the constant
+	snapshotEntries uint64 // overrides the constant snapshotEntries, unless it is 0
 }
 
-// Peers configures the connections to other members. Their connections to this one go to Member.Handler.
+// Peers configures the outgoing connections to other etcd members. Member.Handler serves the incoming connections.
 type Peers struct {
-	// Identity is a PEM file with the key and the certificate. It is read for each connection. CA is a PEM file that is read once.
+	// Identity is the path of a PEM file with this member's key and certificate. That file is read again for each connection. CA is the path
+	// of a PEM file with the trusted certificates. That file is read only once.
 	Identity, CA string
 	// ServerName must be in the certificates of the other members.
 	ServerName string
-	// Several is true if the cluster had other members at the last run, or if this member joins.
+	// Several is true if the cluster had other members when this member last ran, or if this member is joining a cluster.
 	Several bool
-	// Join is set for a new member of an existing cluster. It has the addresses of all members. Address is this one's.
+	// Join lists the addresses of all members. It is set only for a new member of an existing cluster. Address is the address of this member.
 	Join    []string
 	Address string
 }
@@ -111,7 +112,8 @@ func HasLog(dir string) bool { return wal.Exist(filepath.Join(dir, "member", "wa
 // configure makes etcd connect to other members.
 func (p *Peers) configure(ec *embed.Config) {
 	ec.PeerTLSInfo = transport.TLSInfo{CertFile: p.Identity, KeyFile: p.Identity, TrustedCAFile: p.CA, ServerName: p.ServerName}
-	// etcd's own check refuses every change for 5 s after a member has connected. Package peers checks the quorum instead.
+	// Disable etcd's safety check for membership changes, because it refuses every change for 5 s after a member has connected. Package peers
+	// checks instead that a change keeps the quorum.
 	ec.StrictReconfigCheck = false
 	ec.MaxLearners = MaxLearners
 	// Each Raft message contains this URL. A member that does not know the sender yet sends its reply there.
@@ -132,9 +134,9 @@ func (p *Peers) configure(ec *embed.Config) {
 	ec.InitialCluster = strings.Join(members, ",")
 }
 
-// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. If the member is alone,
-// it is ready when Open returns. In a cluster of several members, it is ready only when it has a quorum. The caller must then call
-// ReclaimIfFull.
+// Open starts an embedded etcd without network listeners and returns a store on it. Closing the store stops etcd. If etcd is the only
+// member of its cluster, the store is ready when Open returns. In a cluster of several members, the store is ready only when a quorum
+// exists. In that case, the caller must call ReclaimIfFull when the store is ready.
 func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	cfg.QuotaBytes = cmp.Or(cfg.QuotaBytes, DefaultQuota)
 	if cfg.QuotaBytes < minQuota {
@@ -148,11 +150,12 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	self := []url.URL{{Scheme: "http", Host: "127.0.0.1:2380"}}
 	ec.AdvertisePeerUrls, ec.AdvertiseClientUrls = self, self
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
-	// By default, every new store gets the same IDs. A restored one would then obey the members of the cluster that it replaces.
+	// Use a random token, so that each new store gets its own cluster and member IDs. With etcd's default token, all stores get the same IDs.
+	// A store that was restored from a snapshot would then accept Raft messages from the members of the old cluster.
 	ec.InitialClusterToken = rand.Text()
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = embed.CompactorModePeriodic, "5m"
-	ec.QuotaBackendBytes = -1 // checkQuota replaces it
-	ec.MaxWalFiles = 0        // reserve.renewWAL deletes old WAL files
+	ec.QuotaBackendBytes = -1 // disables etcd's quota; Store.checkQuota enforces the limit instead
+	ec.MaxWalFiles = 0        // etcd keeps all WAL files; reserve.renewWAL deletes the old ones instead
 	ec.TickMs, ec.ElectionMs = tickMs, electionMs
 	if cfg.Peers != nil {
 		cfg.Peers.configure(ec)
@@ -172,7 +175,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 			return nil, err
 		}
 		if err != nil {
-			cfg.Log.Warn("cannot preload the store's database file", "err", err) // preloading is optional
+			// Continue without the preloaded records. List then reads the records through etcd.
+			cfg.Log.Warn("cannot preload the store's database file", "err", err)
 		}
 	}
 	defer func() {
@@ -181,8 +185,8 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 		}
 	}()
 	space := &reserve{dir: cfg.Dir, log: cfg.Log}
-	// etcd prepares its next WAL segment in 0.tmp first. After a run on a full disk, only 1.tmp may have allocated space, so use that file
-	// instead. In a new store, both calls fail, which is harmless.
+	// After its start, etcd prepares its next WAL segment in the file 0.tmp, so allocate space for that file. On a full disk this can fail,
+	// while 1.tmp may still have space from the last run. Then rename 1.tmp to 0.tmp. In a new store, both calls fail, which is harmless.
 	if datadir.Allocate(space.walFile("0.tmp"), segmentBytes, datadir.ReserveBytes) != nil {
 		_ = os.Rename(space.walFile("1.tmp"), space.walFile("0.tmp"))
 	}
@@ -209,14 +213,15 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	}
 	// Look up the backend at each call, because a snapshot from another member replaces it.
 	space.databaseBytes = func() int64 { return e.Server.Backend().Size() }
-	// If the disk is still full, the last run may have used most of the reserve. Refuse users' objects, so that the rest is left for
-	// deletions.
+	// If no space can be allocated, the disk is still full, and the last run may have used up most of the reserved space. Set space.written so
+	// high that writes of users' objects are refused. The remaining space is then left for deletions.
 	if space.renewWAL(datadir.ReserveBytes) != nil {
 		space.written = userBytes + 1
 	}
 	space.renew()
-	// A member that learns of its removal stops by itself and closes its database. A read in this process would then crash (seen with
-	// etcd 3.7.5). etcd first waits for its attached goroutines, so this one keeps the database open until Close.
+	// When a member learns that it was removed from the cluster, etcd stops by itself and closes its database. A read in this process would
+	// then crash (seen with etcd 3.7.5). But etcd first waits for the goroutines that were started with GoAttach. The goroutine below
+	// therefore keeps the database open until Store.Close is called.
 	s.reserve = space
 	s.unused = make(chan struct{})
 	e.Server.GoAttach(func() { <-s.unused })

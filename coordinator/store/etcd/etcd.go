@@ -7,8 +7,9 @@
 // A damaged ConfigMap, Secret or event appears without its data and is marked as unreadable. The next apply or delete replaces it. Stopping
 // for such a record would let one ConfigMap disable failover for the whole cluster.
 //
-// Any other damaged record gives store.ErrDamaged, and the coordinator exits with a message that names the record. Skipping it would be
-// unsafe. A missing binding could start a fenced pod twice, and a missing Deployment would delete its pods.
+// Any other damaged record gives store.ErrDamaged, and the coordinator exits with a message that names the record. Skipping the
+// record would be unsafe. Without the record that binds a pod to its node, a single-instance pod could start twice. Without the
+// record of a Deployment, its pods would be deleted.
 //
 // etcd does not report damaged pages as errors, so Open checks the database before etcd opens it (preload.go). If the end of etcd's log is
 // missing, Open fills the gap with empty entries.
@@ -49,9 +50,11 @@ const (
 	requestTimeout = 10 * time.Second
 	// reclaimTimeout limits ReclaimIfFull.
 	reclaimTimeout = 2 * time.Minute
-	// firstPage is the number of records in the first request for a family. It is small, because each record can be 1 MiB.
+	// firstPage is the number of records in the first read request for a family of keys, such as pods.
+	// It is small, because each record can be 1 MiB.
 	firstPage = 16
-	// pageBytes is the size that later requests aim for. etcd can limit a response only by its number of records.
+	// pageBytes is the desired size of each response after the first one. etcd can limit only the number of records in a response, so
+	// Store.read estimates that number from the previous response.
 	pageBytes = 8 << 20
 	// listPage is the most records per request when List reads from an external etcd. It is large, because etcd counts all
 	// remaining keys on every request.
@@ -78,14 +81,14 @@ type Store struct {
 	server   *embed.Etcd   // nil for an external etcd
 	reserve  *reserve      // nil for an external etcd
 	quota    int64         // in bytes; 0 for an external etcd
-	full     atomic.Bool   // the last checkQuota found no room for users' objects
+	full     atomic.Bool   // true if the last call of checkQuota found no room for users' objects
 	unused   chan struct{} // closed when the embedded etcd may close its database
 	stopping *atomic.Bool
 	closed   context.Context
 	close    context.CancelFunc
 	inOrder  atomic.Bool // true if all servers are known to send progress notifications in order
 
-	unconfirmed atomic.Bool               // the last write is under way, or has failed
+	unconfirmed atomic.Bool               // true if the last write is still running, or has failed
 	failed      atomic.Pointer[time.Time] // when the last write failed; nil after a success
 	probes      singleflight.Group
 
@@ -125,9 +128,13 @@ func (s *Store) Close() error {
 	}
 	if s.server != nil {
 		close(s.unused)
-		s.server.Server.HardStop() // Close alone would try for seconds to hand over Raft's leadership, which is the caller's job
+		// Stop the server first. Otherwise etcd's Close would try for seconds to hand over Raft's
+		// leadership. The caller is responsible for that handover.
+		s.server.Server.HardStop()
 		s.server.Close()
-		_ = s.reserve.renewWAL(0) // etcd has deleted its next segment: take all of that space back for the next start
+		// While stopping, etcd has deleted the file that it had prepared for its next WAL segment. Allocate that space again for the next
+		// start, even if no free space remains on the disk.
+		_ = s.reserve.renewWAL(0)
 	}
 	return err
 }
@@ -427,7 +434,8 @@ func (s *Store) CommitEach(ctx context.Context, ts []store.Txn) (int64, []error,
 	return resp.Header.Revision, errs, nil
 }
 
-// write sends the encoded form of the transactions, if there is room for them. bytes is the size of their values.
+// write sends one request to etcd, if the quota and the disk have room for it. conds and ops are the encoded form of the transactions ts.
+// The parameter bytes is the total size of their values.
 func (s *Store) write(
 	ctx context.Context, conds []clientv3.Cmp, ops []clientv3.Op, bytes int, ts ...store.Txn,
 ) (resp *clientv3.TxnResponse, err error) {
@@ -622,8 +630,8 @@ func (s *Store) Revoke(ctx context.Context, id store.LeaseID) error {
 	return nil
 }
 
-// alarms returns etcd's active alarms. For the embedded etcd, it reads the member's own list. The call AlarmList would add an entry to
-// Raft's log, and every member would sync its disk for it.
+// alarms returns etcd's active alarms. For the embedded etcd, it reads them from the local member and avoids the call AlarmList. That call
+// adds an entry to Raft's log, so it makes every member sync its disk.
 func (s *Store) alarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
 	if s.server != nil {
 		return s.server.Server.Alarms(), s.closed.Err()

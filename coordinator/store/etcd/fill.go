@@ -18,8 +18,9 @@ import (
 // exactly the given revision. All earlier history is marked as compacted. The directory must not exist yet. If Fill fails, the
 // directory is unusable.
 func Fill(ctx context.Context, dir string, revision int64, log *slog.Logger, records func(put func(Raw) error) error) error {
-	// Let etcd initialize an empty database, and then write the records directly into the file.
-	// Raft's log lacks these records. It must begin with a snapshot, so that a new member gets the database and not only the log.
+	// Let etcd initialize an empty database, and then write the records directly into the file. These records are not in
+	// Raft's log, so a new member could not get them by replaying the log. snapshotEntries: 1 makes the log begin with a
+	// snapshot. A new member then receives the whole database.
 	open := func() (*Store, error) { return Open(ctx, Config{Dir: dir, Log: log, snapshotEntries: 1}) }
 	s, err := open()
 	if err != nil {

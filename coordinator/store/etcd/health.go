@@ -16,7 +16,8 @@ import (
 // probeTimeout is how long Writable waits for the store.
 const probeTimeout = 2 * time.Second
 
-// Writable implements store.Store. Concurrent callers share one probe. On a hanging disk, each probe would block another thread.
+// Writable implements store.Store. Concurrent callers share one call of probe. Otherwise, each caller
+// would block another thread while the disk hangs.
 func (s *Store) Writable(ctx context.Context) (err error) {
 	select {
 	case result := <-s.probes.DoChan("", func() (any, error) { return nil, s.probe() }):
@@ -52,8 +53,8 @@ func (s *Store) probe() error {
 	if s.server != nil {
 		// Rev blocks while a commit of the database is running, so it detects a hanging disk.
 		s.server.Server.KV().Rev()
-		// Test the file system by removing a file that does not exist. Linux blocks the call on a frozen file system, and fails it on a
-		// read-only one. Both happen before it looks for the file.
+		// Test the file system by removing a file that does not exist. Linux blocks this call on a frozen file system, and returns an error on a
+		// read-only file system. It does so before it looks for the file, so ErrNotExist means that the test has passed.
 		if err := os.Remove(s.reserve.walFile("absent")); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -19,17 +19,18 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// MaxLearners is the number of members without a vote that a cluster may have. With two, one member can become three at once.
+// MaxLearners is the maximum number of learners (members without a vote) in a cluster. It is 2, so that two new
+// members can join a single member at the same time.
 const MaxLearners = 2
 
 const peerScheme = "https://"
 
-// Maintain tests the disk once in each maintainInterval. If a test takes longer than maxStall, Raft's leader hands over. The sum of both
-// leaves enough time to finish a takeover within 3 s.
+// maintainInterval is how often Maintain tests the disk. maxStall is how long a test may take before Raft's leader hands its leadership to
+// another member. Their sum is small enough that another coordinator can take over within 3 s after the disk begins to hang.
 const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
 
-// Member is the embedded etcd as a member of Raft. Addresses have the form HOST:PORT. The methods that change the membership need a quorum.
-// They don't check whether the change endangers that quorum, so the caller must.
+// Member is the embedded etcd as a member of a Raft cluster. Addresses have the form HOST:PORT. The methods that change the membership need
+// a quorum. They don't check whether the cluster still has a quorum after the change. The caller must check that.
 type Member struct {
 	server  *etcdserver.EtcdServer
 	reserve *reserve
@@ -85,7 +86,7 @@ func raftMember(id uint64, address string, learner bool) membership.Member {
 	}
 }
 
-// Advertise tells the other members where they reach this one. It does nothing if they know that already.
+// Advertise publishes the address at which the other members can reach this member. It does nothing if the address is unchanged.
 func (m *Member) Advertise(ctx context.Context, address string) error {
 	self := m.server.Cluster().Member(m.server.MemberID())
 	if self == nil || slices.Equal(self.PeerURLs, []string{peerScheme + address}) {
@@ -95,7 +96,7 @@ func (m *Member) Advertise(ctx context.Context, address string) error {
 	return err
 }
 
-// AddLearner adds a member without a vote, unless it exists.
+// AddLearner adds a member without a vote. If a member with this ID already exists, AddLearner updates its address instead.
 func (m *Member) AddLearner(ctx context.Context, id uint64, address string) error {
 	change := m.server.AddMember
 	if m.server.Cluster().Member(types.ID(id)) != nil {
@@ -124,11 +125,12 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 	return m.server.MoveLeader(ctx, m.ID(), id)
 }
 
-// Maintain does three jobs until ctx is canceled. It renews a follower's reserve of disk space, as Commit does for the leader. It notices
-// when a full store has room again. And it makes Raft's leader hand over while its disk hangs.
+// Maintain does three jobs until ctx is canceled. On a Raft follower, it refills the disk space that is reserved for etcd
+// (on the leader, Commit does that). It detects when a full store has room again. On Raft's leader, it hands the
+// leadership to another member if the disk hangs.
 //
-// Raft itself notices a hanging disk only when it writes to its log, and that write may never come. A hanging commit of the database blocks
-// all reads, and most writes follow a read (seen with etcd 3.7.5).
+// Raft itself notices a hanging disk only when it writes to its log, and that write may never start. The reason is that a hanging commit of
+// the database blocks all reads, and most writes wait for a read (seen with etcd 3.7.5).
 func (m *Member) Maintain(ctx context.Context) error {
 	counting := rate.Sometimes{Interval: 2 * time.Second}
 	var applied uint64
@@ -159,7 +161,7 @@ func (m *Member) Maintain(ctx context.Context) error {
 	}
 }
 
-// handOverUntil gives Raft's leadership to another member after each maxStall, until ctx ends.
+// handOverUntil waits for maxStall, and then tries to give Raft's leadership to another member. It repeats this until ctx ends.
 func (m *Member) handOverUntil(ctx context.Context) {
 	for {
 		if !wake.Sleep(ctx, maxStall) {

@@ -55,13 +55,14 @@ var (
 	errPreloadUnusable = errors.New("the preloaded records are missing or out of date")
 )
 
-// revisionBytes is the length of an encoded revision. A tombstone has one more byte.
+// revisionBytes is the length of an encoded revision in etcd's database. The revision of a deletion (a tombstone) has one more byte.
 const revisionBytes = 17
 
 // readFile copies the latest value of each key from etcd's database file, and starts to decode the values in the background. etcd
 // must not have the file open. readFile walks the whole database, so it reports corruption as ErrDamaged before etcd starts.
 func readFile(path string, codec Codec) (_ *preload, err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt database can point outside the mapped file
+	// A corrupt database can point outside the memory-mapped file. Turn the resulting fault into a panic, which is recovered below.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil { // bbolt reports corruption by panicking
 			err = fmt.Errorf("%s is %w: %v", path, store.ErrDamaged, p)
@@ -81,12 +82,14 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 		if keys == nil && (meta == nil || meta.Get(schema.MetaConsistentIndexKeyName) == nil) {
 			return errNew
 		}
-		if keys == nil || meta == nil { // etcd would recreate the buckets and start empty
+		// Report a missing bucket as damage. Otherwise etcd would create the bucket again, and start with an empty store.
+		if keys == nil || meta == nil {
 			return fmt.Errorf("%w: it lacks its records", store.ErrDamaged)
 		}
 		for _, name := range [][]byte{schema.FinishedCompactKeyName, schema.ScheduledCompactKeyName} {
 			if at := meta.Get(name); at != nil {
-				f.revision = max(f.revision, mvcc.BytesToRev(at).Main) // a compaction may have removed the write with the latest revision
+				// A compaction may have removed the write with the latest revision, so also consider the revision of the compaction.
+				f.revision = max(f.revision, mvcc.BytesToRev(at).Main)
 			}
 		}
 		if at := meta.Get(schema.MetaConsistentIndexKeyName); len(at) == 8 {
@@ -110,7 +113,8 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 				return nil
 			})
 		})
-		for i := range f.entries { // the values still point into the mapped file
+		// Copy the values, because they still point into the memory-mapped file, which will be closed.
+		for i := range f.entries {
 			f.entries[i].value = bytes.Clone(f.entries[i].value)
 		}
 		return err
@@ -126,7 +130,8 @@ func readFile(path string, codec Codec) (_ *preload, err error) {
 	return f, nil
 }
 
-// inOrder reports whether two consecutive keys of a bucket are sorted. If they are on different pages, a lookup must also find both.
+// inOrder reports whether two consecutive keys of a bucket are sorted. If the keys are on different pages of the file, it also checks that
+// a lookup finds both keys. That check detects a corrupt inner page of the B+ tree.
 func inOrder(b *bolt.Bucket, previous, key []byte) bool {
 	if bytes.Compare(previous, key) >= 0 {
 		return false

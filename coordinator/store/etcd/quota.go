@@ -17,25 +17,28 @@ import (
 // sizeTimeout limits how long a write waits for the size of an external etcd.
 const sizeTimeout = 500 * time.Millisecond
 
-// fullMargin is how many bytes a full store must shrink before it accepts users' objects again. The size includes the old pages of the last
-// two commits. So after large writes it falls by megabytes without any deletion, and that must not count as room.
+// fullMargin is how many bytes a full store must shrink before it accepts users' objects again. The measured size includes the old
+// pages of the last two commits. After large writes, the size therefore falls by megabytes although nothing was deleted. The margin
+// keeps the store from treating that drop as free space.
 const fullMargin = 32 << 20
 
-// priority orders the writes. When the quota or the disk runs out, the lowest ones are refused first.
+// priority is the importance of a write. When the quota or the disk space runs out, writes with the lowest priority are refused first.
 type priority int64
 
 const (
-	// latencies are the frames of checks' series. They are refused when the store has used four fifths of its quota.
+	// latencies is the priority of the latency history of checks. These writes are refused when the store has used four fifths of its quota.
 	latencies priority = iota - 1
-	// userObjects are the objects that users create, and events.
+	// userObjects is the priority of events and of the objects that users create.
 	userObjects
-	// ownObjects are nodes, and the objects that workloads create.
+	// ownObjects is the priority of nodes and of the objects that workloads create, such as the pods of a Deployment.
 	ownObjects
-	// clusterState is all other records, such as bindings, statuses, verdicts, alerts and the start of a deletion.
+	// clusterState is the priority of all other records, such as bindings of pods to nodes, statuses, verdicts and alerts. It also applies to
+	// a write that marks an object as being deleted.
 	clusterState
-	// leadership is elections and node leases. Without them, single-instance pods stop and no user can delete anything.
+	// leadership is the priority of leader elections and node leases. If these writes fail,
+	// single-instance pods stop, and no user can delete anything.
 	leadership
-	// removal is never refused.
+	// removal is the priority of a write that deletes a record. Such a write is never refused.
 	removal
 )
 
@@ -62,9 +65,9 @@ func priorityOf(txns []store.Txn) priority {
 	return lowest
 }
 
-// checkQuota returns store.ErrFull if the store is too large for a write of the given priority. Each priority may use an eighth of the
-// quota more than the one below it. etcd's own quota has no priorities. It refuses every put, so a full store could not even elect a
-// leader.
+// checkQuota returns store.ErrFull if the store is too large for a write of the given priority. Users' objects may fill the quota, and each
+// higher priority may use another eighth of the quota. etcd's own quota is not enough, because it has no priorities. It refuses every put,
+// so the coordinators could not even elect a leader on a full store.
 func (s *Store) checkQuota(ctx context.Context, p priority) error {
 	var used, quota int64
 	if s.server != nil && p < leadership {
@@ -75,13 +78,14 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 		// If the request fails, the write is allowed. etcd's own quota still applies.
 		status, _ := etcdserverpb.NewMaintenanceClient(conn).Status(ctx, &etcdserverpb.StatusRequest{})
 		used, quota = status.GetDbSizeInUse(), status.GetDbSizeQuota()/5*4
-		// etcd's quota counts the whole file, whose free pages may be too scattered for a large value.
-		// Frames and users' objects may fill it to 85% of etcd's quota, and muster's own objects to 95%.
+		// Also check the size of the whole file, because etcd's own quota applies to that size. The file can grow although it has free
+		// pages, if they are too scattered for a large value. Latencies and users' objects are refused when the file reaches 85% of
+		// etcd's quota, and ownObjects when it reaches 95%.
 		if size := status.GetDbSize(); quota > 0 && size >= quota+quota/16+quota/8*int64(max(p, userObjects)) {
 			return fmt.Errorf("%w: etcd's file has %d MiB, which is near its quota", store.ErrFull, size>>20)
 		}
 	}
-	// The quota is unknown, or does not apply to this priority. An external etcd reports it only since version 3.6.
+	// Allow the write if the quota is unknown, or does not apply to this priority. An external etcd reports its quota only since version 3.6.
 	if quota <= 0 {
 		return nil
 	}
@@ -130,9 +134,9 @@ func (s *Store) reclaim(ctx context.Context) error {
 	return nil
 }
 
-// awaitOldReads waits a few seconds for the reads that began before the last commit. The pages that they use can't be freed until they end.
-// etcd 3.7.5 ends even its own read in the background (storage/backend/batch_tx.go). It updates the number of open reads only at a commit,
-// so each round forces one.
+// awaitOldReads waits a few seconds for the reads that began before the last commit, because their pages can't be freed until they end.
+// Even etcd's own read transaction ends only in the background (etcd 3.7.5, storage/backend/batch_tx.go). etcd updates the number of open
+// reads only at a commit, so each iteration forces a commit.
 func (s *Store) awaitOldReads() {
 	database := s.server.Server.Backend()
 	for range 100 {
@@ -144,7 +148,8 @@ func (s *Store) awaitOldReads() {
 	}
 }
 
-// countFreePages updates UsedBytes. etcd counts a page as free only two commits later, and a full store may have no other commits.
+// countFreePages brings the result of UsedBytes up to date by forcing two commits. etcd counts a page as free only two commits after the
+// page was released, and a full store may have no other commits.
 func (s *Store) countFreePages() {
 	for range 2 {
 		s.server.Server.Backend().ForceCommit()

@@ -20,19 +20,23 @@ import (
 )
 
 const (
-	// segmentBytes is the size of a WAL segment. etcd's default of 64 MB would make the reserve three times as large.
+	// segmentBytes is the size of one file of etcd's write-ahead log (WAL). With etcd's default of 64 MB, three times
+	// as much disk space would have to be reserved.
 	segmentBytes = 12 << 20
-	// overshootBytes covers the last entries of a segment. etcd starts a new segment only after it has exceeded the old one.
+	// overshootBytes is extra space for the last entries of a WAL file. etcd starts a new file only
+	// after the old file has grown beyond segmentBytes.
 	overshootBytes = 4 << 20
-	// databaseReserve is the space that is allocated after the database's last page. It is larger than the writes that admit allows,
-	// because bbolt copies each page that it changes.
+	// databaseReserve is the number of bytes that are allocated in advance after the database's last page. It is more than reserve.admit lets
+	// callers write on a full disk, because bbolt also copies each page that it changes.
 	databaseReserve = 24 << 20
-	// renewBytes is how much is written between two renewals of the reserve.
+	// renewBytes is how many bytes may be written before reserve.renew refills the reserved disk space.
 	renewBytes = 1 << 20
-	// renewPause is the pause after a failed renewal. A failure takes milliseconds on a tmpfs.
+	// renewPause is the pause after a failed attempt to refill the reserved disk space. Without the pause, every write would repeat the
+	// attempt, and one failed attempt takes milliseconds on a tmpfs.
 	renewPause = 100 * time.Millisecond
-	// While the reserve can't be renewed, writes use it up. Users' objects are refused after userBytes, and each higher priority may write
-	// priorityBytes more. The sum is below segmentBytes, so etcd starts at most one new segment in that time.
+	// On a full disk, the reserved space can't be refilled, and writes use it up. userBytes is how many bytes may then be written before
+	// users' objects are refused. priorityBytes is how many more bytes each higher priority may write. The total for all priorities is below
+	// segmentBytes, so etcd starts at most one new WAL file while the disk is full.
 	userBytes, priorityBytes = 4 << 20, 2 << 20
 	// writeOverhead estimates the bytes of a write's key, conditions and framing.
 	writeOverhead = 512
@@ -40,23 +44,24 @@ const (
 
 func init() { wal.SegmentSizeBytes = segmentBytes } // etcd has no other setting for it
 
-// reserve keeps the embedded etcd running on a full disk, where etcd exits at its first failed write. It allocates blocks in
-// etcd's own files before etcd needs them. A separate file would not work: a pod can take its space as soon as it is deleted.
+// reserve keeps the embedded etcd running on a full disk. etcd exits at its first failed write, so reserve allocates blocks in etcd's own
+// files before etcd needs them. Keeping the space in a separate file would not work. That file would have to be deleted to free the space,
+// and a pod could then take the space before etcd does.
 type reserve struct {
 	dir string
 	log *slog.Logger
 	// databaseBytes returns the offset after the database's last page.
 	databaseBytes func() int64
 
-	short atomic.Bool // the last renewal has failed
+	short atomic.Bool // true if the last attempt to refill the reserved disk space has failed
 
 	mu      sync.Mutex
-	written int64     // bytes since the last successful renewal
-	failed  time.Time // when the last renewal failed; zero if it succeeded
+	written int64     // bytes written since the reserved disk space was last refilled
+	failed  time.Time // when the last attempt to refill that space failed; zero if it succeeded
 }
 
-// admit accounts for writes of the given size. It returns store.ErrFull if the disk is full and the reserve can't cover them. A nil
-// reserve admits everything.
+// admit checks whether a write of the given size is allowed, and adds the size to r.written. It returns store.ErrFull if the disk is full
+// and the reserved space for this priority is used up. If r is nil, every write is allowed.
 func (r *reserve) admit(p priority, bytes int) error {
 	if r == nil {
 		return nil
@@ -73,9 +78,10 @@ func (r *reserve) admit(p priority, bytes int) error {
 	return nil
 }
 
-// renew allocates the reserve. The caller must have exclusive access to r.
+// renew refills the reserved disk space in the WAL and in the database file. The caller must have exclusive access to r.
 func (r *reserve) renew() {
-	const leave = datadir.ReserveBytes // the rest of the coordinator's start needs that space
+	// Leave this many bytes free on the disk, because the other parts of the coordinator need them to start.
+	const leave = datadir.ReserveBytes
 	err := errors.Join(r.renewWAL(leave), datadir.Allocate(databaseFile(r.dir), r.databaseBytes()+databaseReserve, leave))
 	r.short.Store(err != nil)
 	if err == nil {
@@ -91,15 +97,16 @@ func (r *reserve) renew() {
 
 func (r *reserve) walFile(name string) string { return filepath.Join(r.dir, "member", "wal", name) }
 
-// renewWAL deletes obsolete segments, and allocates space for the current segment and the next two. An allocation fails unless leave bytes
-// stay free on the disk.
+// renewWAL deletes obsolete segments (files of the write-ahead log). It then allocates space for the current segment and the next two. The
+// parameter leave is the number of bytes that must stay free on the disk. An allocation fails if fewer bytes would be left.
 //
 // etcd prepares its next segment in the files 0.tmp and 1.tmp in turn. If that fails once, etcd exits when it needs the segment, even if
 // the disk has space again by then.
 func (r *reserve) renewWAL(leave int64) (err error) {
 	segments, snapshots := filesOf(r.walFile(""), ".wal"), filesOf(filepath.Dir(databaseFile(r.dir)), ".snap")
-	// The name of a segment or a snapshot consists of two numbers of 16 hex digits. The second number is a Raft index. The WAL may not
-	// mention the newest snapshot yet, so a restart may need all entries since the snapshot before it.
+	// Delete a segment only if all its entries are older than the second-newest snapshot. The WAL may not mention the newest
+	// snapshot yet, so a restart may need the entries since the second-newest one. A file name consists of two numbers of 16 hex
+	// digits, and the second number ([17:33]) is a Raft index.
 	for len(segments) > 1 && len(snapshots) > 1 && segments[1][17:33] <= snapshots[len(snapshots)-2][17:33] {
 		if err := os.Remove(r.walFile(segments[0])); err != nil {
 			return err
@@ -126,8 +133,9 @@ func filesOf(dir, suffix string) (names []string) {
 	return names
 }
 
-// skipSnapshotOnFullDisk handles etcd's panics. Each Raft snapshot needs a new file, which can't be reserved. etcd can continue
-// without the snapshot if the WAL since the previous one stays. That is why renewWAL deletes the segments, and etcd does not.
+// skipSnapshotOnFullDisk is a hook for etcd's logger. It suppresses the panic when etcd can't save a Raft snapshot on a full disk. Each
+// snapshot needs a new file, so its space can't be reserved in advance. etcd can continue without the snapshot, as long as the WAL since
+// the previous snapshot is kept. For this reason, etcd's own deletion of WAL files is disabled, and renewWAL deletes them instead.
 type skipSnapshotOnFullDisk struct{}
 
 func (skipSnapshotOnFullDisk) OnWrite(e *zapcore.CheckedEntry, fields []zapcore.Field) {

@@ -46,7 +46,7 @@ func New() *Store {
 
 var _ store.Store = (*Store)(nil)
 
-// enter locks s.mu, unless it returns an error.
+// enter locks s.mu and returns nil. If ctx has ended or the store is closed, it returns an error and leaves s.mu unlocked.
 func (s *Store) enter(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

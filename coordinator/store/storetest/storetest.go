@@ -382,7 +382,8 @@ func watch(t *testing.T, h Harness) {
 	change("a", "n2")
 	change("before", "")
 	change("b", "n3")
-	anySize := cmpopts.IgnoreFields(store.Change{}, "Size") // it depends on the encoding
+	// Ignore Change.Size, because it depends on how the store encodes the records.
+	anySize := cmpopts.IgnoreFields(store.Change{}, "Size")
 	if diff := cmp.Diff(want, next(t, w, len(want)), anySize); diff != "" {
 		t.Errorf("changes differ:\n%s", diff)
 	}

@@ -24,9 +24,9 @@ import (
 const (
 	// encryptedType is memberlist's type of an encrypted message on a stream.
 	encryptedType = 10
-	// version stands for AES-GCM without padding.
+	// version is memberlist's number for the encryption format. Version 1 is AES-GCM without padding.
 	version = 1
-	// headerSize is the size of the type and the length.
+	// headerSize is the size in bytes of a message's header on a stream: 1 for the type, and 4 for the length.
 	headerSize = 5
 )
 

@@ -39,7 +39,7 @@ func New(delay time.Duration) *Network {
 	return &Network{delay: delay, endpoints: map[string]*Endpoint{}, streams: map[*stream]bool{}}
 }
 
-// Cut partitions the network. Addresses a and b cannot communicate if between(a, b) or between(b, a) is true. Each call replaces
+// Cut partitions the network. Two addresses cannot communicate if the callback returns true for them, in either order. Each call replaces
 // the previous partition. Cut(nil) removes the partition.
 func (n *Network) Cut(between func(a, b string) bool) {
 	n.mu.Lock()

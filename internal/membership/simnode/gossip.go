@@ -25,30 +25,30 @@ const (
 	maxPacket = 1 << 16
 	// pingTimeout is how long a real member waits for the response to a ping.
 	pingTimeout = 250 * time.Millisecond
-	// DeadCheckTime is how long a real witness tries to reach a dead node before it gives up.
+	// DeadCheckTime is how long a real member tries to reach a dead node when another member has asked it to check that node.
 	DeadCheckTime = 550 * time.Millisecond
 	// suspicionDelay is how long real members need to suspect a node after its death. The next probe starts after about
 	// 500 ms, and fails after another 500 ms.
 	suspicionDelay = time.Second
-	// accusers is the number of nodes that report each dead node as suspect. With this many reports, memberlist uses
-	// its shortest suspicion timeout.
+	// accusers is the number of simulated nodes that report each dead node as "suspect", which is memberlist's state before "dead". With this
+	// many reports, memberlist waits its shortest time before it declares the node dead.
 	accusers = 3
 	// deathInterval is the minimum time between the reports of two deaths. It keeps the rate at that of real gossip,
 	// which delivers at most about 750 suspicions per second to a member.
 	deathInterval = 4 * time.Millisecond
 )
 
-// Cluster describes the gossip of real members.
+// Cluster has the settings with which the simulated nodes join the gossip of real members.
 type Cluster struct {
 	ID string
-	// Key has 16, 24 or 32 bytes. The nodes do not follow a rotation.
+	// Key is the gossip key, with 16, 24 or 32 bytes. The simulated nodes keep using it even if the cluster rotates its key.
 	Key []byte
 	// Seed is HOST:PORT of a real member on this machine.
 	Seed string
 }
 
-// Join makes all nodes members of the cluster. The seed's member list has them a moment later. Join fails if the key is invalid or the
-// seed does not answer. Call it once.
+// Join makes all simulated nodes members of the cluster. They appear in the member list of c.Seed shortly after Join returns. Join fails if
+// the key is invalid or the seed does not answer. Call it once.
 func (n *Nodes) Join(ctx context.Context, c Cluster) (err error) {
 	n.label = "muster/" + c.ID
 	n.wire, err = envelope.New(n.label, c.Key)
@@ -107,7 +107,8 @@ func (n *Nodes) exchangeLists(ctx context.Context, address string, members []mem
 	return n.mergeList(body)
 }
 
-// serveStream answers a ping or an exchange of member lists over TCP. After any error, the caller only sees a closed connection.
+// serveStream answers a ping or an exchange of member lists over TCP. It reports no
+// errors: the peer only sees that the connection is closed.
 func (n *Nodes) serveStream(to *node, conn net.Conn) {
 	conn, _, err := memberlist.RemoveLabelHeaderFromStream(conn)
 	if err != nil {
@@ -174,9 +175,9 @@ func (n *Nodes) handle(ctx context.Context, to *node, from netip.AddrPort, messa
 		if decode(body, &p) != nil {
 			return
 		}
-		// The forwarded ping names the original sender as its source. The target then responds directly to that sender,
-		// and this node needs no state. It always sends the nack, because the sender ignores a nack that follows a
-		// response.
+		// The sender asks this node to ping a third member. The forwarded ping names the original sender as its source. The target then responds
+		// directly to that sender, so this node needs no state and never sees the response. If the sender wants a nack (a report of no response),
+		// this node therefore always sends it. That is harmless, because the sender ignores a nack that follows a response.
 		forwarded := ping{SeqNo: p.SeqNo, Node: p.Node, SourceAddr: p.SourceAddr, SourcePort: p.SourcePort}
 		n.send(to, addrPort(p.Target, p.Port), encode(pingMsg, forwarded))
 		if p.Nack {
@@ -263,7 +264,8 @@ func (n *Nodes) recordRealMember(m memberState) {
 	}
 }
 
-// refute announces that a node is alive, with a higher incarnation than the accusation has.
+// refute answers a report that a living node is suspect or dead. It announces that the node is alive. The announcement has a higher
+// incarnation number (memberlist's version of a member's state) than the report, so it overrides the report.
 func (n *Nodes) refute(accused *node, incarnation uint32) {
 	n.mu.Lock()
 	m := n.members[accused.name]
@@ -280,9 +282,9 @@ type death struct {
 	at   time.Time
 }
 
-// reportDeaths makes living nodes report each killed node as suspect, until ctx ends. The real members then declare it
-// dead after their own timeout. Without these reports, the few real members would need many minutes to probe the killed
-// node among thousands.
+// reportDeaths makes living nodes report each killed node as "suspect" (memberlist's state before "dead"), until ctx ends. The
+// real members then declare the killed node dead after their own timeout. Without these reports, the few real members would need
+// many minutes to probe the killed node among thousands.
 func (n *Nodes) reportDeaths(ctx context.Context) {
 	for {
 		select {

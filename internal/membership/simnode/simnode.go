@@ -1,7 +1,9 @@
-// Package simnode simulates the guards and the gossip members of thousands of nodes, for load tests.
+// Package simnode simulates thousands of nodes for load tests. For each node, it simulates the gossip member and the guard, which is the
+// small process that answers even if the agent is dead.
 //
-// Each node has its own loopback address. All nodes share three sockets and one member list, so a node costs nothing until a packet
-// arrives for it. A living node answers the real members as a real node does. A dead node answers nothing, and refuses nothing.
+// Each node has its own loopback address. All nodes share three sockets and one member list, so a node costs nothing
+// until a packet arrives for it. A living node answers the real members as a real node does. A dead node stays silent: it
+// sends no response, and it does not refuse connections.
 //
 // The nodes send nothing to each other. gossip.go simulates the effects of that traffic on the real members, and wire.go has
 // memberlist's wire format.
@@ -43,7 +45,7 @@ func Address(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{127, 1, byte(i >> 8), byte(i)}) //nolint:gosec // the two bytes of i
 }
 
-// BootID returns the boot ID that the guard of the node with index i reports.
+// BootID returns the kernel boot ID of the simulated node with index i.
 func BootID(i int) string { return fmt.Sprintf("%032x", i) }
 
 // Ports are the ports that all nodes share.
@@ -74,7 +76,8 @@ type Nodes struct {
 	guards, streams net.Listener
 	packets         *ipv4.PacketConn
 
-	// label and wire are unset until Join closes joined.
+	// label is the cluster's label in gossip messages, and wire encrypts these messages. Join sets both fields, and then
+	// closes the channel joined. Do not read them before that.
 	label  string
 	wire   *envelope.Codec
 	joined chan struct{}
@@ -189,8 +192,8 @@ func (n *Nodes) Kill(names []string) {
 // alive reports whether the node exists and has not been killed.
 func (n *node) alive() bool { return n != nil && !n.dead.Load() }
 
-// accept calls serve for each connection to a living node, until ctx ends. The kernel also accepts connections for a dead node.
-// These get no data, and stay open until the caller gives up.
+// accept calls serve for each connection to a living node, until ctx ends. The kernel also accepts connections for a dead node. Such a
+// connection gets no data, and stays open until the peer closes it.
 func (n *Nodes) accept(ctx context.Context, l net.Listener, serve func(*node, net.Conn)) {
 	for ctx.Err() == nil {
 		conn, err := l.Accept()

@@ -28,13 +28,14 @@ const (
 )
 
 const (
-	// checksumHeader is the size of the type and the checksum.
+	// checksumHeader is the size in bytes of the header of a checksumMsg: 1 for the type, and 4 for the checksum.
 	checksumHeader = 5
 	// maxStreamMessage is memberlist's limit for a message over TCP, in bytes.
 	maxStreamMessage = 20 << 20
 )
 
-// ping is a direct or an indirect ping. Only the latter has Target, Port and Nack.
+// ping is a direct ping, or an indirect ping, which asks the receiver to ping another
+// member. Only an indirect ping has Target, Port and Nack.
 type ping struct {
 	SeqNo      uint32
 	Node       string
@@ -50,13 +51,13 @@ type ack struct {
 	SeqNo uint32
 }
 
-// accusation says that a member is suspect or dead.
+// accusation is memberlist's message that a member is suspected to be dead, or is declared dead.
 type accusation struct {
 	Incarnation uint32
 	Node, From  string
 }
 
-// alive announces a member, or refutes an accusation that has a lower incarnation.
+// alive is memberlist's message that a member is alive. It overrides an accusation that has a lower Incarnation number.
 type alive struct {
 	Incarnation uint32
 	Node        string

@@ -24,7 +24,7 @@ const (
 	MaxReceivers      = 8
 )
 
-// LabelGroup is the label by which the page groups checks.
+// LabelGroup is the label by which muster's web page groups checks.
 const LabelGroup = "group"
 
 // Spec is the desired state of a Check. The API message CheckSpec documents the defaults and the valid ranges.
@@ -38,7 +38,8 @@ type Spec struct {
 	DependsOn string
 	// NoAlert turns off the check's notifications.
 	NoAlert bool
-	// AlertAfter is how long a target must be Down or Warning before a notification. It is nil only before defaulting.
+	// AlertAfter is how long a target must be Down or Warning before a notification is sent. It is nil only until the function
+	// Default has run.
 	AlertAfter *time.Duration
 	// Receivers names the receivers of the check's alerts. Empty means "default".
 	Receivers []string
@@ -53,7 +54,7 @@ const (
 	IPv6 IPFamily = "IPv6"
 )
 
-// Addresses says which addresses of a name an attempt probes. The empty value means AnyAddress.
+// Addresses selects whether an attempt probes any one IP address of a host name, or all of them. The empty value means AnyAddress.
 type Addresses string
 
 // The values of Addresses.
@@ -65,11 +66,12 @@ const (
 // From selects the nodes that probe a target.
 type From struct {
 	Nodes int32
-	// Quorum is the number of failing votes that make a target Down. Zero selects the default: a majority of the nodes must fail, and these
-	// nodes must be in at least two zones if a second zone can vote.
+	// Quorum is the number of nodes that must report a failure to make a target Down. Zero selects the default: a majority of the nodes must
+	// report a failure. If nodes in more than one zone can vote, the failing nodes must also be in at least two zones.
 	Quorum       int32
 	NodeSelector map[string]string
-	// SecretsOnOutposts allows outposts to receive a check that uses a Secret.
+	// SecretsOnOutposts is true if outposts may receive this check although it uses a Secret. An outpost is
+	// an agent that only probes checks, and runs no pods.
 	SecretsOnOutposts bool
 }
 
@@ -79,8 +81,8 @@ type TLS struct {
 	SecretName         string
 	ServerName         string
 	InsecureSkipVerify bool
-	// AllowLegacy allows TLS 1.0, TLS 1.1 and old ciphers. If it is nil, a check that uses a Secret refuses them. Any other check accepts
-	// them, and passes with a warning.
+	// AllowLegacy is true if TLS 1.0, TLS 1.1 and old ciphers are allowed. If it is nil, the result depends on the check. A check that uses a
+	// Secret refuses these versions and ciphers. Any other check accepts them, and passes with a warning.
 	AllowLegacy *bool
 	// CertificateOnly ends each attempt as soon as the server's certificate has been verified. The attempt sends no request.
 	CertificateOnly bool
@@ -124,7 +126,7 @@ const (
 	SecretKeyKey  = "tls.key"
 )
 
-// SecretKeys returns the values of Secrets that the probe may use.
+// SecretKeys returns references to the Secret values that the probe may use.
 func (p *Probe) SecretKeys() (refs []SecretKeyRef) {
 	if p.TLS != nil && p.TLS.SecretName != "" {
 		refs = []SecretKeyRef{{p.TLS.SecretName, SecretKeyCA}, {p.TLS.SecretName, SecretKeyCert}, {p.TLS.SecretName, SecretKeyKey}}
@@ -189,8 +191,8 @@ func (c *Check) WhyNoNode() string {
 // PausedUntil returns the time of AnnotationPauseUntil, or zero.
 func (c *Check) PausedUntil() time.Time { return c.AnnotatedTime(spec.AnnotationPauseUntil) }
 
-// annotationPausedBy is the annotation in which WithPause stores the name of a notice. The key contains a space, so validation rejects it,
-// and users can't set it.
+// annotationPausedBy is the annotation in which WithPause stores the name of the Notice (a maintenance) that pauses the check. The key
+// contains a space on purpose: validation rejects such a key, so users can't set it.
 const annotationPausedBy = "paused by"
 
 // WithPause returns a copy of the check that is paused until the given time. notice is the name of the Notice that causes the pause, or
@@ -203,10 +205,10 @@ func (c *Check) WithPause(until time.Time, notice string) *Check {
 	return &paused
 }
 
-// PausedBy returns the notice that was passed to WithPause.
+// PausedBy returns the name of the Notice (a maintenance) that pauses the check, or "". Only a copy from WithPause has this name.
 func (c *Check) PausedBy() string { return c.Annotations[annotationPausedBy] }
 
-// Handler returns the handler of the check's targets, or "" if it has none.
+// Handler returns the protocol of the check's targets, such as "http". It returns "" if the check has no target.
 func (c *Check) Handler() spec.CheckHandler {
 	for _, target := range c.Spec.Targets {
 		if target != "" {

@@ -8,31 +8,35 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// KeptDays limits the daily counters of a target.
+// KeptDays is the number of days for which a target's daily counters (see DaySummary) are kept.
 const KeptDays = 90
 
-// TargetRecord is the stored state of one target. It is written only after a transition, a notification, a new slot or a ping.
+// TargetRecord is the stored state of one target of a check. It is not written for each attempt, but only after one of these events: the
+// target has a Transition, an alert is delivered, the target gets a new Slot, or the job of a push check reports.
 type TargetRecord struct {
 	CheckUID, Target string
 	// CreateTime is when the target was added. Earlier time is not measured.
 	CreateTime time.Time
-	// Transitions has at most 50, oldest first. The last one is the current state.
+	// Transitions has the last 50 changes of the target's state at most, oldest first. The last entry is the current state.
 	Transitions []Transition
 	// Days has the daily counters for the time before the last transition, for at most KeptDays. A day is left out if both counters are
 	// zero.
 	Days []DaySummary
-	// UnsteadySince matters for a flapping target, whose oldest transitions are dropped. If the oldest kept transition continues a series
-	// of quick transitions, it is the start of that series. Otherwise it is zero.
+	// UnsteadySince keeps the time at which a target began to flap, because the oldest entries of Transitions are dropped. It is set if the
+	// oldest kept transition continues a series of quick transitions, and is then the start of that series. Otherwise it is zero.
 	UnsteadySince time.Time
-	// Outages has the last 50 outages that ended by the last transition, oldest first.
+	// Outages has the last 50 periods in which the target was Down, oldest first. It has only the periods
+	// that had ended at the time of the last transition.
 	Outages []Outage
-	// Outages and Transitions are complete from these times on. Zero means that none was dropped.
+	// OutagesSince is the time from which Outages is complete. It is zero if no outage was dropped.
+	// TransitionsSince is the time from which Transitions is complete. It is zero if no transition was dropped.
 	OutagesSince, TransitionsSince time.Time
-	// Slot is the target's position in the stored frames of latencies, counted from 1. It is 0 if the target has none. SlotTime is when the
-	// target got the slot. Older data in that slot belongs to another target.
-	Slot     int32
+	// Slot is the target's position in the latency history, counted from 1. That history is stored as frames, and each frame has one
+	// slot per target. Slot is 0 if the target has no slot.
+	Slot int32
+	// SlotTime is when the target got its slot. Older data in that slot belongs to another target.
 	SlotTime time.Time
-	// LastPing is nil unless the target is that of a push check.
+	// LastPing is set only for a push check, in which a job reports to muster. It has the state of that job.
 	LastPing *PingRecord
 }
 
@@ -63,20 +67,22 @@ type Point struct {
 	Mean, Max   time.Duration
 }
 
-// Uptime looks at the time between from and now, but at most at the last KeptDays. It returns the share of the measured time in which the
-// target was not Down, and how long it was Down. The share is nil if nothing was measured. The record must include the time up to now, as a
-// record from GetCheckHistory does.
+// Uptime covers the interval that starts at the parameter from and ends at the parameter now, but at most the last KeptDays days. It
+// returns the share of the measured time in which the target was not Down, and how long the target was Down. The share is nil if nothing
+// was measured. The record must be up to date until the end of the interval, as a record from GetCheckHistory is.
 //
-// The daily counters are exact, but from can be in the middle of a day. The rest of that day is computed from the transitions. If some of
-// those were dropped, the downtime comes from the outages. What is still unknown counts as evenly spread over the day.
+// The daily counters are exact, but the interval can start in the middle of a day. Uptime computes the rest of that day
+// from the transitions. If some of these transitions were dropped, it takes the downtime from the outages. Any time that is
+// still unknown counts as evenly spread over the day.
 func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
 	from = spec.Later(from, r.CreateTime, now.Truncate(spec.Day).Add(-(KeptDays-1)*spec.Day))
-	// prorate spreads a total evenly over the time from start to end, and returns the part that lies between from and now.
+	// prorate spreads a total evenly over the time between start and end. It returns the part that lies in the interval of Uptime.
 	prorate := func(total time.Duration, start, end time.Time) time.Duration {
 		return time.Duration(float64(total) * (float64(spec.Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
 	}
 	measured := now.Sub(from)
-	// If the transitions of the first day are incomplete, its downtime is an estimate. That estimate can't be above most.
+	// If the transitions of the first day are incomplete, the downtime of that day must be estimated. The variable estimate holds
+	// the result, and the variable most is its upper limit.
 	var estimate, most time.Duration
 	for _, day := range r.Days {
 		start := time.Unix(int64(day.Day)*int64(spec.Day/time.Second), 0)
@@ -96,7 +102,8 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 		down += day.Down
 	}
 	if most > 0 && !from.Before(r.OutagesSince) {
-		// The outages are complete, so they give a better estimate. Their sum includes the later days, which down has counted already.
+		// No outage in the interval was dropped, so the outages give a better estimate for the first day. Their sum also covers the later days,
+		// which the variable down already includes. So subtract down from the sum.
 		estimate = -down
 		for _, outage := range r.Outages {
 			estimate += prorate(outage.Duration, outage.StartTime, cmp.Or(outage.EndTime, now))

@@ -19,7 +19,7 @@ type Notice struct {
 // NoticeType determines the effect of a notice.
 type NoticeType string
 
-// A Maintenance pauses its checks while a window is open. An Incident is only a text.
+// The types of notices. NoticeMaintenance pauses the selected checks while the notice is active. NoticeIncident only shows a message.
 const (
 	NoticeMaintenance NoticeType = "Maintenance"
 	NoticeIncident    NoticeType = "Incident"
@@ -31,15 +31,17 @@ type NoticeSpec struct {
 	Selector spec.Selector
 	Message  string
 	Public   bool
-	// Schedule and TimeZone are like those of a CronJob. At each scheduled time, a window opens and lasts for Duration.
+	// Schedule and TimeZone have the same format as in a CronJob. At each scheduled time, the notice becomes
+	// active for Duration. Such a period is called a window.
 	Schedule, TimeZone string
 	Duration           time.Duration
-	// A notice without a schedule has one window, from StartTime to EndTime. A zero StartTime means the notice's creation. A zero EndTime
-	// means that the window stays open.
+	// StartTime and EndTime apply to a notice without a schedule, which is active once, between these times. A zero StartTime means the
+	// notice's creation. A zero EndTime means that the notice stays active.
 	StartTime, EndTime time.Time
 }
 
-// NoticeStatus describes the result of Notice.Window, and counts the selected checks. It is computed on demand and never stored.
+// NoticeStatus tells whether a notice is active, when its current or next active period starts and ends, and how many checks it
+// selects. It is computed on demand and never stored.
 type NoticeStatus struct {
 	Active             bool
 	StartTime, EndTime time.Time
@@ -49,7 +51,8 @@ type NoticeStatus struct {
 // MaxNotices limits the notices of a namespace.
 const MaxNotices = 200
 
-// maxJoinedWindows limits how many windows Notice.Window joins. If the windows of a schedule always overlap, it would never finish.
+// maxJoinedWindows limits how many overlapping windows (periods in which a notice is active) Notice.Window merges into one. Without the
+// limit, Window would never return for a schedule whose windows always overlap.
 const maxJoinedWindows = 1000
 
 // Selects reports whether the notice applies to a check.
@@ -57,10 +60,11 @@ func (n *Notice) Selects(c *Check) bool {
 	return n.Namespace == c.Namespace && n.Spec.Selector.Matches(c.Labels)
 }
 
-// Window returns the window that is open at a time, or else the next one. It reports false if there is none within five years.
-// A window includes its start, but not its end. The end is zero for an Incident that has none.
+// Window returns the window (a period in which the notice is active) that contains the given time, or else the next
+// window. It reports false if there is no window within five years. A window includes its start, but not its end.
+// The end is zero for an Incident without an end time.
 //
-// If later windows of a schedule overlap or touch the window, they extend it. At most 1,000 do so in one call.
+// If later windows of a schedule overlap or touch the window, Window merges them into the result. It merges at most 1,000 windows.
 func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 	s := &n.Spec
 	if s.Schedule == "" {
@@ -69,8 +73,8 @@ func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 		}
 		return cmp.Or(s.StartTime, n.CreateTime), s.EndTime, true
 	}
-	// A window is still open if it began less than one Duration ago. But if the user has resumed the checks, the windows that began
-	// before that are over.
+	// Search for the first window (active period) that began less than one Duration ago, because that window is still open. But a user can end
+	// a maintenance early by resuming the checks. Then skip the windows that began before the user did so.
 	after := at.Add(-s.Duration)
 	if resumed := n.AnnotatedTime(spec.AnnotationResumed); resumed.After(after) {
 		after = resumed
@@ -146,7 +150,8 @@ func validateNoticeSchedule(s *NoticeSpec) validation.List {
 	return errs
 }
 
-// neverCloses reports whether the windows of a schedule have no gap. It looks at more than a month, which has all days and weekdays.
+// neverCloses reports whether the schedule keeps the notice active without a gap. It tests 32 days, so that the test
+// includes every day of the month and every weekday.
 func (s *NoticeSpec) neverCloses() bool {
 	notice := Notice{Spec: *s}
 	first := time.Date(2030, 1, 31, 0, 0, 0, 0, time.UTC)

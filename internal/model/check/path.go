@@ -2,12 +2,12 @@ package check
 
 import "time"
 
-// MaxPathHops limits Path.Hops, and the TTL of a hop.
+// MaxPathHops limits the number of entries in Path.Hops, and so also the highest TTL in a trace.
 const MaxPathHops = 30
 
 // Values of Path.Message.
 const (
-	// NoTrace is the message for a node that does not trace, according to NodeInfo.CheckTrace.
+	// NoTrace is the message for a node that can't run traceroutes. NodeInfo.CheckTrace is false for such a node.
 	NoTrace = "the node's agent has --check-trace=false, or is of an older build"
 	// TooManyTraces is the message for a request that the coordinator or the agent has dropped, because its queue was full.
 	TooManyTraces = "too many traces are waiting on the node"
@@ -19,7 +19,7 @@ type Path struct {
 	Time time.Time
 	// Address is the traced IP address. It may be empty if the trace could not run.
 	Address string
-	// Reached means that Address itself has answered. It is then the last hop.
+	// Reached is true if the traced address itself has answered. That address is then the last entry of Hops.
 	Reached bool
 	// Hops has the TTLs 1, 2, 3 and so on, without a gap.
 	Hops []PathHop
@@ -30,7 +30,7 @@ type Path struct {
 // PathHop is the answer to the packets with one TTL.
 type PathHop struct {
 	TTL int32
-	// Address is the IP address that has answered, and RTT the round trip. Both are zero for a silent hop.
+	// Address is the IP address that has answered. RTT is the round-trip time. Both are zero if there was no answer for this TTL.
 	Address string
 	RTT     time.Duration
 }

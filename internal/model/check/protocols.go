@@ -16,15 +16,16 @@ import (
 // This file declares the protocols of checks. Each has a section with its schemes, settings, defaults, validation and Secret keys.
 // docs/extending.md shows how to add one.
 
-// Probe contains the settings that a node needs to probe a target. When they change, the coordinator discards the existing votes. At most
-// one of the fields for a handler, such as HTTP or TCP, is set.
+// Probe contains the settings that a node needs to probe a target. When the settings change, the coordinator discards the nodes' existing
+// results (votes). At most one of the fields for a protocol, such as HTTP or TCP, is set.
 type Probe struct {
 	Period, Timeout                    time.Duration
 	FailureThreshold, SuccessThreshold int32
-	// WarnAfter makes a slower attempt pass with a warning. Zero turns that off.
+	// WarnAfter is a limit for the duration of an attempt. A successful attempt that takes longer
+	// passes with a warning. Zero turns this warning off.
 	WarnAfter time.Duration
-	// CertificateWarningDays makes an attempt pass with a warning if a certificate expires sooner. Zero turns that off. It is nil
-	// only before defaulting.
+	// CertificateWarningDays is a number of days. If a certificate expires within that time, the attempt passes with a warning. Zero turns
+	// this warning off. The field is nil only until the function Default has run.
 	CertificateWarningDays *int32
 	// WarnFailurePercent is the percentage of failed attempts at which a target counts as flaky and gets a warning. nil means 10. Zero
 	// turns the warning off.
@@ -47,7 +48,7 @@ type Probe struct {
 	Push      *Push
 }
 
-// The handlers.
+// The handlers. A handler is the code that probes targets with one protocol.
 const (
 	HandlerHTTP      spec.CheckHandler = "http"
 	HandlerWebSocket spec.CheckHandler = "websocket"
@@ -93,13 +94,13 @@ type HTTP struct {
 	Version string
 }
 
-// HeaderMatch is an assertion on a response header, as in blackbox_exporter.
+// HeaderMatch is an assertion on a response header, as in Prometheus' blackbox_exporter.
 type HeaderMatch struct {
 	Header, Regexp string
 	AllowMissing   bool
 }
 
-// WithDefaults returns a copy that has a method. h may be nil.
+// WithDefaults returns a copy of h in which an empty Method is replaced with GET. h may be nil.
 func (h *HTTP) WithDefaults() *HTTP {
 	settings := *cmp.Or(h, &HTTP{})
 	settings.Method = cmp.Or(settings.Method, "GET")
@@ -134,7 +135,8 @@ func (a JSONAssertion) Compares() bool {
 
 func validateJSONAssertion(at string, a JSONAssertion) validation.List {
 	errs := validateLength(at+".path", a.Path, 256)
-	// With recursion or unions, the work could grow much faster than the size of the body.
+	// Refuse JSONPath's recursion (..) and unions (a,b). With them, the time to evaluate a
+	// path could grow much faster than the size of the body.
 	isPlain := a.Path != "" && !strings.Contains(a.Path, "..") && !strings.ContainsAny(a.Path, "{},")
 	if len(errs) == 0 && !isPlain {
 		errs.Add(at+".path", validation.Invalid, a.Path, `must be a path such as .items[0].name, without braces, commas or ".."`)
@@ -223,7 +225,8 @@ func validateHTTPAssertions(at string, h *HTTP) validation.List {
 	)
 }
 
-// validateForbiddenPattern validates a pattern that a text must not match. required has the patterns that the same text must match.
+// validateForbiddenPattern validates a pattern that a text must not match. The parameter
+// required has the patterns that the same text must match.
 func validateForbiddenPattern(at, pattern string, required []string) validation.List {
 	errs := validatePattern(at, pattern)
 	if alwaysMatches(pattern) || slices.Contains(required, pattern) {
@@ -381,8 +384,8 @@ func DecodeHex(digits string) ([]byte, error) {
 	return hex.DecodeString(strings.Join(strings.Fields(digits), ""))
 }
 
-// validateHex validates a field with hexadecimal digits, such as sendHex. text is the value of the same step's field for plain text, such
-// as send. A step may set only one of the two.
+// validateHex validates a field with hexadecimal digits, such as sendHex. The parameter text is the value of the same step's field for
+// plain text, such as send. A step may set only one of the two.
 func validateHex(at, digits, text string) validation.List {
 	if errs := validateShortText(at, digits); digits == "" || len(errs) > 0 {
 		return errs
@@ -433,19 +436,21 @@ type DNS struct {
 	// FailIfNoneMatchesRegexp lists patterns. Each pattern must match at least one record of the answer. The records are written in zone
 	// file format.
 	FailIfNoneMatchesRegexp []string
-	// A pattern in FailIfMatchesRegexp must not match any record. A pattern in FailIfNotMatchesRegexp must match every record.
+	// FailIfMatchesRegexp lists patterns that must not match any record of the answer.
+	// FailIfNotMatchesRegexp lists patterns that must each match every record of the answer.
 	FailIfMatchesRegexp, FailIfNotMatchesRegexp []string
 	// AllowEmpty lets an answer with the code NOERROR pass, even if it has no record of the type QueryType.
 	AllowEmpty bool
 }
 
-// DNSQueryTypes and DNSRcodes are the values of DNS.QueryType and DNS.ValidRcodes.
+// DNSQueryTypes lists the valid values of DNS.QueryType. DNSRcodes lists the valid entries of DNS.ValidRcodes.
 var (
 	DNSQueryTypes = strings.Fields("A AAAA ANY CAA CNAME DNSKEY DS HTTPS MX NAPTR NS PTR SOA SRV SSHFP SVCB TLSA TXT")
 	DNSRcodes     = strings.Fields("NOERROR FORMERR SERVFAIL NXDOMAIN NOTIMP REFUSED")
 )
 
-// WithDefaults returns a copy that has a name in ASCII, a query type and response codes. d may be nil.
+// WithDefaults returns a copy of d in which QueryName is in ASCII, and in which QueryType and ValidRcodes
+// have their defaults if they were empty. d may be nil.
 func (d *DNS) WithDefaults() *DNS {
 	settings := *cmp.Or(d, &DNS{})
 	settings.QueryName = ASCIIHost(settings.QueryName)

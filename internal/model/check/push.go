@@ -14,8 +14,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// HandlerPush is the handler of checks whose job reports to a coordinator. No node probes such a check. docs/push.md has the rules for
-// users.
+// HandlerPush is the handler of push checks. In a push check, a job such as a backup reports to a coordinator with a request, called a
+// ping. No node probes such a check. docs/push.md has the rules for users.
 const HandlerPush spec.CheckHandler = "push"
 
 const (
@@ -23,10 +23,10 @@ const (
 	MaxPushChecks = 5000
 	// MaxPushPeriod limits the period of a push check.
 	MaxPushPeriod = 366 * spec.Day
-	// EarlyPing allows for a job whose clock is a little ahead. A ping that arrives this long before a scheduled time still counts for that
-	// time.
+	// EarlyPing is a tolerance for a job whose clock is a little ahead. If the job's report (ping) arrives at most this long before a
+	// scheduled time, it counts as the report for that time.
 	EarlyPing = 2 * time.Second
-	// SecretKeyToken is the key of the Secret in Push.SecretName.
+	// SecretKeyToken is the key under which the Secret named by Push.SecretName stores the check's token.
 	SecretKeyToken = "token"
 )
 
@@ -39,11 +39,12 @@ var pushProtocol = protocol{
 	secretKeys:    func(p *Probe) []SecretKeyRef { return []SecretKeyRef{{p.Push.SecretName, SecretKeyToken}} },
 }
 
-// Push says when a job must send a ping. The API's message of the same name has the defaults and bounds.
+// Push defines when a job must report to muster. Such a report is an HTTP request, called a ping. The API's
+// message of the same name has the defaults and bounds.
 type Push struct {
 	// Schedule is a line of a crontab. If it is empty, a ping is due Probe.Period after the last one.
 	Schedule, TimeZone string
-	// Grace is how long after the due time a ping may arrive. It is nil only before defaulting.
+	// Grace is how long after the due time a ping may arrive. It is nil only until the function Default has run.
 	Grace      *time.Duration
 	SecretName string
 }
@@ -52,14 +53,14 @@ type Push struct {
 type PingRecord struct {
 	// Since is the time from which the next due time is computed. It is usually the end of the last run.
 	Since time.Time
-	// Attempt is the last ping that ended a run. It is nil before the first one.
+	// Attempt is the last report (ping) with which the job ended a run. It is nil until the first run has ended.
 	Attempt *Attempt
 	// StartTime is when the unfinished run began, or zero.
 	StartTime time.Time
-	// Missed means that a deadline has passed since the end of the last run.
+	// Missed is true if the job has missed a deadline for its report since the end of its last run.
 	Missed bool
-	// GapTime is the original deadline of a ping that may have been lost in a gap, or zero. A gap is a time in which a coordinator
-	// could not receive pings.
+	// GapTime is set if a report (ping) of the job may have been lost in a gap. A gap is a time in which a coordinator could not receive
+	// pings, and it extends the deadline. GapTime is the deadline from before that extension. Otherwise it is zero.
 	GapTime time.Time
 	// Gaps counts the gaps that have extended the deadline since the end of the last run.
 	Gaps int32
@@ -92,7 +93,8 @@ func defaultPush(p *Probe) {
 	}
 }
 
-// validateNoNodeSettings validates the fields of a push check that are outside of spec.push.
+// validateNoNodeSettings validates the fields of a push check that are outside of spec.push. No node probes a
+// push check, so it rejects the settings for probing.
 func validateNoNodeSettings(s *Spec) validation.List {
 	var errs validation.List
 	errs.AtMost("spec.targets", len(s.Targets), 1)
@@ -124,7 +126,8 @@ func validatePush(at string, p *Probe) validation.List {
 	if p.Period != 0 {
 		errs.Add("spec.periodSeconds", validation.Forbidden, nil, "a push check has either a period or a schedule")
 	}
-	// Validation does not read the clock. It searches from a fixed date, at which the zones had their present rules for summer time.
+	// Check that the schedule has a next time. Validation must not read the clock, so search from a fixed date. The date is recent enough that
+	// the time zones have their present rules for daylight saving time.
 	recent := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	switch _, err := schedule.ParseCrontab(push.Schedule); {
 	case err != nil:
@@ -135,9 +138,9 @@ func validatePush(at string, p *Probe) validation.List {
 	return errs
 }
 
-// Timetable returns a function for a valid push check. Given a ping at time t, the function returns when the next ping is due, which is at
-// most five years later. Daylight saving time can repeat or skip a local time. A repeated time is due only the first time, and a skipped
-// time is not due.
+// Timetable returns a function that computes when the job of a push check must report next. The check must be valid. The function takes the
+// time of a report (ping), and returns a time at most five years later. Daylight saving time can repeat or skip a local time. If a
+// scheduled time is repeated, only its first occurrence is due. If it is skipped, it is not due.
 func (p *Probe) Timetable() func(t time.Time) time.Time {
 	crontab, err := schedule.ParseCrontab(p.Push.Schedule)
 	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)

@@ -6,8 +6,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Reason says why an attempt, a vote or a target has a failure, a warning or no result. The API's enum of the same name explains the
-// values.
+// Reason is the cause of a failure, a warning or a missing result. It appears in attempts, in the results of nodes (votes) and in the
+// states of targets. The API's enum of the same name explains the values.
 type Reason string
 
 // The reasons of a failed attempt.
@@ -32,7 +32,8 @@ const (
 	ReasonAddress            Reason = "Address"
 )
 
-// ReasonDenied is the reason of an errored attempt at an address that the node must not reach. Other errored attempts have no reason.
+// ReasonDenied means that an attempt could not run (OutcomeErrored), because the node is not allowed to connect to the address.
+// Other attempts with OutcomeErrored have no reason.
 const ReasonDenied Reason = "Denied"
 
 // The reasons of the verdict Unknown.
@@ -62,22 +63,23 @@ type Attempt struct {
 	Message string
 	// Address is the IP address that was used, or empty.
 	Address string
-	// StatusCode and HTTPVersion (1.0, 1.1 or 2) describe the last HTTP response. They are 0 without one.
+	// StatusCode and HTTPVersion (1.0, 1.1 or 2) describe the last HTTP response. They are 0 if there was no response.
 	StatusCode  int32
 	HTTPVersion float32
 	// TLS is true if the last connection used TLS.
 	TLS bool
-	// CertificateExpiry is the earliest expiry of the verified chains. Without verification it is that of the server's own
-	// certificate. It is zero if no certificate was seen.
+	// CertificateExpiry is the earliest expiry time in the verified certificate chains. If verification is turned off, it is the expiry time
+	// of the server's own certificate. It is zero if no certificate was seen.
 	CertificateExpiry time.Time
 	Phases            Phases
 	// FailureRatio is the share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
 	FailureRatio float64
 	// Requests and LostRequests count the ICMP echo requests of this attempt.
 	Requests, LostRequests int32
-	// FailedPhase says how far an OutcomeFailure at a TCP address got. It is empty for other attempts, and if the agent is of an older build.
+	// FailedPhase is the phase in which an attempt over TCP has failed. It is empty unless the outcome is OutcomeFailure and the
+	// attempt used TCP. Agents of older builds never set it.
 	FailedPhase FailedPhase
-	// Redirected means that the attempt has followed an HTTP redirect. Address and FailedPhase are then those of the last request.
+	// Redirected is true if the attempt has followed an HTTP redirect. Address and FailedPhase then describe the last request.
 	Redirected bool
 }
 
@@ -95,24 +97,26 @@ const (
 // MaxMessage limits Attempt.Message, in bytes.
 const MaxMessage = 512
 
-// Phases are the parts of an attempt's duration, summed over redirects. The names are blackbox_exporter's. For DNS and ICMP,
-// Processing is the round trip.
+// Phases are the parts of an attempt's duration, summed over redirects. The names are the same as in Prometheus'
+// blackbox_exporter. For DNS and ICMP, Processing is the round trip.
 type Phases struct{ Resolve, Connect, TLS, Processing, Transfer time.Duration }
 
 // Result is an attempt, with its target and node.
 type Result struct {
 	Target, Node string
 	Attempt      *Attempt
-	// Path is nil unless a trace was requested.
+	// Path is the result of a traceroute from the node to the target. It is nil unless a traceroute was requested.
 	Path *Path
 }
 
-// Vote is the result of one node for one target, after the thresholds.
+// Vote is the result of one node for one target. It changes only after enough attempts in a row agree; see
+// Probe.FailureThreshold and Probe.SuccessThreshold.
 type Vote string
 
 // The votes.
 const (
-	// VoteMissing means that the node has no current result: it has not reached a threshold yet, or its vote does not count.
+	// VoteMissing means that the node has no current result. Either too few of its attempts in a row agree so far, or the coordinator ignores
+	// its result, for example because the node is not Ready.
 	VoteMissing Vote = "Missing"
 	VotePass    Vote = "Pass"
 	// VoteWarn is a passing vote with a warning.
@@ -120,7 +124,7 @@ const (
 	VoteFail Vote = "Fail"
 )
 
-// VoteOf returns the vote to which a series of attempts with this outcome leads.
+// VoteOf returns the vote (a node's result for a target) that follows if enough attempts in a row have the outcome o.
 func VoteOf(o spec.Outcome) Vote {
 	switch o {
 	case spec.OutcomeSuccess:
@@ -135,33 +139,35 @@ func VoteOf(o spec.Outcome) Vote {
 
 // VoteReport is a node's attempt at a target, with the node's vote after that attempt.
 type VoteReport struct {
-	// Handle is the number under which the coordinator has assigned the target.
+	// Handle identifies the target. The coordinator chose this number when it assigned the target to the node.
 	Handle uint64
 	Vote   Vote
 	// Since is the time of the first attempt in the series that led to the vote.
 	Since   time.Time
 	Attempt *Attempt
-	// Resent means that the attempt is not new. It ended before the node got this handle, for example before a reconnect.
+	// Resent is true if the attempt is not new. The attempt ended before the node got this Handle, for example before a reconnect.
 	Resent bool
-	// Path is the response to a trial's request for a trace. Such a report has no Attempt.
+	// Path is the result of a traceroute that the coordinator has requested with a Trial message. A report with a Path has no Attempt.
 	Path *Path
 }
 
-// NodeVote is a node's vote with its evidence.
+// NodeVote is one node's result (vote) for a target, with the attempt that supports this result.
 type NodeVote struct {
 	Node, Zone string
 	Vote       Vote
 	// Since is the time of the first attempt in the series that led to the vote.
 	Since time.Time
-	// Cause is the latest attempt that agrees with the vote. For VoteMissing it is the latest attempt. It is nil without one.
+	// Cause is the latest attempt that agrees with the vote. For VoteMissing, it is the latest attempt with
+	// any outcome. It is nil if there is no such attempt.
 	Cause *Attempt
 	// Missing says why the vote is VoteMissing, such as "the node is not Ready".
 	Missing string
-	// Path is the node's path at the time of the failure, or nil. It may lead to another address of the same /24 or /48.
+	// Path is the traceroute from the node at the time of the failure, or nil. The traced address may differ from the target's address,
+	// but is in the same /24 (IPv4) or /48 (IPv6) network.
 	Path *Path
 }
 
-// Verdict is the coordinator's conclusion from the votes for a target.
+// Verdict is the state of a target. The coordinator derives it from the results (votes) of the nodes that probe the target.
 type Verdict string
 
 // The verdicts.
@@ -174,14 +180,15 @@ const (
 
 // Transition is a change of a target's verdict, of its URL, or of whether it is paused.
 type Transition struct {
-	// Time is when the verdict began to hold. For Down, that is the first failed attempt of the vote that completed the quorum.
+	// Time is when the target entered this state. A target becomes Down when enough nodes report a failure. Time is then the first
+	// failed attempt of the node that completed this number.
 	Time    time.Time
 	Verdict Verdict
 	Reason  Reason
 	Message string
 	Paused  bool
-	// Votes is the evidence for the verdict. To save space, only the last five transitions keep it, and the last five that have nothing to
-	// do with a pause.
+	// Votes has the nodes' results that led to the verdict. To save space, older transitions drop it. It is kept in the last five transitions,
+	// and also in the last five transitions that are not related to a pause.
 	Votes []NodeVote
 	// NotifyTime is when the alert about the transition was first delivered, or zero.
 	NotifyTime time.Time
@@ -202,16 +209,17 @@ type TargetStatus struct {
 	Message  string
 	Since    time.Time
 	Paused   bool
-	// PausedUntil is the end of the pause, or zero. PausedBy names the notice that pauses the check, if one does.
+	// PausedUntil is the end of the pause, or zero.
 	PausedUntil time.Time
-	PausedBy    string
-	// Flapping means at least six transitions in the last ten minutes.
+	// PausedBy is the name of the Notice (a maintenance) that pauses the check, or "".
+	PausedBy string
+	// Flapping is true if the target had at least six transitions (changes of its state) in the last ten minutes.
 	Flapping bool
 	Votes    []NodeVote
-	// Last is the newest attempt that agrees with the verdict, or nil. For a push check it is the last ping that ended a run.
+	// Last is the newest attempt that agrees with the verdict, or nil. For a push check, it is the last report with which the job ended a run.
 	Last *Attempt
-	// PingDeadline is when a push check becomes Down unless a ping arrives. It is zero for other checks, and for a push check that is
-	// already Down or has no valid token.
+	// PingDeadline is when a push check becomes Down unless its job reports before then. It is zero for other checks, and for a
+	// push check that is already Down or has no valid token.
 	PingDeadline time.Time
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
@@ -220,23 +228,25 @@ type TargetStatus struct {
 	// FailureRatio is the mean Attempt.FailureRatio of the nodes that find the target flaky. It is 0 without such nodes, and while the
 	// target is Up.
 	FailureRatio float64
-	// LastHop is the router at which the paths of at least two failing nodes end. It is empty if there is no such router.
+	// LastHop is the last router that answers in the traceroutes of at least two failing nodes. It is empty if there is no such router.
 	LastHop string
 }
 
 // Status sums up the targets of a check. It is computed on demand and never stored.
 type Status struct {
-	// Verdict is the worst verdict of the targets, in the order Down, Warning, Unknown, Up. Reason, Message and Target describe the
-	// target that has had this verdict for the longest time, and Since is the latest change among the targets that have it.
+	// Verdict is the worst verdict of the targets. From worst to best, the order is Down, Warning, Unknown, Up.
+	// Reason, Message and Target describe the target that has had this verdict for the longest time.
+	// Since is the latest time at which one of the targets got this verdict.
 	Verdict         Verdict
 	Reason          Reason
 	Message, Target string
 	Since           time.Time
 	// These fields count the targets with each verdict.
 	Up, Warning, Down, Unknown int32
-	// PassingVotes and Votes count over all targets. Votes includes the missing ones.
+	// PassingVotes is the number of passing votes over all targets. A vote is one node's result for one target.
+	// Votes is the number of all votes, including those with the value VoteMissing.
 	PassingVotes, Votes int32
-	// Duration is the mean over the latest passing attempts, or 0.
+	// Duration is the mean duration of the latest passing attempts, or 0 if there are none.
 	Duration time.Duration
 	// Uptime is the mean uptime of the targets, and Downtime is the longest downtime of any target. Both may be nil.
 	Uptime   *float64

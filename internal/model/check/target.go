@@ -17,23 +17,24 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// protocol declares the targets and settings of one handler. The declarations are in protocols.go.
+// protocol declares the URL schemes and the settings of one protocol that checks can use, such as HTTP. The values are in protocols.go.
 type protocol struct {
-	// handler is also the name of the settings in a manifest.
+	// handler is the name of the protocol, such as "http". The manifest field with the protocol's settings has the same name.
 	handler spec.CheckHandler
 	schemes []scheme
 	// allowsPath is true if a target may have a path and a query.
 	allowsPath bool
-	// nodeRequirement is empty if every node can run the handler.
+	// nodeRequirement describes, for error messages, what a node needs to probe with this protocol. It is empty if every node can do so.
 	nodeRequirement string
 
 	// needsSettings is true if a URL alone does not describe an attempt.
 	needsSettings bool
 	// hasSettings reports whether a probe has the protocol's settings. The functions below are called only for such a probe.
 	hasSettings func(*Probe) bool
-	// validate returns the errors of the settings, whose path in a manifest is at.
+	// validate returns the errors in the protocol's settings. The parameter at is the field path of the settings in a manifest.
 	validate func(at string, p *Probe) validation.List
-	// secretKeys returns the values of Secrets that the settings name. Nodes receive no others. It may be nil.
+	// secretKeys returns references to the Secret values that the settings use. Nodes receive only the referenced values.
+	// secretKeys is nil if the protocol uses no Secrets.
 	secretKeys func(*Probe) []SecretKeyRef
 }
 
@@ -69,7 +70,7 @@ func HandlerOf(target string) spec.CheckHandler {
 	return ""
 }
 
-// Handlers returns all handlers that a node of this build can have.
+// Handlers returns the names of all protocols that an agent of this build can probe. Push is left out, because no node probes a push check.
 func Handlers() (handlers []spec.CheckHandler) {
 	for _, p := range protocols {
 		if p.handler != HandlerPush {
@@ -94,7 +95,8 @@ func UsesTLS(h spec.CheckHandler) bool {
 	return slices.ContainsFunc(protocolOf(h).schemes, func(s scheme) bool { return s.tls })
 }
 
-// SchemesWithoutSettings lists the schemes for which a URL alone makes a check, as in "http://, https:// or icmp://".
+// SchemesWithoutSettings lists the URL schemes whose checks need no settings apart from the URL. The result is a text
+// for messages, such as "http://, https:// or icmp://".
 func SchemesWithoutSettings() string {
 	return listSchemes(slices.DeleteFunc(slices.Clone(protocols), func(p *protocol) bool { return p.needsSettings }))
 }
@@ -166,7 +168,8 @@ func ASCIIHost(host string) string {
 	if utf8.RuneCountInString(name) == len(name) {
 		return host
 	}
-	// Unlike idna.Lookup, browsers allow labels such as "_dmarc" and "r3---edge".
+	// Use custom options instead of the profile idna.Lookup. That profile rejects labels such as
+	// "_dmarc" and "r3---edge", but browsers allow them.
 	ascii, err := idna.New(idna.MapForLookup(), idna.BidiRule(), idna.StrictDomainName(false), idna.CheckHyphens(false)).ToASCII(name)
 	if err != nil || !hostName.MatchString(ascii) {
 		return host

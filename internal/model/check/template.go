@@ -9,7 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// ValidateTemplate validates a check without targets, from which "muster discover" makes others. It needs no name and no defaults.
+// ValidateTemplate validates a template, which is a check without targets. "muster discover" creates checks from it. The template needs no
+// name, and the caller need not apply the defaults first.
 func ValidateTemplate(check Check) []validation.FieldError {
 	if len(check.Spec.Targets) > 0 {
 		return []validation.FieldError{{Path: "spec.targets", Kind: validation.Forbidden, Message: "the source gives the targets"}}

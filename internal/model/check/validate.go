@@ -18,12 +18,13 @@ import (
 const (
 	// maxCheckItems limits each list in a Probe.
 	maxCheckItems = 32
-	// maxCheckText limits a pattern, a header, an argument or a line of a dialogue, in bytes.
+	// maxCheckText limits a pattern, a header, an argument or a line to send or expect, in bytes.
 	maxCheckText = 4 << 10
 	maxCheckBody = 64 << 10
 )
 
-// Validate validates a check after defaulting. Package jsonassert validates the meaning of JSON assertions.
+// Validate validates a check. Call Default first. Validate checks only the size and form of JSON
+// assertions; package jsonassert validates their meaning.
 func Validate(check *Check) []validation.FieldError {
 	s := &check.Spec
 	errs := spec.ValidateMeta(&check.Meta)
@@ -291,8 +292,8 @@ func IsHeaderValue(s string) bool {
 
 var hostName = regexp.MustCompile(`^\w[\w-]{0,62}(\.\w[\w-]{0,62})*\.?$`)
 
-// checkHost returns why s is neither an IP address nor a host name, or "". Unlike the names of objects, host names may have upper
-// case, underscores and a final dot.
+// checkHost returns "" if s is an IP address or a host name, and otherwise an error message. Unlike the names of objects, host
+// names may have upper case, underscores and a final dot.
 func checkHost(s string) string {
 	s = ASCIIHost(s)
 	ip, err := netip.ParseAddr(s)

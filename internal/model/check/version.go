@@ -8,8 +8,8 @@ import (
 	"unicode"
 )
 
-// Version numbers the set of check settings that this build's agent understands. Raise it when you add a setting that an older agent would
-// ignore.
+// Version is the version of the check settings that the agent of this build understands. Raise Version when you
+// add a setting that an older agent would ignore.
 const Version = 1
 
 // NeededVersion returns the lowest Version that an agent needs to understand all settings of the check.

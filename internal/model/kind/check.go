@@ -26,7 +26,7 @@ type (
 	outageProto = musterv1.Outage
 )
 
-// UptimeColumn is the header of the uptime in the tables of checks and targets.
+// UptimeColumn is the header of the column that shows the uptime, in the table of checks and in the table of targets.
 const UptimeColumn = "30 DAYS"
 
 // Check probes services that muster does not run.
@@ -84,7 +84,7 @@ func checkReason(c *checkProto) string {
 	return text
 }
 
-// CheckTarget is the current state of one target. It has the name of its check.
+// CheckTarget is the kind for the current state of one target, which is one URL of a check. Each object is named after its check.
 var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 	Info:    Info{Name: "CheckTarget", PluralName: "CheckTargets", ShortNames: []string{"targets"}, Namespaced: true},
 	service: "CheckService",
@@ -120,7 +120,7 @@ func uptimeCell(uptime *float64, downtime *durationpb.Duration, failureRatio flo
 	return text + display.Failing(failureRatio)
 }
 
-// Outage is a time in which a target was Down. It has the name of its check.
+// Outage is the kind for a period in which a check's target (one of its URLs) was Down. Each outage is named after its check.
 var Outage = declareReadOnly(readOnly[*outageProto]{
 	Info:    Info{Name: "Outage", PluralName: "Outages", Namespaced: true},
 	service: "CheckService",
@@ -138,9 +138,11 @@ var Outage = declareReadOnly(readOnly[*outageProto]{
 	},
 })
 
-// ProtoJSON returns a message as the API's JSON mapping has it, in the generic values of encoding/json.
+// ProtoJSON converts a protobuf message to the API's JSON form. The result consists of the generic values that
+// encoding/json decodes, such as maps, strings and float64.
 func ProtoJSON(m proto.Message) (value manifest.JSON) {
-	text, _ := protojson.Marshal(m) // fails only for values that the coordinator does not send
+	// Ignore the error. Marshal fails only for invalid values, and the coordinator does not send such values.
+	text, _ := protojson.Marshal(m)
 	_ = json.Unmarshal(text, &value)
 	return value
 }

@@ -7,7 +7,7 @@ import (
 // Column is the header of one column of a table.
 type Column struct {
 	Name string
-	// Wide columns appear only with "-o wide".
+	// Wide is true if the column appears only with "-o wide".
 	Wide bool
 }
 
@@ -18,7 +18,8 @@ type column[M any] struct {
 	cell func(M) string
 }
 
-// Readable names for the two values of column.wide.
+// The constants always and wide are readable names for the values of column.wide. A table shows a column
+// either always, or only with the flag "-o wide".
 const always, wide = false, true
 
 func nameColumn[M Message]() column[M] {

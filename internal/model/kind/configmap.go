@@ -33,7 +33,8 @@ var ConfigMap = declare(declaration[*spec.ConfigMap, *musterv1.ConfigMap]{
 	},
 })
 
-// dropUnreadable removes spec.AnnotationUnreadable, which only the coordinator sets. It reports no errors.
+// dropUnreadable removes spec.AnnotationUnreadable from an object that a user wrote, because only the coordinator may set that annotation.
+// The list of errors that it returns is always nil.
 func dropUnreadable[T spec.Object](o T) []validation.FieldError {
 	m := o.ObjectMeta()
 	m.Annotations = maps.Clone(m.Annotations)

@@ -50,8 +50,8 @@ func (k *Kind) method(v Verb) protoreflect.MethodDescriptor {
 
 // Call calls the kind's gRPC method for the given verb, such as GetPod. The verb must not be Watch.
 //
-// Call does not support read-only kinds, because a Response can't hold their objects. Pass the result of RequestMessage to
-// client.List or client.Watch instead, which work for every kind.
+// Call does not support read-only kinds, because a Response can't hold their objects. For such a kind, pass the result of RequestMessage to
+// client.List or client.Watch. These two functions work for every kind.
 func (k *Kind) Call(ctx context.Context, conn grpc.ClientConnInterface, v Verb, req Request) (resp Response, err error) {
 	m := k.method(v)
 	if m == nil || k.ReadOnly {

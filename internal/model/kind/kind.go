@@ -36,7 +36,7 @@ type Message interface {
 
 // Info contains the properties of a kind that do not depend on its Go type, such as its names and access roles.
 type Info struct {
-	// Name and PluralName are spelled as in the gRPC methods: "ConfigMap" and "ConfigMaps".
+	// Name is the kind's name as the gRPC methods spell it, such as "ConfigMap". PluralName is its plural, such as "ConfigMaps".
 	Name, PluralName string
 	// ShortNames are abbreviations for the command line.
 	ShortNames []string
@@ -48,7 +48,8 @@ type Info struct {
 	Family string
 	// Roles controls who may read, write and delete objects of this kind.
 	Roles Roles
-	// Form decodes and encodes the kind's manifests, and has its defaults and validation. It is nil if users can't apply the kind.
+	// Form decodes and encodes the kind's manifests. It also sets the defaults of an object, and validates the object. Form is
+	// nil if users can't apply manifests of this kind.
 	Form *manifest.Form
 }
 
@@ -89,11 +90,13 @@ type Kind struct {
 	Columns []Column
 	// Row returns an object's table row, with one cell for each of Columns.
 	Row func(proto.Message) []string
-	// ReadOnly means that the objects can only be listed, and perhaps watched. They have no metadata, and the functions below are nil.
+	// ReadOnly is true if clients can only list the objects, and for some kinds also watch them. Such objects have no metadata. ToProto,
+	// FromProto, Admit and AdmitUpdate are then nil.
 	ReadOnly bool
 
-	// ToProto and FromProto convert between the Go value, such as *spec.Pod, and the protobuf message.
-	ToProto   func(spec.Object) Message
+	// ToProto converts a Go value, such as *spec.Pod, to its protobuf message.
+	ToProto func(spec.Object) Message
+	// FromProto converts a protobuf message to its Go value.
 	FromProto func(Message) (spec.Object, error)
 	// Admit applies defaults to an object that a user wrote, validates it, and returns the errors and warnings.
 	Admit func(spec.Object, spec.Options) []validation.FieldError
@@ -116,12 +119,15 @@ func (i *Info) Plural() string { return strings.ToLower(i.PluralName) }
 // Kind for the meaning of the fields.
 type declaration[T spec.Object, M Message] struct {
 	Info
-	toProto     func(T) M
-	fromProto   func(M) (T, error)
-	admit       func(T) []validation.FieldError              // optional; runs before Info.Form.Check, but not for manifests
-	admitUpdate func(old, updated T) []validation.FieldError // if nil, every change is allowed
-	encode      func(M) (manifest.JSON, error)               // if nil, Info.Form.Encode is used
-	columns     []column[M]
+	toProto   func(T) M
+	fromProto func(M) (T, error)
+	// admit is optional. Kind.Admit calls it before Info.Form.Check. The decoding of a manifest does not call it.
+	admit func(T) []validation.FieldError
+	// admitUpdate is optional. If it is nil, an update may change every field.
+	admitUpdate func(old, updated T) []validation.FieldError
+	// encode is optional. If it is nil, Kind.Encode uses Info.Form.Encode.
+	encode  func(M) (manifest.JSON, error)
+	columns []column[M]
 }
 
 var all []*Kind
@@ -167,8 +173,10 @@ func declare[T spec.Object, M Message](d declaration[T, M]) *Kind {
 
 // readOnly declares a read-only kind. M is its protobuf message. See Kind for the meaning of the fields.
 type readOnly[M proto.Message] struct {
-	Info           // without Family, Roles and Form
-	service string // the gRPC service that has the kind's List method, and its Watch method if there is one
+	// Info leaves Family, Roles and Form unset, because a read-only kind does not use them.
+	Info
+	// service is the name of the gRPC service with the kind's List method. If the kind has a Watch method, it is in the same service.
+	service string
 	id      func(M) ID
 	encode  func(M) any
 	columns []column[M]

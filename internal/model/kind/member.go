@@ -6,7 +6,7 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Member is an agent or a coordinator as the gossip protocol sees it.
+// Member is the kind for the members of the gossip protocol, with which agents and coordinators detect each other's failures.
 var Member = declareReadOnly(readOnly[*musterv1.Member]{
 	Info:    Info{Name: "Member", PluralName: "Members", Unlabeled: true},
 	service: "ClusterService",

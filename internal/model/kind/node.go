@@ -12,8 +12,8 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// Node is a machine with an agent. Its Go type, spec.Node, has only the fields that users set. Only admins may delete a node,
-// because deleting it revokes its certificate and frees its name for another machine.
+// Node is a machine with an agent. Its Go type, spec.Node, has only the fields that users set. Only admins may delete a node, because the
+// deletion revokes the node's certificate and lets another machine take the node's name.
 var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 	Info: Info{
 		Name: "Node", PluralName: "Nodes", ShortNames: []string{"no"},
@@ -44,7 +44,8 @@ func encodeNode(pb *musterv1.Node) (manifest.JSON, error) {
 	info, infoErr := wire.NodeInfoFromProto(pb.GetInfo())
 	status, statusErr := wire.NodeStatusFromProto(pb.GetStatus())
 	lease, leaseErr := wire.NodeLeaseFromProto(pb.GetLease())
-	if pb.GetLease() == nil { // the node has no lease before its first session
+	// A node has no lease until its agent has connected for the first time. That is not an error.
+	if pb.GetLease() == nil {
 		lease = &spec.NodeLease{}
 		leaseErr = nil
 	}

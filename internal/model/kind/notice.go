@@ -43,7 +43,7 @@ var Notice = declare(declaration[*check.Notice, *noticeProto]{
 	},
 })
 
-// noticeNext returns the next change of a notice.
+// noticeNext returns how soon a notice starts or ends, such as "starts in 5m". It returns "<none>" if no such time is set.
 func noticeNext(n *noticeProto) string {
 	change, at := "starts in ", n.GetStatus().GetStartTime()
 	if n.GetStatus().GetActive() {

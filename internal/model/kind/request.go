@@ -14,9 +14,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds. Each struct tag lists the
-// names of a protobuf field; see the .proto files for its meaning. A method ignores any field that does not exist in its
-// request message.
+// Request combines the request fields of Get, List, Watch, Create, Update and Delete for all kinds. Each struct tag
+// names the protobuf fields that correspond to the Go field. The .proto files explain these fields. A method ignores any
+// field that does not exist in its request message.
 type Request struct {
 	// Namespace and Name identify the object in Get and Delete. In List and Watch they are part of the filter.
 	Namespace string `proto:"namespace"`
@@ -53,7 +53,8 @@ type Response struct {
 	Type          musterv1.ChangeType `proto:"type"`
 }
 
-// fieldIndexes caches the results of fieldIndex by field descriptor. A watch needs them for every message.
+// fieldIndexes caches the results of fieldIndex by field descriptor. Without the cache, a watch would
+// repeat the search for every message that it sends.
 var fieldIndexes sync.Map
 
 // structField returns the field of a *Request or *Response that corresponds to f, or the zero Value.
@@ -77,7 +78,8 @@ func fieldIndex(t reflect.Type, f protoreflect.FieldDescriptor) int {
 	return slices.IndexFunc(reflect.VisibleFields(t), func(field reflect.StructField) bool {
 		switch {
 		case f.Message() == nil || f.Message().Fields().ByName("meta") == nil:
-			isEnum := field.Type.Implements(reflect.TypeFor[protoreflect.Enum]()) // "kind" is a string for events, and an enum for probes
+			// The name alone is ambiguous: the field "kind" is a string for events, and an enum for probes. So also compare the types.
+			isEnum := field.Type.Implements(reflect.TypeFor[protoreflect.Enum]())
 			return slices.Contains(strings.Split(field.Tag.Get("proto"), ","), f.TextName()) && isEnum == (f.Enum() != nil)
 		case f.IsList():
 			return field.Name == "Objects"
@@ -124,7 +126,7 @@ func protoValue(v any) protoreflect.Value {
 	return protoreflect.ValueOf(v)
 }
 
-// unpack is the inverse of pack.
+// unpack copies the fields of the generated message m to r, which is a *Request or a *Response. It is the inverse of pack.
 func unpack(m proto.Message, r any) {
 	for f, value := range m.ProtoReflect().Range {
 		switch v := structField(r, f); {

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
-// StatefulSet keeps numbered pods running, each with a stable name and its own claims.
+// StatefulSet keeps numbered pods running. Each pod has a stable name and its own PersistentVolumeClaims.
 var StatefulSet = declare(declaration[*spec.StatefulSet, *musterv1.StatefulSet]{
 	Info: Info{
 		Name: spec.KindStatefulSet, PluralName: "StatefulSets", ShortNames: []string{"sts"}, Namespaced: true,
@@ -19,7 +19,8 @@ var StatefulSet = declare(declaration[*spec.StatefulSet, *musterv1.StatefulSet]{
 	toProto:   wire.StatefulSetToProto,
 	fromProto: wire.StatefulSetFromProto,
 	admit: func(s *spec.StatefulSet) []validation.FieldError {
-		s.Status = spec.StatefulSetStatus{} // the leader stores the status in a separate record
+		// Drop any status that the client sent. The leader writes the status, and stores it in a separate record.
+		s.Status = spec.StatefulSetStatus{}
 		return nil
 	},
 	admitUpdate: spec.ValidateStatefulSetUpdate,

@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// CheckForm converts checks. docs/checks.md describes the fields. Their names come from Kubernetes' probes, and otherwise from
-// blackbox_exporter.
+// CheckForm converts checks to and from manifests. docs/checks.md describes the fields. A field has the same name as in Kubernetes' probes
+// if they have such a field. Other names come from Prometheus' blackbox_exporter.
 var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(check.Default, validateCheck))
 
 func mapCheck(m *Mapper, c *check.Check) {
@@ -152,8 +152,8 @@ func mapComparisons(m *Mapper, a *check.JSONAssertion) {
 	m.operand("atLeast", &a.AtLeast)
 }
 
-// operand is the schema type of the value that a JSON assertion compares with. A manifest may write that value without quotes, as in
-// "equals: 3". Unlike in all other fields, null counts as a value, and not as an absent field.
+// operand is the type of the expected value in a JSON assertion, such as the 3 in "equals: 3". A manifest may write this value without
+// quotes. In an operand, null is a real value. In all other fields, null means that the field is absent.
 type operand any
 
 func (m *Mapper) operand(name string, text **string) {

@@ -13,7 +13,8 @@ func mapSecret(m *Mapper, s *spec.Secret) {
 	m.Field("type", &s.Type)
 	m.Field("immutable", &s.Immutable)
 	m.emit(JSON{"type": ""})
-	var stringData map[string]string // only used when decoding; its values override the values in "data"
+	// Only decoding uses stringData. Its values override the values in "data".
+	var stringData map[string]string
 	m.Field("stringData", &stringData)
 	for key, text := range stringData {
 		if s.Data == nil {

@@ -88,7 +88,8 @@ func mapRestartRules(m *Mapper, c *spec.Container, isInit bool) {
 			codes.emit(JSON{"operator": "In", "values": nil})
 		case m.encoding():
 			codes.emit(JSON{"operator": "NotIn", "values": nil})
-		case isInit && c.RestartPolicy == "": // skip the checks below, because validation rejects any rule in such a container
+		case isInit && c.RestartPolicy == "":
+			// Skip the checks below. This is an init container without a restartPolicy, and validation rejects all of its rules anyway.
 		case !m.has("exitCodes"):
 			codes.fail("", validation.Required, nil, "must be specified")
 		case operator != "In" && operator != "NotIn":
@@ -111,7 +112,8 @@ func mapResources(m *Mapper, r *spec.Resources) {
 	// Check requests and limits of 0 here. Validation runs after decoding, and can't distinguish 0 from an unset value.
 	checkZero := func(name corev1.ResourceName, request *int64, limit int64) {
 		if q, given := requests[name]; given && q.IsZero() && limit > 0 {
-			// The manifest requests 0, but defaulting would replace 0 with the limit. Store the smallest amount that defaulting keeps.
+			// The manifest explicitly requests 0. Defaulting treats 0 as unset, and would replace it with the limit. So store
+			// 1, the smallest amount that defaulting keeps.
 			*request = 1
 		}
 		if q, given := limits[name]; given && q.IsZero() && *request > 0 {
@@ -138,7 +140,7 @@ func decodeResourceList(m *Mapper, field string, out *spec.ResourceList) (given 
 			if q := given[name]; out.MemoryBytes > 0 && q.CmpInt64(out.MemoryBytes) != 0 {
 				m.decoder.warn(join(m.path, path), q.String()+` is not a whole number of bytes: "m" means thousandths, and "Mi" mebibytes`)
 			}
-		case corev1.ResourceEphemeralStorage: // mapResources handles it
+		case corev1.ResourceEphemeralStorage: // The caller, mapResources, handles this resource.
 		default:
 			if q := given[name]; !q.IsZero() {
 				m.decoder.notBuilt(join(m.path, path))

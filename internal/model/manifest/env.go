@@ -89,7 +89,8 @@ func mapFieldRef(m *Mapper, fieldPath *string) {
 	missing := *fieldPath == ""
 	if ref.Field("apiVersion", &version) && version != "v1" {
 		ref.fail("apiVersion", validation.NotSupported, version, `supported values: "v1"`)
-		*fieldPath = "" // clear the path to skip its validation, which knows only the paths of v1
+		// Clear the path, so that validation does not report a second error for it. Validation knows only the paths of v1.
+		*fieldPath = ""
 	}
 	if missing {
 		ref.fail("fieldPath", validation.Required, nil, "")

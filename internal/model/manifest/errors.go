@@ -30,7 +30,7 @@ func (d *decoder) warn(path, message string) {
 	d.record(validation.FieldError{Path: path, Message: message, Warning: true})
 }
 
-// full reports whether the document has reached MaxErrors.
+// full reports whether the decoder has already listed MaxErrors errors and warnings for the document.
 func (d *decoder) full() bool { return d.counts.listed == MaxErrors }
 
 // record adds an error or warning to the object. Beyond the limit MaxErrors, errors and warnings are only counted.

@@ -29,8 +29,8 @@ type fieldTable map[string]fieldSupport
 
 var listFields = fieldTable{"apiVersion": supported, "kind": supported, "items": supported, "metadata": ignored}
 
-// set gives the named fields the support level u. The first argument is the path of their parent field, and the second is a
-// space-separated list of names. Every field along that path gets the support level "nested".
+// set gives some fields the support level u. The parameter "at" is the path of their parent field, and the parameter "names" lists their
+// names, separated by spaces. The parent and all of its ancestors get the support level "nested".
 func (f fieldTable) set(at, names string, u fieldSupport) {
 	for name := range strings.FieldsSeq(names) {
 		path := join(at, name)
@@ -42,8 +42,8 @@ func (f fieldTable) set(at, names string, u fieldSupport) {
 	}
 }
 
-// acceptedValues lists, as JSON, the values that Decode accepts without a message in unsupported and ignored fields. These values
-// match muster's fixed behavior, and most of them are Kubernetes' defaults.
+// acceptedValues lists harmless values for fields that muster does not support or ignores. Decode accepts such a value without an error or
+// a warning, because the value describes what muster does anyway. The values are in JSON, and most are Kubernetes' defaults.
 //
 // Each key is a suffix of a field's path. If the field is a list, each item is compared with the values. The zero value of a
 // non-pointer field is always accepted, and so is an object without values.
@@ -60,7 +60,7 @@ var acceptedValues = map[string][]string{
 	"recursiveReadOnly":         {`"Disabled"`, `"IfPossible"`},
 	"appArmorProfile":           {`{"type":"Unconfined"}`},
 	"spec.manualSelector":       {`false`},
-	"spec.podReplacementPolicy": {`"Failed"`, `"TerminatingOrFailed"`}, // both act like Failed
+	"spec.podReplacementPolicy": {`"Failed"`, `"TerminatingOrFailed"`}, // muster treats both values as "Failed"
 	"privileged":                {`false`},
 	"procMount":                 {`"Default"`},
 	"seLinuxChangePolicy":       {`"MountOption"`, `"Recursive"`}, // both values behave the same unless seLinuxOptions is set
@@ -176,9 +176,11 @@ func isBlank(v reflect.Value) bool {
 	return !slices.ContainsFunc(jsonFields(object.Type()), func(f field) bool { return !isBlank(object.FieldByIndex(f.index)) })
 }
 
-// isVolumeSource reports whether two error paths belong to the same volume. sourcePath must name the volume's source, such as nfs,
-// and hostPath must end in ".hostPath.path". If a source is unsupported, validation also reports a missing hostPath. The caller
-// uses isVolumeSource to drop that misleading second error.
+// isVolumeSource reports whether two error paths belong to the same volume. sourcePath must name the volume's source, such as
+// nfs, and hostPath must end in ".hostPath.path".
+//
+// If a volume has an unsupported source, decoding reports that source. Validation then sees no source at all, and also reports a missing
+// hostPath. The caller uses isVolumeSource to drop this misleading second error.
 func isVolumeSource(sourcePath, hostPath string) bool {
 	volume, ok := strings.CutSuffix(hostPath, ".hostPath.path")
 	rest, of := strings.CutPrefix(sourcePath, volume+".")

@@ -23,8 +23,11 @@ type Form struct {
 	// Check applies the kind's defaults to an object, validates it, and returns the errors and warnings.
 	Check func(spec.Object, spec.Options) []validation.FieldError
 
-	schema   reflect.Type      // a struct with the known fields: the Kubernetes type, or one that the mapping defines
-	fields   func() fieldTable // computed on first use
+	// schema is a struct type with all fields that a manifest may contain. It is Kubernetes' own type for the kind. For a kind that Kubernetes
+	// lacks, RegisterOwn builds the type from the mapping function.
+	schema reflect.Type
+	// fields returns the support level of each field. It computes the table on its first call.
+	fields   func() fieldTable
 	newValue func() spec.Object
 	mapping  func(*Mapper, spec.Object)
 }
@@ -59,8 +62,8 @@ func Register[K, T any, P interface {
 	return form
 }
 
-// RegisterOwn is like Register, for a kind of muster.dev/v1. Kubernetes has no type for it, so the mapping defines which fields exist
-// and what types they have.
+// RegisterOwn is like Register, but for one of muster's own kinds (apiVersion muster.dev/v1). Kubernetes has no Go type for such a kind. So
+// the mapping function defines which fields exist and what types they have.
 func RegisterOwn[T any, P interface {
 	*T
 	spec.Object
@@ -71,7 +74,8 @@ func RegisterOwn[T any, P interface {
 	return form
 }
 
-// maxNamePrefix limits the part of a generated name that comes from metadata.generateName, so that the name is a valid label.
+// maxNamePrefix limits the part of a generated name that comes from metadata.generateName. With the random suffix of 5 characters, the name
+// then has at most 63 characters, which is the limit of a DNS label.
 const maxNamePrefix = 58
 
 // NameSuffix returns a random suffix for a generated name.
@@ -95,7 +99,7 @@ func (f *Form) decode(d *decoder, text []byte, fields JSON) {
 		d.addValidationErrors(f.Check(value, AnyHost))
 	}
 	if !d.object.Failed() {
-		// Decode the object again to get it without defaults. f.Check has added defaults to the copy above.
+		// f.Check has added defaults to the value above. The result must not contain defaults, so decode the object a second time.
 		d.object.Value = f.read(fields, &pass{decoder: discardErrors()})
 	}
 }
@@ -150,8 +154,8 @@ var (
 	EndpointsForm = Register[corev1.Endpoints]("v1", mapEndpoints, func(*spec.Endpoints, spec.Options) []validation.FieldError { return nil })
 )
 
-// withOptions returns the Form.Check of a kind that contains a pod spec. Its defaulting can find errors, and its validation depends on
-// the coordinator's flags.
+// withOptions builds the Form.Check function for a kind that contains a pod spec. Unlike in withDefaults, setDefaults can return errors,
+// and validate gets the options that come from the coordinator's flags.
 func withOptions[T any](
 	setDefaults func(T) []validation.FieldError, validate func(T, spec.Options) []validation.FieldError,
 ) func(T, spec.Options) []validation.FieldError {

@@ -1,15 +1,17 @@
 // Package manifest converts between Kubernetes manifests and the plain values of internal/model/spec. [Decode] reads YAML or JSON.
 // [Form.Encode] and the functions in status.go produce the JSON that "muster get" prints.
 //
-// Each type has one mapping function, which pairs Kubernetes' field names with Go fields; see [Mapper]. The same function decodes, encodes
-// and lists the supported fields, so these three can't disagree. Kubernetes' own types define which fields exist and what types they have.
-// For muster's own kinds, such as Check, the mapping defines that too. The mappings are in pod.go, container.go, service.go and similar
-// files. forms.go registers the kinds. The compiler does not check the field names, so TestEveryFieldOfTheTableExistsInKubernetes and
-// TestEncodeThenDecodeReturnsTheSameObject do.
+// Each type has one mapping function, which pairs Kubernetes' field names with Go fields; see [Mapper]. The same function decodes,
+// encodes and lists the supported fields, so these three operations always agree. The mappings are in pod.go, container.go, service.go
+// and similar files. forms.go registers the kinds.
 //
-// The package does not encode through the structs of k8s.io/api. They drop fractions of a second from timestamps, omit counters that are
-// zero, and have no place for status.muster. It does not use struct tags in package spec either, because tags can't express the types that
-// have another shape than in Kubernetes, such as volumes and endpoints.
+// Kubernetes' own types define which fields exist and what types they have. For muster's own kinds, such as Check, the mapping function
+// defines the fields. The compiler can't check the field names in a mapping. Two tests check them instead:
+// TestEveryFieldOfTheTableExistsInKubernetes and TestEncodeThenDecodeReturnsTheSameObject.
+//
+// The package does not encode through the structs of k8s.io/api. Those structs drop fractions of a second from timestamps, omit counters
+// that are zero, and have no place for status.muster. The package does not use struct tags in package spec either. Some types, such as
+// volumes and endpoints, have a different structure than in Kubernetes, and tags can't express that difference.
 //
 // Decode never drops a field silently. A field that Kubernetes has but muster lacks is an error, or a warning if it is safe to
 // ignore (fields.go). An unknown field is an error that suggests the closest known name (strict.go). An empty
@@ -214,7 +216,8 @@ const (
 	noAPI  = "has no effect: pods get no access to a Kubernetes API"
 )
 
-// unstoredKinds are the kinds that Decode accepts although muster does not store them.
+// unstoredKinds lists the kinds that Decode accepts although muster does not store them. Each entry has the expected apiVersion, and the
+// warning that the user gets for such an object.
 var unstoredKinds = map[string]struct{ version, warning string }{
 	"List":               {version: "v1"},
 	"Namespace":          {"v1", "is ignored: namespaces are created automatically"},

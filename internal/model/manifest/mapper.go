@@ -21,7 +21,8 @@ type JSON = map[string]any
 //   - Listing records the supported fields and their types. It acts like decoding a manifest that has all nested objects but no values.
 type Mapper struct {
 	*pass
-	object JSON   // nil if the object is absent; when encoding, the first write creates it
+	// object is nil if the manifest lacks this JSON object. During encoding, the first write of a field creates the object.
+	object JSON
 	path   string // a path such as "spec.containers[0]", used in error messages
 	parent *Mapper
 	name   string // the key of this JSON object in its parent
@@ -32,10 +33,11 @@ type pass struct {
 	decoder *decoder       // collects errors; nil when encoding
 	listed  fieldTable     // collects the supported fields; nil when decoding or encoding
 	types   fieldTypeTable // collects the types of the listed fields
-	// validating is set if the decoded value is used only for validation. Mapping functions must then not drop unsupported list
-	// items, so that the indexes in error messages match the manifest.
+	// validating is true if the decoded value is used only for validation. Mapping functions must then keep unsupported list items, so that
+	// the indexes in error messages match the manifest.
 	validating bool
-	// quantities is spec.Meta.Quantities. Decoding fills it, and encoding reads it.
+	// quantities remembers how the manifest wrote its amounts, such as "67108864" instead of "64Mi". Decoding fills the list,
+	// and encoding reads it. See spec.Meta.Quantities.
 	quantities []string
 }
 
@@ -107,8 +109,8 @@ func List[T any](m *Mapper, name string, p *[]T, mapping func(*Mapper, *T)) {
 	}
 }
 
-// objectIf returns the Mapper of a nested object, or nil if the object is absent. During encoding, it first adds the object if
-// create is true.
+// objectIf returns the Mapper of a nested object, or nil if the object is absent. If the parameter create is true during
+// encoding, objectIf first adds an empty object.
 func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	if create {
 		m.emit(JSON{name: JSON{}})
@@ -119,9 +121,9 @@ func (m *Mapper) objectIf(name string, create bool) *Mapper {
 	return m.Object(name)
 }
 
-// oneOf maps mutually exclusive fields, such as the sources of a volume. When decoding, it yields the first of these fields that
-// is present in the manifest. When encoding, it yields the selected field. When listing the supported fields, it yields all of
-// them.
+// oneOf maps mutually exclusive fields, such as the sources of a volume. When decoding, it yields the first of these fields
+// that is present in the manifest. When encoding, it yields the field that the parameter "selected" names. When listing the
+// supported fields, it yields all of the fields.
 func (m *Mapper) oneOf(selected string, names ...string) iter.Seq2[string, *Mapper] {
 	return func(yield func(string, *Mapper) bool) {
 		for _, name := range names {
@@ -158,7 +160,7 @@ func (m *Mapper) emit(fields JSON) {
 
 func (m *Mapper) encoding() bool { return m.decoder == nil }
 
-// has reports whether the manifest that is being decoded sets the field. A null does not count.
+// has reports whether the manifest that is being decoded sets the field to a value other than null. It returns false during encoding.
 func (m *Mapper) has(name string) bool { return !m.encoding() && m.object[name] != nil }
 
 // count returns how many of the named fields are set in the manifest.

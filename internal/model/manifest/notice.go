@@ -7,7 +7,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// NoticeForm converts notices. docs/maintenance.md describes the fields.
+// NoticeForm converts notices to and from manifests. A notice announces a maintenance or an incident for a set of
+// checks. See docs/maintenance.md for its fields.
 var NoticeForm = RegisterOwn("Notice", mapNotice, withDefaults(check.DefaultNotice, check.ValidateNotice))
 
 func mapNotice(m *Mapper, n *check.Notice) {
@@ -25,7 +26,7 @@ func mapNotice(m *Mapper, n *check.Notice) {
 	m.time("endTime", &s.EndTime)
 }
 
-// time maps a text in RFC 3339 format.
+// time converts between *t and a manifest field that contains a time in RFC 3339 format.
 func (m *Mapper) time(name string, t *time.Time) {
 	text, _ := timestamp(*t).(string)
 	if m.Field(name, &text) {

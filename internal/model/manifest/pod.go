@@ -6,7 +6,8 @@ import (
 )
 
 func mapPod(m *Mapper, p *spec.Pod) {
-	if p.Spec == nil { // decoding begins with the zero value
+	// Decoding starts with an empty Pod, whose Spec is still nil.
+	if p.Spec == nil {
 		p.Spec = &spec.PodSpec{}
 	}
 	mapPodSpec(m.Object("spec"), p.Spec)
@@ -39,10 +40,12 @@ func mapPodSpec(m *Mapper, s *spec.PodSpec) {
 	if enable := !s.DisableServiceLinks; m.Field("enableServiceLinks", &enable) {
 		s.DisableServiceLinks = !enable
 	}
-	m.emit(JSON{"enableServiceLinks": false}) // m.Field omits false, but false must be printed because the default is true
+	// The call of m.Field above omits the value false. Print it anyway, because an absent field would mean true.
+	m.emit(JSON{"enableServiceLinks": false})
 	mapPullSecrets(m, &s.ImagePullSecrets)
 	m.Field("serviceAccountName", &s.ServiceAccountName)
-	var alias string // only used when decoding; as in Kubernetes, serviceAccountName wins over this deprecated field
+	// Decoding also accepts the deprecated field serviceAccount. As in Kubernetes, serviceAccountName wins if both are set.
+	var alias string
 	if m.Field("serviceAccount", &alias) && s.ServiceAccountName == "" {
 		s.ServiceAccountName = alias
 	}

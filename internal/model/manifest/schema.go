@@ -10,13 +10,15 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// fieldTypeTable has the Go type of each field with a value, by the paths of a fieldTable. Nested objects have no entry.
+// fieldTypeTable maps the path of a field, such as "spec.targets", to the field's Go type. As in a fieldTable, the paths have no list
+// indexes. A field that is a nested object has no entry.
 type fieldTypeTable map[string]reflect.Type
 
 // objectList marks a list of objects in a fieldTypeTable.
 var objectList = reflect.TypeFor[[]struct{}]()
 
-// list runs the form's mapping in the listing mode.
+// list runs the form's mapping function without a manifest, only to record the supported fields and their types. The
+// result has them in pass.listed and pass.types.
 func (f *Form) list() *pass {
 	p := &pass{
 		decoder: discardErrors(),

@@ -24,8 +24,8 @@ type ServerField struct {
 func takeServerFields(object map[string]any) []ServerField {
 	paths := serverPaths
 	// As in Kubernetes, "get" shows a pod's current node in spec.nodeName, even if the scheduler chose that node. If a user applies that
-	// output, the pod must not become pinned to the node. In that case the output also has status.muster.chosenNode, so treat spec.nodeName
-	// as a field that the server has set.
+	// output, the pod must not become pinned to the node. "get" also writes a node that the scheduler chose to status.muster.chosenNode. So if
+	// both fields name the same node, treat spec.nodeName as a field that the server has set.
 	if node, _ := Lookup(object, "status.muster.chosenNode").(string); node != "" && Lookup(object, "spec.nodeName") == node {
 		paths = append(slices.Clip(paths), "spec.nodeName")
 	}

@@ -21,7 +21,8 @@ func EncodePod(p *spec.Pod, state *PodState) JSON {
 	s := &state.Status
 	own := WithOptional(JSON{"failover": state.Class}, JSON{"epoch": state.Epoch, "fence": state.Status.Fence})
 	if p.Spec.NodeName == "" {
-		// Record that the scheduler chose the node. takeServerFields needs this if the user applies the output again.
+		// Record that the scheduler chose the node, and not the user. If the user applies this output again, takeServerFields reads this field
+		// and removes spec.nodeName. Otherwise the pod would become pinned to the node.
 		WithOptional(own, JSON{"chosenNode": state.Node})
 	}
 	status := nonEmpty(JSON{
@@ -141,7 +142,8 @@ func (n *NodeState) conditions() []spec.Condition {
 	switch n.Status.Verdict {
 	case spec.VerdictReady:
 		all[0].Status = spec.ConditionTrue
-	case spec.VerdictPartitioned: // the agent still reports, so the state is known
+	case spec.VerdictPartitioned:
+		// Other nodes can't reach this node, but its agent still reports to the coordinator. So Ready is False, and not Unknown.
 		all[0].Status = spec.ConditionFalse
 	}
 	if n.Info.ShuttingDown {

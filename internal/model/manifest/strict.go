@@ -240,10 +240,12 @@ func closestName(name string, known []string) string {
 		}
 		n := editDistance(strings.ToLower(name), strings.ToLower(k))
 		if len(name) >= 3 && strings.HasPrefix(strings.ToLower(k), strings.ToLower(name)) {
-			n = min(n, 1) // a shortened name counts as one typo, even if many letters are missing
+			// The user wrote only the start of a known name. Count that as one typo, even if many letters are missing.
+			n = min(n, 1)
 		}
 		if len(name) >= 5 && strings.HasSuffix(strings.ToLower(k), strings.ToLower(name)) {
-			n = min(n, 2) // such as headers for httpHeaders
+			// The user wrote only the end of a known name, such as "headers" for "httpHeaders". Count that as at most two typos.
+			n = min(n, 2)
 		}
 		if n < threshold && n < min(len(k), len(name)) {
 			best, threshold = k, n

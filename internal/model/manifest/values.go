@@ -62,7 +62,8 @@ func timestamp(t time.Time) any {
 	return t.UTC().Format(time.RFC3339Nano)
 }
 
-// wholeSeconds rounds d up to whole seconds. Sub-second probe timings are not lost, because a pod annotation stores the exact values.
+// wholeSeconds rounds d up to whole seconds. The timings of probes can have fractions of a second. These fractions are not lost, because
+// the manifest also has the exact values in the annotation spec.AnnotationProbeOverride.
 func wholeSeconds(d time.Duration) int64 { return int64(math.Ceil(d.Seconds())) }
 
 // seconds is like Field, but maps a duration to a number of whole seconds. It rejects numbers that do not fit in 32 bits, because
@@ -80,7 +81,7 @@ func (m *Mapper) seconds(name string, d *time.Duration) (decoded bool) {
 	return true
 }
 
-// optionalSeconds is like seconds, for a field in which 0 differs from an absent value.
+// optionalSeconds is like Mapper.seconds, but distinguishes 0 from an absent field. *p is nil if the field is absent.
 func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
 	if d := ptr.Deref(*p, 0); m.seconds(name, &d) {
 		*p = &d
@@ -89,8 +90,8 @@ func (m *Mapper) optionalSeconds(name string, p **time.Duration) {
 	}
 }
 
-// choice maps a field that has two possible strings to a bool. The parameters yes and no are the strings for true and false. The string no
-// is the default, so encoding omits it.
+// choice converts between the bool *p and a manifest field that has two valid strings. The parameter "yes" is the string for true, and the
+// parameter "no" is the string for false. False is the default, so encoding omits the field in that case.
 func (m *Mapper) choice(name string, p *bool, yes, no string) {
 	if text := ""; m.Field(name, &text) {
 		*p = text == yes
@@ -155,8 +156,8 @@ func (m *Mapper) amount(name string, q resource.Quantity, scale resource.Scale, 
 	return n
 }
 
-// quantity is the inverse of amount. Like Kubernetes, it prints an amount with the same kind of suffix that the manifest used. It returns
-// "" for zero.
+// quantity formats the number n as a Kubernetes quantity, such as "64Mi". It is the inverse of Mapper.amount. Like Kubernetes, it keeps the
+// kind of suffix that the original manifest used. It returns "" for zero.
 func (p *pass) quantity(n int64, scale resource.Scale) string {
 	if n == 0 {
 		return ""
@@ -173,7 +174,7 @@ func (p *pass) quantity(n int64, scale resource.Scale) string {
 	return shortest(n, scale)
 }
 
-// maxQuantity is longer than the canonical form of any quantity.
+// maxQuantity is the length in bytes of the longest text that pass.quantity parses. The canonical form of every quantity is shorter.
 const maxQuantity = 32
 
 func shortest(n int64, scale resource.Scale) string {

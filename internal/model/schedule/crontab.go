@@ -8,10 +8,10 @@ import (
 	"github.com/robfig/cron/v3"
 )
 
-// SearchLimit is how far Crontab.Next looks ahead. The library gives up after five years too.
+// SearchLimit is how far ahead Crontab.Next searches. The limit is five years, because the cron library also stops its search there.
 const SearchLimit = 5 * 366 * day
 
-// Crontab is a schedule with the meaning that Debian's cron gives it.
+// Crontab is a parsed cron expression. It follows the rules of Debian's cron, which differ slightly from those of Kubernetes.
 type Crontab struct{ fields *cron.SpecSchedule }
 
 // ParseCrontab reads the five time fields of a crontab line, or a macro such as "@daily".
@@ -27,8 +27,8 @@ func ParseCrontab(expression string) (Crontab, error) {
 	// A schedule has two day fields: the day of the month and the weekday. If one of them begins with a star, Debian's cron requires
 	// that a day matches both. Otherwise one match is enough.
 	//
-	// The library decides this differently: it looks for a star in the whole field, and does not count "*/2". It stores its decision
-	// in the highest bit of the fields, so replace that bit.
+	// The cron library uses another rule: it looks for a star anywhere in the field, but does not treat "*/2" as a star. The library records a
+	// star in the highest bit of the field. Overwrite that bit to get Debian's behavior.
 	if words := strings.Fields(expression); len(words) == 5 {
 		const starBit = 1 << 63
 		fields.Dom &^= starBit
@@ -42,8 +42,8 @@ func ParseCrontab(expression string) (Crontab, error) {
 
 // Next returns the first time of the schedule after t. If there is none within SearchLimit, it returns t plus SearchLimit.
 //
-// When the clocks of the zone go back, a local time occurs twice, and only the first one counts. When they go forward, the local
-// times that they skip do not count.
+// When the clocks of the zone go back, some local times occur twice. Next returns only the first occurrence. When the clocks go forward,
+// some local times do not occur at all. Next skips a scheduled time in that gap.
 func (c Crontab) Next(t time.Time, zone *time.Location) time.Time {
 	limit := t.Add(SearchLimit)
 	for clock := c.fields.Next(readClock(t, zone)); !clock.IsZero() && clock.Before(limit); clock = c.fields.Next(clock) {

@@ -1,7 +1,7 @@
 // Package schedule reads cron expressions, and finds their next time in a time zone.
 //
-// It has two dialects. Timetable follows Kubernetes, and serves CronJobs and notices. Crontab follows Debian's cron, and serves push
-// checks, whose jobs that cron runs.
+// The package supports two dialects. Timetable follows the rules of Kubernetes, and is used for CronJobs and maintenance notices. Crontab
+// follows the rules of Debian's cron, and is used for push checks. A push check expects reports from an external job, which cron starts.
 package schedule
 
 import (
@@ -23,7 +23,8 @@ const day = 24 * time.Hour
 // Timetable returns a function that finds the first time of the schedule after t. That time is zero if there is none within five years,
 // or if the expression or the zone is invalid.
 //
-// A schedule with a fixed hour and minute is due when the clock first reaches or passes its time, so it runs once when the clocks change.
+// A change to or from summer time can skip or repeat a local time. A schedule with a fixed hour and minute still runs exactly once on such
+// a day. It is due when the clock first reaches or passes the scheduled time.
 func Timetable(expression, timeZone string) func(t time.Time) time.Time {
 	schedule, err := parse(expression)
 	zone, zoneErr := time.LoadLocation(timeZone)
@@ -53,7 +54,8 @@ func readClock(t time.Time, zone *time.Location) time.Time {
 	return t.UTC().Add(time.Duration(east) * time.Second)
 }
 
-// firstReach returns the first time at which a wall clock in the zone shows the given result of readClock, or a later one.
+// firstReach returns the first moment at which a wall clock in the zone reaches or passes a given date and time. The parameter clock is
+// that date and time, written as a time in UTC, as readClock returns it.
 func firstReach(clock time.Time, zone *time.Location) time.Time {
 	offset := func(t time.Time) time.Duration { return readClock(t, zone).Sub(t) }
 	at := clock.Add(-max(offset(clock.Add(-day)), offset(clock.Add(day))))
@@ -63,8 +65,11 @@ func firstReach(clock time.Time, zone *time.Location) time.Time {
 	return at
 }
 
-// nextReading returns the first time, from the second of t on, at which the clock of t's zone matches the schedule. It searches each
-// period between two changes of the clock on its own, because the library is wrong after a change that is not by one hour.
+// nextReading returns the first time at or after t at which the wall clock in t's zone matches the
+// schedule. It ignores fractions of a second in t.
+//
+// The cron library returns wrong times after a clock change that is not exactly one hour. So nextReading searches each period between two
+// clock changes separately, with a fixed offset from UTC.
 func nextReading(schedule cron.Schedule, t time.Time) time.Time {
 	for {
 		next := schedule.Next(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
@@ -73,7 +78,8 @@ func nextReading(schedule cron.Schedule, t time.Time) time.Time {
 		if !change.IsZero() && !change.After(t) {
 			change = t.Add(time.Hour)
 		}
-		// If the schedule has no next time, next is zero. That is before any change, so the search ends too.
+		// If the schedule has no next time, the variable next is the zero time. The zero time is before any
+		// clock change, so the loop ends in that case too.
 		if change.IsZero() || next.Before(change) {
 			return next.In(t.Location())
 		}
@@ -84,11 +90,12 @@ func nextReading(schedule cron.Schedule, t time.Time) time.Time {
 var (
 	// intervalSchedule matches the schedules whose minute or hour is not fixed.
 	intervalSchedule = regexp.MustCompile(`^@hourly|^\s*(\S+\s+)?\S*[*?]`)
-	// untilSeven matches the weekday 7, or a range that ends with it. The groups are the first day and the step.
+	// untilSeven matches the weekday 7 (Sunday), or a range of weekdays that ends with 7, such as "1-7/2". The first capture group is the
+	// first day of the range, and the second is the step.
 	untilSeven = regexp.MustCompile(`^(?:0?(\w+)-)?0?7(?:/(\d\d?))?$`)
 )
 
-// replaceWeekdaySeven rewrites a schedule for the parser, which knows Sunday only as 0.
+// replaceWeekdaySeven rewrites a schedule so that it has the weekday 0 instead of 7. Both mean Sunday, but the cron library accepts only 0.
 func replaceWeekdaySeven(schedule string) string {
 	fields := strings.Fields(schedule)
 	if len(fields) != 5 {
@@ -133,8 +140,8 @@ func parse(expression string) (cron.Schedule, error) {
 
 // Validate validates the fields spec.schedule and spec.timeZone of an object that uses Timetable.
 //
-// A schedule for a date that does not exist, such as 30 February, is valid and gets a warning. consequence ends that warning, as in
-// "no Job will run".
+// A schedule for a date that does not exist, such as 30 February, is valid but gets a warning. The parameter consequence is the text for
+// the end of that warning, such as "no Job will run".
 func Validate(expression, timeZone, consequence string) validation.List {
 	var errs validation.List
 	switch schedule, err := parse(expression); {
@@ -148,7 +155,8 @@ func Validate(expression, timeZone, consequence string) validation.List {
 	return append(errs, ValidateTimeZone("spec.timeZone", timeZone)...)
 }
 
-// ValidateTimeZone requires that the field with the path at has a name from the tz database. The empty name means UTC.
+// ValidateTimeZone returns an error unless the given name is a time zone from the tz database. The empty name is valid, and means UTC. The
+// parameter "at" is the field path for the error.
 func ValidateTimeZone(at, name string) validation.List {
 	var errs validation.List
 	if _, err := time.LoadLocation(name); err != nil || strings.EqualFold(name, "Local") {

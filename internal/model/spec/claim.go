@@ -34,11 +34,13 @@ func (s *PersistentVolumeClaimSpec) ManyNodes() bool {
 	return slices.Contains(s.AccessModes, ReadWriteMany) || slices.Contains(s.AccessModes, ReadOnlyMany)
 }
 
-// SharedStorage describes how a node sees the directory of the class StorageShared. It is zero if the node has no such directory.
+// SharedStorage describes one node's access to the shared directory, which all nodes mount for claims of the class StorageShared. The
+// value is zero if the node has no shared directory.
 type SharedStorage struct {
 	// ID is the same on all nodes that see the same directory. It is empty if Problem is set.
 	ID string
-	// LateWrites is true if the kernel may send cached writes after their process has been killed, as an NFS client does.
+	// LateWrites is true if the kernel may still send cached writes to the storage after the writing process has
+	// been killed. An NFS client behaves like this.
 	LateWrites bool
 	// Problem is the reason why the node can't use the directory.
 	Problem string
@@ -49,7 +51,7 @@ type SharedStorage struct {
 // AccessMode limits who may use a claim at the same time.
 type AccessMode string
 
-// Kubernetes' access modes. ReadWriteOnce means one node, with any number of pods.
+// These are Kubernetes' access modes. ReadWriteOnce allows any number of pods to use the claim, but they must all be on the same node.
 const (
 	ReadWriteOnce    AccessMode = "ReadWriteOnce"
 	ReadWriteOncePod AccessMode = "ReadWriteOncePod"
@@ -64,7 +66,7 @@ const (
 	StorageShared = "shared"
 	// MaxStorageBytes limits the size of a claim.
 	MaxStorageBytes = 1 << 50
-	// MaxNodeVolumes limits the claims whose data is on one node, because NodeInfo lists them.
+	// MaxNodeVolumes limits the number of claims that have their data on one node. The limit keeps NodeInfo small, which lists these claims.
 	MaxNodeVolumes = 1000
 )
 
@@ -80,21 +82,24 @@ type PersistentVolumeClaimStatus struct {
 // ClaimPhase is the state of a claim.
 type ClaimPhase string
 
-// A claim is ClaimBound even before a pod uses it, because Helm waits for that phase. It is ClaimLost if its node was deleted, or has a
-// new data directory without the claim's data.
+// ClaimBound is the normal phase of a claim. A claim has this phase even before a pod uses it, because Helm waits for the phase.
+//
+// ClaimLost means that the claim's data is gone. Either the node with the data was deleted, or that node's agent has a new data directory.
 const (
 	ClaimBound ClaimPhase = "Bound"
 	ClaimLost  ClaimPhase = "Lost"
 )
 
-// PersistentVolume records where a claim's data is. The leader writes it together with the binding of the claim's first pod.
+// PersistentVolume records where a claim's data is. The leader writes this record when it assigns the claim's
+// first pod to a node. Both writes happen together.
 type PersistentVolume struct {
 	// Node is the node that stores the data. A shared claim has no such node, so the field is empty at first. After a shared claim is
 	// deleted, the leader sets the field to the node that must delete the data.
 	Node string
-	// SharedID is the SharedStorage.ID of the directory that has the data of a shared claim.
+	// SharedID identifies the shared directory that contains the claim's data; see SharedStorage.ID. Only a shared claim has this ID.
 	SharedID string
-	// DataDirID identifies the only agent that may create the directory; see NodeInfo.DataDirID. It is empty if no agent may.
+	// DataDirID identifies the only agent that may create the claim's directory. The value is the ID of that agent's data directory; see
+	// NodeInfo.DataDirID. If DataDirID is empty, no agent may create the claim's directory.
 	DataDirID string
 	// Released means that the claim was deleted. The record stays until the node has deleted the directory.
 	Released bool
@@ -109,12 +114,12 @@ type ClaimVolume struct {
 
 // AssignedVolume tells an agent the directory of one of a pod's claims. Its JSON form is part of the agent's state files.
 type AssignedVolume struct {
-	// Claim and UID identify the claim.
+	// Claim is the name of the claim, and UID is the claim's UID.
 	Claim, UID string
-	// Create allows the agent to create the directory. An agent that has created it before does not create it again.
+	// Create is true if the agent may create the claim's directory. An agent that has created this directory before does not create it again.
 	Create       bool
 	StorageBytes int64
-	// SharedID is PersistentVolume.SharedID.
+	// SharedID identifies the shared directory that contains the data of a shared claim. It is a copy of PersistentVolume.SharedID.
 	SharedID string `json:",omitzero"`
 }
 

@@ -21,7 +21,8 @@ const (
 // ConfigMap contains values that pods consume as environment variables or files.
 type ConfigMap struct {
 	Meta
-	// Data and Binary are limited to 512 KiB in total and must not share a key.
+	// Data contains the text values, and Binary contains the binary values. The two maps must not
+	// share a key, and are limited to 512 KiB in total.
 	Data   map[string]string
 	Binary map[string][]byte
 	// Immutable prevents changes to the data. It cannot be reset to false.
@@ -205,8 +206,8 @@ type ResourceRef struct {
 	Container string
 	// Resource is "limits." or "requests.", followed by cpu, memory or ephemeral-storage.
 	Resource string
-	// DivisorMilli is the divisor for the request or limit, in thousandths of a core or byte. The value 0 means 1000. The quotient
-	// is rounded up.
+	// DivisorMilli is the unit in which the container sees the request or limit: the amount is divided by this unit, and rounded up.
+	// DivisorMilli is in thousandths of a core or of a byte. The value 0 means 1000, which is one core or one byte.
 	DivisorMilli int64
 }
 
@@ -239,7 +240,8 @@ type Files struct {
 	Kind string
 	// DefaultMode is the mode of the files, between 0 and 0777. A value of 0 means DefaultFileMode.
 	DefaultMode int32
-	// ZeroMode selects the mode 0, which DefaultMode can't express. Defaulting then clears DefaultMode.
+	// ZeroMode is true if the files have the mode 0. DefaultMode can't express that mode, because 0 there means DefaultFileMode. If
+	// ZeroMode is true, defaulting sets DefaultMode to 0.
 	ZeroMode bool `json:",omitzero"`
 	// Sources is limited to 64 entries.
 	Sources []FileSource

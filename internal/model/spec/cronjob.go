@@ -39,11 +39,12 @@ type CronJobSpec struct {
 	// TimeZone is a name such as "Europe/Berlin". Empty means UTC.
 	TimeZone          string
 	ConcurrencyPolicy ConcurrencyPolicy
-	// StartingDeadline is how late a run may start. Nil means until the next run is due.
+	// StartingDeadline is how long after its scheduled time a run may still start. If it is nil, a run may start until the next run is due.
 	StartingDeadline *time.Duration
 	// Suspend stops the CronJob from creating Jobs. Jobs that already exist keep running.
 	Suspend bool
-	// The history limits say how many successful and failed Jobs are kept. They default to 3 and 1.
+	// SuccessfulJobsHistoryLimit is the number of successful Jobs to keep, by default 3. FailedJobsHistoryLimit is
+	// the number of failed Jobs to keep, by default 1.
 	SuccessfulJobsHistoryLimit, FailedJobsHistoryLimit *int32
 	JobTemplate                                        JobTemplate
 }
@@ -57,7 +58,8 @@ type JobTemplate struct {
 // ConcurrencyPolicy says what happens if a run is due while an earlier Job has not finished.
 type ConcurrencyPolicy string
 
-// The concurrency policies: run both (the default), wait for the earlier Job, or delete it.
+// AllowConcurrent, the default, runs the new Job while the earlier Job is still running. ForbidConcurrent waits until the earlier Job has
+// finished. ReplaceConcurrent deletes the earlier Job.
 const (
 	AllowConcurrent   ConcurrencyPolicy = "Allow"
 	ForbidConcurrent  ConcurrencyPolicy = "Forbid"
@@ -77,8 +79,8 @@ type CronJobStatus struct {
 	// SkippedUntil is the time at which a run was last skipped, or at which the schedule last changed. A run that was due at or before this
 	// time never starts.
 	SkippedUntil time.Time
-	// MissedSince is the time since which runs have been due, but no pod has started for them. It is zero while the CronJob is suspended,
-	// and while a Job runs.
+	// MissedSince is the start of the current period in which runs have been due, but no pod has started for them. The alert about missed runs
+	// uses this time. It is zero while the CronJob is suspended, and while a Job runs.
 	MissedSince time.Time
 }
 
@@ -121,7 +123,8 @@ func ValidateCronJob(j *CronJob, opts Options) []validation.FieldError {
 		errs.Add("metadata.name", validation.Invalid, j.Name, fmt.Sprintf("must be no more than %d characters", maxCronJobName))
 	}
 	if len(errs) == 0 {
-		// The name of a Job ends in the minute at which it is due, which has eight digits.
+		// The name of each Job ends in the time at which the Job is due, in minutes since 1970. That number has eight digits,
+		// so validate an example name of the same length.
 		errs = append(errs, validateIndexedHostName(&j.Meta, j.Name+"-30000000", &s.JobTemplate.Spec)...)
 	}
 	errs = append(errs, validateJobSpec("spec.jobTemplate.spec", &j.Meta, &s.JobTemplate.Spec, opts)...)

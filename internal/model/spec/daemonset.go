@@ -40,21 +40,23 @@ type DaemonSetSpec struct {
 
 // DaemonSetUpdateStrategy defines how a DaemonSet replaces the pods of an old template.
 type DaemonSetUpdateStrategy struct {
-	// Type is RollingUpdate, the default, or OnDelete, which ignores the other fields.
+	// Type is RollingUpdate (the default) or OnDelete. With OnDelete, the other fields have no effect.
 	Type StrategyType
-	// MaxUnavailable and MaxSurge are numbers of nodes. They default to 1 and 0, and exactly one of them must be 0.
+	// MaxUnavailable limits the nodes that have no available pod during an update, and defaults to 1. MaxSurge limits the nodes that run an
+	// old and a new pod at the same time, and defaults to 0. Exactly one of the two must be 0.
 	MaxUnavailable, MaxSurge *IntOrPercent
 }
 
 // DaemonSetStatus is the observed state of a DaemonSet. The leader writes it. All numbers count nodes.
 type DaemonSetStatus struct {
 	ObservedGeneration int64
-	// DesiredNumberScheduled counts the nodes that should have a pod. NumberMisscheduled counts the other nodes that have one.
+	// DesiredNumberScheduled counts the nodes that should have a pod. NumberMisscheduled counts the nodes that have a pod but should not.
 	DesiredNumberScheduled, NumberMisscheduled int32
-	// These four fields count only the nodes that should have a pod. In order, they count the nodes that have any pod, a pod of the current
-	// template, a ready pod, and an available pod.
+	// These four fields count only the nodes that should have a pod. CurrentNumberScheduled counts the nodes with any pod, and
+	// UpdatedNumberScheduled the nodes with a pod of the current template. NumberReady counts the nodes with a ready pod, and
+	// NumberAvailable the nodes with an available pod.
 	CurrentNumberScheduled, UpdatedNumberScheduled, NumberReady, NumberAvailable int32
-	// Revision is the number of the latest ControllerRevision.
+	// Revision is the number of the DaemonSet's latest template; see ControllerRevision.
 	Revision int64
 	// Waiting tells the user why the DaemonSet can't make progress, and how to fix that. It is empty if nothing blocks the DaemonSet.
 	Waiting string

@@ -64,8 +64,8 @@ func defaultPodSpec(s *PodSpec) {
 	for _, c := range s.AllContainers() {
 		c.clearDefaults()
 		for j := range c.Mounts {
-			// A mount path may be relative, or contain "..". In Kubernetes, the kubelet and runc then make it absolute and clean, so do the
-			// same. Leave all other paths as they are written, because a change would alter the hash of existing templates.
+			// A mount path may be relative, or contain "..". Make such a path absolute and clean, as the kubelet and runc do in Kubernetes. Leave
+			// all other paths unchanged. Cleaning them would change the hash of existing templates, and their pods would be replaced.
 			if m := &c.Mounts[j]; m.Path != "" && (m.Path[0] != '/' || slices.Contains(strings.Split(m.Path, "/"), "..")) {
 				m.Path = path.Clean("/" + m.Path)
 			}

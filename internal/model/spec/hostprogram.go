@@ -14,7 +14,8 @@ const MaxHostIDs = 256
 type HostPolicy struct {
 	// RequireImage is true if the node refuses containers without an image.
 	RequireImage bool
-	// Users and Groups list the IDs that a manifest may name for a host program. An empty list allows every ID.
+	// Users lists the user IDs with which a manifest may run a host program, and Groups lists the allowed
+	// group IDs. If a list is empty, it allows every ID.
 	Users, Groups []int64
 }
 
@@ -49,8 +50,8 @@ func (s *PodSpec) RunAs() (all []RunAs) {
 // Refusal returns why the policy refuses one of the containers, or "" if it allows all of them. The text describes the first refused
 // container, and names the agent's flag that causes the refusal.
 //
-// The policy applies only to containers that run a host program. If runImages is false, the node ignores images, so that includes the
-// containers with an image.
+// The policy applies only to containers that run a host program. If runImages is false, the node ignores images and runs every command on
+// the host. The policy then also applies to the containers that specify an image.
 func (h *HostPolicy) Refusal(containers []RunAs, runImages bool) string {
 	for _, c := range containers {
 		if c.HasImage && runImages {

@@ -24,7 +24,8 @@ const (
 	PullNever PullPolicy = "Never"
 )
 
-// The default of terminationMessagePath, and the values of terminationMessagePolicy.
+// DefaultTerminationMessagePath is the default of a container's terminationMessagePath. The other two constants
+// are the values of its terminationMessagePolicy.
 const (
 	DefaultTerminationMessagePath    = "/dev/termination-log"
 	TerminationMessageFile           = "File"

@@ -42,11 +42,11 @@ type JobSpec struct {
 	// Completions is the number of pods that must succeed. If both Completions and Parallelism are nil, it defaults to 1. If only
 	// Completions is nil, it stays nil, and the Job creates no more pods after the first one has succeeded.
 	Completions *int32
-	// Indexed gives each pod an index below Completions. Each index must succeed once.
+	// Indexed is true if each pod gets an index from 0 to Completions-1. The Job is then complete when one pod has succeeded for each index.
 	Indexed bool
 	// BackoffLimit is the number of retries, by default 6.
 	BackoffLimit *int32
-	// ActiveDeadline is how long after JobStatus.StartTime the Job fails. Nil means no limit.
+	// ActiveDeadline limits how long the Job may run, counted from JobStatus.StartTime. After that time, the Job fails. Nil means no limit.
 	ActiveDeadline *time.Duration
 	// TTLAfterFinished is how long a finished Job is kept. Nil means for ever.
 	TTLAfterFinished *time.Duration
@@ -59,25 +59,29 @@ type JobSpec struct {
 type JobStatus struct {
 	ObservedGeneration int64
 	Conditions         []Condition
-	// StartTime is when the Job was last started or resumed. CompletionTime is set if it has succeeded.
+	// StartTime is when the Job was last started or resumed. CompletionTime is when the Job succeeded, and is zero until then.
 	StartTime, CompletionTime time.Time
-	// Active counts the unfinished pods, and Ready those of them that are ready. A pod that is being deleted counts only in Terminating.
+	// Active counts the unfinished pods. Ready counts the active pods that are ready. Terminating counts the pods that are being deleted.
+	// Active and Ready do not include the pods that are being deleted.
 	Active, Ready, Terminating int32
 	Succeeded, Failed          int32
-	// CompletedIndexes has a form such as "0-4,7".
+	// CompletedIndexes lists the indexes of an indexed Job that have succeeded, in a form such as "0-4,7".
 	CompletedIndexes string
 	// Failures is the number that is compared with BackoffLimit. It differs from Failed when a node is lost: Failed counts each pod on that
 	// node, but Failures counts them together as one failure.
 	Failures int32
-	// ConsecutiveFailures is the number of failures since the last success. No pod is created before RetryTime.
+	// ConsecutiveFailures is the number of failures since a pod last succeeded.
 	ConsecutiveFailures int32
-	RetryTime           time.Time
-	// Each pod of a Job has a sequence number in the label LabelJobPod. NextPod is higher than the numbers of all pods that this status has
-	// seen. UncountedPods lists the numbers of the seen pods whose result has not been counted yet.
-	NextPod       int64
+	// RetryTime is the earliest time at which the Job may create its next pod after a failure.
+	RetryTime time.Time
+	// NextPod is higher than the sequence number of every pod that the leader has seen for this Job so far. Each pod has
+	// its sequence number in the label LabelJobPod.
+	NextPod int64
+	// UncountedPods lists the sequence numbers of the known pods whose result is not yet included in Succeeded or Failed.
 	UncountedPods []int64
-	// DismissedPods lists the numbers of the pods that the Job itself stops, because it was suspended or Parallelism was lowered. Their
-	// numbers move here from UncountedPods. If such a pod succeeds, that counts. If it fails, that does not count.
+	// DismissedPods lists the sequence numbers of the pods that the Job itself stops, because the Job was suspended or
+	// Parallelism was lowered. These numbers move here from UncountedPods. If such a pod still succeeds, it is counted in
+	// Succeeded. If it fails, the failure is ignored.
 	DismissedPods []int64
 	// Waiting tells the user why the Job can't make progress, and how to fix that. It is empty if nothing blocks the Job.
 	Waiting string
@@ -91,7 +95,7 @@ const (
 	JobSuspended     = "Suspended"
 )
 
-// Holds returns the condition of the given type if it is true, and otherwise nil.
+// Holds returns the Job's condition whose type equals the parameter kind. It returns nil unless that condition has the status True.
 func (s *JobStatus) Holds(kind string) *Condition {
 	if i := slices.IndexFunc(s.Conditions, func(c Condition) bool { return c.Type == kind && c.Status == ConditionTrue }); i >= 0 {
 		return &s.Conditions[i]
@@ -115,7 +119,7 @@ const (
 	LabelJobPod          = "muster.dev/job-pod"
 )
 
-// maxIndexes limits the completions of an indexed Job, so that CompletedIndexes fits into a record.
+// maxIndexes limits spec.completions of an indexed Job, so that the text in JobStatus.CompletedIndexes fits into one record of the store.
 const maxIndexes = 100_000
 
 // DefaultJob is like DefaultPod, for a Job and its template.

@@ -1,6 +1,6 @@
 package spec
 
-// The reasons of the warning events that report that a pod has hit a limit. docs/pods.md lists the limits.
+// These are the reasons of warning events. Each reason means that a pod has hit one of its limits, which docs/pods.md lists.
 const (
 	ReasonOOMKilled       = "OOMKilled"
 	ReasonPIDLimitReached = "PIDLimitReached"
@@ -13,11 +13,12 @@ func (e *Event) IsLimitHit() bool {
 	return e.Reason == ReasonOOMKilled || e.Reason == ReasonPIDLimitReached || e.Reason == ReasonLogThrottled || e.Reason == ReasonDNSThrottled
 }
 
-// The reasons of the warning events that report that a node denies something to a container, which starts anyway.
+// These are the reasons of warning events. Each reason means that a container does not get an access or a
+// permission that it needs. The container starts anyway.
 const (
 	ReasonHostPathDenied = "HostPathDenied"
 	ReasonClaimDenied    = "ClaimDenied"
-	// ReasonImageOwnerUnmapped means that a file of the image has an owner that the pod's user namespace lacks.
+	// ReasonImageOwnerUnmapped means that a file in the image belongs to an ID that does not exist in the pod's user namespace.
 	ReasonImageOwnerUnmapped = "ImageOwnerUnmapped"
 	ReasonRightNotGiven      = "RightNotGiven"
 )
@@ -29,10 +30,11 @@ const ReasonDataLeftBehind = "DataLeftBehind"
 // ReasonSandboxFailed is the reason of the warning event that reports that a node can't create a pod's sandbox, as in Kubernetes.
 const ReasonSandboxFailed = "FailedCreatePodSandBox"
 
-// ReasonPullSecretMissing is the reason of the event that names the pull secrets that an agent lacks.
+// ReasonPullSecretMissing is the reason of an event about a pod whose agent lacks some of the pod's image pull
+// secrets. The event names the missing Secrets.
 const ReasonPullSecretMissing = "FailedToRetrieveImagePullSecret"
 
-// IsDenial reports whether the event says that the node denies something to a container.
+// IsDenial reports whether the event says that a container does not get an access or a permission, such as access to a host path.
 func (e *Event) IsDenial() bool {
 	return e.Reason == ReasonHostPathDenied || e.Reason == ReasonRightNotGiven || e.Reason == ReasonImageOwnerUnmapped ||
 		e.Reason == ReasonClaimDenied

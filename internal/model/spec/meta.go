@@ -23,7 +23,7 @@ type Meta struct {
 	DeleteTime time.Time
 	// DeleteGrace is the grace period of the deletion. It is valid only if DeleteTime is set.
 	DeleteGrace time.Duration
-	// Owner is the workload that created the object, or nil if a user created it.
+	// Owner is the workload that created the object, such as a pod's Deployment. Owner is nil if a user created the object.
 	Owner *OwnerRef
 	// Generation starts at 1 and increases with every change to the spec.
 	Generation int64
@@ -95,8 +95,8 @@ const (
 // Any 14 million consecutive numbers give different results.
 func NameSuffix(n uint64) string {
 	const letters = "bcdfghjklmnpqrstvwxz2456789"
-	// There are 27^5 suffixes, and 3 is the only prime factor of that number. step is not divisible by 3, so multiplying by it changes the
-	// order of the suffixes, but never maps two numbers to the same one.
+	// The 27 letters give 27^5 possible suffixes. Multiplying n by the constant step shuffles their order. This creates no duplicates, because
+	// step and 27^5 have no common factor: step is not divisible by 3.
 	const base, step = uint64(len(letters)), 8_868_103
 	n = n % (base * base * base * base * base) * step
 	b := make([]byte, 5)

@@ -19,22 +19,24 @@ type Node struct {
 
 // NodeInfo is the information that an agent reports about its node.
 type NodeInfo struct {
-	// Address is the IP address at which coordinators, witnesses and pods on other nodes reach the node.
+	// Address is the IP address at which coordinators, other nodes and the pods on other nodes reach this node.
 	Address string
-	// GuardAddress and GossipAddress are HOST:PORT.
+	// GuardAddress is the HOST:PORT of the node's guard, a small process that still answers if the agent has died. GossipAddress is the
+	// HOST:PORT at which the agent takes part in the gossip protocol.
 	GuardAddress, GossipAddress string
 	// HTTPAddress is the address at which the agent serves its metrics and health endpoints.
 	HTTPAddress string
 	Labels      map[string]string
-	// Capacity is the node's total CPU and memory. Allocatable is the part that pods may use, after the reserve for the system is
-	// subtracted.
+	// Allocatable is the CPU and memory that pods may use. It is Capacity minus the amount that is reserved for the system.
 	Allocatable ResourceList
-	Capacity    ResourceList `json:",omitzero"`
-	// MaxPods is at most 1000. It is 0 if the node only probes the targets of checks.
+	// Capacity is the node's total CPU and memory.
+	Capacity ResourceList `json:",omitzero"`
+	// MaxPods limits the number of pods on the node, and is at most 1000. It is 0 if the node runs
+	// no pods, and only probes the targets of checks.
 	MaxPods int32
-	// Isolation is full, user or none.
+	// Isolation is how strongly the node separates pods from each other: "full", "user" or "none". docs/pods.md describes the levels.
 	Isolation string
-	// Images is ImagesRun, ImagesIgnore or ImagesRefuse.
+	// Images defines how the node treats a container that specifies an image. It is ImagesRun, ImagesIgnore or ImagesRefuse.
 	Images string
 	// NoImages explains why the node can't run images and how to fix that. It is empty if the node can run images, or was
 	// configured not to.
@@ -52,24 +54,27 @@ type NodeInfo struct {
 	HostPolicy HostPolicy
 	// MissingCapabilities lists the capabilities that the agent lacks, and so can't give to containers. The names have no CAP_ prefix.
 	MissingCapabilities []string `json:",omitempty"`
-	// CheckHandlers lists the handlers with which the node probes targets. It is empty if checks are turned off.
+	// CheckHandlers lists the protocols, such as HTTP, with which the node can probe the targets of checks. It
+	// is empty if checks are turned off on this node.
 	CheckHandlers []CheckHandler
-	// CheckVersion is the value of the constant check.Version in the agent's build.
+	// CheckVersion tells the coordinator which settings of checks the agent understands. It is
+	// the constant check.Version of the agent's build.
 	CheckVersion int32
 	// CheckTrace is true if the node runs a traceroute to a check's target when the coordinator asks for one.
 	CheckTrace bool `json:",omitempty"`
-	// TestsPaths is true if the agent can run a PathTest for the coordinator. Such an agent also answers the large datagrams that other
-	// nodes send in their tests.
+	// TestsPaths is true if the agent can test the network paths to another machine when the coordinator asks for it; see PathTest. Such an
+	// agent also answers the large datagrams that other nodes send in their tests.
 	TestsPaths bool `json:",omitempty"`
-	// Outpost is true for a node that only probes the targets of checks. It has no pods and never counts in a failover decision.
+	// Outpost is true if the node only probes the targets of checks. Such a node runs no pods, and the leader ignores it
+	// when deciding about the failover of other nodes.
 	Outpost bool
-	// ReservedPorts has at most MaxReservedPorts ports in each list.
+	// ReservedPorts lists the node's ports that pods and Services can't use. Each of its lists has at most MaxReservedPorts ports.
 	ReservedPorts ReservedPorts
 	// CannotStart is the reason why the node cannot start pods. It is normally empty.
 	CannotStart string
 	// NetworkUnavailable is the reason why pods on the node have no working pod network. It is normally empty.
 	NetworkUnavailable string
-	// ShuttingDown is true from the start of the machine's shutdown until its next agent connects.
+	// ShuttingDown is true once the machine has begun to shut down. It stays true until a newly started agent of this node connects.
 	ShuttingDown bool
 	// PodNet is the loopback /24 subnet from which the node's pods get their addresses, such as 127.77.3.0. It is empty if pods
 	// use the node's address.
@@ -100,8 +105,8 @@ const (
 	ImagesRefuse = "refuse"
 )
 
-// Limits of the image lists in NodeInfo. They are needed because the coordinator keeps every NodeInfo in memory. With 5,000
-// nodes, the image names take up to 80 MiB.
+// These constants limit the image lists in NodeInfo, because the coordinator keeps every NodeInfo in memory. With 5,000 nodes and 16
+// KiB per node, the image names take up to 80 MiB.
 const (
 	MaxNodeImages     = 128
 	MaxNodeImageBytes = 16 << 10 // total length of the names in StoredImages
@@ -142,18 +147,19 @@ const (
 	VerdictPartitioned Verdict = "Partitioned"
 )
 
-// Renews reports whether a node with this verdict renews its lease. Its agent then runs the pods and reports on them.
+// Renews reports whether a node with this verdict still renews its lease, which works as the node's heartbeat. The agent of such
+// a node runs its pods and reports their status.
 func (v Verdict) Renews() bool { return v == VerdictReady || v == VerdictPartitioned }
 
 // UnreachableReason is the reason why a node has the verdict Unreachable.
 type UnreachableReason string
 
 const (
-	// SessionDown means that the agent's session is closed.
+	// SessionDown means that the agent has no session, which is its gRPC connection to the leader.
 	SessionDown UnreachableReason = "SessionDown"
-	// RenewalsLate means that the session is open, but the node's lease renewals are late.
+	// RenewalsLate means that the agent is connected to the leader, but its lease renewals (heartbeats) are late.
 	RenewalsLate UnreachableReason = "RenewalsLate"
-	// CutOff means that a check has reached the node, but its lease renewals do not reach the coordinator.
+	// CutOff means that the node has answered a network test, but its lease renewals (heartbeats) do not reach the coordinator.
 	CutOff UnreachableReason = "CutOff"
 )
 
@@ -170,112 +176,122 @@ type NodeStatus struct {
 	PodsNotReady bool
 	// Member is the node's state in the gossip: alive, dead or left.
 	Member string
-	// Frozen is true if failover is paused, and the loss of this node was one of the causes. A new leader reads this field to
-	// continue the pause.
+	// Frozen is true if the leader has paused all failovers, and the loss of this node was one of the causes. The leader pauses them when it
+	// may be at fault itself. A new leader reads this field to continue the pause.
 	Frozen bool
-	// Paths is nil until the node's paths have been tested.
+	// Paths contains the results of the tests of whether other machines can reach the node's ports. It is nil before the first test.
 	Paths *NodePaths `json:",omitempty"`
-	// Partition describes the evidence for the verdict Partitioned, and PartitionTime is when the node got that verdict. If the agent then
-	// disconnects, the node gets another verdict, but both fields keep their values.
-	Partition     string    `json:",omitempty"`
+	// Partition describes the evidence for the verdict Partitioned, which means that the node renews its lease but other nodes can't reach it.
+	// If the agent then disconnects, the node gets another verdict, but Partition keeps its value.
+	Partition string `json:",omitempty"`
+	// PartitionTime is when the node got the verdict Partitioned. Like Partition, it keeps its value if the agent then disconnects.
 	PartitionTime time.Time `json:",omitzero"`
 }
 
-// Binding is the record that assigns a pod to a node. The epoch of a binding is the store revision at which the record was
-// written, so the struct has no field for it.
+// Binding is the record that assigns a pod to a node. Each binding has a version number, its epoch, which is higher than that of the pod's
+// earlier bindings. The struct has no field for the epoch, because the epoch is the store revision at which the record was written.
 type Binding struct {
 	UID, Node string
-	// Class is the pod's failover class. It is fixed for the lifetime of the binding.
+	// Class defines what happens to the pod when the node is lost. It does not change while this binding exists.
 	Class FailoverClass
 	// Cause is CauseScheduled, CauseRestored, or the ID of the failover that moved the pod to this node.
 	Cause string
-	// DataDirID identifies the agent's data directory at the time of binding; see NodeInfo.DataDirID.
+	// DataDirID identifies the data directory that the node's agent had when the pod was assigned to the node; see NodeInfo.DataDirID.
 	DataDirID string
 	// Owner is the UID of the pod's owner if the owner's pods are interchangeable (see OwnerRules). Otherwise it is empty.
 	Owner string
 	// SharedClaims is true if the pod has at least one claim, and all of its claims have the class StorageShared.
 	SharedClaims bool
-	// WritesShared is true if the pod may write to a shared claim. It is false for the class Fast.
+	// WritesShared is true if the pod may write to a claim of the storage class StorageShared. It is
+	// always false for a pod of the failover class Fast.
 	WritesShared bool
-	// LateWrites is true if the node's kernel may still write to a shared claim after the fence has killed the pod. See
-	// SharedStorage.LateWrites.
+	// LateWrites is true if the node's kernel may still send cached writes to a shared claim after the pod has been killed
+	// for a failover. See SharedStorage.LateWrites.
 	LateWrites bool
 }
 
 const (
-	// CauseScheduled is the Cause of a pod's first binding.
+	// CauseScheduled is the value of Binding.Cause when a pod is assigned to a node for the first time.
 	CauseScheduled = "scheduled"
-	// CauseRestored is the Cause of a binding that was written after the store was restored from a snapshot. It replaces the binding from
-	// the snapshot, and keeps the pod on the same node.
+	// CauseRestored is the value of Binding.Cause after the store was restored from a snapshot. The coordinator then replaces the Binding from
+	// the snapshot with a new Binding that keeps the pod on the same node.
 	CauseRestored = "restored"
 )
 
 // Stop is a stored request to stop a pod. The pod's agent confirms the stop by setting ReportedStatus.Stopped.
 type Stop struct {
 	Epoch int64
-	// Reason appears in events. It is drain, move, taint, shutdown, cannot-start or Partitioned.
+	// Reason says why the pod must stop, and appears in events. It is "drain", "move", "taint", "shutdown", "cannot-start" or "Partitioned".
 	Reason string
 }
 
-// ReportedStatus is the status that an agent reported for one binding of a pod.
+// ReportedStatus is the status that an agent reported for a pod. Epoch identifies the Binding (the assignment of
+// the pod to a node) that the status belongs to.
 type ReportedStatus struct {
 	UID   string
 	Epoch int64
-	// Stopped means that the pod has no running process under this binding, and will never start one. It never reverts to false.
+	// Stopped is true if the pod has no running process on its node, and will never start one unless the pod is assigned to
+	// a node again. Stopped never reverts to false.
 	Stopped bool
 	Status  PodStatus
 }
 
-// LocalPod is a pod that an agent reports as present on its node. After the store is restored from a backup, the coordinator
-// compares the reported pods with its bindings.
+// LocalPod is a pod that an agent reports as present on its node. After the store is restored from a backup, the coordinator compares the
+// reported pods with the stored assignments of pods to nodes.
 type LocalPod struct {
 	UID   string
 	Epoch int64
-	// Live means that the pod is running and may keep running. It is false if the pod is being stopped, or if the pod is fenced
-	// and its lease deadline has passed.
+	// Live is true if the pod is running and may keep running. It is false if the pod is being stopped. A fenced pod (one that must never run
+	// twice) may run only until the deadline of its node's lease, so Live is also false after that deadline.
 	Live bool
 	// Final means that the pod has finished. None of its containers is running or will restart.
 	Final bool
 }
 
-// LeaseState is the state of a node's lease: open, being sealed, or sealed. A sealed lease cannot be renewed.
+// LeaseState is the state of a node's lease, which is the node's time-limited right to run pods that must never run twice. Before the
+// leader moves such pods, it seals the lease, which means that the lease can no longer be renewed.
 type LeaseState string
 
-// The states of a lease record.
+// LeaseOpen means that the agent can renew the lease. LeaseSealing means that the leader has requested an end to the renewals. LeaseSealed
+// confirms that no further renewal will be acknowledged.
 const (
 	LeaseOpen    LeaseState = "open"
 	LeaseSealing LeaseState = "sealing"
 	LeaseSealed  LeaseState = "sealed"
 )
 
-// NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
+// NodeLease is the stored state of a node's lease, which is the node's time-limited right to run pods that must never run twice. The record
+// is written when the agent connects, and when the leader seals the lease (refuses further renewals). A renewal does not write it.
 type NodeLease struct {
 	State LeaseState
 	// Grantor identifies the coordinator process that acknowledges renewals. It changes when the coordinator restarts.
 	Grantor string
-	// Session is the agent's session number.
+	// Session is the number of the agent's session, which is its connection to the leader.
 	Session int64
 	// DataDirID is the ID that was generated when the agent's data directory was created.
 	DataDirID string
 	// Boot is the boot ID of the agent's machine.
 	Boot string
-	// Directory and Machine distinguish the agent's data directory from a copy of it. See fence.Incarnation.
+	// Directory and Machine are IDs that differ between the agent's data directory and any copy of that directory. Directory is valid only
+	// until the machine reboots, while Machine survives reboots. See fence.Incarnation.
 	Directory, Machine string
 	// TTL is how long the lease stays valid after an acknowledged renewal.
 	TTL time.Duration
 	// Certainty is unused, and always zero.
 	Certainty time.Duration
-	// Remaining is how long the leader must wait for the lease to expire. The wait starts when the leader sees that the lease is sealed.
+	// Remaining is how long the leader must wait for the lease to expire before it moves the node's pods that must never run twice. The wait
+	// starts when the leader sees the state LeaseSealed, in which the lease can't be renewed.
 	Remaining time.Duration
-	// Quarantined means that the coordinator rejects new sessions from the node, so that the node's pods have time to move. The
-	// quarantine ends 5 s after the lease expires.
+	// Quarantined is true if the coordinator refuses new connections from the node's agent. A new connection would reopen the lease before the
+	// node's pods have moved. The quarantine ends 5 s after the lease expires.
 	Quarantined bool
 }
 
 // Failover records the move of a pod to another node.
 type Failover struct {
 	ID string
-	// Cause is what triggered the move: Lost, AgentDown (for longer than --agent-grace), or a Stop.Reason.
+	// Cause is what triggered the move. It is "Lost" if the node was lost, and "AgentDown" if the node's agent was down for longer than
+	// --agent-grace. Otherwise it is a value of Stop.Reason, such as "drain".
 	Cause    string
 	Class    FailoverClass
 	Pod      ObjectName
@@ -312,7 +328,7 @@ type NetworkNode struct {
 
 // Leadership is the record that identifies the current leader.
 type Leadership struct {
-	// Owner identifies one term of leadership. It consists of the coordinator's name, a slash and a random ID.
+	// Owner identifies one period in which a coordinator is the leader. It consists of the coordinator's name, a slash and a random ID.
 	Owner string
 	// Home identifies the coordinator's data directory. The value changes when the machine reboots, and a copy of the directory has a
 	// different value.
@@ -324,7 +340,7 @@ type Blob struct {
 	Data []byte
 }
 
-// CheckHandler names the code that probes a target. Nodes report which handlers they have.
+// CheckHandler names the code that probes the targets of checks with one protocol, such as HTTP. Each node reports which handlers it has.
 type CheckHandler string
 
 // LabelHostname is Kubernetes' label for the name of a node. Its value is the result of HostnameLabel.

@@ -5,16 +5,17 @@ import (
 	"strings"
 )
 
-// NodePath is a way in which other machines reach a node.
+// NodePath names one of the network connections through which other machines reach a node, such as the node's UDP port for gossip.
 type NodePath string
 
 // The paths to a node.
 const (
+	// PathGuard leads to the node's guard, a small process that still answers if the agent has died.
 	PathGuard     NodePath = "guard"
 	PathGossipUDP NodePath = "gossip-udp"
 	PathGossipTCP NodePath = "gossip-tcp"
-	// PathPodNetwork leads from a pod's address on one node to a pod's address on another. Without a pod network, it leads to the
-	// node's own address.
+	// PathPodNetwork leads from a pod's address on one node to a pod's address on another node. If there is no pod network,
+	// the path leads to the tested node's own address.
 	PathPodNetwork NodePath = "pod-network"
 )
 
@@ -30,16 +31,18 @@ const (
 	// use it.
 	PathUntested PathOutcome = ""
 	PathAnswered PathOutcome = "answered"
-	// PathSmallOnly means that the target has answered small packets, but none of full size.
+	// PathSmallOnly means that the tested machine has answered small packets, but no packet of full size.
 	PathSmallOnly PathOutcome = "small-only"
 	PathSilent    PathOutcome = "silent"
-	// PathRefused means that the target's kernel or a firewall has refused the connection.
+	// PathRefused means that the tested machine's kernel or a firewall has refused the connection.
 	PathRefused PathOutcome = "refused"
-	// PathOtherMachine means that a guard with another boot ID has answered.
+	// PathOtherMachine means that the answer did not contain the expected boot ID. So the answer came from
+	// another machine, or the tested machine has rebooted.
 	PathOtherMachine PathOutcome = "other-machine"
 )
 
-// Reached reports whether the target itself has sent an answer. A refusal does not count, because a firewall can send it.
+// Reached reports whether the tested machine itself has sent an answer. It is false for a refused connection,
+// because the refusal may have come from a firewall.
 func (o PathOutcome) Reached() bool { return o == PathAnswered || o == PathSmallOnly }
 
 // PathTestMode selects how long a PathTest keeps trying, and which result ends it early.
@@ -47,7 +50,8 @@ type PathTestMode string
 
 // The modes of a PathTest.
 const (
-	// TestPoll is for a node that does not renew its lease. Its failover waits for the result, so the test takes at most 600 ms.
+	// TestPoll tests whether a node that has stopped renewing its lease is still reachable. The failover of the node's pods waits for
+	// the result, so the test takes at most 600 ms.
 	TestPoll PathTestMode = "poll"
 	// TestAny ends with the first answer on any path. It takes at most 1 s.
 	TestAny PathTestMode = "any"
@@ -61,11 +65,12 @@ type PathTest struct {
 	Paths []NodePath
 	// Target is the target's name in the gossip.
 	Target string
-	// BootID is the target's boot ID. If it is empty, the answer of any guard counts.
+	// BootID is the boot ID that the target machine must report in its answer. If BootID is empty, the test accepts any boot ID.
 	BootID string
 	// Address is the target's IP address.
 	Address string
-	// GuardAddress and GossipAddress are HOST:PORT.
+	// GuardAddress is the HOST:PORT of the target's guard, a small process that still answers if the agent has died. GossipAddress is the
+	// HOST:PORT at which the target takes part in the gossip protocol.
 	GuardAddress, GossipAddress string
 	// PodCIDR is empty if the target is not part of the pod network.
 	PodCIDR string
@@ -77,7 +82,8 @@ type PathTest struct {
 // PathReport is the result of a PathTest. In the zero value, all paths are untested.
 type PathReport struct {
 	Guard, GossipUDP, GossipTCP, PodNetwork PathOutcome
-	// AgentRuns and PodsRun are what the target's guard has reported. Both are false if the guard did not answer.
+	// AgentRuns is true if the tested node's agent is running. PodsRun is true if pods are running on that node. Both facts come from the
+	// node's guard, a small process that outlives the agent. Both fields are false if the guard did not answer.
 	AgentRuns, PodsRun bool
 }
 
@@ -96,7 +102,7 @@ func (r *PathReport) Outcome(path NodePath) PathOutcome {
 	return PathUntested
 }
 
-// Reached reports whether the target has answered on any path.
+// Reached reports whether the tested machine has answered on any network path.
 func (r *PathReport) Reached() bool {
 	return r.Guard.Reached() || r.GossipUDP.Reached() || r.GossipTCP.Reached() || r.PodNetwork.Reached()
 }
@@ -108,31 +114,32 @@ type PathDirection string
 const (
 	FromCoordinator PathDirection = "from-coordinator"
 	ToCoordinator   PathDirection = "to-coordinator"
-	// FromNodes means that the path fails for every witness. A witness is another node that tests the path.
+	// FromNodes means that the path fails for all of the other nodes that have tested it.
 	FromNodes PathDirection = "from-nodes"
-	// FromSomeNodes means that the path fails for some witnesses, and works for others.
+	// FromSomeNodes means that the path fails for some of the nodes that have tested it, and works for others.
 	FromSomeNodes PathDirection = "from-some-nodes"
 )
 
-// BlockedPath is a path that has failed three tests in a row, while its node renewed its lease.
+// BlockedPath is a network path to or from a node that has failed three tests in a row. The node kept renewing its lease
+// during these tests, so the node itself was running.
 type BlockedPath struct {
 	Path      NodePath
 	Direction PathDirection
 	Outcome   PathOutcome
-	// Witnesses has up to two nodes whose tests failed. It is empty unless Direction is FromSomeNodes.
+	// Witnesses names up to two of the other nodes whose tests of this path failed. It is empty unless Direction is FromSomeNodes.
 	Witnesses []string
 }
 
 // NodePaths contains the results of the tests of a node's network paths. Do not modify a value after it has become part of a NodeStatus.
 type NodePaths struct {
-	// Mesh identifies the group of nodes that have been able to reach each other, and that this node belongs to. It is empty if no other
-	// node has ever reached this one.
+	// Mesh is the ID of the group of nodes that this node belongs to. Two nodes are in the same group if a network test between them has
+	// succeeded. Mesh is empty if no other node has ever reached this node.
 	Mesh string
-	// PodsReached is true if PathPodNetwork has ever worked.
+	// PodsReached is true if a test has ever reached this node through the pod network (PathPodNetwork).
 	PodsReached bool
-	// Blocked has the paths that do not work. If there is one, the node has the condition NetworkBlocked.
+	// Blocked lists the network paths that do not work. If the list is not empty, the node has the condition NetworkBlocked.
 	Blocked []BlockedPath
-	// Message describes Blocked, with the ports and the remedy.
+	// Message describes the blocked paths for the user. It names the ports, and says how to fix the problem.
 	Message string
 }
 

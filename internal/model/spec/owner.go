@@ -5,8 +5,9 @@ import "strings"
 // Workload is an object that creates pods from a template, such as a *Deployment. A CronJob does so through Jobs.
 type Workload interface {
 	Object
-	// Template and Replicas return pointers into the object. Replicas is nil if the kind can't be scaled.
+	// Template returns a pointer to the object's pod template.
 	Template() *PodTemplate
+	// Replicas returns a pointer to the object's desired number of pods. It returns nil if the kind can't be scaled.
 	Replicas() *int32
 	// WithStatus returns a shallow copy. If status is a pointer to the kind's status type, the copy has that status.
 	WithStatus(status any) Workload
@@ -46,8 +47,8 @@ var ownerRules = map[string]OwnerRules{
 	KindJob:         {Class: Fenced, Replaces: true, Interchangeable: true},
 }
 
-// OwnerRules returns the rules for the kind of the pod's owner. A pod without an owner, or with an owner of an unknown kind, gets the class
-// Fenced. That class is the safe choice, because the pod then never runs twice.
+// OwnerRules returns the rules for the kind of the pod's owner. A pod without an owner, or with an owner of an unknown kind, gets the
+// failover class Fenced. That class is the safe choice: such a pod moves only after its old instance is dead, so it never runs twice.
 func (p *Pod) OwnerRules() OwnerRules {
 	if p.Owner != nil {
 		if rules, known := ownerRules[p.Owner.Kind]; known {
@@ -57,9 +58,11 @@ func (p *Pod) OwnerRules() OwnerRules {
 	return OwnerRules{Class: Fenced}
 }
 
-// SingleInstance reports whether the pod may start only after all its earlier instances have stopped. That includes the instances of a
-// deleted pod with the same name. It is true for a fenced pod. It is also true for a pod of the class Stay that has a claim or belongs to a
-// StatefulSet.
+// SingleInstance reports whether the pod must never run twice at the same time. Such a pod may start only after all its earlier instances
+// have stopped, including those of a deleted pod with the same name.
+//
+// The result is true for the failover class Fenced. For the class Stay, it is true if the pod has a
+// PersistentVolumeClaim or belongs to a StatefulSet.
 func (p *Pod) SingleInstance() bool {
 	class := p.FailoverClass()
 	if class != Stay {
@@ -69,14 +72,15 @@ func (p *Pod) SingleInstance() bool {
 	return hasStableName || len(p.Spec.Claims()) > 0
 }
 
-// EndsWithNode reports whether muster may forget the pod when the pod's node is removed. That is true for the pod of a DaemonSet, unless
-// the pod has a claim. A pod with a claim may still be running, and could write data that another pod then uses.
+// EndsWithNode reports whether muster may forget the pod when the pod's node is removed from the cluster. That is true for the
+// pod of a DaemonSet, unless the pod has a PersistentVolumeClaim. The pod may still be running on the removed node. With a claim,
+// it could then write data that another pod uses.
 func (p *Pod) EndsWithNode() bool { return p.OwnerRules().PerNode && len(p.Spec.Claims()) == 0 }
 
 // InJob reports whether a Job owns the pod.
 func (p *Pod) InJob() bool { return p.Owner != nil && p.Owner.Kind == KindJob }
 
-// TemplateHash returns the hash of the template from which the pod's owner has created it, or "" for a bare pod.
+// TemplateHash returns the hash of the template from which the pod was created. It returns "" for a pod without an owner.
 func (p *Pod) TemplateHash() string {
 	value := p.Labels[p.OwnerRules().RevisionLabel]
 	return value[strings.LastIndexByte(value, '-')+1:]

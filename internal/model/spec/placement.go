@@ -190,8 +190,8 @@ type WeightedPodTerm struct {
 	Term   PodTerm
 }
 
-// Matches reports whether the term selects a pod with the given namespace and labels. home is the namespace of the pod whose spec
-// contains the term.
+// Matches reports whether the affinity term selects a pod with the given namespace and labels. The parameter home is the
+// namespace of the pod whose spec contains the term.
 func (t *PodTerm) Matches(home, namespace string, labels map[string]string) bool {
 	switch {
 	case t.Selector == nil:

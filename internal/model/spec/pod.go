@@ -9,7 +9,7 @@ import (
 
 // Annotations that muster reads.
 const (
-	// AnnotationFailover chooses the failover class of a pod: fast, fenced or stay.
+	// AnnotationFailover chooses what happens to a pod when its node is lost. The value is "fast", "fenced" or "stay"; see FailoverClass.
 	AnnotationFailover = "muster.dev/failover"
 	// AnnotationProbeOverride allows probe durations that are not whole seconds. Semicolons separate the settings of different
 	// probes. An example for one probe:
@@ -21,7 +21,7 @@ const (
 // Pod is a group of containers that are placed, run and moved together.
 type Pod struct {
 	Meta
-	// Spec is never nil. Stored pods with equal specs share one, so call Clone before you change it.
+	// Spec is never nil. Stored pods with equal specs point to the same PodSpec, so call Clone before you change the spec.
 	Spec *PodSpec
 }
 
@@ -74,7 +74,8 @@ type PodSpec struct {
 	// DisableServiceLinks omits the environment variables that describe the namespace's Services. It is the negation of
 	// Kubernetes' enableServiceLinks.
 	DisableServiceLinks bool `json:",omitzero"`
-	// NodeName is the only node on which the pod may run, or empty. Unlike in Kubernetes, the node must also pass placement's other filters.
+	// NodeName pins the pod to one node. If it is empty, the scheduler chooses the node. Unlike in Kubernetes, the named node must also meet
+	// all other requirements of the scheduler, such as having enough free resources.
 	NodeName string `json:",omitzero"`
 	// ActiveDeadline limits how long the pod may be active. When it has passed, the pod is stopped and fails. The time counts from the
 	// pod's first start, even if the pod has moved to another node since then. Zero means no limit.
@@ -95,8 +96,9 @@ type PodSecurity struct {
 	SupplementalGroups []int64
 	// FSGroup is the group that owns the pod's emptyDir volumes and claims. It is also added to the supplemental groups.
 	FSGroup *int64
-	// FSGroupOnRootMismatch is Kubernetes' fsGroupChangePolicy: OnRootMismatch. Normally the agent sets the group of all files in a claim
-	// for each new pod. With this flag, it skips a claim whose top directory already belongs to FSGroup.
+	// FSGroupOnRootMismatch is true if the manifest sets fsGroupChangePolicy to OnRootMismatch. Normally the agent changes
+	// the group of all files in a claim each time a new pod uses the claim. If this field is true, the agent skips a claim
+	// whose top directory already belongs to FSGroup.
 	FSGroupOnRootMismatch bool `json:",omitzero"`
 	// Seccomp is SeccompRuntimeDefault or SeccompUnconfined. An empty value means SeccompUnconfined.
 	Seccomp string
@@ -165,8 +167,8 @@ type Container struct {
 	TerminationMessagePath string `json:",omitzero"`
 	// TerminationMessagePolicy is empty if the default, TerminationMessageFile, applies.
 	TerminationMessagePolicy string `json:",omitzero"`
-	// Stdin keeps the command's standard input open, and TTY makes its standard streams a terminal. In Kubernetes, StdinOnce closes the
-	// input after the first client has detached. In muster, StdinOnce has no effect, because clients can't attach to a container.
+	// Stdin keeps the command's standard input open. TTY connects the command's standard streams to a terminal. StdinOnce has no effect,
+	// because muster's clients can't attach to a container. In Kubernetes, it closes the input after the first client has detached.
 	Stdin, StdinOnce, TTY bool `json:",omitzero"`
 }
 
@@ -193,7 +195,8 @@ type RestartRule struct {
 	ExitCodes []int32
 }
 
-// The actions of a RestartRule. They restart either the container or all containers of the pod.
+// These are the actions of a RestartRule. ActionRestart restarts only the container that exited.
+// ActionRestartAll restarts all containers of the pod.
 const (
 	ActionRestart    = "Restart"
 	ActionRestartAll = "RestartAllContainers"
@@ -248,7 +251,7 @@ type Volume struct {
 	Claim        *ClaimVolume `json:",omitzero"`
 }
 
-// EmptyDir is a directory that survives restarts in place, and is removed when the pod leaves its node.
+// EmptyDir is a directory that keeps its contents while the pod restarts on the same node. It is removed when the pod leaves that node.
 type EmptyDir struct {
 	// Memory is true if the directory is kept in RAM. Its contents then count against the pod's memory limit.
 	Memory bool
@@ -271,21 +274,25 @@ type FailoverClass string
 const (
 	// Fast pods move immediately and may briefly run twice. This is the default for Deployments.
 	Fast FailoverClass = "fast"
-	// Fenced pods move once the old instance is guaranteed to be dead. This is the default for bare pods and StatefulSets.
+	// Fenced pods never run twice: they move only after the old instance is guaranteed to be dead. This is the default for pods
+	// without an owner, and for the pods of StatefulSets.
 	Fenced FailoverClass = "fenced"
 	// Stay pods move only at a user's request. This is the default for pods with data on their node.
 	Stay FailoverClass = "stay"
 )
 
-// FailoverClass returns the class for the pod's next binding. If AnnotationFailover sets a class, that class applies. Otherwise the class
-// starts as OwnerRules.Class. Fast then becomes Fenced if the pod has a claim. After that, Fenced becomes Stay if the pod has a writable
-// hostPath or a NodeName.
+// FailoverClass returns the failover class that applies when the pod is next assigned to a node. If
+// AnnotationFailover sets a class, the result is that class.
 //
-// A claim of the class "local" also changes the default, but a pod's spec does not show the classes of its claims. Use FailoverClassWith
-// for a pod that may have such a claim.
+// Otherwise the default depends on the pod's owner (OwnerRules.Class), and two rules change it in this order. First, Fast becomes Fenced if
+// the pod has a PersistentVolumeClaim. Second, Fenced becomes Stay if the pod has a writable hostPath or a NodeName.
+//
+// A claim of the storage class "local" also changes the default, but a pod's spec does not show the storage classes of its claims. Use
+// FailoverClassWith for a pod that may have such a claim.
 func (p *Pod) FailoverClass() FailoverClass { return p.FailoverClassWith(false) }
 
-// FailoverClassWith is like FailoverClass, but the default is Stay if localClaim is true.
+// FailoverClassWith is like FailoverClass. Pass true for localClaim if the pod has a claim of the storage class "local". The default is
+// then Stay, because the claim's data is on one node.
 func (p *Pod) FailoverClassWith(localClaim bool) FailoverClass {
 	switch c := FailoverClass(p.Annotations[AnnotationFailover]); c {
 	case Fast, Fenced, Stay:
@@ -357,7 +364,8 @@ func (s *PodSpec) Container(name string) *Container {
 	return nil
 }
 
-// Requests returns the CPU and memory that the pod needs on its node. For each resource, this is the Peak of the containers' requests.
+// Requests returns the CPU and memory that the pod needs on its node. For each resource, this is the highest total request of the
+// containers that run at the same time; see Peak.
 func (s *PodSpec) Requests() ResourceList {
 	return ResourceList{
 		MilliCPU:    s.Peak(func(c *Container) int64 { return c.Resources.Requests.MilliCPU }),

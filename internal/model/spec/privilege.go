@@ -26,8 +26,8 @@ const unprivilegedCapability = "NET_BIND_SERVICE"
 // pod runs only on nodes that allow such pods. A pod is privileged if it uses a host namespace, uses user or group 0, or adds a
 // capability other than NET_BIND_SERVICE. hostPath volumes are checked separately, against each node's allow list.
 //
-// runImages means that the node runs containers from their images, in a user namespace. Such a container may use user or group 0
-// and DefaultCapabilities without being privileged. Some of them have no effect there: see NodeRights.
+// The parameter runImages is true if the node runs containers from their images, in a user namespace. Such a container may use user or
+// group 0 and DefaultCapabilities without being privileged. Some of these capabilities have no effect in a user namespace; see NodeRights.
 func (s *PodSpec) Privilege(runImages bool) string {
 	switch {
 	case s.HostNetwork:

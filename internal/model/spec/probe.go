@@ -156,9 +156,11 @@ func (p PortRef) Resolve(ports []Port) (int, error) {
 	return n, nil
 }
 
-// Lockout warns about probes that can get a node blocked. A TCP probe connects without logging in, and some servers block a client that
-// does this too often. For a probe of the given port and period, Lockout returns the harm that the usual server on that port can do, and
-// how to prevent it. Both results are empty if there is no known harm. "make soak SUITE=lockout" tests the remedies.
+// Lockout reports the risk that a server blocks the probing node. A TCP probe connects without logging in, and some
+// servers block a client that does this too often.
+//
+// The result harm describes what the usual server on the given port can do at the given probe period. The result remedy says how to prevent
+// that. Both are empty if there is no known risk. "make soak SUITE=lockout" tests the remedies.
 func Lockout(port int, period time.Duration) (harm, remedy string) {
 	switch {
 	case port == 3306:
@@ -205,13 +207,14 @@ func (o Outcome) String() string {
 	return "unspecified"
 }
 
-// Result is success, failure or unknown. It is used both for a single attempt (Attempt.Result) and for a probe's verdict
-// (ProbeState.Verdict).
+// Result is success, failure or unknown. It describes either a single attempt (Attempt.Result) or a probe's state after the
+// thresholds have been applied (ProbeState.Verdict).
 type Result uint8
 
 // The values of Result.
 const (
-	// ResultUnknown means that there is no verdict yet, or that an attempt was discarded.
+	// ResultUnknown has two meanings. For a probe, it means that the probe has neither passed nor failed yet. For an
+	// attempt, it means that the attempt was discarded.
 	ResultUnknown Result = iota
 	ResultSuccess
 	ResultFailure
@@ -242,7 +245,7 @@ type Attempt struct {
 	Outcome Outcome
 	// Result is how the attempt counts toward the thresholds. It is ResultUnknown if the attempt was discarded.
 	Result Result
-	// HTTPStatus is the status that failed an httpGet attempt. It is 0 for all other attempts.
+	// HTTPStatus is the HTTP status code that made an httpGet attempt fail. It is 0 for all other attempts.
 	HTTPStatus int32
 	// Duration is the wall time of the attempt.
 	Duration time.Duration
@@ -250,7 +253,7 @@ type Attempt struct {
 	CPU time.Duration
 	// Lag is the delay between the scheduled and the actual start of the attempt. It is negative if it was not measured.
 	Lag time.Duration
-	// Instance is the container instance's id.
+	// Instance is the ID of the container run that was probed. Each restart of the container creates a new ID.
 	Instance string
 	// Output is the attempt's output or error message, limited to 1 KiB.
 	Output string
@@ -278,19 +281,21 @@ type ProbeState struct {
 	Last *Attempt
 	// ErroredReason explains why the latest attempt could not be run. It is empty if the attempt ran.
 	ErroredReason string
-	// Reason and Cause explain the verdict, as in VerdictChange.
+	// Reason is the event that set Verdict, such as the start of the container. Cause is the attempt that explains
+	// Verdict, or nil. See VerdictChange for details.
 	Reason VerdictReason
 	Cause  *Attempt
 }
 
 const (
-	// MaxVerdictChanges is the number of changes that are kept for each probe.
+	// MaxVerdictChanges limits the stored history of each probe. It is the number of VerdictChange values that are kept.
 	MaxVerdictChanges = 10
 	// MaxCauseOutput limits the stored output of an attempt, in bytes.
 	MaxCauseOutput = 256
 )
 
-// VerdictReason is the event that set a probe's verdict. The zero value means that the agent did not report it.
+// VerdictReason is the event that set a probe's verdict (its state, such as success or failure). The zero value
+// means that the agent did not report the event.
 type VerdictReason string
 
 // The values of VerdictReason.
@@ -301,7 +306,8 @@ const (
 	ReasonAgentRestarted   VerdictReason = "agent restarted"
 )
 
-// VerdictChange records how a probe got a verdict.
+// VerdictChange records one change of a probe's verdict, and what caused the change. The verdict is the probe's state after the thresholds
+// have been applied: success, failure or unknown.
 type VerdictChange struct {
 	// Time is when the verdict was reached, according to the agent's clock.
 	Time      time.Time
@@ -312,7 +318,7 @@ type VerdictChange struct {
 	// Cause is the attempt that explains the verdict. Usually that is the attempt that reached the threshold. If another event set the
 	// verdict, such as the start of the container, Cause is a later attempt that agreed with the verdict, or nil. See Attempt.AsCause.
 	Cause *Attempt
-	// Node and Epoch identify the binding under which the probe ran.
+	// Node is the node on which the probe ran. Epoch identifies the assignment of the pod to that node; see Binding.
 	Node  string
 	Epoch int64
 }

@@ -10,9 +10,10 @@ const MaxReservedPorts = 256
 
 // ReservedPorts lists the ports of a node that are not available as host ports or node ports. Each list is sorted.
 type ReservedPorts struct {
-	// Muster has the ports of muster's servers on the machine. They are reserved for both TCP and UDP.
+	// Muster lists the ports of muster's own servers on the machine. These ports are reserved for both TCP and UDP.
 	Muster []int32
-	// TCP and UDP have the ports on which other programs listen, except those in the agent's --host-port-allow.
+	// TCP and UDP list the ports on which other programs of the machine listen. The lists omit the ports
+	// that the agent's flag --host-port-allow names.
 	TCP, UDP []int32
 }
 

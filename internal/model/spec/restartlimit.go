@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// AnnotationRestartLimit configures the restart limiter of a Deployment. Its value is "off" or a list of settings. Each setting
-// is optional. The defaults are:
+// AnnotationRestartLimit configures a Deployment's restart limiter, which keeps liveness probes from restarting too many pods at once. The
+// value is "off" or a list of optional settings. The defaults are:
 //
 //	share=50% window=60s min=3 release-after=10m
 const AnnotationRestartLimit = "muster.dev/restart-limit"
@@ -26,8 +26,8 @@ type RestartLimit struct {
 	Window time.Duration
 	// Min is the smallest replica count to which the limiter applies. It is between 3 and 10000, and defaults to 3.
 	Min int32
-	// ReleaseAfter is how long restarts stay deferred before they proceed one by one. It is between 1 s and 24 h, and defaults
-	// to 10 min.
+	// ReleaseAfter is how long the limiter makes restarts wait. After that time, the waiting restarts proceed one by one. ReleaseAfter is
+	// between 1 s and 24 h, and defaults to 10 min.
 	ReleaseAfter time.Duration
 }
 
@@ -94,7 +94,8 @@ func (d *Deployment) RestartLimit() (g RestartLimit, on bool) {
 	return g, !g.Off && d.Spec.Replicas >= g.Min && !d.Deleting()
 }
 
-// RestartPermit is the restart limiter's decision for one binding of a pod. The coordinator sends it to the pod's agent.
+// RestartPermit tells an agent whether it may restart a pod whose liveness probe fails. The coordinator's restart limiter sends it, so that
+// not too many pods of a Deployment restart at once. Epoch identifies the pod's assignment to the agent's node.
 type RestartPermit struct {
 	UID   string
 	Epoch int64
@@ -105,11 +106,12 @@ type RestartPermit struct {
 	// Limiting means that the limiter is deferring restarts, because too many pods of the Deployment are failing. If Limiting is
 	// false, the coordinator usually allows a restart as soon as the agent asks.
 	Limiting bool
-	// ReleaseAfter is copied from the Deployment's RestartLimit.
+	// ReleaseAfter is how long the limiter makes restarts wait. It is a copy of the Deployment's RestartLimit.ReleaseAfter.
 	ReleaseAfter time.Duration
 }
 
-// RestartReport is an agent's report to the restart limiter about one binding of a pod.
+// RestartReport tells the coordinator about the liveness failures and restarts of one pod. The coordinator uses these reports from the
+// agents to limit how many pods of a Deployment restart at once. Epoch identifies the pod's assignment to the agent's node.
 type RestartReport struct {
 	UID   string
 	Epoch int64

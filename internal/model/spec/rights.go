@@ -40,7 +40,8 @@ type Right struct {
 	OwnUsers bool
 	// Kind says what a node must offer to grant the right.
 	Kind rightKind
-	// Capability is the requested capability. It is empty if the right is not a capability, and for the wildcard "ALL".
+	// Capability is a set that contains the one requested Linux capability. The set is empty if the right is not a capability,
+	// or if the manifest requests the wildcard "ALL".
 	Capability CapabilitySet
 }
 
@@ -75,7 +76,8 @@ func (s *PodSpec) Rights() (all []Right) {
 			set := CapabilitiesOf([]string{name})
 			switch {
 			case name == allCapabilities:
-				set = 0 // as in containerd, ALL means the capabilities that the runtime has
+				// As in containerd, "ALL" means only the capabilities that the runtime has. So the node needs no particular capability.
+				set = 0
 			case name == unprivilegedCapability && !slices.ContainsFunc(ps.Sysctls, Sysctl.restrictsLowPorts):
 				kind = rightLowPorts
 			case slices.Contains(namespacedCapabilities, name):
@@ -111,23 +113,23 @@ func (s *PodSpec) Rights() (all []Right) {
 	return all
 }
 
-// restrictsLowPorts reports whether the sysctl makes NET_BIND_SERVICE necessary for binding a low port. That matters because the capability
-// has no effect in a user namespace.
+// restrictsLowPorts reports whether the sysctl makes the capability NET_BIND_SERVICE necessary for binding a low port. That capability has
+// no effect in a user namespace, so a pod with this sysctl can't bind such a port there.
 func (s Sysctl) restrictsLowPorts() bool {
 	return s.Dotted() == "net.ipv4.ip_unprivileged_port_start" && s.Value != "0"
 }
 
 // NodeRights describes the rights that a node can give. The zero value gives all rights.
 type NodeRights struct {
-	// Unprivileged is true without --allow-privileged-pods.
+	// Unprivileged is true if the node's agent runs without the flag --allow-privileged-pods.
 	Unprivileged bool
 	// RunImages is true if containers run from their images, and not as programs of the host.
 	RunImages bool
-	// SharedNetwork is true if the node has no pod network.
+	// SharedNetwork is true if the node has no pod network, so that its pods use the node's own network.
 	SharedNetwork bool
 	// OneUser is true if containers run in a user namespace that has only the agent's user and group.
 	OneUser bool
-	// MissingCapabilities is as in NodeInfo.
+	// MissingCapabilities contains the capabilities that the agent lacks, and so can't give to containers.
 	MissingCapabilities CapabilitySet
 }
 
@@ -142,8 +144,8 @@ func (n *NodeInfo) Rights() NodeRights {
 // setGID is the capability that an agent needs to switch groups. An agent that is not root lacks it.
 var setGID = CapabilitiesOf([]string{"SETGID"})
 
-// Refusal describes the first right that the node can't grant, or returns "" if it can grant all of them. The text continues the words "a
-// node", as in "without a pod network for FIELD: NET_BIND_SERVICE".
+// Refusal describes the first right that the node can't grant, or returns "" if the node can grant all rights. The caller puts the words "a
+// node" before the text, which gives a message such as "a node without a root agent for FIELD".
 func (n NodeRights) Refusal(rights []Right) string {
 	for _, r := range rights {
 		lack, needsPrivilege := n.lack(r)
@@ -158,16 +160,17 @@ func (n NodeRights) Refusal(rights []Right) string {
 	return ""
 }
 
-// lack names what the node would need to grant a right. It returns "" if the node can grant it. needsPrivilege is true if the answer
-// includes the flag --allow-privileged-pods.
+// lack returns what the node lacks to grant the right r, such as "a root agent". It returns "" if the node can grant the right. The result
+// needsPrivilege is true if the returned text names the flag --allow-privileged-pods.
 func (n NodeRights) lack(r Right) (what string, needsPrivilege bool) {
 	const flag = "--allow-privileged-pods"
 	inImage := r.HasImage && n.RunImages
 	inUserNamespace := inImage && (n.Unprivileged || r.OwnUsers)
 	switch {
 	case n.OneUser || n.MissingCapabilities&setGID != 0:
-		// The agent is not root, so the container has only one user. Two rights still work. That user can have any ID. In an image, it
-		// also owns the volumes, which is all that fsGroup is meant to achieve.
+		// The agent does not run as root, so the container has only one user. The node can still grant two rights. First, that user can
+		// have any ID, even a high one. Second, fsGroup works for a container with an image. The purpose of fsGroup is access to the
+		// volumes, and the single user already owns them.
 		ownsVolumes := r.Kind == rightFSGroup && inImage
 		if r.Kind != rightHighID && !ownsVolumes {
 			return "a root agent", false

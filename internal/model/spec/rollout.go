@@ -80,8 +80,8 @@ func ParsePercent(text string) (IntOrPercent, error) {
 	return IntOrPercent{int32(n), true}, nil
 }
 
-// Of converts v to a non-negative number of pods. A percentage is applied to total. It is rounded up if the parameter "up" is
-// true, and down otherwise.
+// Of converts v to a non-negative number of pods. If v is a percentage, the result is that share of the parameter "total". The share is
+// rounded up if the parameter "up" is true, and down otherwise.
 func (v IntOrPercent) Of(total int32, up bool) int32 {
 	if !v.Percent {
 		return max(0, v.Value)
@@ -93,8 +93,8 @@ func (v IntOrPercent) Of(total int32, up bool) int32 {
 	return int32(min(max(0, share/100), math.MaxInt32))
 }
 
-// Bounds converts maxSurge and maxUnavailable to numbers of pods. If both are 0 in a rolling update, Bounds allows one
-// unavailable pod, as Kubernetes does. This lets the update proceed. The defaults must have been applied to s.
+// Bounds converts maxSurge and maxUnavailable to numbers of pods. If both were 0, a rolling update could never replace a pod. In that case
+// Bounds allows one unavailable pod, as Kubernetes does. The defaults must have been applied to s.
 func (s *DeploymentSpec) Bounds() (surge, unavailable int32) {
 	if s.Strategy.Type == Recreate {
 		return 0, 0
@@ -117,7 +117,7 @@ type ControllerRevision struct {
 	Hash       string
 	Template   PodTemplate
 	CreateTime time.Time
-	// ChangeCause is at most 1 KiB.
+	// ChangeCause describes why the template changed. It comes from AnnotationChangeCause, and is at most 1 KiB long.
 	ChangeCause string
 }
 

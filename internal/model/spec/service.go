@@ -110,8 +110,8 @@ type Endpoint struct {
 	Ready bool
 	// Pod, PodUID, Hostname and Node describe the pod that has this address.
 	Pod, PodUID, Hostname, Node string
-	// HostnameIsAlias selects the name of the endpoint in SRV and PTR records. If it is true, these records use the endpoint's address with
-	// dashes instead of Hostname. A lookup of Hostname still works.
+	// HostnameIsAlias is true if SRV and PTR records do not use Hostname as the endpoint's name. They then use the endpoint's address with
+	// dashes, such as "10-0-0-1". A DNS lookup of Hostname still works.
 	HostnameIsAlias bool `json:",omitzero"`
 	// Ports lists the Service's ports that this endpoint serves.
 	Ports []EndpointPort
@@ -303,7 +303,8 @@ func ValidateEndpoints(e *Endpoints, paths func(i int) (address, ports string)) 
 		if why := validation.CheckSubdomain(x.Node); x.Node != "" && why != "" {
 			errs.Add(at+".nodeName", validation.Invalid, x.Node, why)
 		}
-		if ports != previous { // check the ports once per EndpointSubset, because its addresses share them
+		// All addresses of one EndpointSubset share their ports. Validate these ports only for the first address.
+		if ports != previous {
 			errs = append(errs, validateEndpointPorts(ports, x.Ports)...)
 		}
 		previous = ports
@@ -325,11 +326,12 @@ func CheckEndpointIP(text string) string {
 	return ""
 }
 
-// Accepts reports whether a target of the Service's check may become an endpoint of the Service. host is the target's address.
+// Accepts reports whether an address may become an endpoint of a Service that takes its endpoints from a check (see AnnotationCheck). The
+// parameter host is the address of one of the check's targets.
 //
-// A check can pass without ever connecting to that address, so a passing check does not make the address safe. The rules for user-written
-// Endpoints therefore apply. As an exception, a loopback address is allowed if the Service's own address is loopback too, or if the Service
-// has no address.
+// A check can pass without ever connecting to that address, so a passing check does not prove that the address is safe. The address must
+// therefore follow the same rules as in user-written Endpoints. As an exception, a loopback address is allowed if the Service's own address
+// is loopback too, or if the Service has no address.
 func (s *ServiceSpec) Accepts(host netip.Addr) bool {
 	if host.Is4() && host.IsLoopback() {
 		return s.Address().IsLoopback() || !s.NeedsAddress()

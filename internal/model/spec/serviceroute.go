@@ -7,7 +7,7 @@ import (
 
 // ServiceUpdate notifies a node of changes to the cluster's Services. A receiver may keep references to the data, but must not modify it.
 type ServiceUpdate struct {
-	// Full means that the update lists every Service. The first update of a session is full.
+	// Full is true if the update lists every Service, and not only the changes. The first update after an agent connects is always full.
 	Full bool
 	// CIDR is the range that contains every cluster IP. It is the zero Prefix if the coordinator does not allocate cluster IPs.
 	CIDR netip.Prefix
@@ -27,10 +27,10 @@ type ServiceRoute struct {
 	// Endpoints lists the ready endpoints, sorted by address. Their Pod and PodUID fields are not set. Their Node field may be
 	// empty if a user wrote the endpoints.
 	Endpoints []Endpoint
-	// Terminating lists the terminating pods that still pass their readiness probes, in the same form as Endpoints. As in
-	// kube-proxy, they get traffic only if no ready endpoint can. The list is empty for a Service without a cluster IP.
+	// Terminating lists the terminating pods that still pass their readiness probes, in the same form as Endpoints. As in kube-proxy, these
+	// pods get traffic only if no ready endpoint can take it. The list is empty for a Service without a cluster IP.
 	Terminating []Endpoint
-	// Unreachable counts the pods that are missing from both lists because their nodes do not answer.
+	// Unreachable counts the Service's pods whose nodes do not answer. These pods are in neither Endpoints nor Terminating.
 	Unreachable int32
 	// Affinity is how long an idle client remains assigned to the same endpoint. A value of 0 disables session affinity.
 	Affinity time.Duration

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// StatefulSet keeps numbered pods running. Each has a stable name and its own claims.
+// StatefulSet keeps numbered pods running. Each pod has a stable name and its own PersistentVolumeClaims.
 type StatefulSet struct {
 	Meta
 	Spec   StatefulSetSpec
@@ -47,7 +47,7 @@ type StatefulSetSpec struct {
 	UpdateStrategy       UpdateStrategy
 	MinReady             time.Duration
 	RevisionHistoryLimit *int32
-	// OrdinalsStart is the first ordinal.
+	// OrdinalsStart is the number (ordinal) in the name of the first pod. With 3, the pods are named NAME-3, NAME-4 and so on.
 	OrdinalsStart int32
 }
 
@@ -72,7 +72,7 @@ const (
 type UpdateStrategy struct {
 	// Type is RollingUpdate, the default, or OnDelete. The other fields must be zero for OnDelete.
 	Type StrategyType
-	// Partition is how many of the lowest ordinals keep the old template.
+	// Partition is the number of pods that keep the old template in a rolling update. These are the pods with the lowest numbers (ordinals).
 	Partition int32
 	// MaxUnavailable defaults to one pod.
 	MaxUnavailable *IntOrPercent
@@ -81,12 +81,12 @@ type UpdateStrategy struct {
 // StatefulSetStatus is the observed state of a StatefulSet. The leader writes it.
 type StatefulSetStatus struct {
 	ObservedGeneration int64
-	// Replicas includes the pods that are being deleted, and the other numbers exclude them.
+	// Replicas counts all pods, including the pods that are being deleted. The other four fields do not count pods that are being deleted.
 	Replicas, ReadyReplicas, AvailableReplicas, CurrentReplicas, UpdatedReplicas int32
-	// CurrentRevision names the template of the last complete rollout, and UpdateRevision the one in the spec. Both are values of
-	// LabelControllerRevision.
+	// CurrentRevision names the template of the last complete rollout. UpdateRevision names the template that is in the spec now. Pods have
+	// the name of their template in the label LabelControllerRevision.
 	CurrentRevision, UpdateRevision string
-	// Revision is the number of the latest ControllerRevision.
+	// Revision is the number of the StatefulSet's latest template; see ControllerRevision.
 	Revision int64
 	// Waiting tells the user why the StatefulSet can't make progress, and how to fix that. It is empty if nothing blocks the StatefulSet.
 	Waiting string

@@ -34,7 +34,8 @@ type PodStatus struct {
 	Containers []ContainerStatus
 	// InitContainers is in the same order as in the spec.
 	InitContainers []ContainerStatus
-	// Fence is "kernel" or "best-effort", depending on how the fence is enforced. It is empty for pods that are not fenced.
+	// Fence says how a pod that must never run twice is killed when its node's lease expires. With "kernel", the kernel kills all processes of
+	// the pod. With "best-effort", some processes may survive at first, and muster must find and kill them. Fence is empty for other pods.
 	Fence string
 }
 
@@ -101,7 +102,7 @@ type Condition struct {
 // ContainerStatus is the observed state of a container.
 type ContainerStatus struct {
 	Name string
-	// ID identifies the latest instance, as "process://…". It is empty until the container first starts.
+	// ID identifies the latest run of the container, in the form "process://…". It is empty until the container first starts.
 	ID    string
 	Image string
 	// ImageID identifies the image of the newest instance. It has the form "REPOSITORY@sha256:…". If the image has no registry
@@ -111,7 +112,7 @@ type ContainerStatus struct {
 	Ready    bool
 	Restarts int32
 	State    ContainerState
-	// Last is the final state of the previous instance. It is zero until the first restart.
+	// Last is the state in which the previous run of the container ended. It is zero until the first restart.
 	Last ContainerState
 }
 

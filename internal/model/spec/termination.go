@@ -13,7 +13,7 @@ const (
 // TerminationRecord describes how and why a container instance terminated. Agents store it as JSON, so its field names must not change.
 type TerminationRecord struct {
 	Terminated
-	// Attempt is the sequence number of the container instance, starting at 0. It is unrelated to probe attempts.
+	// Attempt is the sequence number of this run of the container, starting at 0. It is unrelated to probe attempts.
 	Attempt int32
 	// Probe is the kind of probe whose failure caused the termination. It is 0 if no probe caused it.
 	Probe ProbeKind `json:",omitempty"`

@@ -32,7 +32,7 @@ type ContainerUsage struct {
 
 // ProbeLateness summarizes how far a node's probe attempts are behind schedule.
 type ProbeLateness struct {
-	// Started counts all attempts.
+	// Started counts all probe attempts that started, on time or late.
 	Started int64
 	// Late counts the attempts whose start was delayed by more than 500 ms and by more than a tenth of the probe's period.
 	Late int64
@@ -52,7 +52,7 @@ type NodeUsage struct {
 	Machine Usage
 	// Agent is the usage of the agent process.
 	Agent Usage
-	// Supervisors is the total usage of all pod supervisors.
+	// Supervisors is the total usage of all supervisors. A supervisor is the small parent process of one pod's containers.
 	Supervisors Usage
 	// Probes summarizes the delays of the probe attempts since the previous measurement.
 	Probes ProbeLateness

@@ -53,7 +53,7 @@ func ValidatePod(p *Pod, opts Options) []validation.FieldError {
 		errs = append(errs, validateNoRestartLimit("metadata.annotations", p.Annotations)...)
 	}
 	errs = append(errs, validatePodSpec("spec", p.Spec, opts)...)
-	// The warnings below depend on the volumes and mounts. After an error, these may be invalid or too many.
+	// Skip the warnings below if there is an error. They examine the volumes and mounts, which may then be invalid or exceed their limits.
 	if errs.HasErrors() {
 		return errs
 	}
@@ -77,7 +77,7 @@ func ValidateDeployment(d *Deployment, opts Options) []validation.FieldError {
 	return append(errs, warnAboutHostData(KindDeployment, "spec.template", &d.Spec.Template, errs)...)
 }
 
-// validateWorkload validates the fields that all workloads with long-running pods have.
+// validateWorkload validates the fields that Deployments, StatefulSets and DaemonSets have in common.
 func validateWorkload(kind string, m *Meta, replicas int32, selector *Selector, t *PodTemplate, opts Options) validation.List {
 	errs := validatePodCount("spec.replicas", replicas)
 	errs = append(errs, ValidateSelector("spec.selector", selector)...)
@@ -117,10 +117,11 @@ func validateTemplate(kind, at string, m *Meta, t *PodTemplate, opts Options) va
 	return append(errs, validatePodSpec(at+".spec", &t.Spec, opts)...)
 }
 
-// warnAboutHostData warns if a workload's next pod may start on another node than the one with its data.
+// warnAboutHostData warns if the pods of a template write to a hostPath volume and are not pinned to a node. A replacement pod may then
+// start on another node, where the data is missing.
 //
-// earlier has the problems that were found so far. If one of them is an error, the volumes and mounts may be invalid or too many, so
-// the function does not examine them.
+// The parameter earlier contains the problems that validation has found so far. If it contains an error, the function returns no warning,
+// because the volumes and mounts may then be invalid or exceed their limits.
 func warnAboutHostData(kind, at string, t *PodTemplate, earlier validation.List) validation.List {
 	pinned := kind == KindDaemonSet || t.Spec.NodeName != "" || t.Spec.NodeSelector[LabelHostname] != ""
 	class := FailoverClass(t.Annotations[AnnotationFailover])
@@ -191,7 +192,7 @@ func validateOptionalMeta(m *Meta) validation.List {
 	return append(errs, validateAnnotations("metadata.annotations", m.Annotations)...)
 }
 
-// ValidateLabels validates the labels in the field with the path at.
+// ValidateLabels validates the keys and values of labels. The parameter "at" is the field path for the errors.
 func ValidateLabels(at string, labels map[string]string) validation.List {
 	var errs validation.List
 	for _, k := range slices.Sorted(maps.Keys(labels)) {
@@ -258,7 +259,7 @@ func validateFailoverClass(at string, annotations map[string]string) validation.
 	return errs
 }
 
-// ValidateSelector validates the label selector in the field with the path at.
+// ValidateSelector validates a label selector. The parameter "at" is the field path for the errors.
 func ValidateSelector(at string, s *Selector) validation.List {
 	errs := ValidateLabels(at+".matchLabels", s.Labels)
 	for i, e := range s.Expressions {
@@ -530,7 +531,8 @@ func validatePort(at string, p *Port, names map[string]bool) validation.List {
 	return errs
 }
 
-// validateHostPorts checks a pod's host ports for conflicts. As in Kubernetes, each init container is checked separately.
+// validateHostPorts rejects a host port that a pod uses twice. As in Kubernetes, it compares the ports of an init container
+// only with the other ports of the same container.
 func validateHostPorts(at string, s *PodSpec) validation.List {
 	all, regular := map[HostPort]bool{}, map[HostPort]bool{}
 	var errs validation.List

@@ -1,5 +1,6 @@
 // Package validation has the errors about the fields of an object, and the rules that all kinds share, such as the syntax of names.
-// Paths and messages are those of Kubernetes. The rules of each kind are with its type, in the packages spec and check.
+// The field paths and the error messages are the same as in Kubernetes. The rules for a single kind of object are
+// next to that kind's type, in the packages spec and check.
 package validation
 
 import (
@@ -35,9 +36,10 @@ type FieldError struct {
 	Value   any
 	Message string
 	Warning bool
-	// Immutable means that an update changes a field that can't change. A new object could have the value.
+	// Immutable is true if the error is about an update to a field that can't be changed. The same value may be valid in a new object.
 	Immutable bool
-	// Remedy tells the user how to make a change that Immutable forbids. If it is empty, Detail advises to replace the object.
+	// Remedy tells the user how to change an immutable field in another way. If Remedy is empty, the
+	// method Detail advises the user to replace the object.
 	Remedy string
 }
 
@@ -98,7 +100,8 @@ func SplitWarnings(all []FieldError) (warnings []string, errs []FieldError) {
 	return warnings, errs
 }
 
-// List collects the problems of one object. In its methods, "at" and "path" are the Kubernetes path of a field.
+// List collects the validation errors and warnings of one object. In its methods, the parameters "at" and "path"
+// are the Kubernetes path of a field, such as spec.replicas.
 type List []FieldError
 
 // HasErrors reports whether the list has an entry that is not a warning.
@@ -160,7 +163,7 @@ func (l *List) AtMost(path string, n, limit int) {
 	}
 }
 
-// Between records an error unless least <= n <= most.
+// Between records an error if n is outside the given range. The parameters "least" and "most" are the lowest and highest valid values.
 func (l *List) Between(at string, n, least, most int64) {
 	if n < least || n > most {
 		l.Add(at, Invalid, n, fmt.Sprintf("must be between %d and %d", least, most))

@@ -18,7 +18,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxVoteReports limits each list of reports in a VoteRequest. A full list has less than 1 MiB.
+// MaxVoteReports limits the length of each list in a VoteRequest, the message in which an agent reports its results for the
+// targets of checks. A list of this length is smaller than 1 MiB.
 const MaxVoteReports = 1000
 
 // CheckToProto converts a check with its status, which may be nil.
@@ -28,7 +29,7 @@ func CheckToProto(c *check.Check, status *check.Status) *musterv1.Check {
 	return pb
 }
 
-// CheckProbeToProto converts the part of a check that nodes get.
+// CheckProbeToProto converts the part of a check that the coordinator sends to the nodes, so that they can probe the check's targets.
 func CheckProbeToProto(p *check.Probe) *musterv1.CheckProbe { return enc.checkProbe(*p) }
 
 // CheckVerdictFromProto converts a verdict. UNSPECIFIED becomes "".
@@ -36,7 +37,8 @@ func CheckVerdictFromProto(v musterv1.CheckVerdict) (check.Verdict, error) {
 	return parseEnum(v, decodeCheckVerdict)
 }
 
-// PathFromProto converts a path from the coordinator, which has validated it. It may be nil.
+// PathFromProto converts the result of a traceroute. It reports no errors, because pb comes from the
+// coordinator, which has already validated the result. pb may be nil.
 func PathFromProto(pb *musterv1.Path) *check.Path { return dec.path(&parser{}, pb) }
 
 // TargetRecordSize returns the size of a record in the store, in bytes.
@@ -57,15 +59,18 @@ func decodeCheckHandlers(pbs []musterv1.CheckHandler) (handlers []spec.CheckHand
 	return handlers
 }
 
-// VoteRequestToProto converts an agent's reports and trial results, with at most MaxVoteReports of each. now is the agent's clock.
+// VoteRequestToProto builds the message in which an agent reports its results for the targets of checks. The parameter
+// trials has the responses to the coordinator's Trial messages. Each list must have at most MaxVoteReports entries.
+// The parameter now is the current time on the agent's clock.
 func VoteRequestToProto(reports, trials []check.VoteReport, now time.Time) *agentv1.VoteRequest {
 	return &agentv1.VoteRequest{SendTime: timestamppb.New(now), Reports: enc.voteReports(reports), Trials: enc.voteReports(trials)}
 }
 
 // VoteRequestFromProto is the inverse of VoteRequestToProto. It returns an error for a report that contradicts itself.
 //
-// The node's clock may be wrong, and that must not distort a verdict or an uptime. The function therefore converts the times in the reports
-// to the coordinator's clock, whose current time is now. No converted time is later than now.
+// The reports contain times from the node's clock, which may be wrong. Wrong times would distort a target's
+// verdict or uptime, so the function converts them to the coordinator's clock. The parameter now is the
+// coordinator's current time. A converted time is never later than that.
 func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, trials []check.VoteReport, err error) {
 	shift := func(t time.Time) time.Time { return now.Add(min(0, t.Sub(pb.GetSendTime().AsTime()))) }
 	convert := func(field string, pbs []*agentv1.VoteReport) ([]check.VoteReport, error) {
@@ -98,8 +103,10 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 	return reports, trials, err
 }
 
-// validateReport rejects a report that a correct agent never sends. It does not compare the vote with the attempt's outcome. They may
-// differ, because a vote changes only after several attempts have reached a threshold.
+// validateReport rejects a report that a correct agent never sends.
+//
+// A report has the outcome of one attempt, and the node's vote (its overall result for the target). The two may disagree in a valid report,
+// because the vote changes only after several attempts with the new outcome.
 func validateReport(r check.VoteReport, isTrial bool) error {
 	a := r.Attempt
 	switch {
@@ -163,7 +170,8 @@ func explains(reason check.Reason, outcome spec.Outcome) bool {
 		return outcome == spec.OutcomeErrored
 	case check.ReasonPartial, check.ReasonDependency, check.ReasonErrored, check.ReasonNoNodes, check.ReasonUnconfirmed,
 		check.ReasonLate, check.ReasonNoPing, check.ReasonGap:
-		return false // only a verdict has these reasons
+		// These reasons explain the overall verdict on a target. A single attempt never has them.
+		return false
 	}
 	return outcome == spec.OutcomeWarning || outcome == spec.OutcomeFailure
 }

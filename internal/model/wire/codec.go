@@ -113,7 +113,8 @@ func (c Codec) Encode(v any) ([]byte, error) {
 	return nil, fmt.Errorf("type %T cannot be stored", v)
 }
 
-// Decode is the inverse of Encode. The result may refer to data.
+// Decode is the inverse of Encode. The parameter family is the store's name for the type, such as
+// "pods". The result may share memory with the slice data.
 func (c Codec) Decode(family string, data []byte) (any, error) {
 	switch family {
 	case "pods":
@@ -121,8 +122,9 @@ func (c Codec) Decode(family string, data []byte) (any, error) {
 	case "secrets":
 		return decode(data, &musterv1.SealedSecret{}, c.unseal)
 	case "checkseries":
-		// These records are frames of latency history. Unmarshal would copy all of them, which would delay the coordinator's start, so
-		// return a slice of data instead. A damaged frame yields no bytes. That is not an error, because the store must still open.
+		// These records contain the latency history of checks, one encoded block (frame) per record. Unmarshal would copy every frame,
+		// which would delay the coordinator's start. So return a part of the slice data, without copying. A damaged record gives an
+		// empty frame instead of an error, because the store must still open.
 		_, _, tagBytes := protowire.ConsumeTag(data)
 		frame, _ := protowire.ConsumeBytes(data[max(0, tagBytes):])
 		return &spec.Blob{Data: frame}, nil

@@ -22,7 +22,8 @@ func Digest(text string, numbers ...int64) uint64 {
 
 // MessageDigest is like Digest, for all fields of a message.
 func MessageDigest(m proto.Message) uint64 {
-	b, _ := deterministic.Marshal(m) // a message that can't be encoded also fails when it is sent
+	// Ignore the error. If a message can't be encoded here, then sending it fails too.
+	b, _ := deterministic.Marshal(m)
 	return xxhash.Sum64(b)
 }
 

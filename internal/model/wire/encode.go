@@ -16,8 +16,9 @@ import (
 // encoder declares the conversions from plain values to messages, and goverter implements it in convert_gen.go. Fields are matched by
 // name, ignoring case. A nested type needs a method only if its field names differ or hand-written code converts it.
 //
-// If the name of a function starts with "encode", goverter uses that function for every value of its argument's type. Several of these
-// functions return nil instead of an empty message. Do not change that behavior, because stored records are compared by their bytes.
+// If the name of a function starts with "encode", goverter uses that function for every value of its argument's type.
+// Several of these functions return nil instead of an empty message. Do not change that: nil and an empty message are
+// encoded differently, and stored records are compared by their bytes.
 //
 // goverter:converter
 // goverter:name encoding

@@ -95,8 +95,9 @@ var (
 		spec.ReasonThreshold, spec.ReasonContainerStarted, spec.ReasonContainerExited, spec.ReasonAgentRestarted)
 )
 
-// An enum is either optional or required. Decoding UNSPECIFIED fails for a required enum. For an optional enum, the result is the
-// zero value, which package spec later defaults or rejects.
+// These constants are the values of the parameter allowUnspecified of byText and byOrder. With "required",
+// decoding the enum value UNSPECIFIED fails. With "optional", UNSPECIFIED becomes the zero value. Package spec
+// later replaces that zero value with a default, or rejects it.
 const optional, required = true, false
 
 type protoEnum interface {

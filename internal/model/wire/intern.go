@@ -9,8 +9,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maxInterned is the largest string, in bytes, and the largest map, in entries, that is interned. Together with the fixed sizes of the
-// tables below, this limits the memory that the tables keep alive.
+// maxInterned limits the size of the values that the tables below cache. For a string, it is the number of bytes. For a map, it is the
+// number of entries. The tables have a fixed number of slots, so this also limits the memory that they keep alive.
 const maxInterned = 128
 
 // These tables cache recently decoded values. The hash of a value selects its slot. A new value overwrites the one in its slot, so the
@@ -41,8 +41,8 @@ func Intern(all ...*string) {
 	}
 }
 
-// internLabels is like Intern, for a map of labels. All pods of a Deployment have the same labels, and even a map with one entry takes 300
-// bytes.
+// internLabels is like Intern, but makes equal maps of labels share their memory. This saves much memory, because all pods of a Deployment
+// have the same labels, and even a map with one entry takes 300 bytes.
 func internLabels(labels *map[string]string) {
 	if len(*labels) == 0 || len(*labels) > maxInterned {
 		return

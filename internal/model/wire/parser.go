@@ -23,7 +23,8 @@ func (p *parser) reject(value any, err error) {
 	}
 }
 
-// err returns the recorded error, or nil if the input was valid. The error starts with the path of the invalid field, relative to root.
+// err returns the recorded error, or nil if the input was valid. The parameter root is the message that was converted. The
+// error starts with the path of the invalid field within that message.
 func (p *parser) err(root proto.Message) error {
 	if p.invalid == nil {
 		return nil

@@ -60,8 +60,8 @@ type HandleState struct {
 type Results struct {
 	Results []HandleAttempt
 	Changes []HandleState
-	// Unchanged lists the handles of the probes whose state the coordinator already has. Only their run lengths are sent: RunLengths[i]
-	// belongs to Unchanged[i].
+	// Unchanged lists the handles of the probes whose state the coordinator already has. For these probes, the agent sends only the run
+	// length, which is the number of consecutive attempts with the same result. RunLengths[i] belongs to Unchanged[i].
 	Unchanged  []uint32
 	RunLengths []int32
 	// Dropped counts the results that were lost before this batch.

@@ -10,10 +10,11 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// MaxRestartBatch is the maximum number of pods in one message to or from the restart limiter.
+// MaxRestartBatch is the maximum number of pods in one message between an agent and the restart limiter. The restart limiter runs in the
+// coordinator, and limits how many pods of a Deployment are restarted by liveness probes at the same time.
 const MaxRestartBatch = 5000
 
-// RestartPermitsToProto converts the restart limiter's decisions for a node's pods.
+// RestartPermitsToProto converts the coordinator's decisions on whether failed liveness probes may restart the pods of a node.
 func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartPermits {
 	return &agentv1.RestartPermits{Pods: enc.restartPermits(all)}
 }
@@ -37,7 +38,8 @@ func RestartPermitsFromProto(pb *agentv1.RestartPermits) ([]spec.RestartPermit, 
 	return all, nil
 }
 
-// RestartReportsToProto converts the reports that an agent sends to the restart limiter.
+// RestartReportsToProto converts an agent's reports about restarts by liveness probes. The coordinator uses the reports to
+// limit how many pods of a Deployment restart at the same time.
 func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 	pb := &agentv1.RestartBatch{}
 	for i := range reports {

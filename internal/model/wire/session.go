@@ -59,7 +59,8 @@ func NamedServiceToProto(name spec.ObjectName, r *spec.ServiceRoute) *agentv1.Na
 // NamedServiceFromProto is the inverse of NamedServiceToProto.
 func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.ServiceRoute) {
 	s := pb.GetSpec()
-	// The parser's error is ignored, so that one Service cannot end the session. An unknown protocol in an endpoint matches no port.
+	// Ignore the errors that the parsers below record, because one invalid Service must not end the agent's session. If an endpoint has an
+	// unknown protocol, that protocol matches none of the Service's ports.
 	r := &spec.ServiceRoute{
 		ExternalName: s.GetExternalName(), Endpoints: dec.endpointList(&parser{}, pb.GetEndpoints()), Unreachable: pb.GetUnreachable(),
 		Terminating:   dec.endpointList(&parser{}, pb.GetTerminating()),
@@ -70,7 +71,8 @@ func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.Ser
 	for i, p := range pb.GetPorts() {
 		protocol, err := parseEnum(p.GetProtocol(), decodeProtocol)
 		if err != nil {
-			continue // a port with an unknown protocol stays closed
+			// Skip a port with an unknown protocol. The node then does not open that port.
+			continue
 		}
 		port := spec.RoutePort{Name: p.GetName(), Protocol: protocol, DirectPort: p.GetPort()}
 		if own := s.GetPorts(); i < len(own) {
@@ -82,7 +84,8 @@ func NamedServiceFromProto(pb *agentv1.NamedService) (spec.ObjectName, *spec.Ser
 	return spec.ObjectName{Namespace: pb.GetKey().GetNamespace(), Name: pb.GetKey().GetName()}, r
 }
 
-// localOnly reports whether traffic must stay on the node. An unknown policy counts as LOCAL, which allows the fewest endpoints.
+// localOnly reports whether the policy allows only endpoints on the same node. It treats an unknown policy
+// as LOCAL, because LOCAL is the most restrictive policy.
 func localOnly(p musterv1.TrafficPolicy) bool {
 	return cmp.Or(Text(p), spec.TrafficCluster) != spec.TrafficCluster
 }

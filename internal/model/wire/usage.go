@@ -38,8 +38,8 @@ func usageFromProto(pb *musterv1.Usage) spec.Usage {
 	return u
 }
 
-// HandleUsage is the resource usage of a container. Handle is the number of its liveness probe within the agent's session. That
-// number is assigned even if the container has no liveness probe.
+// HandleUsage is the resource usage of a container. Handle identifies the container. Within an agent's session, each probe has a number
+// (its handle), and a container uses the number of its liveness probe. The number exists even if the container has no liveness probe.
 type HandleUsage struct {
 	Handle uint32
 	Usage  spec.Usage

@@ -36,7 +36,8 @@ func Rewrite(path string, data []byte, perm fs.FileMode, durable bool) error {
 	spare := path + suffix
 	err := writeContents(spare, 0, data, perm, durable)
 	if err == nil && unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, path, unix.RENAME_EXCHANGE) != nil {
-		err = os.Rename(spare, path) // path does not exist yet, or RENAME_EXCHANGE is unsupported
+		// The swap has failed, because the target file does not exist yet or RENAME_EXCHANGE is unsupported. Use a plain rename.
+		err = os.Rename(spare, path)
 	}
 	return finish(path, err, durable)
 }
@@ -56,7 +57,8 @@ func replace(path string, data []byte, perm fs.FileMode, durable bool) error {
 
 func finish(path string, err error, durable bool) error {
 	if err != nil {
-		os.Remove(path + suffix) // free the space in case the disk is full
+		// Remove the temporary file to free its space, because the cause of the error may be a full disk.
+		os.Remove(path + suffix)
 		return err
 	}
 	if !durable {

@@ -40,9 +40,10 @@ type source struct {
 // Conn is a connection that counts against a Limit until it is closed or released.
 type Conn struct {
 	net.Conn
-	limit    *Limit
-	from     netip.Addr
-	released atomic.Bool // set under limit.mu
+	limit *Limit
+	from  netip.Addr
+	// released is true if the connection no longer counts against the limit. It is written only while limit.mu is held.
+	released atomic.Bool
 
 	// The following fields are guarded by limit.mu.
 	cost   int

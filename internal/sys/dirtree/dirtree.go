@@ -41,15 +41,17 @@ const (
 // Usage is the disk usage of a directory tree.
 type Usage struct {
 	Bytes, Inodes int64
-	// Subtrees has the bytes of each directory two levels below the root, by its relative path, such as "a/b".
+	// Subtrees has the size in bytes of each directory that is two levels below the top of the tree. The
+	// key is the directory's relative path, such as "a/b".
 	Subtrees map[string]int64
 }
 
 // DiskUsage measures the tree at dir. It counts hard links once, and skips unreadable directories and other file
 // systems. A tree that is more than 256 directories deep counts as 1 PiB.
 //
-// A deleted file uses disk space for as long as it is open. So the argument deleted lists links in /proc to open files.
-// DiskUsage adds such a file if it is deleted, and is stored on dir's file system or on an overlayfs.
+// A deleted file is no longer in the tree, but uses disk space while a process has it open. To count such files, pass
+// the links in /proc to open files in the parameter "deleted". DiskUsage adds each of these files that has been
+// deleted, if the file is on dir's file system or on an overlayfs.
 func DiskUsage(ctx context.Context, dir string, deleted []string) (Usage, error) {
 	var st unix.Stat_t
 	root, err := os.OpenRoot(dir)
@@ -89,7 +91,7 @@ type diskCounter struct {
 
 type inode struct{ device, number uint64 }
 
-// directory counts the entries of root. parent is the name of root.
+// directory recursively adds the entries of a directory to u. The parameter root is that directory, and the parameter parent is its name.
 func (u *diskCounter) directory(ctx context.Context, root *os.Root, parent string, depth int) {
 	dir, err := root.Open(".")
 	if err != nil {
@@ -102,7 +104,8 @@ func (u *diskCounter) directory(ctx context.Context, root *os.Root, parent strin
 		for _, name := range names {
 			info, err := root.Lstat(name)
 			if err != nil {
-				continue // deleted since Readdirnames
+				// The entry was deleted after Readdirnames had listed it.
+				continue
 			}
 			st := info.Sys().(*syscall.Stat_t)
 			before := u.Bytes

@@ -17,12 +17,13 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// announcement is the prefix of the names of abstract Unix sockets. A muster server opens one such socket for each of
-// its ports, to mark the port as muster's. Like a port, the name belongs to a network namespace, and disappears with
-// its process.
+// announcement is a name prefix for abstract Unix sockets. A muster server opens one such socket for each port that it uses, so that
+// other processes can see which ports belong to muster. An abstract socket suits this purpose because it behaves like a port: it
+// belongs to a network namespace, and disappears when its process exits.
 const announcement = "@muster-port/"
 
-// Ports returns the ports of those addresses (HOST:PORT) that are on this machine. It skips port 0 and addresses that don't resolve.
+// Ports takes addresses of the form HOST:PORT. It returns the port of each address whose host is this
+// machine. It skips port 0 and addresses that don't resolve.
 func Ports(addresses ...string) (ports []int32) {
 	for _, address := range addresses {
 		at, err := net.ResolveTCPAddr("tcp", address)
@@ -54,11 +55,12 @@ func Announce(ports []int32, onExit func(func())) error {
 	return nil
 }
 
-// Listening returns the ports that muster's servers have announced, and those on which any program of this machine listens. It skips
-// sockets on loopback addresses. The lists are not sorted and may have duplicates.
+// Listening returns the ports that are in use on this machine. These are the ports that muster's servers have passed to Announce, and the
+// ports on which any program listens. It skips sockets on loopback addresses. The lists are not sorted and may have duplicates.
 func Listening() (ports spec.ReservedPorts, err error) {
 	udp := func(fields []string) {
-		const unconnected = "07" // TCP_CLOSE
+		// The kernel shows an unconnected UDP socket with the state TCP_CLOSE, which has the number 7.
+		const unconnected = "07"
 		var ip []byte
 		var port int32
 		_, err := fmt.Sscanf(fields[1], "%X:%X", &ip, &port)
@@ -104,8 +106,8 @@ func tcpListeners() (ports []int32, err error) {
 
 // readRows passes the fields of each row of a socket table to f. See proc_net(5).
 func readRows(table string, f func(fields []string)) error {
-	// /proc/net shows the network namespace of the main thread, which may be that of a pod. So use the current
-	// thread's.
+	// Read the table of the current thread, not /proc/net. /proc/net shows the network namespace of the main
+	// thread, and that thread may be inside a pod's namespace.
 	text, err := os.ReadFile("/proc/thread-self/net/" + table)
 	if errors.Is(err, fs.ErrNotExist) && table == "udp6" {
 		return nil // the kernel has no IPv6

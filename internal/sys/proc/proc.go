@@ -20,7 +20,8 @@ import (
 // maxText limits ReadFile, in bytes. The largest file is the mount table, and the kernel allows 100,000 mounts by default.
 const maxText = 64 << 20
 
-// ReadFile returns the text of a file in /proc or a similar file system. It fails as Read does, with a limit of 64 MiB.
+// ReadFile returns the text of a file in /proc or a similar file system. It returns the same errors
+// as Read, and fails if the file has 64 MiB or more.
 func ReadFile(path string) (string, error) {
 	var room [4096]byte
 	text, err := Read(path, room[:], maxText)
@@ -50,8 +51,8 @@ func Read(path string, buf []byte, limit int) ([]byte, error) {
 	return nil, &fs.PathError{Op: "read", Path: path, Err: unix.EFBIG}
 }
 
-// Open opens a file with the flags of open(2) and O_CLOEXEC. Unlike package os, it does not start Go's network poller or register the
-// file there, which would double the cost of a small read or write.
+// Open calls open(2) with the given flags plus O_CLOEXEC. Package os would also start Go's network poller and register the file with the
+// poller. Open avoids these steps, because they would double the cost of a small read or write.
 func Open(path string, flags int) (int, error) {
 	for {
 		fd, err := unix.Open(path, flags|unix.O_CLOEXEC, 0)
@@ -104,8 +105,8 @@ var BootID = sync.OnceValue(func() string {
 	return cmp.Or(strings.TrimSpace(text), UnknownBoot)
 })
 
-// Boottime returns the time since boot from CLOCK_BOOTTIME, which includes time spent in suspend. All lease deadlines on a node
-// use this clock. Boottime panics if the kernel lacks it, which no supported kernel does.
+// Boottime returns the time since boot from CLOCK_BOOTTIME, which includes time spent in suspend. All lease deadlines on a node use this
+// clock. Boottime panics if the clock is missing, but every supported kernel has it.
 func Boottime() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {

@@ -79,7 +79,8 @@ func parseStat(b string) (Stat, error) {
 	if len(f) > envEnd && !s.Dead() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
 		isLiveProgram := err == nil && bits&(exiting|kernelThread) == 0
-		// During execve, the environment may wrongly appear empty. In that time, the end of the environment or the start of the code is 0.
+		// During execve, the environment may wrongly appear empty. Detect that case: during execve, the kernel reports 0 as the end
+		// address of the environment, or as the start address of the code.
 		inExecve := f[envEnd] == "0" || f[codeStart] == "0"
 		mayHaveEnviron := inExecve || f[envStart] != f[envEnd]
 		s.HasEnviron = isLiveProgram && mayHaveEnviron

@@ -26,7 +26,8 @@ import (
 // user is the ID of the image's user, as in the distroless images.
 const user = 65532
 
-// writeImage also writes manifest.json, which "docker load" needs before version 25.
+// writeImage writes muster's container image as an OCI image layout, into the directory that the parameter out names. It adds the file
+// manifest.json, because "docker load" needs that file before Docker 25.
 func writeImage(dir, arch, version, out string) error {
 	seconds, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64)
 	if err != nil {
@@ -74,11 +75,13 @@ func writeImage(dir, arch, version, out string) error {
 		})))
 }
 
-// rootFS returns the image's only layer. Checks of HTTPS need the CAs, which are Mozilla's.
+// rootFS returns the image's only layer. The layer includes Mozilla's root CA certificates, which
+// muster needs to verify the HTTPS targets of checks.
 func rootFS(dir string, created time.Time) (v1.Layer, error) {
 	var roots, archive bytes.Buffer
 	for root := range bundle.Roots() {
-		if root.Constraint == nil { // a PEM file can't express a partial trust
+		// Skip the CAs that Mozilla trusts only with a constraint, because a PEM file can't express the constraint.
+		if root.Constraint == nil {
 			roots.Write(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate}))
 		}
 	}
@@ -87,7 +90,8 @@ func rootFS(dir string, created time.Time) (v1.Layer, error) {
 	add := func(name string, mode int64, owner int, data []byte) {
 		header := &tar.Header{Name: name, Mode: mode, Uid: owner, Gid: owner, Size: int64(len(data)), ModTime: created}
 		err = errors.Join(err, w.WriteHeader(header))
-		_, _ = w.Write(data) // Close returns the error
+		// Ignore the error here, because w.Close returns it below.
+		_, _ = w.Write(data)
 	}
 	read := func(name string) []byte {
 		data, readErr := os.ReadFile(filepath.Join(dir, name))
@@ -98,7 +102,9 @@ func rootFS(dir string, created time.Time) (v1.Layer, error) {
 		add(name+"/", 0o755, 0, nil)
 	}
 	add("tmp/", 0o1777, 0, nil)
-	for _, server := range []string{"", "agent/", "coordinator/", "ui/"} { // a new volume of Docker takes the owner of its mount point
+	// Create each server's data directory with the image's user as its owner. When Docker mounts a new volume on a
+	// directory, the volume gets the owner of that directory.
+	for _, server := range []string{"", "agent/", "coordinator/", "ui/"} {
 		add("var/lib/muster/"+server, 0o700, user, nil)
 	}
 	add("etc/passwd", 0o644, 0, []byte("muster:x:65532:65532::/var/lib/muster:\n"))

@@ -15,7 +15,8 @@ import (
 
 var legalFile = regexp.MustCompile(`(?i)(^|-)(licen[cs]e|copying|notice)`)
 
-// accepted has a phrase of each license that muster may link, by its SPDX name.
+// accepted lists the licenses that muster's dependencies may have. The key is the license's SPDX name. The
+// value matches a phrase that identifies the license's text.
 var accepted = map[string]*regexp.Regexp{
 	"Apache-2.0":   regexp.MustCompile(`Apache License,? Version 2\.0`),
 	"MIT":          regexp.MustCompile(`Permission is hereby granted, free of charge, to any person`),
@@ -26,7 +27,8 @@ var accepted = map[string]*regexp.Regexp{
 	"MPL-2.0":      regexp.MustCompile(`(?i)Mozilla Public License,? Version 2\.0`),
 }
 
-// writeLicenses fails for a module without an accepted license, so that a maintainer looks at it.
+// writeLicenses writes a table of the modules and their licenses, followed by the license texts. It returns an error if a module has none
+// of the accepted licenses, so that a maintainer must review that module.
 func writeLicenses(out io.Writer, modules io.Reader) error {
 	var texts bytes.Buffer
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
@@ -38,7 +40,8 @@ func writeLicenses(out io.Writer, modules io.Reader) error {
 		}
 		fields := strings.SplitN(lines.Text(), " ", 3)
 		if len(fields) < 3 {
-			continue // go list prints an empty line for a package of muster or Go
+			// "go list" prints an empty line for each package of muster itself or of the standard library.
+			continue
 		}
 		files, err := os.ReadDir(fields[2])
 		if err != nil {

@@ -31,16 +31,18 @@ import (
 )
 
 const (
-	// These times are those of session.DialOptions.
+	// These times are the same as in session.DialOptions, which real agents use. handshakeTimeout limits the time to connect. pingAfter is how
+	// long the server may be silent before the client sends a ping. pingTimeout limits the wait for the response.
 	handshakeTimeout, pingAfter, pingTimeout = time.Minute, 10 * time.Second, 30 * time.Second
-	// These sizes are the defaults of HTTP/2, in bytes.
+	// These sizes are the defaults of HTTP/2, in bytes. defaultWindow is the initial flow-control window. maxFrame is the largest payload of
+	// a frame. headerTable is the size of the table for header compression.
 	defaultWindow, maxFrame, headerTable = 65535, 16384, 4096
 )
 
 // Conn is a client connection. It is safe for concurrent use.
 type Conn struct {
-	// The context alive ends when the connection breaks. The context connecting ends when the connection is ready or
-	// breaks. fail and ready cancel them.
+	// alive is a context that ends when the connection breaks. The function in the field fail cancels it. connecting is a context that ends
+	// when the connection becomes ready or breaks. The function in the field ready cancels it.
 	alive, connecting context.Context
 	fail              context.CancelCauseFunc
 	ready             context.CancelFunc
@@ -50,8 +52,8 @@ type Conn struct {
 	awaited atomic.Bool
 
 	mu sync.Mutex
-	// framer writes frames to out. The callers ignore write errors, because out keeps its first error and flushLocked
-	// handles it. encoder writes encoded fields to header.
+	// framer writes HTTP/2 frames to the buffer c.out. Its callers ignore write errors, because c.out keeps its first error and flushLocked
+	// handles that error. encoder writes compressed header fields to the buffer c.header.
 	framer  *http2.Framer
 	out     *bufio.Writer
 	encoder *hpack.Encoder
@@ -62,12 +64,12 @@ type Conn struct {
 	window int
 }
 
-// computing lets only one TLS handshake use the CPU at a time. All simulated agents share the CPUs, so many parallel
-// handshakes would delay the renewals of other agents. That can't happen with real agents on separate machines.
+// computing is a mutex that lets only one TLS handshake use the CPU at a time. All simulated agents share the CPUs, so many parallel
+// handshakes would delay the lease renewals of other agents. Real agents don't have this problem, because they run on separate machines.
 var computing sync.Mutex
 
-// socket is the connection below TLS. During the handshake, it unlocks the mutex computing while it waits for the
-// server.
+// socket is the TCP connection below TLS. During the TLS handshake, its Read method releases the global mutex "computing". So
+// other handshakes can use the CPU while this one waits for the server.
 type socket struct {
 	net.Conn
 	established bool
@@ -99,7 +101,8 @@ func Dial(dialer proxy.ContextDialer, address string, conf *tls.Config) *Conn {
 	c.connecting, c.ready = context.WithCancel(c.alive)
 	c.awaited.Store(true)
 	c.silence = time.AfterFunc(handshakeTimeout, c.onSilence)
-	go func() { // Close ends it
+	// This goroutine runs until the connection breaks or Close is called.
+	go func() {
 		conn, err := dialer.DialContext(c.alive, "tcp", address)
 		if err == nil {
 			context.AfterFunc(c.alive, func() { conn.Close() })

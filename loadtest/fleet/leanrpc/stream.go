@@ -30,7 +30,7 @@ type stream struct {
 	id     uint32
 	ctx    context.Context
 	cancel context.CancelFunc
-	// single means that the client sends only one message.
+	// single is true if the client sends only one message in this call.
 	single bool
 	// changed is signaled when one of the fields below changes.
 	changed  sync.Cond
@@ -48,7 +48,8 @@ func (c *Conn) Invoke(ctx context.Context, method string, in, out any, _ ...grpc
 	}
 	_ = s.SendMsg(in) // if it fails, RecvMsg returns the cause
 	err = s.RecvMsg(out)
-	// Wait for the trailers. If the caller canceled its context before they arrive, that would reset the stream.
+	// Wait until the server's trailers have ended the call. If Invoke returned earlier, the caller might cancel
+	// ctx before they arrive, and that would reset the stream.
 	<-s.Context().Done()
 	return err
 }

@@ -1,4 +1,4 @@
-// Package harnesstest has the checks that the tests of several load tests share.
+// Package harnesstest has helpers and assertions for the Go tests of the load test packages.
 package harnesstest
 
 import (
@@ -48,7 +48,7 @@ func CheckKeys(t *testing.T, golden string, result any) {
 	}
 }
 
-// keys returns one line with the path of each plain value in v.
+// keys returns the path of each scalar in the decoded JSON value v, such as ".runs[].rss_bytes". Each path ends with a newline.
 func keys(path string, v any) (all []string) {
 	switch v := v.(type) {
 	case map[string]any:
@@ -65,8 +65,9 @@ func keys(path string, v any) (all []string) {
 	return all
 }
 
-// CheckKilledParent starts the test binary with the given arguments. That process must run a load test in the temporary directory
-// dir, and print a line when it measures. CheckKilledParent then kills it, and fails t if processes or files remain.
+// CheckKilledParent checks that a load test cleans up even if its main process is killed. It starts the test binary with the given
+// arguments. That process must run a load test in the temporary directory dir, and print a line when the measurement has begun.
+// CheckKilledParent then kills the process, and fails t if child processes or files remain.
 func CheckKilledParent(t *testing.T, dir string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0], args...)

@@ -127,11 +127,14 @@ func (d *drain) cordon(ctx context.Context) error {
 	return nil
 }
 
-// remaining has a message for each pod that is still on the node, keyed by "NAMESPACE/NAME".
+// remaining has a message for each pod that is still on the node. The key of each map is "NAMESPACE/NAME".
 type remaining struct {
-	leaving map[string]string // pods that are being evicted
-	refused map[string]string // pods that a disruption budget protects
-	stuck   map[string]string // pods that can't be evicted until the user acts
+	// leaving has the pods that are being evicted.
+	leaving map[string]string
+	// refused has the pods that a disruption budget protects from eviction.
+	refused map[string]string
+	// stuck has the pods that can't be evicted until the user acts.
+	stuck map[string]string
 }
 
 func (l remaining) all() map[string]string {
@@ -192,8 +195,8 @@ func (d *drain) report(l remaining, why string) error {
 	return cli.ErrReported
 }
 
-// pods returns the pods that must leave the node. The pods of a DaemonSet stay. A finished pod also stays if it belongs to a Job or
-// has no owner. If a pod has failed during its eviction, this method prints that.
+// pods returns the pods that must leave the node. The pods of a DaemonSet stay. A finished pod also stays if it belongs to a Job or has no
+// owner. If a pod stays because it has failed during its eviction, this method prints the failure.
 func (d *drain) pods(ctx context.Context) ([]*musterv1.Pod, error) {
 	pods, _, err := object.ListPods(ctx, d.c, kind.Request{Node: d.node, LabelSelector: d.flags.selector})
 	return slices.DeleteFunc(pods, func(p *musterv1.Pod) bool {
@@ -220,7 +223,8 @@ func fullName(p *musterv1.Pod) string {
 	return p.GetMeta().GetNamespace() + "/" + p.GetMeta().GetName()
 }
 
-// checkLocalStorage fails if a pod would lose its data, unless the matching flag allows that. The error names all such pods.
+// checkLocalStorage fails if an eviction would make a pod lose data that is stored on the node. The error names all such pods. The flags
+// --delete-emptydir-data and --force allow the loss.
 func (d *drain) checkLocalStorage(ctx context.Context) error {
 	pods, err := d.pods(ctx)
 	if err != nil {
@@ -231,8 +235,8 @@ func (d *drain) checkLocalStorage(ctx context.Context) error {
 		if slices.ContainsFunc(p.GetSpec().GetVolumes(), func(v *musterv1.Volume) bool { return v.GetEmptyDir() != nil }) {
 			emptyDirs = append(emptyDirs, fullName(p))
 		}
-		// Skip a pod that this client cannot decode. Also skip a pod with volume claims, because a local claim may keep it on its node.
-		// That is safe, because the coordinator checks each eviction again.
+		// Find the pods whose data would stay behind on the node. Skip a pod that this client cannot decode. Also skip a pod with volume claims,
+		// because a local claim may keep the pod on its node. Skipping is safe, because the coordinator checks each eviction again.
 		if pod, err := wire.PodFromProto(p); err == nil && !pod.Deleting() && len(pod.Spec.Claims()) == 0 && len(pod.LocalData()) > 0 {
 			localData = append(localData, fmt.Sprintf("%s (%s)", fullName(p), strings.Join(pod.LocalData(), ", ")))
 		}

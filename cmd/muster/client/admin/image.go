@@ -107,7 +107,8 @@ func imageSubcommand(o *command.Options, run func(*imageRun, context.Context, []
 		o.OutputFlag(cmd, "table", "wide", "json", "yaml", "name", "jsonpath=…")
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		// An empty list means all nodes. A script that passes --node "$NODE" with an unset variable must not select them by mistake.
+		// Refuse an empty --node, because an empty list of nodes selects all nodes. Otherwise, a script that passes --node "$NODE" with an unset
+		// variable would act on all nodes by mistake.
 		if cmd.Flags().Changed("node") && len(nodes) == 0 {
 			return cli.Usagef("--node: must not be empty")
 		}
@@ -131,7 +132,8 @@ func imageSubcommand(o *command.Options, run func(*imageRun, context.Context, []
 	return cmd
 }
 
-// findNodes selects the Ready and Partitioned nodes that support container images.
+// findNodes sets r.nodes to the nodes that support container images and are Ready or Partitioned. A Partitioned node still reaches the
+// coordinator, although the other nodes can't reach it.
 func (r *imageRun) findNodes(ctx context.Context, c *object.Client) error {
 	nodes, _, err := object.ListAll[*musterv1.Node](ctx, c, kind.Node, kind.Request{})
 	if err != nil {
@@ -183,7 +185,8 @@ func (r *imageRun) onNodes(ctx context.Context, call func(node string) (images [
 			return nil
 		})
 	}
-	_ = g.Wait() // the goroutines print their own errors
+	// Wait always returns nil, because the goroutines print their own errors.
+	_ = g.Wait()
 }
 
 func (r *imageRun) finish() (err error) {

@@ -31,7 +31,7 @@ func statusCommand(o *command.Options) *cobra.Command {
 			if o.Printer.Format != "table" {
 				return o.Printer.Value(statusValue(s))
 			}
-			// The alerts only add one line. If they can't be listed, the status is still printed.
+			// Ignore an error, so that the status is still printed. The alerts are only needed for one line of the output.
 			alerts, _ := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{PageSize: 1})
 			return printStatus(o.Env.Stdout, c.Target.Server, s, len(alerts.GetAlerts()) > 0)
 		}),

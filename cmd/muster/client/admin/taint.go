@@ -65,7 +65,7 @@ func (c taintChange) appliesTo(t spec.Taint) bool {
 
 // parseTaints splits args into node names and taint changes.
 func parseTaints(args []string) (nodes []string, changes []taintChange, err error) {
-	// A node name cannot contain "=" or ":", or end in "-".
+	// Find the first argument that is a taint. A taint contains "=" or ":", or ends in "-". A node name never does.
 	first := slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "=:") || strings.HasSuffix(a, "-") })
 	if first < 0 {
 		return nil, nil, cli.Usagef("a taint is missing: KEY=VALUE:EFFECT, or KEY- to remove one")

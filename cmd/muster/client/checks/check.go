@@ -68,7 +68,8 @@ func printResults(o *command.Options, results []*musterv1.CheckResult) error {
 	return output.Table(o.Env.Stdout, resultHeader, output.Map(results, resultCells))
 }
 
-// History prints the latest attempts of a check's nodes, or the stored transitions of its targets.
+// History prints the latest probe attempts of a check. If onlyChanges is true, it instead prints the
+// stored verdict changes of the check's targets.
 func History(ctx context.Context, o *command.Options, c *object.Client, name string, limit int32, onlyChanges bool) error {
 	if !onlyChanges {
 		r, err := c.Checks.ListCheckResults(ctx, &musterv1.ListCheckResultsRequest{Namespace: o.Namespace, Name: name, Limit: limit})
@@ -111,8 +112,8 @@ func History(ctx context.Context, o *command.Options, c *object.Client, name str
 	return output.Table(o.Env.Stdout, []string{"TIME", "VERDICT", "TARGET", "REASON"}, rows)
 }
 
-// Series prints the latency of a check's targets during the last period of the length since. step is the time that one row covers,
-// and 0 selects the default.
+// Series prints the latency of a check's targets over time. The parameter since is how far back the output starts, such as 12 hours. The
+// parameter step is the time that one row covers, and 0 selects the default.
 func Series(ctx context.Context, o *command.Options, c *object.Client, name string, since, step time.Duration) error {
 	check, err := c.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Namespace: o.Namespace, Name: name})
 	if err != nil {
@@ -146,7 +147,7 @@ func Series(ctx context.Context, o *command.Options, c *object.Client, name stri
 	if o.Output == "json" {
 		return output.JSONLines(o.Env.Stdout, lines)
 	}
-	// Print the peak after the table, because a long table would push it off the screen.
+	// Use defer to print the highest latency after the table. Above a long table, this line would scroll off the screen.
 	if peak != nil {
 		defer fmt.Fprintf(o.Env.Stderr, "the highest mean was %s at %s\n", display.Latency(peak.GetMean()), display.LocalTime(peak.GetTime()))
 	}

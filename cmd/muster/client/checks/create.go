@@ -27,7 +27,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// firstVerdictWait limits how long "muster create check" waits for a verdict. It is enough for a target that refuses connections.
+// firstVerdictWait limits how long "muster create check" waits for the first verdict of the new check, such as Up or Down. This time is
+// long enough for a target that refuses connections to become Down.
 const firstVerdictWait = 6 * time.Second
 
 // flagNames replaces the paths of fields in an error message with the flags that set these fields.
@@ -180,7 +181,7 @@ func (r *createFlags) validate(o *command.Options) (err error) {
 	return printCreated(o, kind.Check, kind.Response{Object: check, Warnings: warnings}, func() string { return " (dry run)" })
 }
 
-// send tries or creates the check in the cluster.
+// send creates the check in the cluster. With --try, the nodes only probe the targets once, and the check is not stored.
 func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Client) (err error) {
 	r.check.Namespace = o.Namespace
 	check := kind.Check.ToProto(&r.check).(*musterv1.Check)
@@ -206,8 +207,8 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	return err
 }
 
-// printCreated prints the warnings about a new object. With -o, it then prints the object's manifest. Without -o, it prints
-// "TYPE/NAME created", followed by the text that the function result returns.
+// printCreated prints the warnings about a new object. With -o, it then prints the object's manifest. Without -o, it prints "TYPE/NAME
+// created", followed by the text from the callback named result.
 func printCreated(o *command.Options, k *kind.Kind, created kind.Response, result func() string) error {
 	item := object.NewItem(k, created.Object)
 	for _, warning := range created.Warnings {
@@ -224,8 +225,8 @@ func printCreated(o *command.Options, k *kind.Kind, created kind.Response, resul
 	return o.Printer.Value(fields)
 }
 
-// firstVerdict polls a new check until its verdict is clear, and returns its status. If that takes longer than firstVerdictWait, it
-// returns the latest status. It ignores failed requests.
+// firstVerdict polls a new check until its first verdict is known, and returns the check's status. If that takes longer than
+// firstVerdictWait, it returns the latest status. It ignores failed requests.
 func firstVerdict(ctx context.Context, c *object.Client, check *musterv1.Check) *musterv1.CheckStatus {
 	ctx, cancel := context.WithTimeout(ctx, firstVerdictWait)
 	defer cancel()

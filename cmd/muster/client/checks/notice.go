@@ -77,7 +77,8 @@ For one window in the future, apply a manifest with spec.startTime and spec.endT
 	return cmd
 }
 
-// endNotice closes the open window of a notice, and describes the result. The later windows of a schedule remain.
+// endNotice ends a notice (a maintenance or an incident) that is active now, and returns a text for the user. If the notice repeats on
+// a schedule, only the current period ends.
 func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
 	_, err = object.EditIfChanged(ctx, c, ref, func(notice *musterv1.Notice) error {
 		switch {

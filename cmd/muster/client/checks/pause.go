@@ -42,7 +42,8 @@ func PauseCommand(o *command.Options) *cobra.Command {
 	return cmd
 }
 
-// AcceptResume makes "muster resume" end pauses if its arguments or flags select checks or notices.
+// AcceptResume extends cmd, which is "muster resume", to checks and to notices (maintenances and incidents). If the arguments or flags
+// select such objects, the command resumes the checks or ends the notices. Otherwise it calls its original function.
 func AcceptResume(o *command.Options, cmd *cobra.Command) {
 	var p pause
 	p.selectionFlags(cmd, o)
@@ -67,7 +68,8 @@ type pause struct {
 	all           bool
 }
 
-// accepts reports whether the change applies to an object's kind. A notice can only be resumed.
+// accepts reports whether the request p supports the kind of the object n. A check can be paused and resumed. A notice (a maintenance or an
+// incident) can only be resumed, which ends the notice.
 func (p *pause) accepts(n object.Name) bool {
 	resumesNotice := n.Kind == kind.Notice && p.until == ""
 	return n.Kind == kind.Check || resumesNotice
@@ -78,7 +80,8 @@ func (p *pause) selectionFlags(cmd *cobra.Command, o *command.Options) {
 	o.ListFlags(cmd)
 }
 
-// run changes each selected check. If one of them fails, it continues with the others. It fails if no check is selected.
+// run pauses or resumes each selected check. After an error for one check, run continues with the others. It returns an error if any
+// change has failed, or if no check is selected.
 func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error {
 	if len(args) == 0 {
 		args = []string{kind.Check.Plural()}
@@ -113,7 +116,7 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 	})
 }
 
-// apply changes one check or notice, and describes the result.
+// apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as "resumed".
 func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
 	if ref.Kind == kind.Notice {
 		return endNotice(ctx, c, ref)

@@ -20,7 +20,7 @@ import (
 	"github.com/musterhq/muster/internal/model/manifest"
 )
 
-// maxExplained limits the targets that "muster why" explains as text.
+// maxExplained limits how many targets of a check "muster why" explains in its text output.
 const maxExplained = 10
 
 // Why explains the verdicts of a check's targets, worst first.
@@ -108,8 +108,8 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
 	}
 	for _, was := range slices.Backward(outages) {
-		// Look for the last outage before the current verdict. An end time alone is not enough, because a pause also ends the record of an
-		// outage while the target is still down.
+		// Look for the last outage that has ended, and that began before the target got its current verdict. The test of the end time alone could
+		// find the current outage, because pausing a check ends the outage's record while the target is still down.
 		if was.GetEndTime() != nil && was.GetStartTime().AsTime().Before(t.GetSince().AsTime()) {
 			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetStartTime()),
 				display.Duration(was.GetDuration().AsDuration()), display.OutageReason(was)))
@@ -118,14 +118,15 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 	return notes
 }
 
-// deliveryNotes returns sentences that name the receivers that have accepted the firing alerts about a target, and those that have
-// not.
+// deliveryNotes returns sentences about the alerts that are firing for a target. They name the receivers that have accepted each alert, and
+// the receivers that have not accepted it yet.
 func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget, history []*musterv1.CheckTransition) (notes []string) {
 	r, err := c.Alerts.ListAlerts(ctx, &musterv1.ListAlertsRequest{Check: t.GetNamespace() + "/" + t.GetCheck(), Target: t.GetTarget()})
 	if err != nil {
 		return []string{"The alerts can't be listed: " + err.Error()}
 	}
-	// The time of the notification may be unknown. For example, the alert of a flapping target was sent before its last transition.
+	// The time of the notification is taken from the target's last verdict change, and may be missing there. For example, if a target keeps
+	// going up and down, its alert was sent for an earlier change.
 	when := ""
 	if n := len(history); n > 0 && history[n-1].GetNotifyTime() != nil {
 		when = " at " + clockTime(history[n-1].GetNotifyTime())

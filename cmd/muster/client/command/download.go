@@ -13,8 +13,8 @@ import (
 // downloadTimeout limits the download of one manifest, which has at most 16 MiB.
 const downloadTimeout = time.Minute
 
-// httpsOnly is a transport that rejects plain HTTP, even after a redirect. An attacker who could modify a downloaded manifest
-// could run any command in the cluster.
+// httpsOnly is a transport that rejects plain HTTP, even after a redirect. With plain HTTP, an attacker could modify the downloaded
+// manifest, and so run any command in the cluster.
 type httpsOnly struct{ next http.RoundTripper }
 
 func (t httpsOnly) RoundTrip(req *http.Request) (*http.Response, error) {

@@ -28,8 +28,8 @@ type Options struct {
 	Timeout            time.Duration
 	// Printer prints in the format that -o selects. If a command has the -o flag, this field is set before the command runs.
 	Printer *output.Printer
-	// ReceiverWarnings has the warnings about receivers that the command has already printed. Many checks usually get the same warning,
-	// and it is printed only once.
+	// ReceiverWarnings has the warnings about alert receivers that the command has already printed. Many checks usually get the same warning,
+	// and this list makes sure that each warning is printed only once.
 	ReceiverWarnings []string
 }
 

@@ -63,7 +63,8 @@ func (o *Options) RunOnPod(f func(ctx context.Context, c *object.Client, name st
 	}
 }
 
-// WarnOfDropped prints a warning if a stream has dropped attempts.
+// WarnOfDropped prints a warning if n is not zero. n is the number of probe attempts that the server has dropped from a stream,
+// because the client was reading too slowly.
 func (o *Options) WarnOfDropped(n uint64) {
 	if n > 0 {
 		fmt.Fprintf(o.Env.Stderr, "%d attempts dropped: the output is read too slowly\n", n)

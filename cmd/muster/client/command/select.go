@@ -83,7 +83,8 @@ func (o *Options) list(ctx context.Context, c *object.Client, k *kind.Kind) ([]o
 	return items, err
 }
 
-// PrintNone prints a message such as "no pods in namespace …" to stderr. what names the missing objects, which are of kind k.
+// PrintNone prints a message such as "no pods in namespace …" to stderr. The parameter what is the word for the missing
+// objects, such as "pods", and k is their kind.
 func (o *Options) PrintNone(k *kind.Kind, what string) error {
 	if o.Selector != "" {
 		what += fmt.Sprintf(" match %q", o.Selector)

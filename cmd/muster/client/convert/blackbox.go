@@ -17,21 +17,22 @@ import (
 
 const probers = "http tcp dns icmp grpc websocket"
 
-// tlsSchemes maps a prober to the scheme of its targets if the module has the setting "tls: true".
+// tlsSchemes maps a prober (protocol) of blackbox_exporter to the URL scheme that is used if the module has the setting "tls: true".
 var tlsSchemes = map[string]string{"tcp": "tls", "grpc": "grpcs"}
 
 // allowsLegacy maps a value of the exporter's min_version to the check's setting allowLegacy. Other values can't be translated.
 var allowsLegacy = map[string]*bool{"TLS10": new(true), "TLS12": new(false)}
 
-// postgresRequest is the message that asks PostgreSQL for TLS. The exporter appends a newline to all text that it sends, also in its
-// sample module for PostgreSQL. The server treats that newline as an error, so the check sends this message without one.
+// postgresRequest is the message that asks PostgreSQL to start TLS. blackbox_exporter appends a newline to all text that it sends, even in
+// its sample module for PostgreSQL. PostgreSQL treats that newline as an error, so the check sends this message without a newline.
 const postgresRequest = "\x00\x00\x00\x08\x04\xd2\x16\x2f"
 
-// matchReference matches what blackbox_exporter replaces in "send" after an "expect", such as ${1}.
+// matchReference matches a reference such as ${1} in a "send" text. blackbox_exporter replaces such a reference with a
+// part of the text that "expect" has matched.
 var matchReference = regexp.MustCompile(`\$[\w{$]`)
 
-// module has the settings of a module of blackbox_exporter during its translation. There is one for each group of targets with the
-// same labels.
+// module has the settings of a blackbox_exporter module while they are translated to a check. Each group of targets with
+// the same labels gets its own module value.
 type module struct {
 	job
 	path, prober, family, service         string
@@ -41,8 +42,8 @@ type module struct {
 	dns                                   check.DNS
 }
 
-// section returns one table with the settings of all probers. It need not keep the probers apart, because blackbox_exporter itself
-// refuses a file with a key in the wrong section.
+// section returns the table of the YAML keys in a module's prober section, such as "http" or "tcp". One table serves all probers. That is
+// safe, because blackbox_exporter itself refuses a file with a key in the wrong section.
 func (m *module) section() fields {
 	// check_revoked is ignored, because in the exporter a revoked certificate changes only a metric, and not the result.
 	return fields{
@@ -78,7 +79,7 @@ func (m *module) readMinVersion(n node) {
 	m.refuseIf(m.tls.AllowLegacy == nil, n.path, untranslated)
 }
 
-// headerMatch returns the destination of a list of assertions on headers.
+// headerMatch returns a function that reads one assertion on a response header from the YAML, and appends it to the given list.
 func (m *module) headerMatch(list *[]check.HeaderMatch) func(node) {
 	return func(n node) {
 		var match check.HeaderMatch
@@ -87,8 +88,8 @@ func (m *module) headerMatch(list *[]check.HeaderMatch) func(node) {
 	}
 }
 
-// webSocketSection returns the table for the prober websocket. It shares some settings with the other probers, but most of them are
-// nested in http_config.
+// webSocketSection returns the table of the YAML keys for the "websocket" prober. This prober shares some settings with the other probers,
+// but has most of them under the key http_config.
 func (m *module) webSocketSection() fields {
 	shared := m.section()
 	section := shared.pick("preferred_ip_protocol ip_protocol_fallback query_response")
@@ -118,7 +119,8 @@ func (m *module) readHeaderLists(n node) {
 	}
 }
 
-// translate reads the module into the draft. Before the call, the draft has the interval and the timeout of the Prometheus job.
+// translate reads the module's YAML in n, and fills in the settings of the check. Before the call, m.Period and m.Timeout must have the
+// scrape interval and the scrape timeout of the Prometheus job.
 func (m *module) translate(n node) {
 	m.prober = n.scalars()["prober"]
 	var timeout time.Duration
@@ -126,7 +128,7 @@ func (m *module) translate(n node) {
 	if m.prober == "websocket" {
 		section = m.webSocketSection()
 	}
-	// The sections of the other probers have no effect.
+	// Read only the section of the module's own prober. Ignore the sections of the other probers, because they have no effect.
 	m.read(n, fields{"timeout": &timeout, m.prober: section}.ignoring("prober unix "+probers))
 	m.refuseIf(!slices.Contains(strings.Fields(probers), m.prober), m.path+".prober", untranslated)
 	m.Period = cmp.Or(m.Period, time.Minute)
@@ -136,8 +138,8 @@ func (m *module) translate(n node) {
 	if !m.allows("HTTP/1.1") {
 		m.http.Version = "2"
 	}
-	// The exporter's prober grpc connects by name, and not to the address that it has chosen. So its preferred IP family has an effect
-	// only if the fallback is off.
+	// blackbox_exporter's "grpc" prober connects to the host name, and not to the IP address that the prober has chosen. So for gRPC, the
+	// setting preferred_ip_protocol has an effect only if ip_protocol_fallback is false.
 	if m.prober != "grpc" || !m.familyFallback {
 		m.setFamily()
 	}
@@ -147,7 +149,7 @@ func (m *module) translate(n node) {
 	m.setHostname(m.labels["__param_hostname"])
 }
 
-// allows reports whether a response may have a version of HTTP.
+// allows reports whether the module's valid_http_versions accepts an HTTP version, such as "HTTP/1.1". An empty list accepts all.
 func (m *module) allows(version string) bool {
 	return len(m.httpVersions) == 0 || slices.Contains(m.httpVersions, version)
 }
@@ -166,8 +168,8 @@ func (m *module) setQuery() {
 	m.DNS = &m.dns
 	m.dns.QueryType = cmp.Or(m.dns.QueryType, "ANY")
 	m.dns.AllowEmpty = true
-	// In blackbox_exporter, it is enough if one of these patterns matches. In muster, each must match. So they are joined into one
-	// pattern.
+	// In blackbox_exporter, it is enough if one of these patterns matches. In muster, each pattern must match. So join the
+	// patterns into one pattern with alternatives.
 	if patterns := m.dns.FailIfNoneMatchesRegexp; len(patterns) > 1 {
 		m.dns.FailIfNoneMatchesRegexp = []string{"(" + strings.Join(patterns, ")|(") + ")"}
 	}
@@ -207,7 +209,7 @@ func (m *module) addStep(n node) {
 	m.tcp.QueryResponse = append(m.tcp.QueryResponse, step)
 }
 
-// target returns the URL for an address of Prometheus.
+// target converts a target address from the Prometheus configuration to the URL that the check probes.
 func (m *module) target(address string) string {
 	takesURL := m.prober == "http" || m.prober == "websocket"
 	if takesURL && string(check.HandlerOf(address)) == m.prober && strings.Contains(address, "://") {
@@ -219,9 +221,9 @@ func (m *module) target(address string) string {
 	return targetlist.URL(m.prober, address)
 }
 
-// keepsVersions reports whether a check of the target gives the same verdict as the module's valid_http_versions. A check uses only
-// one version of HTTP. The exporter uses HTTP/1.1, but with TLS it lets the server choose HTTP/2. The module must allow the version
-// that the exporter would get.
+// keepsVersions reports whether the module's valid_http_versions can be translated for the target without changing the result. A check uses
+// only one version of HTTP. blackbox_exporter uses HTTP/1.1, but with TLS it lets the server choose HTTP/2. The module must allow the
+// version that blackbox_exporter would use for this target.
 func (m *module) keepsVersions(target string) bool {
 	if m.http2 && strings.HasPrefix(strings.ToLower(target), "https://") {
 		return m.allows("HTTP/2.0")
@@ -239,7 +241,8 @@ func (m *module) emitChecks(path string, addresses []address) {
 		} else if !m.keepsVersions(target) {
 			m.reportIf(true, a.path, "left out: "+m.path+".http.valid_http_versions "+untranslated+" unless it has HTTP/1.1 and HTTP/2.0")
 		} else if _, err := check.ParseTarget(target); err != nil {
-			// This target gets its own check. If its URL has a password, emit moves that into a Secret. Otherwise emit reports the error.
+			// The target is not valid as it is, so give it a check of its own. If the problem is a password in the URL, emit moves the password into
+			// a Secret. Otherwise emit reports the error.
 			m.emit(a.path, m.name, target)
 		} else if !slices.Contains(valid, target) {
 			valid = append(valid, target)

@@ -1,8 +1,8 @@
 // Package convert translates the configurations of Gatus and blackbox_exporter to manifests of Checks and Secrets.
 //
-// A printed check must give the same verdict as the old tool. If that is not certain, the check is left out and the problem is
-// reported. For each YAML mapping of the input, a table of the type [fields] lists the known keys. An unknown key also leaves the
-// check out, so a new setting of these tools can't get lost silently.
+// A printed check must give the same verdict (up or down) as the old tool. If that is not certain, the check is left out and the problem is
+// reported. For each YAML mapping of the input, a table of the type [fields] lists the known keys. A check with an unknown key is also left
+// out, so a new setting of these tools can't get lost silently.
 //
 // The code for each tool fills a [draft], and [draft.emit] prints it.
 package convert
@@ -73,13 +73,14 @@ type draft struct {
 	labels    map[string]string
 	// displayName is the name for the page, or "".
 	displayName string
-	// dir is the directory in which relative paths start.
+	// dir is the base directory for relative file paths in the input.
 	dir string
 	// secretHeaders names the headers that the input marks as confidential.
 	secretHeaders []string
-	// ca, cert and key are in PEM format.
+	// These fields are the credentials in plain text. The fields ca, cert and key are in PEM format.
 	user, password, tokenType, token, ca, cert, key string
-	// refused is true if the input has a problem that could change a verdict. The check is then left out.
+	// refused is true if the input has a problem that could make the check's result differ from the old tool's result.
+	// The check is then left out of the output.
 	refused bool
 }
 
@@ -92,7 +93,8 @@ func (d *draft) reportIf(bad bool, path, problem string) {
 	}
 }
 
-// refuseIf is like reportIf, but for a problem that can change a verdict. All checks that inherit from the draft are then left out.
+// refuseIf is like reportIf, but for a problem that could make a check's result differ from the old tool's result. If bad is true, the
+// check of d is left out of the output. So are the checks that are later built from copies of d.
 func (d *draft) refuseIf(bad bool, path, problem string) {
 	d.reportIf(bad, path, problem)
 	d.refused = d.refused || bad
@@ -121,16 +123,16 @@ func (n node) scalars() (values map[string]string) {
 //   - a func(node), which is called with the value, or with each item if the value is a list
 type fields map[string]any
 
-// only is the destination of a setting that muster does not have. It lists the values with which the old tool behaves like muster.
-// Any other value leaves the check out.
+// The type only is used in a [fields] table for a setting that muster does not have. It lists the values with which the old tool behaves
+// like muster. If the input has any other value, the check is left out of the output.
 type only []any
 
-// outsideChecks matches the paths of unknown keys that can't change the verdict of a printed check. These are the top-level and
-// global keys of a file, and the sources of targets that are not translated. Such a key is reported, but no check is left out.
+// outsideChecks matches the paths of unknown YAML keys that can't change the result of a printed check. These are the top-level and global
+// keys of a file, and the keys for unsupported kinds of service discovery. Such a key is reported, but no check is left out.
 var outsideChecks = regexp.MustCompile(`^\.?[^.]*$|^global\.|(_sd_configs|\.targets\.ingress)$`)
 
-// ignoring adds keys to the table whose values are read and then dropped, because they change no verdict. The keys are separated by
-// spaces. A key that is already in the table keeps its destination.
+// ignoring adds keys to the table, so that their values are accepted and then dropped. It is for settings that don't affect a check's
+// result. The keys are separated by spaces. A key that is already in the table is not changed.
 func (f fields) ignoring(keys string) fields {
 	for key := range strings.FieldsSeq(keys) {
 		if f[key] == nil {
@@ -149,7 +151,8 @@ func (f fields) pick(keys string) fields {
 	return picked
 }
 
-// load reads a file, passes its text through expand, and then reads each YAML document into the destinations of the table.
+// load reads a file and passes its text through the function expand. It then stores the values of
+// each YAML document as the table specifies.
 func (d *draft) load(file string, expand func(string) string, table fields) {
 	text, err := d.readFile(file)
 	if err != nil {
@@ -216,7 +219,8 @@ func (d *draft) readUnknown(n node) {
 	d.refuseIf(hasValue, n.path, untranslated)
 }
 
-// file returns the destination of a setting that names a file. It stores the file's content, trimmed as blackbox_exporter does.
+// file returns a function that reads a setting whose value is a file name. The function stores the file's text in *content. It trims white
+// space from both ends, as blackbox_exporter does.
 func (d *draft) file(content *string) func(node) {
 	return func(n node) {
 		var name string
@@ -248,7 +252,7 @@ func (d *draft) header(name string) string {
 // credentialName matches the names of the headers and parameters that usually have a credential.
 var credentialName = regexp.MustCompile(`(?i:auth|cookie|token|key|secret|pass|password|session|signature|jwt|credential)`)
 
-// credentialField matches such a parameter in a query, a form or a JSON object.
+// credentialField matches a parameter with the name of a credential, such as "token=", in a query, a form or a JSON object.
 var credentialField = regexp.MustCompile(credentialName.String() + `(=|"\s*:)`)
 
 var notInNames = regexp.MustCompile(`[^a-z0-9]+`)
@@ -376,8 +380,9 @@ func (d *draft) setTLS(secret *spec.Secret) {
 	d.TLS = nilIfZero(d.tls)
 }
 
-// fitTimes adapts the times to muster's limits. It rounds the timeout up to whole seconds. The exact timeout becomes the threshold
-// for a warning. If the timeout is longer than the period, the period is extended, because a shorter timeout would change verdicts.
+// fitTimes adapts the timeout and the period to muster's limits. It rounds the timeout up to whole seconds. An attempt that is slower than
+// the original timeout then gets a warning. If the timeout is longer than the period, fitTimes extends the period. It does not shorten the
+// timeout, because slow targets would then fail.
 func (d *draft) fitTimes(path string) {
 	d.WarnAfter = shorter(d.WarnAfter, d.Timeout)
 	d.refuseIf(d.WarnAfter > time.Minute, path, "left out: the timeout is longer than 60s")
@@ -407,7 +412,8 @@ func CheckYAML(c *check.Check) string {
 	encoder := yaml.NewEncoder(&text)
 	encoder.SetIndent(2)
 	encoder.CompactSeqIndent()
-	_ = encoder.Encode(document) // a manifest can always be encoded
+	// Ignore the error, because a manifest can always be encoded.
+	_ = encoder.Encode(document)
 	return "---\n" + text.String()
 }
 
@@ -415,7 +421,7 @@ func secretYAML(secret *spec.Secret) string {
 	document := manifest.SecretForm.Encode(secret)
 	// Omit the type, because it is empty.
 	delete(document, "type")
-	// Use kyaml, because it writes the data in base64, as a Secret needs it. The package yaml does not.
+	// Use the package kyaml, because it encodes the Secret's data in base64, as a manifest requires. The package yaml does not do that.
 	text, _ := kyaml.Marshal(document)
 	return "---\n" + string(text)
 }

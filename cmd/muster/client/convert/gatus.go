@@ -45,7 +45,7 @@ type endpoint struct {
 	network, resolver string
 	graphQL           bool
 	conditions        []string
-	// reply is the pattern for the response to a WebSocket's message, or "".
+	// reply is the regular expression that the message from a WebSocket server must match. It is "" if there is no such condition.
 	reply string
 	query check.DNS
 }
@@ -83,8 +83,8 @@ func (d *draft) externalEndpoint(n node) {
 		e.token = fmt.Sprintf("%.16x", sha256.Sum256([]byte(title+" "+e.token)))
 	}
 	d.names["token/"+e.token]++
-	// Gatus checks once per interval whether a result has arrived during the last interval. So it may notice a missing result up to one
-	// interval late. The grace period allows the same delay, up to an hour.
+	// Gatus checks once per interval whether a result has arrived during the last interval. So Gatus may notice a missing result up to one
+	// interval late. To allow the same delay, the check's grace period is one interval, but at most an hour.
 	e.Period = min(cmp.Or(e.Period.Round(time.Second), check.MaxPushPeriod), check.MaxPushPeriod)
 	e.Push = &check.Push{Grace: new(min(e.Period, time.Hour))}
 	e.hint = "Gatus' push URL changes: make each job request /ping/TOKEN or /ping/TOKEN/fail, with the token in its check's Secret\n"
@@ -96,7 +96,8 @@ func (d *draft) endpoint(n node) {
 	if e == nil {
 		return
 	}
-	// "alerts" is ignored because its thresholds change no verdict of Gatus, and every check notifies the coordinator's receivers.
+	// The key "alerts" is ignored. Its thresholds don't change whether Gatus considers the endpoint healthy. In muster, every check sends its
+	// alerts to the receivers that are configured on the coordinator.
 	e.read(n, fields{
 		"url": &e.url, "enabled": new(bool), "interval": &e.Period, "conditions": &e.conditions, "extra-labels": e.labels,
 		"method": &e.http.Method, "headers": &e.headers, "body": &e.http.Body, "graphql": &e.graphQL,
@@ -125,8 +126,8 @@ func (e *endpoint) refuseUnset(path string, texts ...string) {
 
 // setProtocol sets the defaults of Gatus for the endpoint's protocol, and returns the target.
 //
-// Gatus judges only what its conditions name. So by default, every HTTP status and DNS response code passes. An empty DNS answer and
-// a certificate that expires soon pass too. addConditions later makes these settings stricter.
+// Gatus tests only the things that an endpoint's conditions mention. So by default, every HTTP status and DNS response code passes. An
+// empty DNS answer and a certificate that expires soon pass too. addConditions later makes these settings stricter.
 func (e *endpoint) setProtocol() (target string) {
 	e.Period = cmp.Or(e.Period, time.Minute)
 	e.Timeout = cmp.Or(e.Timeout, 10*time.Second)
@@ -169,8 +170,8 @@ func (e *endpoint) setClient() {
 			e.Nameservers = []string{server}
 		}
 	}
-	// If the request has a Host header, a check would verify the certificate against that name. Gatus verifies it against the host of
-	// the URL, so set that name explicitly.
+	// If the request has a Host header, a check by default verifies the certificate against the name in that header. Gatus uses the host of
+	// the URL instead. To match Gatus, set the TLS server name to the host of the URL.
 	if u, err := url.Parse(e.url); err == nil && e.header("Host") != "" {
 		e.tls.ServerName = u.Hostname()
 	}
@@ -206,7 +207,8 @@ func (e *endpoint) setBody(path string) {
 		e.TCP = &check.TCP{QueryResponse: []check.QueryResponse{{Send: e.http.Body, NoNewline: true}, {Expect: "^", NoNewline: true}}}
 	}
 	if e.graphQL && e.isHTTP() {
-		body, _ := json.Marshal(map[string]string{"query": e.http.Body}) // a string can always be encoded
+		// Ignore the error, because a string can always be encoded.
+		body, _ := json.Marshal(map[string]string{"query": e.http.Body})
 		e.http.Body = string(body)
 		if e.header("Content-Type") == "" {
 			e.http.Headers = []check.Header{{Name: "Content-Type", Value: "application/json"}}

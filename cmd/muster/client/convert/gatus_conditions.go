@@ -25,8 +25,8 @@ var jsonField = regexp.MustCompile(`^(?:(has|len)\()?\[BODY\]((?:\.[\pL\w][\pL\w
 // maps.
 var otherList = regexp.MustCompile(`^\[.*([,"]|map\[).*\]$|^any\(.*\[|^pat\(\\\[`)
 
-// Gatus formats a list as [a b] before it compares it, but a check sees the JSON text ["a","b"]. listToJSON changes a pattern for the
-// first form, so that it matches both.
+// listToJSON adapts a regular expression for a list. Gatus formats a list as [a b] before it compares it, but a check sees the JSON text
+// ["a","b"]. The input is a pattern for [a b], and the output matches both forms.
 var listToJSON = strings.NewReplacer(`\[`, `\["?`, `\]`, `"?\]`, " ", `("?,"?| )`)
 
 // unquoteGlob turns a glob into a regular expression. Its input is the glob after regexp.QuoteMeta, which has also quoted the glob's
@@ -76,7 +76,8 @@ func (e *endpoint) add(c condition) bool {
 	case e.isHTTP() && c.left == "[BODY]" && c.op == "!=":
 		h.FailIfBodyMatchesRegexp = append(h.FailIfBodyMatchesRegexp, c.bodyPattern())
 	case e.isHTTP() && c.left == "len([BODY])" && c.op == ">" && c.right == "0":
-		// Only the limit 0 is translated. For other limits, the length may count bytes or the items of a list, depending on the response.
+		// Only "> 0" is translated, as "the body is not empty". Other numbers can't be translated, because Gatus counts either bytes or the
+		// items of a list, depending on the response.
 		h.FailIfBodyMatchesRegexp = append(h.FailIfBodyMatchesRegexp, `^(\[\s*\]\s*)?$`)
 	case e.isHTTP() && field != nil && field[1] == "has":
 		// Gatus treats a field with the value null as absent.
@@ -98,7 +99,8 @@ func (e *endpoint) add(c condition) bool {
 	case e.DNS != nil && c.left == "[DNS_RCODE]":
 		return narrow(&e.DNS.ValidRcodes, c)
 	case e.DNS != nil && c.left == "[BODY]" && c.op == "==" && slices.Contains(strings.Fields("A AAAA CNAME MX NS PTR"), e.DNS.QueryType):
-		// For these types, [BODY] is the last field of a record. An MX record has a number before it.
+		// For these DNS record types, [BODY] in Gatus is the last field of a record. The pattern allows a number before that field,
+		// because an MX record has its priority there.
 		e.DNS.FailIfNoneMatchesRegexp = append(e.DNS.FailIfNoneMatchesRegexp, `\t`+e.DNS.QueryType+`\t(\d+ )?`+c.pattern()+"$")
 
 	case strings.HasPrefix(e.scheme, "grpc") && c.left == "[BODY].status" && c.op == "==" && c.right == "SERVING":
@@ -109,7 +111,8 @@ func (e *endpoint) add(c condition) bool {
 	return true
 }
 
-// wants is for a left side with only two possible values. It reports whether the condition is "== value" or "!= opposite".
+// wants reports whether the condition requires the given value, either as "== value" or as "!= opposite". Use it only if the left side of
+// the condition has just two possible values, such as true and false.
 func (c condition) wants(value, opposite string) bool {
 	equalsValue := c.op == "==" && c.right == value
 	differsFromOpposite := c.op == "!=" && c.right == opposite
@@ -138,7 +141,8 @@ func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
 	case value != c.right:
 		*in = []string{value, c.right}
 	case isInteger && !ofLength && c.op == "==":
-		// Gatus compares integers by value, so the string "007" equals 7. In a check, only bounds compare that way, and "equals" does not.
+		// Gatus compares integers by value, so the string "007" equals 7. A check's Equals does not compare that way, but AtLeast and
+		// AtMost do. So set both of them to the value.
 		a.AtLeast, a.AtMost = &value, &value
 	case isInteger && !ofLength:
 		a.NotEquals, a.NotMatches = &value, new(`^\+?0*`+value+"$")
@@ -148,7 +152,8 @@ func (c condition) assertion(path string, ofLength bool) check.JSONAssertion {
 	return a
 }
 
-// decimal returns the right side. If Gatus reads it as an integer, such as 010 or 0x8, it returns the decimal form.
+// decimal returns the right side of the condition. If Gatus reads that text as an integer, such as
+// 010 or 0x8, decimal converts it to base 10.
 func (c condition) decimal() (text string, isInteger bool) {
 	if n, err := strconv.ParseInt(c.right, 0, 64); err == nil {
 		return fmt.Sprint(n), true
@@ -163,7 +168,8 @@ func narrow[T any](codes *[]T, c condition) bool {
 	return len(*codes) > 0
 }
 
-// holds reports whether a code satisfies the condition. equal matches the codes that equal the right side.
+// holds reports whether an HTTP status or a DNS response code satisfies the condition. The parameter equal is a regular expression for the
+// right side of the condition. It is used for == and !=.
 func (c condition) holds(code string, equal *regexp.Regexp) bool {
 	if c.op == "==" || c.op == "!=" {
 		return equal.MatchString(code) == (c.op == "==")

@@ -14,15 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// maintenance returns the destination for a maintenance window of Gatus. The destination prints a Notice. Equal windows share a
-// Notice.
+// maintenance returns a function that reads a maintenance window of Gatus and prints it as a Notice. A Notice is the object with which
+// muster pauses checks during a maintenance. Equal windows share a Notice.
 //
-// For the window of one endpoint, labels are the labels of that endpoint. The destination adds a label to them, which the Notice
-// selects. For the global window, labels is nil, and the Notice selects all checks.
+// For the window of one endpoint, pass the labels of that endpoint. The function adds a label to them, and the Notice selects that label.
+// For the global window, pass nil, and the Notice selects all checks.
 func (d *draft) maintenance(labels map[string]string) func(node) {
 	return func(n node) {
-		// The window has its own draft. If it can't be translated, the endpoint's check is still printed, because a window changes no
-		// verdict.
+		// Read the window into a separate draft, so that an error in the window does not drop the endpoint's check. That check is still correct
+		// without the window, because a window does not change whether a target is up or down.
 		window := draft{shared: d.shared}
 		enabled := true
 		var start string
@@ -58,7 +58,8 @@ func (d *draft) maintenance(labels map[string]string) func(node) {
 		if labels != nil {
 			labels[notice.Name] = "true"
 		}
-		text, _ := kyaml.Marshal(manifest.NoticeForm.Encode(&notice)) // a manifest can always be encoded
+		// Ignore the error, because a manifest can always be encoded.
+		text, _ := kyaml.Marshal(manifest.NoticeForm.Encode(&notice))
 		if key := "notice/" + notice.Name; d.names[key] == 0 {
 			d.names[key]++
 			d.output.WriteString("---\n" + string(text))

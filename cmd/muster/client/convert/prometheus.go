@@ -15,14 +15,14 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/targetlist"
 )
 
-// job is a scrape configuration of Prometheus, or the spec of a Probe of its operator.
+// job is a scrape configuration of Prometheus, or the spec of a Probe object of the Prometheus Operator.
 type job struct {
 	draft
 	name    string
 	modules map[string]yaml.Node
 	params  map[string][]string
 	rules   []relabelRule
-	// listDir is the directory in which the relative paths of file_sd_configs start.
+	// listDir is the base directory for the relative paths in file_sd_configs.
 	listDir string
 }
 
@@ -32,7 +32,8 @@ type address struct {
 	labels     map[string]string
 }
 
-// blackbox translates the modules that the jobs of a Prometheus configuration use, or the Probe objects of its operator.
+// blackbox translates the modules of blackbox_exporter and their targets to checks. targetsFile is a Prometheus configuration, or has Probe
+// objects of the Prometheus Operator. A module that targetsFile does not use is skipped.
 func (d *draft) blackbox(modulesFile, targetsFile string) {
 	d.dir = filepath.Dir(modulesFile)
 	j := job{draft: *d, listDir: filepath.Dir(targetsFile)}
@@ -42,11 +43,12 @@ func (d *draft) blackbox(modulesFile, targetsFile string) {
 	readJob := func(n node) { j.translate(n) }
 	times := fields{"scrape_interval": &j.Period, "scrape_timeout": &j.Timeout}.ignoring("evaluation_interval external_labels query_log_file")
 	table := fields{"global": times, "scrape_configs": readJob, "spec": readJob, "metadata": func(n node) { j.name = n.scalars()["name"] }}
-	table["items"] = func(n node) { j.read(n, table) } // a List of Probes
+	// The key "items" occurs if the file is a Kubernetes List of Probe objects.
+	table["items"] = func(n node) { j.read(n, table) }
 	j.load(targetsFile, strings.Clone, table.ignoring("alerting remote_read remote_write rule_files storage tracing apiVersion kind status"))
 }
 
-// translate reads a job into a copy of the global settings.
+// translate reads one job and prints its checks. It works on a copy of j, which starts with the global settings.
 func (j job) translate(n node) {
 	head := n.scalars()
 	if head["job_name"] != "" && !strings.HasSuffix(head["metrics_path"], "/probe") {
@@ -142,14 +144,15 @@ func (j *job) readTimeLabel(path, label string, to *time.Duration) {
 
 // Relabeling
 
-// notForChecks matches the labels that only Prometheus needs, or that muster sets itself.
+// notForChecks matches the Prometheus labels that are not copied to a check. Either only Prometheus needs them, or muster sets them itself.
 var notForChecks = regexp.MustCompile(`^(job|instance|__address__|__param_target|__tmp.*)$`)
 
-// relabel returns the exporter's parameter "target" for an address, and the labels of its check. The target is "" if a rule drops it.
+// relabel applies the job's relabeling rules to an address. It returns the target that blackbox_exporter would probe, and the labels for
+// the check. The target is "" if a rule drops the address.
 func (j *job) relabel(address string) (target string, labels map[string]string) {
 	labels = map[string]string{"job": j.name, "__address__": address, "__param_target": address}
 	for name, values := range j.params {
-		// The first value that is not empty counts.
+		// If a parameter has several values, use the first one that is not empty.
 		labels["__param_"+name] = cmp.Or(values...)
 	}
 	maps.Copy(labels, j.labels)
@@ -160,7 +163,8 @@ func (j *job) relabel(address string) (target string, labels map[string]string) 
 	}
 	target = labels["__param_target"]
 	maps.DeleteFunc(labels, func(name, value string) bool {
-		// Targets share a check only if their labels are equal. A label with the target as its value would prevent that.
+		// Remove a label whose value is the target itself. Targets share a check only if their labels are equal, so such a label
+		// would put each target into a separate check.
 		copiesTarget := value == target && name != "__param_module"
 		isUnwanted := copiesTarget || notForChecks.MatchString(name)
 		isFromUser := value == j.labels[name]

@@ -308,7 +308,7 @@ func (d *description) check(c *musterv1.Check) {
 	d.settings(kind.Check, c)
 }
 
-// settings writes the fields of an object's spec, except for the targets.
+// settings writes the fields of an object's spec. It omits the field "targets", which description.check prints separately.
 func (d *description) settings(k *kind.Kind, m kind.Message) {
 	// Encode fails for an object from a newer version of muster. Such an object is shown without its settings.
 	document, _ := k.Encode(m)

@@ -60,7 +60,7 @@ func (d *description) pod(p *musterv1.Pod, probes map[string]*musterv1.ProbeStat
 	d.conditions(s.GetConditions())
 }
 
-// maxFits limits the nodes that are listed for a pending pod.
+// maxFits limits how many nodes are listed in the explanation of why a pending pod does not fit.
 const maxFits = 50
 
 // fits writes, for each node, the reason why a pending pod does not fit on it.

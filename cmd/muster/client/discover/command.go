@@ -29,7 +29,8 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// source adds the checks that should exist to a round. If it returns an error, the round changes nothing.
+// source is a function that finds out which checks should exist, for example by asking Kubernetes. It adds these checks to the round, which
+// is one pass of synchronization. If it returns an error, the round changes nothing in the cluster.
 type source func(context.Context, *round) error
 
 // discovery has the settings of one "muster discover", and the state that it keeps between rounds.
@@ -44,11 +45,12 @@ type discovery struct {
 	source   source
 	template check.Check
 	log      *slog.Logger
-	// absent has the stored checks and targets that the source no longer lists. The value is the start of the first round that missed
-	// the entry. A round that lists the entry again, or that fails, forgets it. The map is only in memory, so after a restart the
-	// waiting time starts again.
+	// absent has the stored checks and targets that the source no longer lists. The value is the start time of the first round in which the
+	// entry was missing. An entry is removed if the source lists it again, or if a round fails. The map is only in memory, so the wait for
+	// --prune-after starts again after a restart.
 	absent map[string]time.Time
-	// logged has the problems that were already logged. The value is the start of the latest round that had the problem.
+	// logged has the problems that were already logged, so that they are not logged again in each round. The value is the start time of the
+	// latest round in which the problem occurred.
 	logged map[note]time.Time
 }
 
@@ -62,8 +64,8 @@ The checks have the label ` + labelSource + `=NAME, and no others are changed. I
 	return cmd
 }
 
-// withSource adds the flags that all sources share to cmd. When cmd runs, it calls open to get the source, and then starts the
-// rounds. If open fails, the command reports a usage error.
+// withSource completes a subcommand of "muster discover". It adds the flags that all sources of targets share. When cmd runs, it calls the
+// function open to get the source, and then keeps the checks in sync with that source. An error from open becomes a usage error.
 func withSource(env cli.Env, cmd *cobra.Command, open func(args []string) (source, error)) *cobra.Command {
 	d := &discovery{Options: command.Options{Env: env}, logged: map[note]time.Time{}}
 	f := cmd.Flags()
@@ -118,7 +120,7 @@ func (d *discovery) checkFlags() error {
 	}
 	switch {
 	case !isDNSLabel(d.name):
-		// The names of the checks start with this name and a dot. If it could have a dot itself, two sources could give the same name.
+		// The name of each check starts with --name and a dot. If --name could contain a dot, two sources could produce the same check name.
 		return fmt.Errorf("--name %q: required, with up to 63 lower-case letters, digits and '-', such as prod", d.name)
 	case d.interval <= 0 || d.maxChecks <= 0:
 		return errors.New("--interval and --max-checks must be positive")
@@ -171,7 +173,8 @@ func (d *discovery) readTemplate() error {
 	return nil
 }
 
-// run repeats rounds until ctx ends. With --once or --dry-run, it runs only one round and returns its result.
+// run updates the checks from the source, and repeats that round every --interval until ctx ends. With --once or --dry-run, it runs only
+// one round and returns the result of that round.
 func (d *discovery) run(ctx context.Context) error {
 	if d.once || d.dryRun {
 		d.pruneAfter = 0
@@ -192,8 +195,8 @@ func (d *discovery) run(ctx context.Context) error {
 	}
 }
 
-// get sends a GET request. If the response has the status 2xx, get passes it to read. The errors name only the host, because the rest
-// of the URL may contain a credential.
+// get sends a GET request. If the response has the status 2xx, get passes it to the callback. The errors name only the host, because the
+// rest of the URL may contain a credential.
 func get(ctx context.Context, address string, header http.Header, read func(*http.Response) error) error {
 	// This cannot fail, because isWebURL has already accepted the address.
 	req, _ := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)

@@ -83,7 +83,7 @@ type listener struct {
 	Port                     int
 }
 
-// kubernetes is the source for the objects of a Kubernetes cluster.
+// kubernetes finds the targets for checks in the Ingresses, HTTPRoutes and Services of a Kubernetes cluster.
 type kubernetes struct {
 	client              *kube.Client
 	namespace, selector string
@@ -153,11 +153,12 @@ func (k *kubernetes) follows(kind string) bool {
 	return slices.Contains(k.kinds, kind)
 }
 
-// mayLackRoutes reports whether the round can ignore the error of a list of HTTPRoutes. Many clusters don't have the Gateway API, so a
-// missing API is no failure. It is a failure if the user has asked for HTTPRoutes with --kinds. It is also a failure if a stored check
-// came from an HTTPRoute, because the round would otherwise delete that check.
+// mayLackRoutes reports whether err, the error from listing HTTPRoutes, can be ignored. Many clusters don't have the Gateway API, so a
+// missing API is normally ignored. There are two exceptions. The first is that the user has asked for HTTPRoutes with --kinds. The second
+// is that a stored check came from an HTTPRoute, because ignoring the error would delete that check.
 func (k *kubernetes) mayLackRoutes(ctx context.Context, r *round, err error) bool {
-	// The server checks the user's rights before it looks for the API. So a 403 does not tell whether the API exists, and we must ask.
+	// The Kubernetes API server checks the user's rights before it looks for the API. So a 403 does not show whether the Gateway API exists.
+	// Find that out with a separate request, which needs no rights.
 	if kube.Code(err) == http.StatusForbidden {
 		err = k.client.CheckAPI(ctx, kube.HTTPRoutes)
 	}
@@ -212,8 +213,8 @@ func (r *round) addService(o origin, service kubeObject) {
 	r.add(o)
 }
 
-// addSites adds the check of an Ingress or HTTPRoute. Each site gives one target: it has the protocol, the host and the port to
-// probe.
+// addSites adds the check of an Ingress or HTTPRoute. A site is a protocol, a host and a port at which the object is served.
+// Each site becomes one target of the check.
 func (r *round) addSites(o origin, object kubeObject, sites []listener) {
 	annotations := object.Metadata.Annotations
 	page := cmp.Or(annotations["muster.dev/path"], "/")
@@ -295,7 +296,8 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 		}
 		if _, isListed := k.gateways[scope]; !isListed {
 			gateways, err := kube.List[kubeObject](ctx, k.client, kube.Gateways, scope, "")
-			// The owner of a route can name any namespace, even one that we may not read. That must fail only this route, not the round.
+			// The owner of a route can refer to a Gateway in any namespace, even in a namespace that this client may not read. In that case, reject
+			// only this route, and continue with the other objects.
 			if kube.Code(err) == http.StatusForbidden && scope != k.namespace {
 				r.reject(o, err.Error())
 				return nil
@@ -328,11 +330,11 @@ func (k *kubernetes) addRoute(ctx context.Context, r *round, o origin, route kub
 	return nil
 }
 
-// routeSites returns one site for each host of a route. The hosts are the route's own hostnames, and those hostnames of the listeners
-// that the route matches. A route without hostnames matches all of them.
+// routeSites returns one site (a protocol, a host and a port to probe) for each host of a route. The hosts are the route's own hostnames,
+// plus each listener's hostname that matches one of them. If the route has no hostnames, the hostnames of all listeners are used.
 //
-// A site gets its protocol and port from the first listener that serves the host, and HTTPS listeners come first. If no listener
-// serves the host, the first of all listeners is used.
+// A site gets its protocol and port from the first listener that serves the host. HTTPS listeners are sorted before HTTP listeners. If no
+// listener serves the host, the first of all listeners is used.
 func routeSites(hostnames []string, listeners []listener) (sites []listener) {
 	slices.SortStableFunc(listeners, func(a, b listener) int { return cmp.Compare(b.Protocol, a.Protocol) })
 	hosts := slices.Clone(hostnames)
@@ -350,8 +352,8 @@ func routeSites(hostnames []string, listeners []listener) (sites []listener) {
 	return sites
 }
 
-// covers reports whether a hostname of the Gateway API, such as "*.example.com", matches a host. The wildcard can stand for several
-// labels, as in "a.b.example.com". In an Ingress, it stands for only one.
+// covers reports whether a hostname of the Gateway API, such as "*.example.com", matches a host. The wildcard can stand for several DNS
+// labels, so "a.b.example.com" matches too. This differs from an Ingress, where the wildcard stands for only one label.
 func covers(pattern, host string) bool {
 	if suffix, isWildcard := strings.CutPrefix(pattern, "*"); isWildcard {
 		return strings.HasSuffix(host, suffix)

@@ -30,7 +30,7 @@ func readNodes(ctx context.Context, r *round) error {
 	})
 }
 
-// addNodes adds a check that pings each node, except for outposts.
+// addNodes adds one ICMP check for each node. It skips outposts, which are agents that only probe targets and run no pods.
 func (r *round) addNodes(nodes []*musterv1.Node) {
 	r.listed("nodes", len(nodes))
 	mesh := r.template.Spec

@@ -75,7 +75,7 @@ func download(ctx context.Context, r *round, args []string) (lists []targetlist.
 	return lists, err
 }
 
-// targetSet has the targets with the same labels and handler.
+// targetSet has the targets that share the same labels and the same protocol handler, such as HTTP or TCP.
 type targetSet struct {
 	labels  map[string]string
 	targets map[string]bool
@@ -85,15 +85,15 @@ type targetSet struct {
 // logged.
 var credentials = regexp.MustCompile(`(?s)^.*@|\?.*`)
 
-// groupTargets sorts the valid targets into sets. The key of a set is the name of its first check, which is a hash of the set's
-// labels and handler. groupTargets rejects each invalid target.
+// groupTargets sorts the valid targets into sets with the same labels and protocol. The key of a set is the name of the set's first check.
+// That name contains a hash of the labels and the protocol. Each invalid target is reported with r.reject.
 func (r *round) groupTargets(lists []targetlist.List, scheme string) map[string]targetSet {
 	sets := map[string]targetSet{}
 	for _, list := range lists {
 		count := 0
 		for _, group := range list.Groups {
-			// Drop empty labels and labels that start with "__", as Prometheus does. They often change, and each change would give the check a
-			// new name.
+			// Drop empty labels and labels that start with "__", as Prometheus does. Such labels often change. The check's name contains a hash of
+			// the labels, so each change would rename the check.
 			maps.DeleteFunc(group.Labels, func(key, value string) bool { return strings.HasPrefix(key, "__") || value == "" })
 			labels := hash(fmt.Sprintf("%+q", group.Labels))
 			count += len(group.Targets)
@@ -124,8 +124,9 @@ var hasScheme = regexp.MustCompile(`^\w+://`)
 
 // addSets adds a check for each set. If a set has too many targets for one check, it also adds the checks NAME-2, NAME-3 and so on.
 //
-// A target loses its history when it leaves a check. So a target that is already in a stored check stays in that check. If the source
-// no longer lists a target, it stays for one more round, because this round may have read a file that was only half written.
+// A target loses its history when it leaves a check. So a target that is already in a stored check stays in that check. If
+// the source no longer lists a target, the target stays until the source has been read once more. The reason is that a
+// source file may have been only half written.
 func (r *round) addSets(sets map[string]targetSet) {
 	// The names of a set's checks differ only in the suffix after the hash.
 	setOf := func(name string) targetSet { return sets[name[:min(len(name), len(r.name)+1+hashDigits)]] }
@@ -134,7 +135,7 @@ func (r *round) addSets(sets map[string]targetSet) {
 		// unplaced has the targets of the set that have no check yet.
 		unplaced := setOf(name).targets
 		if unplaced == nil {
-			// The whole set is gone. round.plan deletes its checks after --prune-after.
+			// The source no longer lists any target of this stored check's set. round.plan deletes the check after --prune-after.
 			continue
 		}
 		for _, target := range stored.Spec.GetTargets() {

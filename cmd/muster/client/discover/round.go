@@ -27,11 +27,11 @@ import (
 )
 
 const (
-	// labelSource marks the checks of a source. Its value is --name.
+	// labelSource is the label that marks the checks that "muster discover" manages. Its value is the value of --name.
 	labelSource = "muster.dev/source"
-	// sourceTimeout limits all requests of a round to its source.
+	// sourceTimeout limits the total time for reading the source of targets once, including all requests.
 	sourceTimeout = 30 * time.Second
-	// heartbeatTimeout limits how long a heartbeat delays the next round.
+	// heartbeatTimeout limits the request to the --heartbeat URL. The limit is needed because the next round waits for that request.
 	heartbeatTimeout = 10 * time.Second
 	// maxName is the maximum length of an object's name.
 	maxName = 253
@@ -48,16 +48,18 @@ const (
 type round struct {
 	*discovery
 	start time.Time
-	// wasAbsent is the value of discovery.absent at the end of the previous round.
+	// wasAbsent has the stored checks and targets that the source did not list in the previous round, with the time since when they are
+	// missing. It is the previous round's value of discovery.absent.
 	wasAbsent map[string]time.Time
-	// stored has the source's checks in the cluster, by name.
+	// stored has the checks that exist in the cluster and belong to this source. The key is the check's name.
 	stored map[string]*musterv1.Check
 	// wanted has the checks that should exist, by name and with their defaults. A nil value means that the stored check must stay
 	// unchanged.
 	wanted map[string]*check.Check
-	// incomplete is set if the source may have listed only a part of its objects, and has the reason. The round then removes nothing.
+	// incomplete is set if the source may have listed only a part of its objects. It contains the reason. The
+	// round then deletes no checks and no targets.
 	incomplete note
-	// rejected is true if an object had an error.
+	// rejected is true if at least one object of the source could not be turned into a stored check because of an error.
 	rejected bool
 }
 
@@ -69,8 +71,8 @@ func (d *discovery) newRound() *round {
 	return r
 }
 
-// run does the work of the round, and then sends the heartbeat. Each round makes a new connection, so it uses a renewed client config
-// without a restart. A dry run only prints the checks, and needs no cluster.
+// run updates the checks from the source, and then sends a request to the --heartbeat URL. Each call makes a new connection to the cluster,
+// so a renewed client config takes effect without a restart. A dry run only prints the checks, and needs no cluster.
 func (r *round) run(ctx context.Context) error {
 	if r.dryRun {
 		return r.print(ctx)
@@ -91,7 +93,7 @@ func (r *round) run(ctx context.Context) error {
 	return nil
 }
 
-// readSource fills r.wanted.
+// readSource asks the source which checks should exist, and stores them in r.wanted.
 func (r *round) readSource(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, sourceTimeout)
 	defer cancel()
@@ -130,8 +132,8 @@ type origin struct {
 	spec check.Spec
 }
 
-// checkName joins the source's name and the parts with dots. Only the last part may contain dots, or two objects could get the same
-// name. If the result is too long, its end is replaced by a hash.
+// checkName returns the name of a check, which is --name and the parts, joined with dots. Only the last part may contain dots. Otherwise,
+// two objects could get the same name. If the result is too long, its end is replaced by a hash.
 func (d *discovery) checkName(parts ...string) string {
 	name := d.name + "." + strings.Join(parts, ".")
 	if len(name) <= maxName {
@@ -142,7 +144,8 @@ func (d *discovery) checkName(parts ...string) string {
 
 func hash(text string) string { return fmt.Sprintf("%.*x", hashDigits/2, sha256.Sum256([]byte(text))) }
 
-// add builds the check of an origin, and adds it to r.wanted. If that check is invalid, the stored check stays unchanged.
+// add builds the check for one object of the source, and adds it to r.wanted. If the new check is invalid, add logs the error, and
+// the check in the cluster stays unchanged.
 func (r *round) add(o origin) {
 	c := &check.Check{Spec: o.spec, Meta: spec.Meta{
 		Namespace: r.Namespace, Name: o.name, Labels: map[string]string{}, Annotations: map[string]string{},
@@ -197,7 +200,7 @@ func (d *discovery) allowsHost(host string) bool {
 	return len(d.hostSuffixes) == 0 || slices.ContainsFunc(d.hostSuffixes, inDomain)
 }
 
-// keep logs a problem of an origin, and keeps its check from being deleted.
+// keep logs a problem with an object of the source, such as an Ingress. It also prevents the deletion of that object's stored check.
 func (r *round) keep(o origin, problem string) {
 	r.warn(o.title, problem)
 	if _, isWanted := r.wanted[o.name]; !isWanted {
@@ -211,7 +214,7 @@ func (r *round) reject(o origin, problem string) {
 	r.rejected = true
 }
 
-// note is a problem of an object.
+// note describes a problem with an object of the source. The field title is the name of the object in the log.
 type note struct{ title, problem string }
 
 // warn logs a problem, unless the previous round had it too.
@@ -225,16 +228,16 @@ func (r *round) warn(title, problem string) {
 
 // Removing and writing
 
-// listed tells the round how many objects a list of the source has. An empty list may come from a wrong selector or namespace. So the
-// round then removes nothing, unless --allow-empty is set.
+// listed must be called with the number of objects in each list that the source returns. An empty list may come from a wrong selector or
+// namespace. So after an empty list, the round deletes no checks, unless --allow-empty is set.
 func (r *round) listed(title string, objects int) {
 	if objects == 0 && !r.allowEmpty {
 		r.incomplete = note{title, "the list is empty, so nothing is removed without --allow-empty"}
 	}
 }
 
-// isGone is called for a stored check or target that the source does not list. It records the absence, and reports whether the
-// absence has lasted for the given time without a break. It returns false if the source may be incomplete.
+// isGone is called for a stored check or target that the source does not list. It records the absence, and reports whether the absence has
+// lasted without a break for the duration in the parameter after. It returns false if the source's list may be incomplete.
 func (r *round) isGone(key string, after time.Duration) bool {
 	if r.incomplete.problem != "" {
 		r.warn(r.incomplete.title, r.incomplete.problem)
@@ -248,7 +251,7 @@ func (r *round) isGone(key string, after time.Duration) bool {
 	return r.start.Sub(since) >= after
 }
 
-// write is a call that changes a check.
+// write is an API call that creates, updates or deletes a check.
 type write struct {
 	method kind.Verb
 	kind.Request
@@ -328,7 +331,8 @@ func (r *round) report(w write, warnings []string, err error) error {
 		r.log.Info("check written", "method", w.method, "check", w.Name)
 	}
 	for _, warning := range warnings {
-		// Most warnings come from the template, and are the same for all checks. With a shared title, each is logged only once.
+		// Most warnings come from the --template file, and are the same for all checks. Use the fixed title "checks" instead of the check's name,
+		// so that r.warn logs each warning only once.
 		r.warn("checks", warning)
 	}
 	return nil

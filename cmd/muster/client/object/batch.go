@@ -9,9 +9,8 @@ import (
 // parallel writes with a single disk sync.
 const MaxConcurrentWrites = 256
 
-// InOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It passes each result to
-// take, in ascending order of i. If take returns false, no further calls start. InOrder returns after all started calls have
-// finished.
+// InOrder calls do(i) concurrently for each i from 0 to n-1, with the given limit on concurrent calls. It calls take(i, result) for each
+// result, in ascending order of i. If take returns false, no further calls start. InOrder returns after all started calls have finished.
 func InOrder[T any](n, limit int, do func(int) T, take func(int, T) bool) {
 	results := make([]chan T, n)
 	for i := range results {

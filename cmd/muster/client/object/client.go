@@ -20,7 +20,8 @@ import (
 // callTimeout limits a unary call, regardless of --timeout.
 const callTimeout = 30 * time.Second
 
-// slowMethods have no callTimeout, because a registry, a receiver or a target may be slow. The server ends these calls if they stall.
+// slowMethods lists the calls to which callTimeout does not apply. They wait for an image registry, an alert receiver or a probed target,
+// which may be slow. The server ends these calls if they stall.
 var slowMethods = []string{
 	musterv1.ImageService_PullImage_FullMethodName, musterv1.AlertService_TestReceivers_FullMethodName,
 	musterv1.CheckService_RunCheck_FullMethodName,

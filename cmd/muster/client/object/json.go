@@ -44,7 +44,7 @@ func JSONValue(k *kind.Kind, pb proto.Message) any {
 	known := proto.CloneOf(pb)
 	clearUnknownEnums(known.ProtoReflect())
 	value, _ = k.Encode(known)
-	// The approximation is nil if one of the cleared enum fields has no default.
+	// If one of the cleared enum fields has no default, Encode fails again, and approximation is nil.
 	approximation, _ := value.(manifest.JSON)
 	return Unreadable{err, approximation}
 }
@@ -91,7 +91,8 @@ func GenericJSON(v any) (any, error) {
 // UserFields returns an object as generic JSON without its server-set fields.
 func UserFields(value any) (any, error) {
 	if u, ok := value.(Unreadable); ok {
-		// This client can't decode the whole object. Callers compare or edit the result, so an approximation could hide a change.
+		// This client can't decode the whole object. Return an error instead of u.Approximation, which has defaults in place of the unknown
+		// values. Callers compare or edit the result, and these defaults could hide a change.
 		return nil, u.Explain()
 	}
 	object, err := GenericJSON(value)

@@ -39,8 +39,8 @@ func (x Manifest) PodWithDefaults() (*spec.Pod, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A cluster restricts the hosts that a probe may name, to protect its agents. AnyHost turns that rule off, because these probes run
-	// on the user's machine.
+	// A cluster restricts the hosts that a probe may connect to, to protect its agents. AnyHost turns that rule off. The rule is not needed
+	// here, because the probes of this pod run only on the user's machine.
 	_, wrong := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
 	for _, f := range wrong {
 		err = errors.Join(err, errors.New(excerpt.OneLine(f.String())))
@@ -81,7 +81,7 @@ func ReadFile(name string) ([]byte, error) {
 	return ReadAll(name, f)
 }
 
-// ReadAll is like ReadFile, for a reader. Errors contain name.
+// ReadAll is like ReadFile, for a reader. The parameter name is used only in error messages.
 func ReadAll(name string, r io.Reader) ([]byte, error) {
 	text, err := io.ReadAll(io.LimitReader(r, manifest.MaxFile+1))
 	if err != nil {

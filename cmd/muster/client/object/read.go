@@ -21,7 +21,7 @@ type Query struct {
 }
 
 func (q Query) request(k *kind.Kind) kind.Request {
-	// In a request for events, the name is that of the involved object, and not that of the event.
+	// In a request for events, Name selects the object that the events are about. It is not the name of an event.
 	if k == kind.Event {
 		q.Name = q.Involved.Name
 		if q.Involved.Kind != nil {
@@ -81,8 +81,8 @@ func ListPages[M proto.Message](ctx context.Context, c *Client, req proto.Messag
 		}
 		objects = append(objects, page.Objects...)
 		revision = max(revision, page.Revision)
-		// Several goroutines may list objects at the same time, and c.Warnings has no lock. Their lists have no warnings, so this condition
-		// avoids a data race.
+		// Write to c.Warnings only if there are warnings, because c.Warnings has no lock. Some commands list objects from several goroutines at
+		// the same time. The responses to those requests have no warnings, so this condition avoids a data race.
 		if page.Warnings != nil {
 			c.Warnings = append(c.Warnings, page.Warnings...)
 		}
@@ -109,8 +109,8 @@ const reconnectTimeout = time.Minute
 // Follow watches objects and calls the function handle for each change, and once for the end of the initial list. It stops when that
 // function returns true or an error, or when ctx is canceled.
 //
-// If the connection is lost before the initial list is complete, Follow fails at once, unless the cause is a change of the leader. In
-// all other cases it reconnects, and fails only if that takes longer than reconnectTimeout.
+// If the connection is lost, Follow reconnects, and fails only if that takes longer than reconnectTimeout. There is one exception: before
+// the initial list is complete, Follow reconnects only if the coordinator was not the leader. Any other cause makes it fail at once.
 func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q Query, handle func(Change) (done bool, err error)) error {
 	synced := false
 	lost := time.Time{}

@@ -35,7 +35,8 @@ type Printer struct {
 	// Format is the output format from -o, such as "json". A "-file" suffix is removed, so "jsonpath-file" becomes "jsonpath".
 	Format string
 
-	// yaml is kept between calls, because it prints "---" before each object of a watch except the first.
+	// yaml is reused for all calls, because it remembers whether it has already printed an object. During a watch, it prints
+	// "---" before each object except the first.
 	yaml     printers.YAMLPrinter
 	path     *JSONPath
 	template *printers.GoTemplatePrinter
@@ -95,7 +96,7 @@ func NewPrinter(env cli.Env, output string) (*Printer, error) {
 // IsTable reports whether the format prints objects as rows.
 func (p *Printer) IsTable() bool { return p.Format == "table" || p.Format == "wide" || p.custom != nil }
 
-// List prints a list of items. With bare=true, a single item is not wrapped in a List.
+// List prints a list of items. If bare is true and there is exactly one item, that item is not wrapped in a Kubernetes List.
 func (p *Printer) List(items []object.Item, revision int64, bare bool) error {
 	switch {
 	case p.IsTable():
@@ -130,7 +131,7 @@ func listValue[V any](values []V, revision int64) any {
 	return map[string]any{"apiVersion": "v1", "kind": "List", "metadata": meta, "items": append([]V{}, values...)}
 }
 
-// List converts each element with value, and wraps the results in a Kubernetes List.
+// List converts each element of the slice with the given function, and wraps the results in a Kubernetes List.
 func List[T, V any](all []T, value func(T) V) any { return listValue(Map(all, value), 0) }
 
 // One prints a single item that a watch has delivered.

@@ -34,9 +34,11 @@ func (f Warning) String() string { return f.Path + ": " + f.Message + " (" + f.R
 
 // The thresholds at which a probe gets a warning.
 const (
-	// A container probably needs a startup probe if its liveness probe has an initial delay above longDelay, or a failure
-	// threshold of at least manyFailures.
-	longDelay    = 30 * time.Second
+	// longDelay is the longest initial delay of a liveness probe that gets no warning. With a longer delay, the
+	// container probably needs a startup probe.
+	longDelay = 30 * time.Second
+	// manyFailures is the lowest failure threshold of a liveness probe that gets a warning. With such a threshold, the
+	// container probably needs a startup probe.
 	manyFailures = 10
 	// slowRestart is the longest acceptable time until a hung container is restarted.
 	slowRestart = 10 * time.Minute
@@ -46,7 +48,7 @@ const (
 
 // Measured contains observations of a probe in a running pod.
 type Measured struct {
-	// HTTPStatus is the status that failed the last attempt, or 0.
+	// HTTPStatus is the HTTP status code with which the last probe attempt failed, or 0 if there is no such code.
 	HTTPStatus int32
 	// LimitShare is the fraction of the container's CPU limit that the probe uses. It is negative if unknown.
 	LimitShare float64
@@ -96,7 +98,8 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 			continue
 		}
 		field := at + "." + kind.String() + "Probe"
-		// The timeout should be shorter than the period. They may be equal at 1 s or less, because 1 s is the minimum in Kubernetes.
+		// The timeout should be shorter than the period. Equal values get no warning if the period is 1 s or less, because
+		// Kubernetes does not allow a timeout below 1 s.
 		equalsLongPeriod := p.Timeout == p.Period && p.Period > time.Second
 		if p.Timeout > p.Period || equalsLongPeriod {
 			l.add(c, field+".timeoutSeconds", "timeout-not-below-period",
@@ -106,8 +109,8 @@ func (l *linter) container(at string, c *spec.Container, longRunning bool) {
 		if p.Exec != nil {
 			l.exec(field+".exec.command", c, p.Exec.Command)
 		}
-		// Some servers block a client that connects again and again without logging in. A startup probe is harmless, because it ends after
-		// its first successful connection.
+		// Some servers block a client that connects again and again without logging in, as a TCP probe does. Warn about such a probe. A startup
+		// probe gets no warning, because it ends after its first successful connection.
 		if p.TCP != nil && kind != spec.Startup {
 			// An unknown port name gives the port 0, which causes no warning.
 			port, _ := p.TCP.Port.Resolve(c.Ports)

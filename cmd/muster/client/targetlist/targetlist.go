@@ -17,7 +17,7 @@ import (
 	"go.yaml.in/yaml/v2"
 )
 
-// maxBytes limits a response, or all files together.
+// maxBytes limits the size of an HTTP response with targets, and the total size of the files in one call of ReadFiles.
 const maxBytes = 64 << 20
 
 // Group is a list of targets with the same labels.
@@ -31,8 +31,8 @@ type List struct {
 	// Name is the path of the file, or the name that was passed to Read.
 	Name   string
 	Groups []*Group
-	// Unfinished means that a YAML file ends in the middle of a line, so a program may still be writing it. Such a file can be valid
-	// YAML, although some of its targets are missing.
+	// Unfinished is true if a YAML file ends in the middle of a line, so a program may still be writing it. Such a file can be valid YAML,
+	// although some of its targets are missing.
 	Unfinished bool
 	size       int64
 }
@@ -74,12 +74,13 @@ func readFile(name string, limit int64) (List, error) {
 	return read(name, file, limit, strings.EqualFold(filepath.Ext(name), ".json"))
 }
 
-// Read reads a list in JSON, of at most 64 MiB. Errors start with name.
+// Read reads a list of targets in JSON, of at most 64 MiB. Each error message starts with the value of the parameter name.
 func Read(name string, r io.Reader) (List, error) { return read(name, r, maxBytes, true) }
 
 func read(name string, r io.Reader, limit int64, isJSON bool) (List, error) {
 	data, err := io.ReadAll(io.LimitReader(r, limit+1))
-	// The parser leaves Groups unchanged if a YAML file is empty. The nil group then causes an error below.
+	// Start with one nil group, to detect an empty YAML file. For such a file, the parser leaves Groups unchanged,
+	// and the nil group causes an error below.
 	list := List{Name: name, size: int64(len(data)), Groups: []*Group{nil}}
 	switch {
 	case err != nil:

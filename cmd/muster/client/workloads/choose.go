@@ -60,7 +60,8 @@ func bestPod(t object.Name, pods []*musterv1.Pod, rank podRank) (best *musterv1.
 	return best, nil
 }
 
-// podChooser picks the pod of a workload that a command acts on. A nil pod without an error means that the command is done.
+// podChooser picks the pod of a workload that a command acts on. If it returns a nil pod and no error, the command
+// ends successfully without acting on a pod.
 type podChooser func(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error)
 
 // chooseBest returns a podChooser that picks the pod with the highest rank. If the workload has several pods, it prints its choice.

@@ -160,7 +160,8 @@ func (t *execInput) copy(from io.Reader) {
 	for {
 		n, err := from.Read(buf)
 		if n > 0 && t.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_Stdin{Stdin: buf[:n]}}) != nil {
-			return // the command has exited
+			// The send has failed because the command has exited, so no more input is needed.
+			return
 		}
 		if err != nil {
 			_ = t.send(&musterv1.ExecPodRequest{Input: &musterv1.ExecPodRequest_StdinClosed{StdinClosed: true}})

@@ -163,7 +163,8 @@ func (p *logPrinter) printPods(ctx context.Context, c *object.Client, pods ...*m
 	return group.Wait()
 }
 
-// readLogLines calls handle for each line of a log. A message of the stream may end within a line.
+// readLogLines calls the function handle for each line of a log. If a line is split over several messages of the
+// stream, readLogLines joins the parts first.
 func readLogLines(ctx context.Context, c *object.Client, req *musterv1.ReadPodLogsRequest, handle func(string)) error {
 	stream, err := c.Pods.ReadPodLogs(ctx, req)
 	if err != nil {

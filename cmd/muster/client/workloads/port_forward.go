@@ -73,9 +73,12 @@ func forwardCommand(o *command.Options) *cobra.Command {
 
 // portPair is a parsed [LOCAL:]REMOTE argument.
 type portPair struct {
-	local  int    // 0 picks a free port
-	same   bool   // "LOCAL:" was omitted, so the local port equals the remote port
-	remote string // a port number or name
+	// local is the local port. 0 picks a free port.
+	local int
+	// same is true if the argument has no "LOCAL:" part. The local port then equals the remote port.
+	same bool
+	// remote is the number or the name of the remote port.
+	remote string
 }
 
 func parseForwards(words []string) ([]portPair, error) {
@@ -307,7 +310,8 @@ type forwarder struct {
 	slots chan struct{}
 	stop  context.CancelCauseFunc
 	wg    sync.WaitGroup
-	mu    sync.Mutex // serializes output lines
+	// mu prevents the output lines of different connections from being mixed.
+	mu sync.Mutex
 }
 
 func (f *forwarder) printf(to io.Writer, format string, args ...any) {
@@ -386,7 +390,8 @@ func (f *forwarder) proxy(ctx context.Context, conn *net.TCPConn, port int) erro
 		err := toPod(conn, stream)
 		local <- err
 		if err != nil {
-			cancel() // the local client is gone
+			// The local client is gone, so end the stream to the pod too.
+			cancel()
 		}
 	})
 	if err := fromPod(stream, conn); err != nil {
@@ -435,7 +440,8 @@ func fromPod(stream musterv1.PodService_PortForwardPodClient, conn *net.TCPConn)
 		switch m.GetOutput().(type) {
 		case *musterv1.PortForwardPodResponse_Data:
 			if _, err := conn.Write(m.GetData()); err != nil {
-				return nil // the local client has closed the connection
+				// The local client has closed the connection. That is not an error.
+				return nil
 			}
 		case *musterv1.PortForwardPodResponse_DataClosed:
 			_ = conn.CloseWrite()

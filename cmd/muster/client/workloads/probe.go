@@ -81,8 +81,9 @@ For a check, show the latest attempts, or the last 50 changes of each target. Wi
 	return cmd
 }
 
-// probeHistory prints the attempts that the pod's current agent has recorded. Before them, it prints the stored changes of the
-// verdicts from the pod's earlier nodes. If the agent can't be asked, it prints all stored changes instead.
+// probeHistory prints the probe attempts that the agent on the pod's current node has recorded. If the pod has moved, it first prints how
+// the probes' verdicts changed on the earlier nodes. The coordinator stores these changes. If the agent can't be reached, probeHistory
+// prints only the stored changes, from all nodes.
 func probeHistory(
 	ctx context.Context, o *command.Options, c *object.Client, req *musterv1.ListProbeResultsRequest, onlyChanges bool,
 ) error {

@@ -117,8 +117,8 @@ func setPaused(paused bool) func(object.Ref, kind.Message) error {
 	}
 }
 
-// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished. If pinned is positive, the
-// rollout must be that revision.
+// rolloutProgress returns kubectl's status message for a rollout, and whether the rollout has finished. The parameter pinned is the value
+// of --revision. If it is positive and another revision is rolling out, rolloutProgress returns an error.
 func rolloutProgress(m kind.Message, pinned int64) (text string, done bool, err error) {
 	var revision int64
 	switch w := m.(type) {

@@ -50,14 +50,15 @@ For a workload, such as job/NAME, explain its newest pod that is not ready. For 
 	return cmd
 }
 
-// choosePodToExplain is the podChooser of "muster why". In text output, it first prints the workload's own state.
+// choosePodToExplain picks the pod of a workload that "muster why" explains. It prefers a pod that is not ready. In text output,
+// it first prints the workload's own state.
 func choosePodToExplain(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
 	state := object.WorkloadState(workload.Object)
 	if state == "" || o.Output == "json" || o.Output == "yaml" {
 		return chooseBest(troubledPod)(o, t, workload, pods)
 	}
 	fmt.Fprintf(o.Env.Stdout, "%s: %s\n", workload.Ref(), state)
-	// Ignore the error for a workload without pods. Its state is then the whole explanation.
+	// bestPod fails only if the workload has no pods. Ignore that error, because the line above is then the whole explanation.
 	pod, _ := bestPod(t, pods, troubledPod)
 	return pod, nil
 }

@@ -104,7 +104,8 @@ type Server struct {
 // Start starts a server and kills it when the test ends.
 func Start(t *testing.T, cfg Config) *Server {
 	t.Helper()
-	// On 127.0.0.1, any outgoing connection could take the port while the server is down.
+	// Listen on a random loopback address. On 127.0.0.1, an outgoing connection of any process could take the server's port while
+	// the server is down, and Restart would then fail.
 	var random [2]byte
 	rand.Read(random[:])
 	ip := net.IPv4(127, 200, random[0], random[1])

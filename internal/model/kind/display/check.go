@@ -29,7 +29,7 @@ func CheckReason(reason musterv1.CheckReason, message string) string {
 	return strings.TrimSuffix(wire.Text(reason)+": "+excerpt.OneLine(message), ": ")
 }
 
-// CountVotes returns how many of a target's nodes have one of the votes.
+// CountVotes counts the nodes whose vote on the target t is one of the given values. A vote is one node's result, such as pass or fail.
 func CountVotes(t *musterv1.CheckTarget, votes ...musterv1.Vote) (n int) {
 	for _, v := range t.GetVotes() {
 		if slices.Contains(votes, v.GetVote()) {
@@ -52,7 +52,8 @@ func Latency(d *durationpb.Duration) string {
 	return ShortDuration(d.AsDuration()).String()
 }
 
-// Uptime formats a share as a percentage, or returns "-" for nil. It rounds down, so that 100% means no outage.
+// Uptime formats a share from 0 to 1 as a percentage, or returns "-" for nil. It rounds down, so that
+// "100%" appears only if there was no outage at all.
 func Uptime(share *float64) string {
 	if share == nil {
 		return "-"
@@ -60,8 +61,8 @@ func Uptime(share *float64) string {
 	return fmt.Sprint(math.Floor(*share*1e4)/100, "%")
 }
 
-// Failing formats the share of failed attempts of a flaky target, as in " (20% fail now)". The text is meant to follow the target's uptime.
-// It returns "" for zero.
+// Failing formats the share of failed attempts of a target that fails only sometimes, as in " (20% fail now)". Callers append the text to
+// the target's uptime. Failing returns "" if the share is zero.
 func Failing(share float64) string {
 	if share == 0 {
 		return ""
@@ -77,7 +78,7 @@ func DaysLeft(expiry *timestamppb.Timestamp) string {
 	return fmt.Sprint(math.Floor(time.Until(expiry.AsTime()).Hours()/24), "d")
 }
 
-// TargetSummary returns the evidence for a verdict, such as "3 of 3 nodes fail: connection refused".
+// TargetSummary explains why a check's target is Up, Down or in another state, as in "3 of 3 nodes fail: connection refused".
 func TargetSummary(t *musterv1.CheckTarget) string {
 	if check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 		return cmp.Or(CheckReason(t.GetReason(), t.GetMessage()), "the last run has succeeded")
@@ -93,7 +94,7 @@ func TargetSummary(t *musterv1.CheckTarget) string {
 	return excerpt.OneLine(t.GetMessage())
 }
 
-// CheckAttempt returns what an attempt saw, such as "Status: got 503, want 2xx at 192.0.2.7".
+// CheckAttempt describes the result of one node's attempt to probe a target, such as "Status: got 503, want 2xx at 192.0.2.7".
 func CheckAttempt(a *musterv1.CheckAttempt) string {
 	text := CheckReason(a.GetReason(), a.GetMessage())
 	if a.GetAddress() != "" && !strings.Contains(text, a.GetAddress()) {
@@ -102,7 +103,8 @@ func CheckAttempt(a *musterv1.CheckAttempt) string {
 	return text
 }
 
-// TargetNotes returns sentences about what is unusual in a target's state.
+// TargetNotes returns sentences for the user that point out anything unusual about a check's target. For example, the target may be
+// paused, or may fail only at some of its addresses.
 func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	failing, passing := map[string]bool{}, map[string]bool{} // sets of addresses
 	for _, vote := range t.GetVotes() {
@@ -145,8 +147,8 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 	return notes
 }
 
-// LastHopNote compares the traceroutes of the nodes that do not pass. If several of them end after the same router, it returns one sentence
-// that names this router. Otherwise it returns nil.
+// LastHopNote compares the traceroutes of the nodes whose probes of a target do not pass. If several traceroutes end after the same router,
+// LastHopNote returns one sentence that names this router. Otherwise it returns nil.
 func LastHopNote(votes []*musterv1.NodeVote) []string {
 	var paths []*check.Path
 	for _, vote := range votes {
@@ -160,15 +162,16 @@ func LastHopNote(votes []*musterv1.NodeVote) []string {
 	return nil
 }
 
-// hasBorrowedPath reports whether the traceroute in a failing vote was made for something else: for another address, or before this failure
-// began.
+// hasBorrowedPath reports whether a node's failing result (its vote) contains a traceroute that was not made for this failure. That is the
+// case if the traceroute went to another address, or ran before the failure began.
 func hasBorrowedPath(vote *musterv1.NodeVote) bool {
 	path := vote.GetPath()
 	return vote.GetVote() == musterv1.Vote_VOTE_FAIL && path.GetHops() != nil &&
 		(path.GetAddress() != vote.GetCause().GetAddress() || path.GetTime().AsTime().Before(vote.GetSince().AsTime()))
 }
 
-// PathText returns a text such as "10.0.0.1 > 10.80.5.1 > * > * (10.80.6.2 not reached)", or why the trace could not run.
+// PathText formats a traceroute, as in "10.0.0.1 > 10.80.5.1 > * > * (10.80.6.2 not reached)". If the
+// traceroute could not run, PathText returns the reason.
 func PathText(p *musterv1.Path) string {
 	if p.GetMessage() != "" {
 		return "no trace: " + excerpt.OneLine(p.GetMessage())
@@ -184,7 +187,8 @@ func PathText(p *musterv1.Path) string {
 	return fmt.Sprintf("%s (%s %s)", strings.Join(hops, " > "), p.GetAddress(), result)
 }
 
-// Phase is a part of an attempt or of a failover. Took is nil if the phase was not reached.
+// Phase is one timed step of a check's attempt or of a failover, such as "connect". Took is the duration of the
+// step. Took is nil if the step was not reached.
 type Phase struct {
 	Name string
 	Took *durationpb.Duration

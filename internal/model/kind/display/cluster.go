@@ -10,7 +10,8 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// Quorum describes how safe the cluster is. tolerated is the number of coordinators that may still fail before the cluster stops working.
+// Quorum returns a sentence about how many coordinator failures the cluster can survive. The parameter tolerated is the number of
+// coordinators that may still fail while the cluster keeps working.
 func Quorum(tolerated int32) string {
 	switch tolerated {
 	case 0:
@@ -45,10 +46,12 @@ func NodeStatus(n *musterv1.Node) string {
 	return text
 }
 
-// NetworkBlocked returns the message of a node's condition NetworkBlocked, or "" if the node does not have it.
+// NetworkBlocked returns the message of the node condition NetworkBlocked, or "" if the node does not have that condition. A node has the
+// condition if the tests of one of its network ports keep failing.
 func NetworkBlocked(n *musterv1.Node) string { return n.GetStatus().GetPaths().GetMessage() }
 
-// NodeCause explains a node's verdict. It adds why the node can't start pods, and which of its network paths are blocked.
+// NodeCause explains why a node has its current health verdict, such as Ready or Lost. If the node can't start pods, or if some of its
+// network ports are blocked, the text explains that too.
 func NodeCause(n *musterv1.Node) string {
 	cause := n.GetStatus().GetCause()
 	if why := n.GetInfo().GetCannotStart(); why != "" {
@@ -81,7 +84,8 @@ func FailoverDuration(f *musterv1.Failover) (total *durationpb.Duration) {
 
 // FailoverTotal formats FailoverDuration. The text begins with ">" if the start of the failover is unknown.
 func FailoverTotal(f *musterv1.Failover) string {
-	if p := f.GetPhases(); p.GetDetect() == nil && p.GetConfirm() != nil { // the node was lost before the coordinator started
+	if p := f.GetPhases(); p.GetDetect() == nil && p.GetConfirm() != nil {
+		// The node was lost before the coordinator started, so the first phase was not measured. The true total is longer.
 		return ">" + Exact(FailoverDuration(f))
 	}
 	return Exact(FailoverDuration(f))

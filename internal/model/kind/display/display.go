@@ -50,15 +50,16 @@ func Duration(d time.Duration) string {
 // OrNone returns s, or "<none>" if s is empty.
 func OrNone(s string) string { return cmp.Or(s, "<none>") }
 
-// FailoverClass returns "fast", "fenced", "stay" or "<none>".
+// FailoverClass returns the name of a failover class: "fast", "fenced", "stay" or "<none>". The class
+// defines what happens to a pod when its node is lost.
 func FailoverClass(c musterv1.FailoverClass) string {
 	return OrNone(wire.Text(c))
 }
 
-// LeaseState returns "open", "sealing", "sealed" or "<none>".
+// LeaseState returns the state of a node's lease: "open", "sealing", "sealed" or "<none>". A sealed lease can no longer be renewed.
 func LeaseState(s musterv1.LeaseState) string { return OrNone(wire.Text(s)) }
 
-// NodeVerdict returns the name of a verdict, or "Unknown" if the node has none yet.
+// NodeVerdict returns the name of a node's health verdict, such as "Ready" or "Lost". It returns "Unknown" if the node has no verdict yet.
 func NodeVerdict(v musterv1.NodeVerdict) string { return cmp.Or(wire.Text(v), "Unknown") }
 
 // Selector formats a selector in the syntax of the -l flag. An empty selector is "<none>".
@@ -101,7 +102,8 @@ func LabelText(text string) string {
 	return strings.Trim(fmt.Sprintf("%.63s", text), "-_.")
 }
 
-// RestartLimiter returns the state of a Deployment's restart limiter: "on", "off", or "deferring" while it defers restarts.
+// RestartLimiter returns the state of a Deployment's restart limiter, which keeps liveness probes from restarting too many pods at once.
+// The state is "on", "off", or "deferring" while the limiter makes restarts wait.
 func RestartLimiter(d *musterv1.Deployment) string {
 	for _, c := range d.GetStatus().GetConditions() {
 		if c.GetType() == "RestartsDeferred" && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE {
@@ -114,7 +116,8 @@ func RestartLimiter(d *musterv1.Deployment) string {
 	return "on"
 }
 
-// RestartLimit returns the settings of a Deployment's restart limiter and whether it is enabled.
+// RestartLimit returns the settings of a Deployment's restart limiter, and whether the limiter is enabled. The limiter keeps liveness
+// probes from restarting too many pods at once.
 func RestartLimit(d *musterv1.Deployment) (spec.RestartLimit, bool) {
 	wanted := spec.Deployment{Meta: spec.Meta{Annotations: d.GetMeta().GetAnnotations()}, Spec: spec.DeploymentSpec{Replicas: Replicas(d)}}
 	return wanted.RestartLimit()
@@ -185,7 +188,7 @@ func Millis(d *durationpb.Duration) *float64 {
 	return new(float64(d.AsDuration()) / float64(time.Millisecond))
 }
 
-// Some lists up to five names, and counts the rest.
+// Some joins up to five names with commas. If there are more names, it appends a text such as "and 3 more".
 func Some(names []string) string {
 	if len(names) > 5 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:5], ", "), len(names)-5)

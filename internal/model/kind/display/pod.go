@@ -13,7 +13,8 @@ import (
 
 // PodPhase returns the Kubernetes name of a phase.
 func PodPhase(p musterv1.PodPhase) string {
-	return cmp.Or(wire.Text(p), string(spec.PhasePending)) // the phase is unset until the agent reports a status
+	// The phase is unset until the agent reports a status. Show such a pod as Pending.
+	return cmp.Or(wire.Text(p), string(spec.PhasePending))
 }
 
 // PodReady returns "READY/TOTAL" for the regular containers and the sidecars of a pod.
@@ -89,19 +90,22 @@ func PodStatus(p *musterv1.Pod) string {
 	if s := initStatus(p); s != "" {
 		word = s
 	}
-	if r := p.GetStatus().GetReason(); r != "" { // for example, show Evicted even if the containers exited with 0
+	// A reason for the whole pod overrides the states of its containers. For example, show Evicted even if all containers exited with 0.
+	if r := p.GetStatus().GetReason(); r != "" {
 		word = r
 	}
 	if p.GetNode() == "" && p.GetStatus().GetPhase() <= musterv1.PodPhase_POD_PHASE_PENDING {
 		word = "Pending" // the pod has no node yet, so the state of its containers is meaningless
 	}
 	for _, c := range p.GetStatus().GetConditions() {
-		// A new pod also has the reason Unschedulable until the scheduler has processed it, so ignore the reason for the first 2 s.
+		// Every new pod has the reason Unschedulable until the scheduler has processed the pod. So show
+		// this reason only if the pod is more than 2 s old.
 		if c.GetReason() == "Unschedulable" && word == "Pending" && time.Since(p.GetMeta().GetCreateTime().AsTime()) > 2*time.Second {
 			word = "Pending,Unschedulable"
 		}
 		if c.GetReason() == "NodeUnreachable" {
-			word = "Unreachable" // the containers' last reported state may be out of date
+			// The pod's node does not answer, so the last reported state of the containers may be out of date.
+			word = "Unreachable"
 		}
 	}
 	if p.GetMeta().GetDeleteTime() != nil {

@@ -6,11 +6,12 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-// NoReceiver is the warning about a cluster whose alerts go nowhere.
+// NoReceiver is the warning for a cluster without a receiver, which is a destination for alerts.
 const NoReceiver = `the cluster has no receiver, so no alert is sent: ` +
 	`start a coordinator or "muster dev" with --notify URL, and run "muster notify test"`
 
-// ReceiverNames returns the sorted names that a check can use in spec.receivers. It omits heartbeat receivers, because they get no alerts.
+// ReceiverNames returns the sorted names of the receivers (destinations for alerts) that a check can list in spec.receivers. It omits
+// receivers of the kind "heartbeat", because muster sends them no alerts.
 func ReceiverNames(receivers []*musterv1.Receiver) (names []string) {
 	for _, r := range receivers {
 		if r.GetKind() != "heartbeat" {

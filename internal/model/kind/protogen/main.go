@@ -2,8 +2,12 @@
 //
 //	// +service KIND PLURAL FILTER
 //
-// FILTER is the name of the filter message, which the kinds of one file may share. The file may define it itself. If the line ends
-// with " {", the lines before "// }" are further methods of the service. "make gen" runs it as
+// FILTER is the name of the protobuf message that filters the objects in List and Watch. Several kinds in one file may share this message.
+// Protogen generates the message unless the file already defines it.
+//
+// If the +service line ends with " {", the following lines up to "// }" become additional methods of the service.
+//
+// "make gen" runs protogen as
 //
 //	protogen DIR FILE...
 package main

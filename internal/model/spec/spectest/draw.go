@@ -114,7 +114,8 @@ func fill(t *rapid.T, v reflect.Value) {
 				value := reflect.New(v.Type().Elem()).Elem()
 				fill(t, value)
 				if value.Kind() == reflect.Slice && value.IsNil() {
-					value.Set(reflect.MakeSlice(value.Type(), 0, 0)) // protobuf never decodes a map value as nil
+					// Use an empty slice, because protobuf never decodes a map value as nil.
+					value.Set(reflect.MakeSlice(value.Type(), 0, 0))
 				}
 				v.SetMapIndex(reflect.ValueOf(fmt.Sprintf("key%d", i)), value)
 			}
