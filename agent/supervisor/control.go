@@ -36,7 +36,8 @@ type resultPacket struct {
 // execFiles lists the descriptors of a ctlExec packet in order. stdin is optional, and defaults to /dev/null.
 type execFiles struct{ socket, command, stdout, stderr, stdin int32 }
 
-// These are the file descriptors of the process that sets up a container. The container's init process keeps initCtlFD open.
+// The supervisor passes these file descriptors to the setup process of a container. That process forks the container's init process,
+// which keeps initCtlFD open.
 const (
 	initCtlFD = 3 + iota
 	initConfFD

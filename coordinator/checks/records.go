@@ -160,7 +160,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 		switch {
 		case old.To.After(gap.From):
 			// The new gap overlaps a stored one, so merge them. This happens if the previous leader stored its gap, but stopped
-			// before it stored the time of its last run.
+			// before it stored the time at which it was last active.
 			gap.From = spec.Earlier(old.From, gap.From)
 		case now.Sub(old.To) <= check.KeptDays*spec.Day:
 			kept = append(kept, old)

@@ -157,7 +157,8 @@ func (t *loop) releaseClaims(v *store.View) {
 			txn.Then = append(txn.Then, store.Write{Key: store.VolumeKey(c.UID), Value: released})
 		}
 		txns = append(txns, txn)
-		clear(t.workloads) // a StatefulSet may be waiting to create the claim again
+		// A StatefulSet may be waiting to create this claim again. Forget the earlier decisions, so that the loop looks at all workloads.
+		clear(t.workloads)
 	}
 	for i, w := range t.commitAll(txns) {
 		t.writeFailed(w.err, "remove "+txns[i].Then[0].Key.String())

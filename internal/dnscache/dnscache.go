@@ -146,8 +146,7 @@ func (c *Cache) Refresh(ctx context.Context, host string) {
 	}
 }
 
-// hostOf returns the cached host name that belongs to the name in a DNS question, or "" if there is
-// none. It ignores hosts that have no addresses yet.
+// hostOf returns the cached host that a DNS question asks for, or "" if there is none. It ignores hosts that have no addresses yet.
 func (c *Cache) hostOf(question string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

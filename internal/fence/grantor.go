@@ -258,7 +258,7 @@ func (g *Grantor) CancelExtension() (Record, bool) {
 	return next, true
 }
 
-// Written must be called after the record from LowerTTL, Extend or Seal has been written at the given revision.
+// Written tells the Grantor that rec is now stored at the given revision. Call it after writing a record from LowerTTL, Extend or Seal.
 func (g *Grantor) Written(now time.Duration, rec Record, revision int64) {
 	if revision < g.revision {
 		return

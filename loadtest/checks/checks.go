@@ -44,8 +44,11 @@ import (
 // agents. The label's value is a random ID of the test.
 const namespace, label = "loadtest", "muster.dev/loadtest"
 
-// maxIdle limits how long the cluster is measured without checks. maxCalls limits the concurrent API calls.
-const maxIdle, maxCalls = 20 * time.Second, 16
+// maxIdle limits how long the test measures the idle cluster, before it creates its checks.
+const maxIdle = 20 * time.Second
+
+// maxCalls limits the concurrent API calls.
+const maxCalls = 16
 
 // Config configures the test. The flags of "muster loadtest checks" explain its fields.
 type Config struct {

@@ -13,7 +13,7 @@ const (
 	// minUncertainRetry and maxUncertainRetry replace minRetry and MaxRetry after a timeout, when the message may have
 	// arrived. They are longer, because each retry may then deliver a duplicate.
 	minUncertainRetry, maxUncertainRetry = time.Minute, 4 * time.Minute
-	// permanentRetry is the extra pause after a permanent refusal.
+	// permanentRetry is added to the usual pause after a refusal that a quick retry will not fix, such as a wrong password.
 	permanentRetry = 10 * time.Minute
 	// maxRetryAfter limits the pause that a receiver can ask for.
 	maxRetryAfter = time.Hour

@@ -79,7 +79,8 @@ func (j job) translate(n node) {
 	}
 }
 
-// fileConfig translates an item of file_sd_configs, with the targets that its files have now. It changes only a copy of the job.
+// fileConfig translates an item of file_sd_configs, with the targets that its files have now.
+// The receiver j is passed by value, so changes to its fields do not affect the caller's job.
 func (j job) fileConfig(n node) {
 	var patterns []string
 	j.read(n, fields{"files": &patterns}.ignoring("refresh_interval"))
@@ -101,7 +102,8 @@ func (j job) fileConfig(n node) {
 	}
 }
 
-// staticConfig translates an item of static_configs. It changes only a copy of the job.
+// staticConfig translates an item of static_configs.
+// The receiver j is passed by value, so changes to its fields do not affect the caller's job.
 func (j job) staticConfig(n node, moduleName string) {
 	var texts []string
 	j.read(n, fields{"targets": &texts, "static": &texts, "labels": &j.labels, "relabelingConfigs": j.addRule})
