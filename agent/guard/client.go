@@ -267,8 +267,10 @@ func (c *Client) Expired(slot int, epoch int64) bool {
 // fails. The callback receives the result of each try.
 func (c *Client) Run(ctx context.Context, replaced func(error)) error {
 	pause := 100 * time.Millisecond
-	for outdated := c.outdated(); ; outdated = false {
+	outdated := c.outdated()
+	for {
 		c.monitor(ctx, outdated)
+		outdated = false
 		if ctx.Err() != nil {
 			return nil
 		}

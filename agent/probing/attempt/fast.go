@@ -594,7 +594,10 @@ func (w *poller) serve() {
 		return n > 0
 	}
 	var swept time.Time
-	for w.armTimer(time.Now(), swept) {
+	for {
+		if !w.armTimer(time.Now(), swept) {
+			return
+		}
 		n = 0
 		_ = raw.Read(poll) // an error only means that the read deadline has passed
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])

@@ -38,7 +38,10 @@ type Start struct {
 // It also returns "" when ctx ends. A coordinator that has a cluster sends no request to Kubernetes.
 func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logger) string {
 	var repeats telemetry.Repeats
-	for !coordinator.HasCluster(s.DataDir) {
+	for {
+		if coordinator.HasCluster(s.DataDir) {
+			return ""
+		}
 		token, err := s.decide(ctx, api)
 		if err == nil {
 			return token
@@ -47,10 +50,9 @@ func (s *Start) AwaitToken(ctx context.Context, api *kube.Client, log *slog.Logg
 			log.Warn("the data directory is empty, and the coordinator waits", "why", err)
 		}
 		if !wake.Sleep(ctx, retryPause) {
-			break
+			return ""
 		}
 	}
-	return ""
 }
 
 // decide makes one attempt for AwaitToken. It returns the join token, or "" if this coordinator must create the

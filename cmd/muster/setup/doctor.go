@@ -213,7 +213,10 @@ func checkUserNamespaces(ctx context.Context) *problem {
 // checkImages mounts an image as the agent would, on the file system of its data directory.
 func (m *machine) checkImages(ctx context.Context) *problem {
 	parent := m.settings[agent]["data-dir"]
-	for !exists(parent) {
+	for {
+		if exists(parent) {
+			break
+		}
 		parent = filepath.Dir(parent)
 	}
 	if err := node.TryImages(ctx, parent, m.settings[agent]["allow-privileged-pods"] == "true"); err != nil {

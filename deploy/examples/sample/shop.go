@@ -77,7 +77,11 @@ func cartPage(ctx context.Context) (string, error) {
 func fakeRedis(ctx context.Context) error {
 	var items atomic.Int64
 	return serveTCP(ctx, func(c net.Conn) {
-		for lines := bufio.NewScanner(c); lines.Scan() && lines.Text() == "INCR cart"; {
+		lines := bufio.NewScanner(c)
+		for {
+			if !lines.Scan() || lines.Text() != "INCR cart" {
+				return
+			}
 			fmt.Fprintf(c, ":%d\r\n", items.Add(1))
 		}
 	})

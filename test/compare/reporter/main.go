@@ -54,7 +54,10 @@ func main() {
 			out = report
 			defer func() { publish(arg, report.String()) }()
 		case "await":
-			for !exists(reports + arg) {
+			for {
+				if exists(reports + arg) {
+					break
+				}
 				time.Sleep(50 * time.Millisecond)
 			}
 			fmt.Fprintf(out, "[%s]\n%s[]\n", arg, read(reports+arg))
