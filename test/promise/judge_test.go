@@ -395,7 +395,7 @@ func (j *judge) requireTrueDown(t target) {
 			oneZone := !slices.ContainsFunc(honest, func(n node) bool { return n.zone != home })
 			misled := slices.ContainsFunc(j.nodes, func(n node) bool { return j.misleads(n, f) })
 			misled = misled || j.happens(f.from, f.from+3*minute, "", wrongClock) // the loss of the other zone can look old
-			cutOff := f.kind == noUplink && (oneZone || misled || j.has(f.to, t.name, noSecret))
+			cutOff := f.kind == noUplink && (oneZone || misled)
 			onlyWitness := f.kind == liesFail && t.from != ""
 			return j.breaks(f, t) || cutOff || onlyWitness
 		})

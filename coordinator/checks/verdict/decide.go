@@ -28,6 +28,7 @@ type conclusion struct {
 // decide applies the table in docs/checks.md. The first row that matches gives the verdict.
 func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
+	target.updateRetryWait(now)
 	failuresSuffice := target.suffices((*voteState).fails)
 	passing := target.count((*voteState).passes)
 	failing := target.find((*voteState).fails)

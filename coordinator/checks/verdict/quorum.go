@@ -70,20 +70,39 @@ func (t *targetState) otherZoneCounts(zone string, since time.Time) bool {
 		if vote.node.zone == zone || !vote.node.available {
 			return false
 		}
-		return !t.unsound(vote.node) || t.failedBeforeSuspectReturned(vote.node)
+		if !t.unsound(vote.node) {
+			return true
+		}
+		return t.retryWait.total < t.check.voteLifetime() && t.failedBeforeReturnOf(vote.node)
 	})
 }
 
-// failedBeforeSuspectReturned reports whether the given node is suspect, and some vote fails because of an attempt from before that node
-// connected. A suspect node seems to have a broken network, so its own votes don't count.
+// failedBeforeReturnOf reports whether a vote from another zone fails because of an attempt from before the given node connected.
 //
 // This matters when one zone's broken uplink works again. The nodes of the other zones then reconnect before the failing nodes have
-// probed again. Normally the verdict waits for the vote of a reconnected node, but it does not wait for a suspect node. The old
-// failures alone would then make a healthy target Down. So the suspect's zone still counts as one that must confirm the failure,
-// until the failing nodes have probed again.
-func (t *targetState) failedBeforeSuspectReturned(node *nodeState) bool {
-	if !node.suspect() || t.current().Verdict == check.Down {
+// probed again. Normally the verdict waits for the vote of a reconnected node. But it does not wait for a node that is suspect or whose
+// attempts are errored, because such a node has no vote that counts. The old failures alone would then make a healthy target Down. So
+// that node's zone still has to confirm the failure, until the failing nodes have probed again.
+func (t *targetState) failedBeforeReturnOf(node *nodeState) bool {
+	if t.current().Verdict == check.Down {
 		return false
 	}
-	return t.has(func(vote *voteState) bool { return vote.fails() && vote.cause.Time.Before(node.Connected) })
+	return t.has(func(vote *voteState) bool {
+		return vote.fails() && vote.node.zone != node.zone && vote.cause.Time.Before(node.Connected)
+	})
+}
+
+// updateRetryWait measures how long a quorum of failing votes has waited because of failedBeforeReturnOf.
+//
+// An unsound node that reconnects again and again would start one such wait after another, and so hide a real outage. Therefore all
+// waits together end after the lifetime of a vote. In that time, each failing node makes at least one new attempt.
+func (t *targetState) updateRetryWait(now time.Time) {
+	if t.count((*voteState).fails) < t.quorum() {
+		t.retryWait = stopwatch{}
+		return
+	}
+	waits := t.has(func(vote *voteState) bool {
+		return vote.node.available && t.unsound(vote.node) && t.failedBeforeReturnOf(vote.node)
+	})
+	t.retryWait.update(waits, now)
 }

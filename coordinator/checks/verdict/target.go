@@ -45,6 +45,8 @@ type targetState struct {
 	// undecided measures how long votes have failed without leading to a verdict. outvoted measures how long one vote has failed while
 	// another has passed.
 	undecided, outvoted stopwatch
+	// retryWait measures how long the verdict has waited for new attempts after an unsound node has reconnected; see updateRetryWait.
+	retryWait stopwatch
 }
 
 func newTarget(c *checkState, url string, stored *check.TargetRecord, now time.Time) *targetState {
