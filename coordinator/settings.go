@@ -240,9 +240,9 @@ func (r *run) decode(stored storedSettings) (Settings, error) {
 	return s, err
 }
 
-// ForgottenFlags is logged when a coordinator restarts without some flags of its previous start, and
-// the cluster's settings for these flags go back to their defaults.
-const ForgottenFlags = "flags of the previous start are missing, so the cluster goes back to their defaults"
+// FlagsKey is the attribute of a log record that lists flags. At the level WARN, they are settings of the cluster that a restart has
+// removed. "muster dev" shows such a record on the terminal.
+const FlagsKey = "flags"
 
 // storeSettings merges this coordinator's flags into the cluster's settings, and stores the result. It fails if the
 // result is invalid, or if the Service CIDR does not fit the stored objects.
@@ -256,7 +256,7 @@ func (r *run) storeSettings(ctx context.Context) error {
 	before, _ := json.Marshal(stored) // never fails
 	changed, inherited, dropped := stored.merge(r.directory, r.cfg.Settings.changed(), r.peers.Members())
 	if len(inherited) > 0 {
-		r.log.Info("the cluster's settings replace this coordinator's values", "flags", inherited)
+		r.log.Info("the cluster's settings replace this coordinator's values", FlagsKey, inherited)
 	}
 	s, err := r.decode(stored)
 	if err != nil {
@@ -288,10 +288,10 @@ func (r *run) storeSettings(ctx context.Context) error {
 		return fmt.Errorf("store the settings: %w", err)
 	}
 	if len(dropped) > 0 {
-		r.log.Warn(ForgottenFlags, "flags", dropped)
+		r.log.Warn("flags of the previous start are missing, so the cluster goes back to their defaults", FlagsKey, dropped)
 	}
 	if len(changed) > 0 && r.othersListed() {
-		r.log.Info("set flags for all coordinators", "flags", changed)
+		r.log.Info("set flags for all coordinators", FlagsKey, changed)
 	}
 	return r.cache.Wait(ctx, revision)
 }

@@ -2,7 +2,11 @@ package dev
 
 import (
 	"bytes"
+	"encoding/json"
 	"io"
+	"log/slog"
+	"regexp"
+	"strings"
 	"sync"
 
 	"github.com/musterhq/muster/coordinator"
@@ -53,17 +57,41 @@ func (p *prefixWriter) Write(b []byte) (int, error) {
 // emit writes the pending bytes as one line.
 func (p *prefixWriter) emit() {
 	line := append(append([]byte(p.prefix), p.pending...), '\n')
-	p.tail = append(p.tail[max(0, len(p.tail)+1-maxTail):], string(p.pending))
+	record := string(p.pending)
+	p.tail = append(p.tail[max(0, len(p.tail)+1-maxTail):], record)
 	p.pending = p.pending[:0]
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// Ignore the error, because a closed log output must not stop the cluster.
 	_, _ = p.out.Write(line)
-	// If the coordinator warns that flags of the previous start are missing, also show that line on the user's terminal. The coordinator is
-	// another process, so the warning can only be recognized by its text in the log.
-	if p.terminal != nil && bytes.Contains(line, []byte(coordinator.ForgottenFlags)) {
+	if p.terminal != nil && warnsOfFlags(record) {
 		_, _ = p.terminal.Write(line)
 	}
+}
+
+// warnsOfFlags reports whether a line of a server's log is a warning with the attribute coordinator.FlagsKey.
+func warnsOfFlags(line string) bool {
+	// Fast path: most lines need no parsing.
+	if !strings.Contains(line, coordinator.FlagsKey) {
+		return false
+	}
+	attributes := attributesOf(line)
+	return attributes[slog.LevelKey] == slog.LevelWarn.String() && attributes[coordinator.FlagsKey] != nil
+}
+
+// textAttribute matches key=value in the text format of package slog. A value with spaces or quotes is a quoted string.
+var textAttribute = regexp.MustCompile(`([^\s=]+)=("(?:[^"\\]|\\.)*"|\S*)`)
+
+// attributesOf returns the attributes of a log record in the format text or json. Values in the text format keep their quotes.
+func attributesOf(line string) map[string]any {
+	attributes := map[string]any{}
+	if json.Unmarshal([]byte(line), &attributes) == nil {
+		return attributes
+	}
+	for _, match := range textAttribute.FindAllStringSubmatch(line, -1) {
+		attributes[match[1]] = match[2]
+	}
+	return attributes
 }
 
 // flush writes the last line if it did not end in a newline.
