@@ -255,6 +255,9 @@ var unmappedFileSystems = []uint32{
 	unix.RAMFS_MAGIC,
 }
 
+// deniedWrite is the value of foreignPath.denied for a path that the container may only read.
+const deniedWrite = "write to"
+
 // foreignPath describes a mounted host path that a container may be unable to use because of its owner. There are two causes. The path's
 // owner or group may not exist in the container's user namespace. Or the container may run as a user other than root, to whom the path's
 // mode denies access.
@@ -287,7 +290,7 @@ func (b *Builder) foreign(p *spec.Pod, cfg *container.ContainerConfig, m contain
 	if !contains(source, path) || unix.Stat(path, st) != nil {
 		return nil
 	}
-	out := &foreignPath{denied: "write to", isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}
+	out := &foreignPath{denied: deniedWrite, isDir: st.Mode&unix.S_IFMT == unix.S_IFDIR}
 	need := uint32(unix.W_OK)
 	if st.Mode&unix.S_IFMT == unix.S_IFSOCK { // a connection needs write permission, even on a read-only mount
 		out.denied = "connect to"

@@ -245,7 +245,7 @@ func (b *Builder) Warnings(p *spec.Pod, sc *spec.Container, img *container.Image
 			continue
 		}
 		text := fmt.Sprintf("The container can't %s volume %q from its user namespace: %s. ", f.denied, sc.Mounts[i].Volume, f.owner)
-		if f.denied == "write to" {
+		if f.denied == deniedWrite {
 			text += "If the container only reads, set readOnly: true. "
 		}
 		text += "If the path is meant for this pod and is no part of the system, " + f.remedy

@@ -45,6 +45,9 @@ var unmarshaler = reflect.TypeFor[json.Unmarshaler]()
 // take very long.
 var quantityPattern = regexp.MustCompile(`^[+-]?[0-9.]{1,40}([numkMGTPE]|[KMGTPE]i|[eE][+-]?[0-9]{1,2})?$`)
 
+// aNumber and aString are the JSON types for which checkType has special messages.
+const aNumber, aString = "a number", "a string"
+
 // checkType records an error for each part of the JSON value v that does not match type t. It returns false if unmarshaling would fail.
 func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	if v == nil {
@@ -56,10 +59,10 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 	wrong := func(want string) bool {
 		value, is := describe(v)
 		message := "must be " + want
-		if is != "a number" || want == "a string" {
+		if is != aNumber || want == aString {
 			message += ", not " + is
 		}
-		if want == "a string" && value != nil {
+		if want == aString && value != nil {
 			message += ": put it in quotes"
 		}
 		d.add(path, validation.Invalid, value, message)
@@ -115,7 +118,7 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 		}
 	case reflect.String:
 		if _, is := v.(string); !is {
-			return wrong("a string")
+			return wrong(aString)
 		}
 	case reflect.Bool:
 		if _, is := v.(bool); !is {
@@ -170,9 +173,9 @@ func describe(v any) (value any, typeName string) {
 	case bool:
 		return v, "a boolean"
 	case string:
-		return v, "a string"
+		return v, aString
 	}
-	return v, "a number"
+	return v, aNumber
 }
 
 func join(path, name string) string {
