@@ -5453,9 +5453,11 @@ type CreateCheckResponse struct {
 	// The stored object, with defaults applied.
 	Check *Check `protobuf:"bytes,1,opt,name=check,proto3" json:"check,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateCheckResponse) Reset() {
@@ -5498,6 +5500,13 @@ func (x *CreateCheckResponse) GetCheck() *Check {
 func (x *CreateCheckResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateCheckResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -5574,9 +5583,11 @@ type UpdateCheckResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateCheckResponse) Reset() {
@@ -5626,6 +5637,13 @@ func (x *UpdateCheckResponse) GetResult() WriteResult {
 func (x *UpdateCheckResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateCheckResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -6165,18 +6183,20 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"a\n" +
 	"\x12CreateCheckRequest\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"Y\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x9c\x01\n" +
 	"\x13CreateCheckResponse\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x86\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x86\x01\n" +
 	"\x12UpdateCheckRequest\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x89\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xcc\x01\n" +
 	"\x13UpdateCheckResponse\x12&\n" +
 	"\x05check\x18\x01 \x01(\v2\x10.muster.v1.CheckR\x05check\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"t\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"t\n" +
 	"\x12DeleteCheckRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -6366,7 +6386,8 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*timestamppb.Timestamp)(nil),     // 76: google.protobuf.Timestamp
 	(ProbeOutcome)(0),                 // 77: muster.v1.ProbeOutcome
 	(ChangeType)(0),                   // 78: muster.v1.ChangeType
-	(WriteResult)(0),                  // 79: muster.v1.WriteResult
+	(*WarningDetail)(nil),             // 79: muster.v1.WarningDetail
+	(WriteResult)(0),                  // 80: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
 	73,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
@@ -6495,45 +6516,47 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	8,   // 123: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
 	8,   // 124: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
 	8,   // 125: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	8,   // 126: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	8,   // 127: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	79,  // 128: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	8,   // 129: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	60,  // 130: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	62,  // 131: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	64,  // 132: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	66,  // 133: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	68,  // 134: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	70,  // 135: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	42,  // 136: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	44,  // 137: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	46,  // 138: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	48,  // 139: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	50,  // 140: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	52,  // 141: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	54,  // 142: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	56,  // 143: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	58,  // 144: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	61,  // 145: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	63,  // 146: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	65,  // 147: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	67,  // 148: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	69,  // 149: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	71,  // 150: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	43,  // 151: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	45,  // 152: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	47,  // 153: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	49,  // 154: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	51,  // 155: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	53,  // 156: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	55,  // 157: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	57,  // 158: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	59,  // 159: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	145, // [145:160] is the sub-list for method output_type
-	130, // [130:145] is the sub-list for method input_type
-	130, // [130:130] is the sub-list for extension type_name
-	130, // [130:130] is the sub-list for extension extendee
-	0,   // [0:130] is the sub-list for field type_name
+	79,  // 126: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	8,   // 127: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 128: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	80,  // 129: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	79,  // 130: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	8,   // 131: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	60,  // 132: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	62,  // 133: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	64,  // 134: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	66,  // 135: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	68,  // 136: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	70,  // 137: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	42,  // 138: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	44,  // 139: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	46,  // 140: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	48,  // 141: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	50,  // 142: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	52,  // 143: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	54,  // 144: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	56,  // 145: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	58,  // 146: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	61,  // 147: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	63,  // 148: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	65,  // 149: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	67,  // 150: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	69,  // 151: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	71,  // 152: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	43,  // 153: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	45,  // 154: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	47,  // 155: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	49,  // 156: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	51,  // 157: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	53,  // 158: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	55,  // 159: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	57,  // 160: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	59,  // 161: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	147, // [147:162] is the sub-list for method output_type
+	132, // [132:147] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	132, // [132:132] is the sub-list for extension extendee
+	0,   // [0:132] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

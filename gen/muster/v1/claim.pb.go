@@ -813,9 +813,11 @@ type CreatePersistentVolumeClaimResponse struct {
 	// The stored object, with defaults applied.
 	PersistentVolumeClaim *PersistentVolumeClaim `protobuf:"bytes,1,opt,name=persistent_volume_claim,json=persistentVolumeClaim,proto3" json:"persistent_volume_claim,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreatePersistentVolumeClaimResponse) Reset() {
@@ -858,6 +860,13 @@ func (x *CreatePersistentVolumeClaimResponse) GetPersistentVolumeClaim() *Persis
 func (x *CreatePersistentVolumeClaimResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreatePersistentVolumeClaimResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -934,9 +943,11 @@ type UpdatePersistentVolumeClaimResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdatePersistentVolumeClaimResponse) Reset() {
@@ -986,6 +997,13 @@ func (x *UpdatePersistentVolumeClaimResponse) GetResult() WriteResult {
 func (x *UpdatePersistentVolumeClaimResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdatePersistentVolumeClaimResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1218,18 +1236,20 @@ const file_muster_v1_claim_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"\xa3\x01\n" +
 	"\"CreatePersistentVolumeClaimRequest\x12X\n" +
 	"\x17persistent_volume_claim\x18\x01 \x01(\v2 .muster.v1.PersistentVolumeClaimR\x15persistentVolumeClaim\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x9b\x01\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xde\x01\n" +
 	"#CreatePersistentVolumeClaimResponse\x12X\n" +
 	"\x17persistent_volume_claim\x18\x01 \x01(\v2 .muster.v1.PersistentVolumeClaimR\x15persistentVolumeClaim\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xc8\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\xc8\x01\n" +
 	"\"UpdatePersistentVolumeClaimRequest\x12X\n" +
 	"\x17persistent_volume_claim\x18\x01 \x01(\v2 .muster.v1.PersistentVolumeClaimR\x15persistentVolumeClaim\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xcb\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x8e\x02\n" +
 	"#UpdatePersistentVolumeClaimResponse\x12X\n" +
 	"\x17persistent_volume_claim\x18\x01 \x01(\v2 .muster.v1.PersistentVolumeClaimR\x15persistentVolumeClaim\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x84\x01\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x84\x01\n" +
 	"\"DeletePersistentVolumeClaimRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1297,7 +1317,8 @@ var file_muster_v1_claim_proto_goTypes = []any{
 	(*PersistentVolumeClaimFilter)(nil),         // 18: muster.v1.PersistentVolumeClaimFilter
 	(*ObjectMeta)(nil),                          // 19: muster.v1.ObjectMeta
 	(ChangeType)(0),                             // 20: muster.v1.ChangeType
-	(WriteResult)(0),                            // 21: muster.v1.WriteResult
+	(*WarningDetail)(nil),                       // 21: muster.v1.WarningDetail
+	(WriteResult)(0),                            // 22: muster.v1.WriteResult
 }
 var file_muster_v1_claim_proto_depIdxs = []int32{
 	19, // 0: muster.v1.PersistentVolumeClaim.meta:type_name -> muster.v1.ObjectMeta
@@ -1313,27 +1334,29 @@ var file_muster_v1_claim_proto_depIdxs = []int32{
 	2,  // 10: muster.v1.WatchPersistentVolumeClaimsResponse.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
 	2,  // 11: muster.v1.CreatePersistentVolumeClaimRequest.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
 	2,  // 12: muster.v1.CreatePersistentVolumeClaimResponse.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
-	2,  // 13: muster.v1.UpdatePersistentVolumeClaimRequest.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
-	2,  // 14: muster.v1.UpdatePersistentVolumeClaimResponse.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
-	21, // 15: muster.v1.UpdatePersistentVolumeClaimResponse.result:type_name -> muster.v1.WriteResult
-	2,  // 16: muster.v1.DeletePersistentVolumeClaimResponse.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
-	6,  // 17: muster.v1.PersistentVolumeClaimService.GetPersistentVolumeClaim:input_type -> muster.v1.GetPersistentVolumeClaimRequest
-	8,  // 18: muster.v1.PersistentVolumeClaimService.ListPersistentVolumeClaims:input_type -> muster.v1.ListPersistentVolumeClaimsRequest
-	10, // 19: muster.v1.PersistentVolumeClaimService.WatchPersistentVolumeClaims:input_type -> muster.v1.WatchPersistentVolumeClaimsRequest
-	12, // 20: muster.v1.PersistentVolumeClaimService.CreatePersistentVolumeClaim:input_type -> muster.v1.CreatePersistentVolumeClaimRequest
-	14, // 21: muster.v1.PersistentVolumeClaimService.UpdatePersistentVolumeClaim:input_type -> muster.v1.UpdatePersistentVolumeClaimRequest
-	16, // 22: muster.v1.PersistentVolumeClaimService.DeletePersistentVolumeClaim:input_type -> muster.v1.DeletePersistentVolumeClaimRequest
-	7,  // 23: muster.v1.PersistentVolumeClaimService.GetPersistentVolumeClaim:output_type -> muster.v1.GetPersistentVolumeClaimResponse
-	9,  // 24: muster.v1.PersistentVolumeClaimService.ListPersistentVolumeClaims:output_type -> muster.v1.ListPersistentVolumeClaimsResponse
-	11, // 25: muster.v1.PersistentVolumeClaimService.WatchPersistentVolumeClaims:output_type -> muster.v1.WatchPersistentVolumeClaimsResponse
-	13, // 26: muster.v1.PersistentVolumeClaimService.CreatePersistentVolumeClaim:output_type -> muster.v1.CreatePersistentVolumeClaimResponse
-	15, // 27: muster.v1.PersistentVolumeClaimService.UpdatePersistentVolumeClaim:output_type -> muster.v1.UpdatePersistentVolumeClaimResponse
-	17, // 28: muster.v1.PersistentVolumeClaimService.DeletePersistentVolumeClaim:output_type -> muster.v1.DeletePersistentVolumeClaimResponse
-	23, // [23:29] is the sub-list for method output_type
-	17, // [17:23] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	21, // 13: muster.v1.CreatePersistentVolumeClaimResponse.warning_details:type_name -> muster.v1.WarningDetail
+	2,  // 14: muster.v1.UpdatePersistentVolumeClaimRequest.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
+	2,  // 15: muster.v1.UpdatePersistentVolumeClaimResponse.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
+	22, // 16: muster.v1.UpdatePersistentVolumeClaimResponse.result:type_name -> muster.v1.WriteResult
+	21, // 17: muster.v1.UpdatePersistentVolumeClaimResponse.warning_details:type_name -> muster.v1.WarningDetail
+	2,  // 18: muster.v1.DeletePersistentVolumeClaimResponse.persistent_volume_claim:type_name -> muster.v1.PersistentVolumeClaim
+	6,  // 19: muster.v1.PersistentVolumeClaimService.GetPersistentVolumeClaim:input_type -> muster.v1.GetPersistentVolumeClaimRequest
+	8,  // 20: muster.v1.PersistentVolumeClaimService.ListPersistentVolumeClaims:input_type -> muster.v1.ListPersistentVolumeClaimsRequest
+	10, // 21: muster.v1.PersistentVolumeClaimService.WatchPersistentVolumeClaims:input_type -> muster.v1.WatchPersistentVolumeClaimsRequest
+	12, // 22: muster.v1.PersistentVolumeClaimService.CreatePersistentVolumeClaim:input_type -> muster.v1.CreatePersistentVolumeClaimRequest
+	14, // 23: muster.v1.PersistentVolumeClaimService.UpdatePersistentVolumeClaim:input_type -> muster.v1.UpdatePersistentVolumeClaimRequest
+	16, // 24: muster.v1.PersistentVolumeClaimService.DeletePersistentVolumeClaim:input_type -> muster.v1.DeletePersistentVolumeClaimRequest
+	7,  // 25: muster.v1.PersistentVolumeClaimService.GetPersistentVolumeClaim:output_type -> muster.v1.GetPersistentVolumeClaimResponse
+	9,  // 26: muster.v1.PersistentVolumeClaimService.ListPersistentVolumeClaims:output_type -> muster.v1.ListPersistentVolumeClaimsResponse
+	11, // 27: muster.v1.PersistentVolumeClaimService.WatchPersistentVolumeClaims:output_type -> muster.v1.WatchPersistentVolumeClaimsResponse
+	13, // 28: muster.v1.PersistentVolumeClaimService.CreatePersistentVolumeClaim:output_type -> muster.v1.CreatePersistentVolumeClaimResponse
+	15, // 29: muster.v1.PersistentVolumeClaimService.UpdatePersistentVolumeClaim:output_type -> muster.v1.UpdatePersistentVolumeClaimResponse
+	17, // 30: muster.v1.PersistentVolumeClaimService.DeletePersistentVolumeClaim:output_type -> muster.v1.DeletePersistentVolumeClaimResponse
+	25, // [25:31] is the sub-list for method output_type
+	19, // [19:25] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_claim_proto_init() }

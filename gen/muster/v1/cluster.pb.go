@@ -227,8 +227,10 @@ type GetStatusResponse struct {
 	Receivers []*Receiver `protobuf:"bytes,19,rep,name=receivers,proto3" json:"receivers,omitempty"`
 	// The number of targets whose latency is not kept, because of the setting --check-history-targets.
 	TargetsWithoutHistory int32 `protobuf:"varint,20,opt,name=targets_without_history,json=targetsWithoutHistory,proto3" json:"targets_without_history,omitempty"`
-	unknownFields         protoimpl.UnknownFields
-	sizeCache             protoimpl.SizeCache
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,21,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -399,6 +401,13 @@ func (x *GetStatusResponse) GetTargetsWithoutHistory() int32 {
 		return x.TargetsWithoutHistory
 	}
 	return 0
+}
+
+func (x *GetStatusResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
+	}
+	return nil
 }
 
 // Member is an agent or coordinator that takes part in the gossip protocol.
@@ -1371,8 +1380,8 @@ var File_muster_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
-	"\x10GetStatusRequest\"\xbc\n" +
+	"\x17muster/v1/cluster.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/alert.proto\x1a\x1bmuster/v1/coordinator.proto\x1a\x14muster/v1/meta.proto\x1a\x14muster/v1/node.proto\x1a\x17muster/v1/records.proto\"\x12\n" +
+	"\x10GetStatusRequest\"\xff\n" +
 	"\n" +
 	"\x11GetStatusResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x1d\n" +
@@ -1397,7 +1406,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\fcoordinators\x18\x11 \x03(\v2\x16.muster.v1.CoordinatorR\fcoordinators\x12-\n" +
 	"\x12failures_tolerated\x18\x12 \x01(\x05R\x11failuresTolerated\x121\n" +
 	"\treceivers\x18\x13 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\x126\n" +
-	"\x17targets_without_history\x18\x14 \x01(\x05R\x15targetsWithoutHistory\x1a8\n" +
+	"\x17targets_without_history\x18\x14 \x01(\x05R\x15targetsWithoutHistory\x12A\n" +
+	"\x0fwarning_details\x18\x15 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\x1a8\n" +
 	"\n" +
 	"NodesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1550,9 +1560,10 @@ var file_muster_v1_cluster_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
 	(*Coordinator)(nil),           // 31: muster.v1.Coordinator
 	(*Receiver)(nil),              // 32: muster.v1.Receiver
-	(MemberState)(0),              // 33: muster.v1.MemberState
-	(*timestamppb.Timestamp)(nil), // 34: google.protobuf.Timestamp
-	(*Failover)(nil),              // 35: muster.v1.Failover
+	(*WarningDetail)(nil),         // 33: muster.v1.WarningDetail
+	(MemberState)(0),              // 34: muster.v1.MemberState
+	(*timestamppb.Timestamp)(nil), // 35: google.protobuf.Timestamp
+	(*Failover)(nil),              // 36: muster.v1.Failover
 }
 var file_muster_v1_cluster_proto_depIdxs = []int32{
 	22, // 0: muster.v1.GetStatusResponse.nodes:type_name -> muster.v1.GetStatusResponse.NodesEntry
@@ -1564,42 +1575,43 @@ var file_muster_v1_cluster_proto_depIdxs = []int32{
 	27, // 6: muster.v1.GetStatusResponse.check_targets:type_name -> muster.v1.GetStatusResponse.CheckTargetsEntry
 	31, // 7: muster.v1.GetStatusResponse.coordinators:type_name -> muster.v1.Coordinator
 	32, // 8: muster.v1.GetStatusResponse.receivers:type_name -> muster.v1.Receiver
-	33, // 9: muster.v1.Member.state:type_name -> muster.v1.MemberState
-	0,  // 10: muster.v1.Member.role:type_name -> muster.v1.MemberRole
-	34, // 11: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
-	4,  // 12: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
-	35, // 13: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
-	1,  // 14: muster.v1.Token.role:type_name -> muster.v1.Role
-	34, // 15: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
-	34, // 16: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
-	28, // 17: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
-	1,  // 18: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
-	30, // 19: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
-	29, // 20: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
-	11, // 21: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
-	2,  // 22: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
-	5,  // 23: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
-	7,  // 24: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
-	9,  // 25: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
-	12, // 26: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
-	14, // 27: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
-	16, // 28: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
-	18, // 29: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
-	20, // 30: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
-	3,  // 31: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
-	6,  // 32: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
-	8,  // 33: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
-	10, // 34: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
-	13, // 35: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
-	15, // 36: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
-	17, // 37: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
-	19, // 38: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
-	21, // 39: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
-	31, // [31:40] is the sub-list for method output_type
-	22, // [22:31] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	33, // 9: muster.v1.GetStatusResponse.warning_details:type_name -> muster.v1.WarningDetail
+	34, // 10: muster.v1.Member.state:type_name -> muster.v1.MemberState
+	0,  // 11: muster.v1.Member.role:type_name -> muster.v1.MemberRole
+	35, // 12: muster.v1.Member.since:type_name -> google.protobuf.Timestamp
+	4,  // 13: muster.v1.ListMembersResponse.members:type_name -> muster.v1.Member
+	36, // 14: muster.v1.ListFailoversResponse.failovers:type_name -> muster.v1.Failover
+	1,  // 15: muster.v1.Token.role:type_name -> muster.v1.Role
+	35, // 16: muster.v1.Token.expire_time:type_name -> google.protobuf.Timestamp
+	35, // 17: muster.v1.Token.create_time:type_name -> google.protobuf.Timestamp
+	28, // 18: muster.v1.Token.labels:type_name -> muster.v1.Token.LabelsEntry
+	1,  // 19: muster.v1.CreateTokenRequest.role:type_name -> muster.v1.Role
+	30, // 20: muster.v1.CreateTokenRequest.ttl:type_name -> google.protobuf.Duration
+	29, // 21: muster.v1.CreateTokenRequest.labels:type_name -> muster.v1.CreateTokenRequest.LabelsEntry
+	11, // 22: muster.v1.ListTokensResponse.tokens:type_name -> muster.v1.Token
+	2,  // 23: muster.v1.ClusterService.GetStatus:input_type -> muster.v1.GetStatusRequest
+	5,  // 24: muster.v1.ClusterService.ListMembers:input_type -> muster.v1.ListMembersRequest
+	7,  // 25: muster.v1.ClusterService.ListFailovers:input_type -> muster.v1.ListFailoversRequest
+	9,  // 26: muster.v1.ClusterService.Resume:input_type -> muster.v1.ResumeRequest
+	12, // 27: muster.v1.ClusterService.CreateToken:input_type -> muster.v1.CreateTokenRequest
+	14, // 28: muster.v1.ClusterService.ListTokens:input_type -> muster.v1.ListTokensRequest
+	16, // 29: muster.v1.ClusterService.RevokeToken:input_type -> muster.v1.RevokeTokenRequest
+	18, // 30: muster.v1.ClusterService.Login:input_type -> muster.v1.LoginRequest
+	20, // 31: muster.v1.ClusterService.SaveSnapshot:input_type -> muster.v1.SaveSnapshotRequest
+	3,  // 32: muster.v1.ClusterService.GetStatus:output_type -> muster.v1.GetStatusResponse
+	6,  // 33: muster.v1.ClusterService.ListMembers:output_type -> muster.v1.ListMembersResponse
+	8,  // 34: muster.v1.ClusterService.ListFailovers:output_type -> muster.v1.ListFailoversResponse
+	10, // 35: muster.v1.ClusterService.Resume:output_type -> muster.v1.ResumeResponse
+	13, // 36: muster.v1.ClusterService.CreateToken:output_type -> muster.v1.CreateTokenResponse
+	15, // 37: muster.v1.ClusterService.ListTokens:output_type -> muster.v1.ListTokensResponse
+	17, // 38: muster.v1.ClusterService.RevokeToken:output_type -> muster.v1.RevokeTokenResponse
+	19, // 39: muster.v1.ClusterService.Login:output_type -> muster.v1.LoginResponse
+	21, // 40: muster.v1.ClusterService.SaveSnapshot:output_type -> muster.v1.SaveSnapshotResponse
+	32, // [32:41] is the sub-list for method output_type
+	23, // [23:32] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_cluster_proto_init() }
@@ -1609,6 +1621,7 @@ func file_muster_v1_cluster_proto_init() {
 	}
 	file_muster_v1_alert_proto_init()
 	file_muster_v1_coordinator_proto_init()
+	file_muster_v1_meta_proto_init()
 	file_muster_v1_node_proto_init()
 	file_muster_v1_records_proto_init()
 	type x struct{}

@@ -653,9 +653,11 @@ type CreateConfigMapResponse struct {
 	// The stored object, with defaults applied.
 	ConfigMap *ConfigMap `protobuf:"bytes,1,opt,name=config_map,json=configMap,proto3" json:"config_map,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateConfigMapResponse) Reset() {
@@ -698,6 +700,13 @@ func (x *CreateConfigMapResponse) GetConfigMap() *ConfigMap {
 func (x *CreateConfigMapResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateConfigMapResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -774,9 +783,11 @@ type UpdateConfigMapResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateConfigMapResponse) Reset() {
@@ -826,6 +837,13 @@ func (x *UpdateConfigMapResponse) GetResult() WriteResult {
 func (x *UpdateConfigMapResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateConfigMapResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1422,9 +1440,11 @@ type CreateSecretResponse struct {
 	// The stored object, with defaults applied.
 	Secret *Secret `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateSecretResponse) Reset() {
@@ -1467,6 +1487,13 @@ func (x *CreateSecretResponse) GetSecret() *Secret {
 func (x *CreateSecretResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateSecretResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1543,9 +1570,11 @@ type UpdateSecretResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateSecretResponse) Reset() {
@@ -1595,6 +1624,13 @@ func (x *UpdateSecretResponse) GetResult() WriteResult {
 func (x *UpdateSecretResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateSecretResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1775,21 +1811,23 @@ const file_muster_v1_config_proto_rawDesc = "" +
 	"\x16CreateConfigMapRequest\x123\n" +
 	"\n" +
 	"config_map\x18\x01 \x01(\v2\x14.muster.v1.ConfigMapR\tconfigMap\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"j\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xad\x01\n" +
 	"\x17CreateConfigMapResponse\x123\n" +
 	"\n" +
 	"config_map\x18\x01 \x01(\v2\x14.muster.v1.ConfigMapR\tconfigMap\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x97\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x97\x01\n" +
 	"\x16UpdateConfigMapRequest\x123\n" +
 	"\n" +
 	"config_map\x18\x01 \x01(\v2\x14.muster.v1.ConfigMapR\tconfigMap\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x9a\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xdd\x01\n" +
 	"\x17UpdateConfigMapResponse\x123\n" +
 	"\n" +
 	"config_map\x18\x01 \x01(\v2\x14.muster.v1.ConfigMapR\tconfigMap\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"x\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"x\n" +
 	"\x16DeleteConfigMapRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1825,18 +1863,20 @@ const file_muster_v1_config_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"e\n" +
 	"\x13CreateSecretRequest\x12)\n" +
 	"\x06secret\x18\x01 \x01(\v2\x11.muster.v1.SecretR\x06secret\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"]\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xa0\x01\n" +
 	"\x14CreateSecretResponse\x12)\n" +
 	"\x06secret\x18\x01 \x01(\v2\x11.muster.v1.SecretR\x06secret\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x8a\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x8a\x01\n" +
 	"\x13UpdateSecretRequest\x12)\n" +
 	"\x06secret\x18\x01 \x01(\v2\x11.muster.v1.SecretR\x06secret\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x8d\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xd0\x01\n" +
 	"\x14UpdateSecretResponse\x12)\n" +
 	"\x06secret\x18\x01 \x01(\v2\x11.muster.v1.SecretR\x06secret\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"u\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"u\n" +
 	"\x13DeleteSecretRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1906,7 +1946,8 @@ var file_muster_v1_config_proto_goTypes = []any{
 	nil,                             // 30: muster.v1.Secret.DataEntry
 	(*ObjectMeta)(nil),              // 31: muster.v1.ObjectMeta
 	(ChangeType)(0),                 // 32: muster.v1.ChangeType
-	(WriteResult)(0),                // 33: muster.v1.WriteResult
+	(*WarningDetail)(nil),           // 33: muster.v1.WarningDetail
+	(WriteResult)(0),                // 34: muster.v1.WriteResult
 }
 var file_muster_v1_config_proto_depIdxs = []int32{
 	31, // 0: muster.v1.ConfigMap.meta:type_name -> muster.v1.ObjectMeta
@@ -1923,51 +1964,55 @@ var file_muster_v1_config_proto_depIdxs = []int32{
 	0,  // 11: muster.v1.WatchConfigMapsResponse.config_map:type_name -> muster.v1.ConfigMap
 	0,  // 12: muster.v1.CreateConfigMapRequest.config_map:type_name -> muster.v1.ConfigMap
 	0,  // 13: muster.v1.CreateConfigMapResponse.config_map:type_name -> muster.v1.ConfigMap
-	0,  // 14: muster.v1.UpdateConfigMapRequest.config_map:type_name -> muster.v1.ConfigMap
-	0,  // 15: muster.v1.UpdateConfigMapResponse.config_map:type_name -> muster.v1.ConfigMap
-	33, // 16: muster.v1.UpdateConfigMapResponse.result:type_name -> muster.v1.WriteResult
-	0,  // 17: muster.v1.DeleteConfigMapResponse.config_map:type_name -> muster.v1.ConfigMap
-	1,  // 18: muster.v1.GetSecretResponse.secret:type_name -> muster.v1.Secret
-	15, // 19: muster.v1.ListSecretsRequest.filter:type_name -> muster.v1.ConfigFilter
-	1,  // 20: muster.v1.ListSecretsResponse.secrets:type_name -> muster.v1.Secret
-	15, // 21: muster.v1.WatchSecretsRequest.filter:type_name -> muster.v1.ConfigFilter
-	32, // 22: muster.v1.WatchSecretsResponse.type:type_name -> muster.v1.ChangeType
-	1,  // 23: muster.v1.WatchSecretsResponse.secret:type_name -> muster.v1.Secret
-	1,  // 24: muster.v1.CreateSecretRequest.secret:type_name -> muster.v1.Secret
-	1,  // 25: muster.v1.CreateSecretResponse.secret:type_name -> muster.v1.Secret
-	1,  // 26: muster.v1.UpdateSecretRequest.secret:type_name -> muster.v1.Secret
-	1,  // 27: muster.v1.UpdateSecretResponse.secret:type_name -> muster.v1.Secret
-	33, // 28: muster.v1.UpdateSecretResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 29: muster.v1.DeleteSecretResponse.secret:type_name -> muster.v1.Secret
-	3,  // 30: muster.v1.ConfigMapService.GetConfigMap:input_type -> muster.v1.GetConfigMapRequest
-	5,  // 31: muster.v1.ConfigMapService.ListConfigMaps:input_type -> muster.v1.ListConfigMapsRequest
-	7,  // 32: muster.v1.ConfigMapService.WatchConfigMaps:input_type -> muster.v1.WatchConfigMapsRequest
-	9,  // 33: muster.v1.ConfigMapService.CreateConfigMap:input_type -> muster.v1.CreateConfigMapRequest
-	11, // 34: muster.v1.ConfigMapService.UpdateConfigMap:input_type -> muster.v1.UpdateConfigMapRequest
-	13, // 35: muster.v1.ConfigMapService.DeleteConfigMap:input_type -> muster.v1.DeleteConfigMapRequest
-	16, // 36: muster.v1.SecretService.GetSecret:input_type -> muster.v1.GetSecretRequest
-	18, // 37: muster.v1.SecretService.ListSecrets:input_type -> muster.v1.ListSecretsRequest
-	20, // 38: muster.v1.SecretService.WatchSecrets:input_type -> muster.v1.WatchSecretsRequest
-	22, // 39: muster.v1.SecretService.CreateSecret:input_type -> muster.v1.CreateSecretRequest
-	24, // 40: muster.v1.SecretService.UpdateSecret:input_type -> muster.v1.UpdateSecretRequest
-	26, // 41: muster.v1.SecretService.DeleteSecret:input_type -> muster.v1.DeleteSecretRequest
-	4,  // 42: muster.v1.ConfigMapService.GetConfigMap:output_type -> muster.v1.GetConfigMapResponse
-	6,  // 43: muster.v1.ConfigMapService.ListConfigMaps:output_type -> muster.v1.ListConfigMapsResponse
-	8,  // 44: muster.v1.ConfigMapService.WatchConfigMaps:output_type -> muster.v1.WatchConfigMapsResponse
-	10, // 45: muster.v1.ConfigMapService.CreateConfigMap:output_type -> muster.v1.CreateConfigMapResponse
-	12, // 46: muster.v1.ConfigMapService.UpdateConfigMap:output_type -> muster.v1.UpdateConfigMapResponse
-	14, // 47: muster.v1.ConfigMapService.DeleteConfigMap:output_type -> muster.v1.DeleteConfigMapResponse
-	17, // 48: muster.v1.SecretService.GetSecret:output_type -> muster.v1.GetSecretResponse
-	19, // 49: muster.v1.SecretService.ListSecrets:output_type -> muster.v1.ListSecretsResponse
-	21, // 50: muster.v1.SecretService.WatchSecrets:output_type -> muster.v1.WatchSecretsResponse
-	23, // 51: muster.v1.SecretService.CreateSecret:output_type -> muster.v1.CreateSecretResponse
-	25, // 52: muster.v1.SecretService.UpdateSecret:output_type -> muster.v1.UpdateSecretResponse
-	27, // 53: muster.v1.SecretService.DeleteSecret:output_type -> muster.v1.DeleteSecretResponse
-	42, // [42:54] is the sub-list for method output_type
-	30, // [30:42] is the sub-list for method input_type
-	30, // [30:30] is the sub-list for extension type_name
-	30, // [30:30] is the sub-list for extension extendee
-	0,  // [0:30] is the sub-list for field type_name
+	33, // 14: muster.v1.CreateConfigMapResponse.warning_details:type_name -> muster.v1.WarningDetail
+	0,  // 15: muster.v1.UpdateConfigMapRequest.config_map:type_name -> muster.v1.ConfigMap
+	0,  // 16: muster.v1.UpdateConfigMapResponse.config_map:type_name -> muster.v1.ConfigMap
+	34, // 17: muster.v1.UpdateConfigMapResponse.result:type_name -> muster.v1.WriteResult
+	33, // 18: muster.v1.UpdateConfigMapResponse.warning_details:type_name -> muster.v1.WarningDetail
+	0,  // 19: muster.v1.DeleteConfigMapResponse.config_map:type_name -> muster.v1.ConfigMap
+	1,  // 20: muster.v1.GetSecretResponse.secret:type_name -> muster.v1.Secret
+	15, // 21: muster.v1.ListSecretsRequest.filter:type_name -> muster.v1.ConfigFilter
+	1,  // 22: muster.v1.ListSecretsResponse.secrets:type_name -> muster.v1.Secret
+	15, // 23: muster.v1.WatchSecretsRequest.filter:type_name -> muster.v1.ConfigFilter
+	32, // 24: muster.v1.WatchSecretsResponse.type:type_name -> muster.v1.ChangeType
+	1,  // 25: muster.v1.WatchSecretsResponse.secret:type_name -> muster.v1.Secret
+	1,  // 26: muster.v1.CreateSecretRequest.secret:type_name -> muster.v1.Secret
+	1,  // 27: muster.v1.CreateSecretResponse.secret:type_name -> muster.v1.Secret
+	33, // 28: muster.v1.CreateSecretResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 29: muster.v1.UpdateSecretRequest.secret:type_name -> muster.v1.Secret
+	1,  // 30: muster.v1.UpdateSecretResponse.secret:type_name -> muster.v1.Secret
+	34, // 31: muster.v1.UpdateSecretResponse.result:type_name -> muster.v1.WriteResult
+	33, // 32: muster.v1.UpdateSecretResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 33: muster.v1.DeleteSecretResponse.secret:type_name -> muster.v1.Secret
+	3,  // 34: muster.v1.ConfigMapService.GetConfigMap:input_type -> muster.v1.GetConfigMapRequest
+	5,  // 35: muster.v1.ConfigMapService.ListConfigMaps:input_type -> muster.v1.ListConfigMapsRequest
+	7,  // 36: muster.v1.ConfigMapService.WatchConfigMaps:input_type -> muster.v1.WatchConfigMapsRequest
+	9,  // 37: muster.v1.ConfigMapService.CreateConfigMap:input_type -> muster.v1.CreateConfigMapRequest
+	11, // 38: muster.v1.ConfigMapService.UpdateConfigMap:input_type -> muster.v1.UpdateConfigMapRequest
+	13, // 39: muster.v1.ConfigMapService.DeleteConfigMap:input_type -> muster.v1.DeleteConfigMapRequest
+	16, // 40: muster.v1.SecretService.GetSecret:input_type -> muster.v1.GetSecretRequest
+	18, // 41: muster.v1.SecretService.ListSecrets:input_type -> muster.v1.ListSecretsRequest
+	20, // 42: muster.v1.SecretService.WatchSecrets:input_type -> muster.v1.WatchSecretsRequest
+	22, // 43: muster.v1.SecretService.CreateSecret:input_type -> muster.v1.CreateSecretRequest
+	24, // 44: muster.v1.SecretService.UpdateSecret:input_type -> muster.v1.UpdateSecretRequest
+	26, // 45: muster.v1.SecretService.DeleteSecret:input_type -> muster.v1.DeleteSecretRequest
+	4,  // 46: muster.v1.ConfigMapService.GetConfigMap:output_type -> muster.v1.GetConfigMapResponse
+	6,  // 47: muster.v1.ConfigMapService.ListConfigMaps:output_type -> muster.v1.ListConfigMapsResponse
+	8,  // 48: muster.v1.ConfigMapService.WatchConfigMaps:output_type -> muster.v1.WatchConfigMapsResponse
+	10, // 49: muster.v1.ConfigMapService.CreateConfigMap:output_type -> muster.v1.CreateConfigMapResponse
+	12, // 50: muster.v1.ConfigMapService.UpdateConfigMap:output_type -> muster.v1.UpdateConfigMapResponse
+	14, // 51: muster.v1.ConfigMapService.DeleteConfigMap:output_type -> muster.v1.DeleteConfigMapResponse
+	17, // 52: muster.v1.SecretService.GetSecret:output_type -> muster.v1.GetSecretResponse
+	19, // 53: muster.v1.SecretService.ListSecrets:output_type -> muster.v1.ListSecretsResponse
+	21, // 54: muster.v1.SecretService.WatchSecrets:output_type -> muster.v1.WatchSecretsResponse
+	23, // 55: muster.v1.SecretService.CreateSecret:output_type -> muster.v1.CreateSecretResponse
+	25, // 56: muster.v1.SecretService.UpdateSecret:output_type -> muster.v1.UpdateSecretResponse
+	27, // 57: muster.v1.SecretService.DeleteSecret:output_type -> muster.v1.DeleteSecretResponse
+	46, // [46:58] is the sub-list for method output_type
+	34, // [34:46] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_config_proto_init() }

@@ -953,9 +953,11 @@ type CreateDaemonSetResponse struct {
 	// The stored object, with defaults applied.
 	DaemonSet *DaemonSet `protobuf:"bytes,1,opt,name=daemon_set,json=daemonSet,proto3" json:"daemon_set,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateDaemonSetResponse) Reset() {
@@ -998,6 +1000,13 @@ func (x *CreateDaemonSetResponse) GetDaemonSet() *DaemonSet {
 func (x *CreateDaemonSetResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateDaemonSetResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1074,9 +1083,11 @@ type UpdateDaemonSetResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateDaemonSetResponse) Reset() {
@@ -1126,6 +1137,13 @@ func (x *UpdateDaemonSetResponse) GetResult() WriteResult {
 func (x *UpdateDaemonSetResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateDaemonSetResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1385,21 +1403,23 @@ const file_muster_v1_daemonset_proto_rawDesc = "" +
 	"\x16CreateDaemonSetRequest\x123\n" +
 	"\n" +
 	"daemon_set\x18\x01 \x01(\v2\x14.muster.v1.DaemonSetR\tdaemonSet\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"j\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xad\x01\n" +
 	"\x17CreateDaemonSetResponse\x123\n" +
 	"\n" +
 	"daemon_set\x18\x01 \x01(\v2\x14.muster.v1.DaemonSetR\tdaemonSet\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x97\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x97\x01\n" +
 	"\x16UpdateDaemonSetRequest\x123\n" +
 	"\n" +
 	"daemon_set\x18\x01 \x01(\v2\x14.muster.v1.DaemonSetR\tdaemonSet\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x9a\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xdd\x01\n" +
 	"\x17UpdateDaemonSetResponse\x123\n" +
 	"\n" +
 	"daemon_set\x18\x01 \x01(\v2\x14.muster.v1.DaemonSetR\tdaemonSet\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"x\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"x\n" +
 	"\x16DeleteDaemonSetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1463,7 +1483,8 @@ var file_muster_v1_daemonset_proto_goTypes = []any{
 	(*IntOrPercent)(nil),                   // 24: muster.v1.IntOrPercent
 	(*ControllerRevision)(nil),             // 25: muster.v1.ControllerRevision
 	(ChangeType)(0),                        // 26: muster.v1.ChangeType
-	(WriteResult)(0),                       // 27: muster.v1.WriteResult
+	(*WarningDetail)(nil),                  // 27: muster.v1.WarningDetail
+	(WriteResult)(0),                       // 28: muster.v1.WriteResult
 }
 var file_muster_v1_daemonset_proto_depIdxs = []int32{
 	20, // 0: muster.v1.DaemonSet.meta:type_name -> muster.v1.ObjectMeta
@@ -1485,29 +1506,31 @@ var file_muster_v1_daemonset_proto_depIdxs = []int32{
 	1,  // 16: muster.v1.WatchDaemonSetsResponse.daemon_set:type_name -> muster.v1.DaemonSet
 	1,  // 17: muster.v1.CreateDaemonSetRequest.daemon_set:type_name -> muster.v1.DaemonSet
 	1,  // 18: muster.v1.CreateDaemonSetResponse.daemon_set:type_name -> muster.v1.DaemonSet
-	1,  // 19: muster.v1.UpdateDaemonSetRequest.daemon_set:type_name -> muster.v1.DaemonSet
-	1,  // 20: muster.v1.UpdateDaemonSetResponse.daemon_set:type_name -> muster.v1.DaemonSet
-	27, // 21: muster.v1.UpdateDaemonSetResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 22: muster.v1.DeleteDaemonSetResponse.daemon_set:type_name -> muster.v1.DaemonSet
-	7,  // 23: muster.v1.DaemonSetService.GetDaemonSet:input_type -> muster.v1.GetDaemonSetRequest
-	9,  // 24: muster.v1.DaemonSetService.ListDaemonSets:input_type -> muster.v1.ListDaemonSetsRequest
-	11, // 25: muster.v1.DaemonSetService.WatchDaemonSets:input_type -> muster.v1.WatchDaemonSetsRequest
-	13, // 26: muster.v1.DaemonSetService.CreateDaemonSet:input_type -> muster.v1.CreateDaemonSetRequest
-	15, // 27: muster.v1.DaemonSetService.UpdateDaemonSet:input_type -> muster.v1.UpdateDaemonSetRequest
-	17, // 28: muster.v1.DaemonSetService.DeleteDaemonSet:input_type -> muster.v1.DeleteDaemonSetRequest
-	5,  // 29: muster.v1.DaemonSetService.ListDaemonSetRevisions:input_type -> muster.v1.ListDaemonSetRevisionsRequest
-	8,  // 30: muster.v1.DaemonSetService.GetDaemonSet:output_type -> muster.v1.GetDaemonSetResponse
-	10, // 31: muster.v1.DaemonSetService.ListDaemonSets:output_type -> muster.v1.ListDaemonSetsResponse
-	12, // 32: muster.v1.DaemonSetService.WatchDaemonSets:output_type -> muster.v1.WatchDaemonSetsResponse
-	14, // 33: muster.v1.DaemonSetService.CreateDaemonSet:output_type -> muster.v1.CreateDaemonSetResponse
-	16, // 34: muster.v1.DaemonSetService.UpdateDaemonSet:output_type -> muster.v1.UpdateDaemonSetResponse
-	18, // 35: muster.v1.DaemonSetService.DeleteDaemonSet:output_type -> muster.v1.DeleteDaemonSetResponse
-	6,  // 36: muster.v1.DaemonSetService.ListDaemonSetRevisions:output_type -> muster.v1.ListDaemonSetRevisionsResponse
-	30, // [30:37] is the sub-list for method output_type
-	23, // [23:30] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	27, // 19: muster.v1.CreateDaemonSetResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 20: muster.v1.UpdateDaemonSetRequest.daemon_set:type_name -> muster.v1.DaemonSet
+	1,  // 21: muster.v1.UpdateDaemonSetResponse.daemon_set:type_name -> muster.v1.DaemonSet
+	28, // 22: muster.v1.UpdateDaemonSetResponse.result:type_name -> muster.v1.WriteResult
+	27, // 23: muster.v1.UpdateDaemonSetResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 24: muster.v1.DeleteDaemonSetResponse.daemon_set:type_name -> muster.v1.DaemonSet
+	7,  // 25: muster.v1.DaemonSetService.GetDaemonSet:input_type -> muster.v1.GetDaemonSetRequest
+	9,  // 26: muster.v1.DaemonSetService.ListDaemonSets:input_type -> muster.v1.ListDaemonSetsRequest
+	11, // 27: muster.v1.DaemonSetService.WatchDaemonSets:input_type -> muster.v1.WatchDaemonSetsRequest
+	13, // 28: muster.v1.DaemonSetService.CreateDaemonSet:input_type -> muster.v1.CreateDaemonSetRequest
+	15, // 29: muster.v1.DaemonSetService.UpdateDaemonSet:input_type -> muster.v1.UpdateDaemonSetRequest
+	17, // 30: muster.v1.DaemonSetService.DeleteDaemonSet:input_type -> muster.v1.DeleteDaemonSetRequest
+	5,  // 31: muster.v1.DaemonSetService.ListDaemonSetRevisions:input_type -> muster.v1.ListDaemonSetRevisionsRequest
+	8,  // 32: muster.v1.DaemonSetService.GetDaemonSet:output_type -> muster.v1.GetDaemonSetResponse
+	10, // 33: muster.v1.DaemonSetService.ListDaemonSets:output_type -> muster.v1.ListDaemonSetsResponse
+	12, // 34: muster.v1.DaemonSetService.WatchDaemonSets:output_type -> muster.v1.WatchDaemonSetsResponse
+	14, // 35: muster.v1.DaemonSetService.CreateDaemonSet:output_type -> muster.v1.CreateDaemonSetResponse
+	16, // 36: muster.v1.DaemonSetService.UpdateDaemonSet:output_type -> muster.v1.UpdateDaemonSetResponse
+	18, // 37: muster.v1.DaemonSetService.DeleteDaemonSet:output_type -> muster.v1.DeleteDaemonSetResponse
+	6,  // 38: muster.v1.DaemonSetService.ListDaemonSetRevisions:output_type -> muster.v1.ListDaemonSetRevisionsResponse
+	32, // [32:39] is the sub-list for method output_type
+	25, // [25:32] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_daemonset_proto_init() }

@@ -1151,9 +1151,11 @@ type CreateDeploymentResponse struct {
 	// The Deployment as stored.
 	Deployment *Deployment `protobuf:"bytes,1,opt,name=deployment,proto3" json:"deployment,omitempty"`
 	// Warnings, each starting with a field path.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateDeploymentResponse) Reset() {
@@ -1196,6 +1198,13 @@ func (x *CreateDeploymentResponse) GetDeployment() *Deployment {
 func (x *CreateDeploymentResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateDeploymentResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1273,9 +1282,11 @@ type UpdateDeploymentResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings, each starting with a field path.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateDeploymentResponse) Reset() {
@@ -1325,6 +1336,13 @@ func (x *UpdateDeploymentResponse) GetResult() WriteResult {
 func (x *UpdateDeploymentResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateDeploymentResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1665,24 +1683,26 @@ const file_muster_v1_deployment_proto_rawDesc = "" +
 	"\n" +
 	"deployment\x18\x01 \x01(\v2\x15.muster.v1.DeploymentR\n" +
 	"deployment\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"m\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xb0\x01\n" +
 	"\x18CreateDeploymentResponse\x125\n" +
 	"\n" +
 	"deployment\x18\x01 \x01(\v2\x15.muster.v1.DeploymentR\n" +
 	"deployment\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x9a\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x9a\x01\n" +
 	"\x17UpdateDeploymentRequest\x125\n" +
 	"\n" +
 	"deployment\x18\x01 \x01(\v2\x15.muster.v1.DeploymentR\n" +
 	"deployment\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x9d\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xe0\x01\n" +
 	"\x18UpdateDeploymentResponse\x125\n" +
 	"\n" +
 	"deployment\x18\x01 \x01(\v2\x15.muster.v1.DeploymentR\n" +
 	"deployment\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"]\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"]\n" +
 	"\x17DeleteDeploymentRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1756,7 +1776,8 @@ var file_muster_v1_deployment_proto_goTypes = []any{
 	(*Condition)(nil),                       // 29: muster.v1.Condition
 	(*timestamppb.Timestamp)(nil),           // 30: google.protobuf.Timestamp
 	(ChangeType)(0),                         // 31: muster.v1.ChangeType
-	(WriteResult)(0),                        // 32: muster.v1.WriteResult
+	(*WarningDetail)(nil),                   // 32: muster.v1.WarningDetail
+	(WriteResult)(0),                        // 33: muster.v1.WriteResult
 }
 var file_muster_v1_deployment_proto_depIdxs = []int32{
 	25, // 0: muster.v1.Deployment.meta:type_name -> muster.v1.ObjectMeta
@@ -1785,30 +1806,32 @@ var file_muster_v1_deployment_proto_depIdxs = []int32{
 	1,  // 23: muster.v1.WatchDeploymentsResponse.deployment:type_name -> muster.v1.Deployment
 	1,  // 24: muster.v1.CreateDeploymentRequest.deployment:type_name -> muster.v1.Deployment
 	1,  // 25: muster.v1.CreateDeploymentResponse.deployment:type_name -> muster.v1.Deployment
-	1,  // 26: muster.v1.UpdateDeploymentRequest.deployment:type_name -> muster.v1.Deployment
-	1,  // 27: muster.v1.UpdateDeploymentResponse.deployment:type_name -> muster.v1.Deployment
-	32, // 28: muster.v1.UpdateDeploymentResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 29: muster.v1.DeleteDeploymentResponse.deployment:type_name -> muster.v1.Deployment
-	7,  // 30: muster.v1.ListDeploymentRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
-	9,  // 31: muster.v1.DeploymentService.GetDeployment:input_type -> muster.v1.GetDeploymentRequest
-	11, // 32: muster.v1.DeploymentService.ListDeployments:input_type -> muster.v1.ListDeploymentsRequest
-	13, // 33: muster.v1.DeploymentService.WatchDeployments:input_type -> muster.v1.WatchDeploymentsRequest
-	15, // 34: muster.v1.DeploymentService.CreateDeployment:input_type -> muster.v1.CreateDeploymentRequest
-	17, // 35: muster.v1.DeploymentService.UpdateDeployment:input_type -> muster.v1.UpdateDeploymentRequest
-	19, // 36: muster.v1.DeploymentService.DeleteDeployment:input_type -> muster.v1.DeleteDeploymentRequest
-	21, // 37: muster.v1.DeploymentService.ListDeploymentRevisions:input_type -> muster.v1.ListDeploymentRevisionsRequest
-	10, // 38: muster.v1.DeploymentService.GetDeployment:output_type -> muster.v1.GetDeploymentResponse
-	12, // 39: muster.v1.DeploymentService.ListDeployments:output_type -> muster.v1.ListDeploymentsResponse
-	14, // 40: muster.v1.DeploymentService.WatchDeployments:output_type -> muster.v1.WatchDeploymentsResponse
-	16, // 41: muster.v1.DeploymentService.CreateDeployment:output_type -> muster.v1.CreateDeploymentResponse
-	18, // 42: muster.v1.DeploymentService.UpdateDeployment:output_type -> muster.v1.UpdateDeploymentResponse
-	20, // 43: muster.v1.DeploymentService.DeleteDeployment:output_type -> muster.v1.DeleteDeploymentResponse
-	22, // 44: muster.v1.DeploymentService.ListDeploymentRevisions:output_type -> muster.v1.ListDeploymentRevisionsResponse
-	38, // [38:45] is the sub-list for method output_type
-	31, // [31:38] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	32, // 26: muster.v1.CreateDeploymentResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 27: muster.v1.UpdateDeploymentRequest.deployment:type_name -> muster.v1.Deployment
+	1,  // 28: muster.v1.UpdateDeploymentResponse.deployment:type_name -> muster.v1.Deployment
+	33, // 29: muster.v1.UpdateDeploymentResponse.result:type_name -> muster.v1.WriteResult
+	32, // 30: muster.v1.UpdateDeploymentResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 31: muster.v1.DeleteDeploymentResponse.deployment:type_name -> muster.v1.Deployment
+	7,  // 32: muster.v1.ListDeploymentRevisionsResponse.revisions:type_name -> muster.v1.ControllerRevision
+	9,  // 33: muster.v1.DeploymentService.GetDeployment:input_type -> muster.v1.GetDeploymentRequest
+	11, // 34: muster.v1.DeploymentService.ListDeployments:input_type -> muster.v1.ListDeploymentsRequest
+	13, // 35: muster.v1.DeploymentService.WatchDeployments:input_type -> muster.v1.WatchDeploymentsRequest
+	15, // 36: muster.v1.DeploymentService.CreateDeployment:input_type -> muster.v1.CreateDeploymentRequest
+	17, // 37: muster.v1.DeploymentService.UpdateDeployment:input_type -> muster.v1.UpdateDeploymentRequest
+	19, // 38: muster.v1.DeploymentService.DeleteDeployment:input_type -> muster.v1.DeleteDeploymentRequest
+	21, // 39: muster.v1.DeploymentService.ListDeploymentRevisions:input_type -> muster.v1.ListDeploymentRevisionsRequest
+	10, // 40: muster.v1.DeploymentService.GetDeployment:output_type -> muster.v1.GetDeploymentResponse
+	12, // 41: muster.v1.DeploymentService.ListDeployments:output_type -> muster.v1.ListDeploymentsResponse
+	14, // 42: muster.v1.DeploymentService.WatchDeployments:output_type -> muster.v1.WatchDeploymentsResponse
+	16, // 43: muster.v1.DeploymentService.CreateDeployment:output_type -> muster.v1.CreateDeploymentResponse
+	18, // 44: muster.v1.DeploymentService.UpdateDeployment:output_type -> muster.v1.UpdateDeploymentResponse
+	20, // 45: muster.v1.DeploymentService.DeleteDeployment:output_type -> muster.v1.DeleteDeploymentResponse
+	22, // 46: muster.v1.DeploymentService.ListDeploymentRevisions:output_type -> muster.v1.ListDeploymentRevisionsResponse
+	40, // [40:47] is the sub-list for method output_type
+	33, // [33:40] is the sub-list for method input_type
+	33, // [33:33] is the sub-list for extension type_name
+	33, // [33:33] is the sub-list for extension extendee
+	0,  // [0:33] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_deployment_proto_init() }

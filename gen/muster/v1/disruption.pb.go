@@ -752,9 +752,11 @@ type CreatePodDisruptionBudgetResponse struct {
 	// The stored object, with defaults applied.
 	PodDisruptionBudget *PodDisruptionBudget `protobuf:"bytes,1,opt,name=pod_disruption_budget,json=podDisruptionBudget,proto3" json:"pod_disruption_budget,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreatePodDisruptionBudgetResponse) Reset() {
@@ -797,6 +799,13 @@ func (x *CreatePodDisruptionBudgetResponse) GetPodDisruptionBudget() *PodDisrupt
 func (x *CreatePodDisruptionBudgetResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreatePodDisruptionBudgetResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -873,9 +882,11 @@ type UpdatePodDisruptionBudgetResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdatePodDisruptionBudgetResponse) Reset() {
@@ -925,6 +936,13 @@ func (x *UpdatePodDisruptionBudgetResponse) GetResult() WriteResult {
 func (x *UpdatePodDisruptionBudgetResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdatePodDisruptionBudgetResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1157,18 +1175,20 @@ const file_muster_v1_disruption_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"\x9b\x01\n" +
 	" CreatePodDisruptionBudgetRequest\x12R\n" +
 	"\x15pod_disruption_budget\x18\x01 \x01(\v2\x1e.muster.v1.PodDisruptionBudgetR\x13podDisruptionBudget\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x93\x01\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xd6\x01\n" +
 	"!CreatePodDisruptionBudgetResponse\x12R\n" +
 	"\x15pod_disruption_budget\x18\x01 \x01(\v2\x1e.muster.v1.PodDisruptionBudgetR\x13podDisruptionBudget\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xc0\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\xc0\x01\n" +
 	" UpdatePodDisruptionBudgetRequest\x12R\n" +
 	"\x15pod_disruption_budget\x18\x01 \x01(\v2\x1e.muster.v1.PodDisruptionBudgetR\x13podDisruptionBudget\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xc3\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x86\x02\n" +
 	"!UpdatePodDisruptionBudgetResponse\x12R\n" +
 	"\x15pod_disruption_budget\x18\x01 \x01(\v2\x1e.muster.v1.PodDisruptionBudgetR\x13podDisruptionBudget\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x82\x01\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x82\x01\n" +
 	" DeletePodDisruptionBudgetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1229,7 +1249,8 @@ var file_muster_v1_disruption_proto_goTypes = []any{
 	(*IntOrPercent)(nil),                      // 19: muster.v1.IntOrPercent
 	(*LabelSelector)(nil),                     // 20: muster.v1.LabelSelector
 	(ChangeType)(0),                           // 21: muster.v1.ChangeType
-	(WriteResult)(0),                          // 22: muster.v1.WriteResult
+	(*WarningDetail)(nil),                     // 22: muster.v1.WarningDetail
+	(WriteResult)(0),                          // 23: muster.v1.WriteResult
 }
 var file_muster_v1_disruption_proto_depIdxs = []int32{
 	18, // 0: muster.v1.PodDisruptionBudget.meta:type_name -> muster.v1.ObjectMeta
@@ -1247,27 +1268,29 @@ var file_muster_v1_disruption_proto_depIdxs = []int32{
 	1,  // 12: muster.v1.WatchPodDisruptionBudgetsResponse.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
 	1,  // 13: muster.v1.CreatePodDisruptionBudgetRequest.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
 	1,  // 14: muster.v1.CreatePodDisruptionBudgetResponse.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
-	1,  // 15: muster.v1.UpdatePodDisruptionBudgetRequest.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
-	1,  // 16: muster.v1.UpdatePodDisruptionBudgetResponse.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
-	22, // 17: muster.v1.UpdatePodDisruptionBudgetResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 18: muster.v1.DeletePodDisruptionBudgetResponse.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
-	5,  // 19: muster.v1.PodDisruptionBudgetService.GetPodDisruptionBudget:input_type -> muster.v1.GetPodDisruptionBudgetRequest
-	7,  // 20: muster.v1.PodDisruptionBudgetService.ListPodDisruptionBudgets:input_type -> muster.v1.ListPodDisruptionBudgetsRequest
-	9,  // 21: muster.v1.PodDisruptionBudgetService.WatchPodDisruptionBudgets:input_type -> muster.v1.WatchPodDisruptionBudgetsRequest
-	11, // 22: muster.v1.PodDisruptionBudgetService.CreatePodDisruptionBudget:input_type -> muster.v1.CreatePodDisruptionBudgetRequest
-	13, // 23: muster.v1.PodDisruptionBudgetService.UpdatePodDisruptionBudget:input_type -> muster.v1.UpdatePodDisruptionBudgetRequest
-	15, // 24: muster.v1.PodDisruptionBudgetService.DeletePodDisruptionBudget:input_type -> muster.v1.DeletePodDisruptionBudgetRequest
-	6,  // 25: muster.v1.PodDisruptionBudgetService.GetPodDisruptionBudget:output_type -> muster.v1.GetPodDisruptionBudgetResponse
-	8,  // 26: muster.v1.PodDisruptionBudgetService.ListPodDisruptionBudgets:output_type -> muster.v1.ListPodDisruptionBudgetsResponse
-	10, // 27: muster.v1.PodDisruptionBudgetService.WatchPodDisruptionBudgets:output_type -> muster.v1.WatchPodDisruptionBudgetsResponse
-	12, // 28: muster.v1.PodDisruptionBudgetService.CreatePodDisruptionBudget:output_type -> muster.v1.CreatePodDisruptionBudgetResponse
-	14, // 29: muster.v1.PodDisruptionBudgetService.UpdatePodDisruptionBudget:output_type -> muster.v1.UpdatePodDisruptionBudgetResponse
-	16, // 30: muster.v1.PodDisruptionBudgetService.DeletePodDisruptionBudget:output_type -> muster.v1.DeletePodDisruptionBudgetResponse
-	25, // [25:31] is the sub-list for method output_type
-	19, // [19:25] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	22, // 15: muster.v1.CreatePodDisruptionBudgetResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 16: muster.v1.UpdatePodDisruptionBudgetRequest.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
+	1,  // 17: muster.v1.UpdatePodDisruptionBudgetResponse.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
+	23, // 18: muster.v1.UpdatePodDisruptionBudgetResponse.result:type_name -> muster.v1.WriteResult
+	22, // 19: muster.v1.UpdatePodDisruptionBudgetResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 20: muster.v1.DeletePodDisruptionBudgetResponse.pod_disruption_budget:type_name -> muster.v1.PodDisruptionBudget
+	5,  // 21: muster.v1.PodDisruptionBudgetService.GetPodDisruptionBudget:input_type -> muster.v1.GetPodDisruptionBudgetRequest
+	7,  // 22: muster.v1.PodDisruptionBudgetService.ListPodDisruptionBudgets:input_type -> muster.v1.ListPodDisruptionBudgetsRequest
+	9,  // 23: muster.v1.PodDisruptionBudgetService.WatchPodDisruptionBudgets:input_type -> muster.v1.WatchPodDisruptionBudgetsRequest
+	11, // 24: muster.v1.PodDisruptionBudgetService.CreatePodDisruptionBudget:input_type -> muster.v1.CreatePodDisruptionBudgetRequest
+	13, // 25: muster.v1.PodDisruptionBudgetService.UpdatePodDisruptionBudget:input_type -> muster.v1.UpdatePodDisruptionBudgetRequest
+	15, // 26: muster.v1.PodDisruptionBudgetService.DeletePodDisruptionBudget:input_type -> muster.v1.DeletePodDisruptionBudgetRequest
+	6,  // 27: muster.v1.PodDisruptionBudgetService.GetPodDisruptionBudget:output_type -> muster.v1.GetPodDisruptionBudgetResponse
+	8,  // 28: muster.v1.PodDisruptionBudgetService.ListPodDisruptionBudgets:output_type -> muster.v1.ListPodDisruptionBudgetsResponse
+	10, // 29: muster.v1.PodDisruptionBudgetService.WatchPodDisruptionBudgets:output_type -> muster.v1.WatchPodDisruptionBudgetsResponse
+	12, // 30: muster.v1.PodDisruptionBudgetService.CreatePodDisruptionBudget:output_type -> muster.v1.CreatePodDisruptionBudgetResponse
+	14, // 31: muster.v1.PodDisruptionBudgetService.UpdatePodDisruptionBudget:output_type -> muster.v1.UpdatePodDisruptionBudgetResponse
+	16, // 32: muster.v1.PodDisruptionBudgetService.DeletePodDisruptionBudget:output_type -> muster.v1.DeletePodDisruptionBudgetResponse
+	27, // [27:33] is the sub-list for method output_type
+	21, // [21:27] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_disruption_proto_init() }

@@ -699,7 +699,9 @@ type CronJobStatus struct {
 	// The time of the last skipped run or change of the schedule. Only later runs can start.
 	SkippedUntil *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=skipped_until,json=skippedUntil,proto3" json:"skipped_until,omitempty"`
 	// Since when runs are due without the start of a pod. It is unset during a suspension, and while a Job runs on a Ready node.
-	MissedSince   *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=missed_since,json=missedSince,proto3" json:"missed_since,omitempty"`
+	MissedSince *timestamppb.Timestamp `protobuf:"bytes,7,opt,name=missed_since,json=missedSince,proto3" json:"missed_since,omitempty"`
+	// Whether spec.suspend was true when the leader last looked at the CronJob.
+	Suspended     bool `protobuf:"varint,8,opt,name=suspended,proto3" json:"suspended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -781,6 +783,13 @@ func (x *CronJobStatus) GetMissedSince() *timestamppb.Timestamp {
 		return x.MissedSince
 	}
 	return nil
+}
+
+func (x *CronJobStatus) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
 }
 
 // GetJobRequest is the request of GetJob.
@@ -1192,9 +1201,11 @@ type CreateJobResponse struct {
 	// The stored object, with defaults applied.
 	Job *Job `protobuf:"bytes,1,opt,name=job,proto3" json:"job,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateJobResponse) Reset() {
@@ -1237,6 +1248,13 @@ func (x *CreateJobResponse) GetJob() *Job {
 func (x *CreateJobResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateJobResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1313,9 +1331,11 @@ type UpdateJobResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateJobResponse) Reset() {
@@ -1365,6 +1385,13 @@ func (x *UpdateJobResponse) GetResult() WriteResult {
 func (x *UpdateJobResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateJobResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1961,9 +1988,11 @@ type CreateCronJobResponse struct {
 	// The stored object, with defaults applied.
 	CronJob *CronJob `protobuf:"bytes,1,opt,name=cron_job,json=cronJob,proto3" json:"cron_job,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateCronJobResponse) Reset() {
@@ -2006,6 +2035,13 @@ func (x *CreateCronJobResponse) GetCronJob() *CronJob {
 func (x *CreateCronJobResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateCronJobResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -2082,9 +2118,11 @@ type UpdateCronJobResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateCronJobResponse) Reset() {
@@ -2134,6 +2172,13 @@ func (x *UpdateCronJobResponse) GetResult() WriteResult {
 func (x *UpdateCronJobResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateCronJobResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -2389,7 +2434,7 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x86\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x03\n" +
 	"\rCronJobStatus\x12\x16\n" +
 	"\x06active\x18\x01 \x03(\tR\x06active\x12H\n" +
 	"\x12last_schedule_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x10lastScheduleTime\x12L\n" +
@@ -2397,7 +2442,8 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\awaiting\x18\x04 \x01(\tR\awaiting\x12+\n" +
 	"\x11observed_schedule\x18\x05 \x01(\tR\x10observedSchedule\x12?\n" +
 	"\rskipped_until\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\fskippedUntil\x12=\n" +
-	"\fmissed_since\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\vmissedSince\"A\n" +
+	"\fmissed_since\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\vmissedSince\x12\x1c\n" +
+	"\tsuspended\x18\b \x01(\bR\tsuspended\"A\n" +
 	"\rGetJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"2\n" +
@@ -2421,18 +2467,20 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"Y\n" +
 	"\x10CreateJobRequest\x12 \n" +
 	"\x03job\x18\x01 \x01(\v2\x0e.muster.v1.JobR\x03job\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"Q\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x94\x01\n" +
 	"\x11CreateJobResponse\x12 \n" +
 	"\x03job\x18\x01 \x01(\v2\x0e.muster.v1.JobR\x03job\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"~\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"~\n" +
 	"\x10UpdateJobRequest\x12 \n" +
 	"\x03job\x18\x01 \x01(\v2\x0e.muster.v1.JobR\x03job\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x81\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xc4\x01\n" +
 	"\x11UpdateJobResponse\x12 \n" +
 	"\x03job\x18\x01 \x01(\v2\x0e.muster.v1.JobR\x03job\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"r\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"r\n" +
 	"\x10DeleteJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -2467,18 +2515,20 @@ const file_muster_v1_job_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"j\n" +
 	"\x14CreateCronJobRequest\x12-\n" +
 	"\bcron_job\x18\x01 \x01(\v2\x12.muster.v1.CronJobR\acronJob\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"b\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xa5\x01\n" +
 	"\x15CreateCronJobResponse\x12-\n" +
 	"\bcron_job\x18\x01 \x01(\v2\x12.muster.v1.CronJobR\acronJob\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x8f\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x8f\x01\n" +
 	"\x14UpdateCronJobRequest\x12-\n" +
 	"\bcron_job\x18\x01 \x01(\v2\x12.muster.v1.CronJobR\acronJob\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x92\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xd5\x01\n" +
 	"\x15UpdateCronJobResponse\x12-\n" +
 	"\bcron_job\x18\x01 \x01(\v2\x12.muster.v1.CronJobR\acronJob\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"v\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"v\n" +
 	"\x14DeleteCronJobRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -2570,7 +2620,8 @@ var file_muster_v1_job_proto_goTypes = []any{
 	(*Condition)(nil),             // 39: muster.v1.Condition
 	(*timestamppb.Timestamp)(nil), // 40: google.protobuf.Timestamp
 	(ChangeType)(0),               // 41: muster.v1.ChangeType
-	(WriteResult)(0),              // 42: muster.v1.WriteResult
+	(*WarningDetail)(nil),         // 42: muster.v1.WarningDetail
+	(WriteResult)(0),              // 43: muster.v1.WriteResult
 }
 var file_muster_v1_job_proto_depIdxs = []int32{
 	36, // 0: muster.v1.Job.meta:type_name -> muster.v1.ObjectMeta
@@ -2604,51 +2655,55 @@ var file_muster_v1_job_proto_depIdxs = []int32{
 	1,  // 28: muster.v1.WatchJobsResponse.job:type_name -> muster.v1.Job
 	1,  // 29: muster.v1.CreateJobRequest.job:type_name -> muster.v1.Job
 	1,  // 30: muster.v1.CreateJobResponse.job:type_name -> muster.v1.Job
-	1,  // 31: muster.v1.UpdateJobRequest.job:type_name -> muster.v1.Job
-	1,  // 32: muster.v1.UpdateJobResponse.job:type_name -> muster.v1.Job
-	42, // 33: muster.v1.UpdateJobResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 34: muster.v1.DeleteJobResponse.job:type_name -> muster.v1.Job
-	4,  // 35: muster.v1.GetCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	33, // 36: muster.v1.ListCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
-	4,  // 37: muster.v1.ListCronJobsResponse.cron_jobs:type_name -> muster.v1.CronJob
-	33, // 38: muster.v1.WatchCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
-	41, // 39: muster.v1.WatchCronJobsResponse.type:type_name -> muster.v1.ChangeType
-	4,  // 40: muster.v1.WatchCronJobsResponse.cron_job:type_name -> muster.v1.CronJob
-	4,  // 41: muster.v1.CreateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
-	4,  // 42: muster.v1.CreateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	4,  // 43: muster.v1.UpdateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
-	4,  // 44: muster.v1.UpdateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	42, // 45: muster.v1.UpdateCronJobResponse.result:type_name -> muster.v1.WriteResult
-	4,  // 46: muster.v1.DeleteCronJobResponse.cron_job:type_name -> muster.v1.CronJob
-	8,  // 47: muster.v1.JobService.GetJob:input_type -> muster.v1.GetJobRequest
-	10, // 48: muster.v1.JobService.ListJobs:input_type -> muster.v1.ListJobsRequest
-	12, // 49: muster.v1.JobService.WatchJobs:input_type -> muster.v1.WatchJobsRequest
-	14, // 50: muster.v1.JobService.CreateJob:input_type -> muster.v1.CreateJobRequest
-	16, // 51: muster.v1.JobService.UpdateJob:input_type -> muster.v1.UpdateJobRequest
-	18, // 52: muster.v1.JobService.DeleteJob:input_type -> muster.v1.DeleteJobRequest
-	21, // 53: muster.v1.CronJobService.GetCronJob:input_type -> muster.v1.GetCronJobRequest
-	23, // 54: muster.v1.CronJobService.ListCronJobs:input_type -> muster.v1.ListCronJobsRequest
-	25, // 55: muster.v1.CronJobService.WatchCronJobs:input_type -> muster.v1.WatchCronJobsRequest
-	27, // 56: muster.v1.CronJobService.CreateCronJob:input_type -> muster.v1.CreateCronJobRequest
-	29, // 57: muster.v1.CronJobService.UpdateCronJob:input_type -> muster.v1.UpdateCronJobRequest
-	31, // 58: muster.v1.CronJobService.DeleteCronJob:input_type -> muster.v1.DeleteCronJobRequest
-	9,  // 59: muster.v1.JobService.GetJob:output_type -> muster.v1.GetJobResponse
-	11, // 60: muster.v1.JobService.ListJobs:output_type -> muster.v1.ListJobsResponse
-	13, // 61: muster.v1.JobService.WatchJobs:output_type -> muster.v1.WatchJobsResponse
-	15, // 62: muster.v1.JobService.CreateJob:output_type -> muster.v1.CreateJobResponse
-	17, // 63: muster.v1.JobService.UpdateJob:output_type -> muster.v1.UpdateJobResponse
-	19, // 64: muster.v1.JobService.DeleteJob:output_type -> muster.v1.DeleteJobResponse
-	22, // 65: muster.v1.CronJobService.GetCronJob:output_type -> muster.v1.GetCronJobResponse
-	24, // 66: muster.v1.CronJobService.ListCronJobs:output_type -> muster.v1.ListCronJobsResponse
-	26, // 67: muster.v1.CronJobService.WatchCronJobs:output_type -> muster.v1.WatchCronJobsResponse
-	28, // 68: muster.v1.CronJobService.CreateCronJob:output_type -> muster.v1.CreateCronJobResponse
-	30, // 69: muster.v1.CronJobService.UpdateCronJob:output_type -> muster.v1.UpdateCronJobResponse
-	32, // 70: muster.v1.CronJobService.DeleteCronJob:output_type -> muster.v1.DeleteCronJobResponse
-	59, // [59:71] is the sub-list for method output_type
-	47, // [47:59] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	42, // 31: muster.v1.CreateJobResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 32: muster.v1.UpdateJobRequest.job:type_name -> muster.v1.Job
+	1,  // 33: muster.v1.UpdateJobResponse.job:type_name -> muster.v1.Job
+	43, // 34: muster.v1.UpdateJobResponse.result:type_name -> muster.v1.WriteResult
+	42, // 35: muster.v1.UpdateJobResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 36: muster.v1.DeleteJobResponse.job:type_name -> muster.v1.Job
+	4,  // 37: muster.v1.GetCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	33, // 38: muster.v1.ListCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
+	4,  // 39: muster.v1.ListCronJobsResponse.cron_jobs:type_name -> muster.v1.CronJob
+	33, // 40: muster.v1.WatchCronJobsRequest.filter:type_name -> muster.v1.CronJobFilter
+	41, // 41: muster.v1.WatchCronJobsResponse.type:type_name -> muster.v1.ChangeType
+	4,  // 42: muster.v1.WatchCronJobsResponse.cron_job:type_name -> muster.v1.CronJob
+	4,  // 43: muster.v1.CreateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
+	4,  // 44: muster.v1.CreateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	42, // 45: muster.v1.CreateCronJobResponse.warning_details:type_name -> muster.v1.WarningDetail
+	4,  // 46: muster.v1.UpdateCronJobRequest.cron_job:type_name -> muster.v1.CronJob
+	4,  // 47: muster.v1.UpdateCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	43, // 48: muster.v1.UpdateCronJobResponse.result:type_name -> muster.v1.WriteResult
+	42, // 49: muster.v1.UpdateCronJobResponse.warning_details:type_name -> muster.v1.WarningDetail
+	4,  // 50: muster.v1.DeleteCronJobResponse.cron_job:type_name -> muster.v1.CronJob
+	8,  // 51: muster.v1.JobService.GetJob:input_type -> muster.v1.GetJobRequest
+	10, // 52: muster.v1.JobService.ListJobs:input_type -> muster.v1.ListJobsRequest
+	12, // 53: muster.v1.JobService.WatchJobs:input_type -> muster.v1.WatchJobsRequest
+	14, // 54: muster.v1.JobService.CreateJob:input_type -> muster.v1.CreateJobRequest
+	16, // 55: muster.v1.JobService.UpdateJob:input_type -> muster.v1.UpdateJobRequest
+	18, // 56: muster.v1.JobService.DeleteJob:input_type -> muster.v1.DeleteJobRequest
+	21, // 57: muster.v1.CronJobService.GetCronJob:input_type -> muster.v1.GetCronJobRequest
+	23, // 58: muster.v1.CronJobService.ListCronJobs:input_type -> muster.v1.ListCronJobsRequest
+	25, // 59: muster.v1.CronJobService.WatchCronJobs:input_type -> muster.v1.WatchCronJobsRequest
+	27, // 60: muster.v1.CronJobService.CreateCronJob:input_type -> muster.v1.CreateCronJobRequest
+	29, // 61: muster.v1.CronJobService.UpdateCronJob:input_type -> muster.v1.UpdateCronJobRequest
+	31, // 62: muster.v1.CronJobService.DeleteCronJob:input_type -> muster.v1.DeleteCronJobRequest
+	9,  // 63: muster.v1.JobService.GetJob:output_type -> muster.v1.GetJobResponse
+	11, // 64: muster.v1.JobService.ListJobs:output_type -> muster.v1.ListJobsResponse
+	13, // 65: muster.v1.JobService.WatchJobs:output_type -> muster.v1.WatchJobsResponse
+	15, // 66: muster.v1.JobService.CreateJob:output_type -> muster.v1.CreateJobResponse
+	17, // 67: muster.v1.JobService.UpdateJob:output_type -> muster.v1.UpdateJobResponse
+	19, // 68: muster.v1.JobService.DeleteJob:output_type -> muster.v1.DeleteJobResponse
+	22, // 69: muster.v1.CronJobService.GetCronJob:output_type -> muster.v1.GetCronJobResponse
+	24, // 70: muster.v1.CronJobService.ListCronJobs:output_type -> muster.v1.ListCronJobsResponse
+	26, // 71: muster.v1.CronJobService.WatchCronJobs:output_type -> muster.v1.WatchCronJobsResponse
+	28, // 72: muster.v1.CronJobService.CreateCronJob:output_type -> muster.v1.CreateCronJobResponse
+	30, // 73: muster.v1.CronJobService.UpdateCronJob:output_type -> muster.v1.UpdateCronJobResponse
+	32, // 74: muster.v1.CronJobService.DeleteCronJob:output_type -> muster.v1.DeleteCronJobResponse
+	63, // [63:75] is the sub-list for method output_type
+	51, // [51:63] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_job_proto_init() }

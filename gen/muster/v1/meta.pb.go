@@ -205,6 +205,63 @@ func (WriteResult) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_meta_proto_rawDescGZIP(), []int{2}
 }
 
+// WarningReason names a kind of problem that a warning reports.
+type WarningReason int32
+
+const (
+	// Any other problem.
+	WarningReason_WARNING_REASON_UNSPECIFIED WarningReason = 0
+	// A check or a Service refers to a check or a Secret that does not exist.
+	WarningReason_WARNING_REASON_MISSING_OBJECT WarningReason = 1
+	// Checks would send alerts, but the cluster has no receiver. Only GetStatus uses this reason.
+	WarningReason_WARNING_REASON_NO_RECEIVER WarningReason = 2
+	// A receiver fails, or has missed alerts. Only GetStatus uses this reason.
+	WarningReason_WARNING_REASON_RECEIVER_FAILS WarningReason = 3
+)
+
+// Enum value maps for WarningReason.
+var (
+	WarningReason_name = map[int32]string{
+		0: "WARNING_REASON_UNSPECIFIED",
+		1: "WARNING_REASON_MISSING_OBJECT",
+		2: "WARNING_REASON_NO_RECEIVER",
+		3: "WARNING_REASON_RECEIVER_FAILS",
+	}
+	WarningReason_value = map[string]int32{
+		"WARNING_REASON_UNSPECIFIED":    0,
+		"WARNING_REASON_MISSING_OBJECT": 1,
+		"WARNING_REASON_NO_RECEIVER":    2,
+		"WARNING_REASON_RECEIVER_FAILS": 3,
+	}
+)
+
+func (x WarningReason) Enum() *WarningReason {
+	p := new(WarningReason)
+	*p = x
+	return p
+}
+
+func (x WarningReason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (WarningReason) Descriptor() protoreflect.EnumDescriptor {
+	return file_muster_v1_meta_proto_enumTypes[3].Descriptor()
+}
+
+func (WarningReason) Type() protoreflect.EnumType {
+	return &file_muster_v1_meta_proto_enumTypes[3]
+}
+
+func (x WarningReason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use WarningReason.Descriptor instead.
+func (WarningReason) EnumDescriptor() ([]byte, []int) {
+	return file_muster_v1_meta_proto_rawDescGZIP(), []int{3}
+}
+
 // Operator is the comparison to perform.
 type LabelExpression_Operator int32
 
@@ -250,11 +307,11 @@ func (x LabelExpression_Operator) String() string {
 }
 
 func (LabelExpression_Operator) Descriptor() protoreflect.EnumDescriptor {
-	return file_muster_v1_meta_proto_enumTypes[3].Descriptor()
+	return file_muster_v1_meta_proto_enumTypes[4].Descriptor()
 }
 
 func (LabelExpression_Operator) Type() protoreflect.EnumType {
-	return &file_muster_v1_meta_proto_enumTypes[3]
+	return &file_muster_v1_meta_proto_enumTypes[4]
 }
 
 func (x LabelExpression_Operator) Number() protoreflect.EnumNumber {
@@ -771,6 +828,79 @@ func (x *Condition) GetTransitionTime() *timestamppb.Timestamp {
 	return nil
 }
 
+// WarningDetail describes one of a response's warnings for programs. A warning may have no detail.
+type WarningDetail struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The position of the warning in the response's warnings, from 0.
+	Index int32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// The kind of problem, if it is one that has a name.
+	Reason WarningReason `protobuf:"varint,2,opt,name=reason,proto3,enum=muster.v1.WarningReason" json:"reason,omitempty"`
+	// The path of the field that the warning is about, such as spec.receivers. It is empty in GetStatus.
+	Field string `protobuf:"bytes,3,opt,name=field,proto3" json:"field,omitempty"`
+	// The object that the field refers to. It is set only with the reason MISSING_OBJECT.
+	MissingObject *ObjectReference `protobuf:"bytes,4,opt,name=missing_object,json=missingObject,proto3" json:"missing_object,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WarningDetail) Reset() {
+	*x = WarningDetail{}
+	mi := &file_muster_v1_meta_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WarningDetail) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WarningDetail) ProtoMessage() {}
+
+func (x *WarningDetail) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_meta_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WarningDetail.ProtoReflect.Descriptor instead.
+func (*WarningDetail) Descriptor() ([]byte, []int) {
+	return file_muster_v1_meta_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *WarningDetail) GetIndex() int32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *WarningDetail) GetReason() WarningReason {
+	if x != nil {
+		return x.Reason
+	}
+	return WarningReason_WARNING_REASON_UNSPECIFIED
+}
+
+func (x *WarningDetail) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *WarningDetail) GetMissingObject() *ObjectReference {
+	if x != nil {
+		return x.MissingObject
+	}
+	return nil
+}
+
 var file_muster_v1_meta_proto_extTypes = []protoimpl.ExtensionInfo{
 	{
 		ExtendedType:  (*descriptorpb.EnumValueOptions)(nil),
@@ -857,7 +987,12 @@ const file_muster_v1_meta_proto_rawDesc = "" +
 	"\x06status\x18\x06 \x01(\x0e2\x1a.muster.v1.ConditionStatusR\x06status\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12C\n" +
-	"\x0ftransition_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0etransitionTime*\xaa\x01\n" +
+	"\x0ftransition_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0etransitionTime\"\xb0\x01\n" +
+	"\rWarningDetail\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x05R\x05index\x120\n" +
+	"\x06reason\x18\x02 \x01(\x0e2\x18.muster.v1.WarningReasonR\x06reason\x12\x14\n" +
+	"\x05field\x18\x03 \x01(\tR\x05field\x12A\n" +
+	"\x0emissing_object\x18\x04 \x01(\v2\x1a.muster.v1.ObjectReferenceR\rmissingObject*\xaa\x01\n" +
 	"\x0fConditionStatus\x12 \n" +
 	"\x1cCONDITION_STATUS_UNSPECIFIED\x10\x00\x12#\n" +
 	"\x15CONDITION_STATUS_TRUE\x10\x01\x1a\b\x82\xb5\x18\x04True\x12%\n" +
@@ -874,7 +1009,12 @@ const file_muster_v1_meta_proto_rawDesc = "" +
 	"\x18WRITE_RESULT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14WRITE_RESULT_CREATED\x10\x01\x12\x1b\n" +
 	"\x17WRITE_RESULT_CONFIGURED\x10\x02\x12\x1a\n" +
-	"\x16WRITE_RESULT_UNCHANGED\x10\x03:7\n" +
+	"\x16WRITE_RESULT_UNCHANGED\x10\x03*\x95\x01\n" +
+	"\rWarningReason\x12\x1e\n" +
+	"\x1aWARNING_REASON_UNSPECIFIED\x10\x00\x12!\n" +
+	"\x1dWARNING_REASON_MISSING_OBJECT\x10\x01\x12\x1e\n" +
+	"\x1aWARNING_REASON_NO_RECEIVER\x10\x02\x12!\n" +
+	"\x1dWARNING_REASON_RECEIVER_FAILS\x10\x03:7\n" +
 	"\x04text\x12!.google.protobuf.EnumValueOptions\x18І\x03 \x01(\tR\x04textB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
 var (
@@ -889,44 +1029,48 @@ func file_muster_v1_meta_proto_rawDescGZIP() []byte {
 	return file_muster_v1_meta_proto_rawDescData
 }
 
-var file_muster_v1_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_muster_v1_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_muster_v1_meta_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_muster_v1_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_muster_v1_meta_proto_goTypes = []any{
 	(ConditionStatus)(0),                  // 0: muster.v1.ConditionStatus
 	(ChangeType)(0),                       // 1: muster.v1.ChangeType
 	(WriteResult)(0),                      // 2: muster.v1.WriteResult
-	(LabelExpression_Operator)(0),         // 3: muster.v1.LabelExpression.Operator
-	(*ObjectMeta)(nil),                    // 4: muster.v1.ObjectMeta
-	(*OwnerReference)(nil),                // 5: muster.v1.OwnerReference
-	(*ObjectReference)(nil),               // 6: muster.v1.ObjectReference
-	(*LabelSelector)(nil),                 // 7: muster.v1.LabelSelector
-	(*LabelExpression)(nil),               // 8: muster.v1.LabelExpression
-	(*Condition)(nil),                     // 9: muster.v1.Condition
-	nil,                                   // 10: muster.v1.ObjectMeta.LabelsEntry
-	nil,                                   // 11: muster.v1.ObjectMeta.AnnotationsEntry
-	nil,                                   // 12: muster.v1.LabelSelector.MatchLabelsEntry
-	(*timestamppb.Timestamp)(nil),         // 13: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),           // 14: google.protobuf.Duration
-	(*descriptorpb.EnumValueOptions)(nil), // 15: google.protobuf.EnumValueOptions
+	(WarningReason)(0),                    // 3: muster.v1.WarningReason
+	(LabelExpression_Operator)(0),         // 4: muster.v1.LabelExpression.Operator
+	(*ObjectMeta)(nil),                    // 5: muster.v1.ObjectMeta
+	(*OwnerReference)(nil),                // 6: muster.v1.OwnerReference
+	(*ObjectReference)(nil),               // 7: muster.v1.ObjectReference
+	(*LabelSelector)(nil),                 // 8: muster.v1.LabelSelector
+	(*LabelExpression)(nil),               // 9: muster.v1.LabelExpression
+	(*Condition)(nil),                     // 10: muster.v1.Condition
+	(*WarningDetail)(nil),                 // 11: muster.v1.WarningDetail
+	nil,                                   // 12: muster.v1.ObjectMeta.LabelsEntry
+	nil,                                   // 13: muster.v1.ObjectMeta.AnnotationsEntry
+	nil,                                   // 14: muster.v1.LabelSelector.MatchLabelsEntry
+	(*timestamppb.Timestamp)(nil),         // 15: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),           // 16: google.protobuf.Duration
+	(*descriptorpb.EnumValueOptions)(nil), // 17: google.protobuf.EnumValueOptions
 }
 var file_muster_v1_meta_proto_depIdxs = []int32{
-	10, // 0: muster.v1.ObjectMeta.labels:type_name -> muster.v1.ObjectMeta.LabelsEntry
-	11, // 1: muster.v1.ObjectMeta.annotations:type_name -> muster.v1.ObjectMeta.AnnotationsEntry
-	13, // 2: muster.v1.ObjectMeta.create_time:type_name -> google.protobuf.Timestamp
-	13, // 3: muster.v1.ObjectMeta.delete_time:type_name -> google.protobuf.Timestamp
-	14, // 4: muster.v1.ObjectMeta.delete_grace:type_name -> google.protobuf.Duration
-	5,  // 5: muster.v1.ObjectMeta.owner:type_name -> muster.v1.OwnerReference
-	12, // 6: muster.v1.LabelSelector.match_labels:type_name -> muster.v1.LabelSelector.MatchLabelsEntry
-	8,  // 7: muster.v1.LabelSelector.match_expressions:type_name -> muster.v1.LabelExpression
-	3,  // 8: muster.v1.LabelExpression.operator:type_name -> muster.v1.LabelExpression.Operator
+	12, // 0: muster.v1.ObjectMeta.labels:type_name -> muster.v1.ObjectMeta.LabelsEntry
+	13, // 1: muster.v1.ObjectMeta.annotations:type_name -> muster.v1.ObjectMeta.AnnotationsEntry
+	15, // 2: muster.v1.ObjectMeta.create_time:type_name -> google.protobuf.Timestamp
+	15, // 3: muster.v1.ObjectMeta.delete_time:type_name -> google.protobuf.Timestamp
+	16, // 4: muster.v1.ObjectMeta.delete_grace:type_name -> google.protobuf.Duration
+	6,  // 5: muster.v1.ObjectMeta.owner:type_name -> muster.v1.OwnerReference
+	14, // 6: muster.v1.LabelSelector.match_labels:type_name -> muster.v1.LabelSelector.MatchLabelsEntry
+	9,  // 7: muster.v1.LabelSelector.match_expressions:type_name -> muster.v1.LabelExpression
+	4,  // 8: muster.v1.LabelExpression.operator:type_name -> muster.v1.LabelExpression.Operator
 	0,  // 9: muster.v1.Condition.status:type_name -> muster.v1.ConditionStatus
-	13, // 10: muster.v1.Condition.transition_time:type_name -> google.protobuf.Timestamp
-	15, // 11: muster.v1.text:extendee -> google.protobuf.EnumValueOptions
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	11, // [11:12] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	15, // 10: muster.v1.Condition.transition_time:type_name -> google.protobuf.Timestamp
+	3,  // 11: muster.v1.WarningDetail.reason:type_name -> muster.v1.WarningReason
+	7,  // 12: muster.v1.WarningDetail.missing_object:type_name -> muster.v1.ObjectReference
+	17, // 13: muster.v1.text:extendee -> google.protobuf.EnumValueOptions
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	13, // [13:14] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_meta_proto_init() }
@@ -939,8 +1083,8 @@ func file_muster_v1_meta_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_meta_proto_rawDesc), len(file_muster_v1_meta_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   9,
+			NumEnums:      5,
+			NumMessages:   10,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -742,9 +742,11 @@ type CreateNoticeResponse struct {
 	// The stored object, with defaults applied.
 	Notice *Notice `protobuf:"bytes,1,opt,name=notice,proto3" json:"notice,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateNoticeResponse) Reset() {
@@ -787,6 +789,13 @@ func (x *CreateNoticeResponse) GetNotice() *Notice {
 func (x *CreateNoticeResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateNoticeResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -863,9 +872,11 @@ type UpdateNoticeResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateNoticeResponse) Reset() {
@@ -915,6 +926,13 @@ func (x *UpdateNoticeResponse) GetResult() WriteResult {
 func (x *UpdateNoticeResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateNoticeResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1152,18 +1170,20 @@ const file_muster_v1_notice_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"e\n" +
 	"\x13CreateNoticeRequest\x12)\n" +
 	"\x06notice\x18\x01 \x01(\v2\x11.muster.v1.NoticeR\x06notice\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"]\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xa0\x01\n" +
 	"\x14CreateNoticeResponse\x12)\n" +
 	"\x06notice\x18\x01 \x01(\v2\x11.muster.v1.NoticeR\x06notice\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x8a\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x8a\x01\n" +
 	"\x13UpdateNoticeRequest\x12)\n" +
 	"\x06notice\x18\x01 \x01(\v2\x11.muster.v1.NoticeR\x06notice\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x8d\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xd0\x01\n" +
 	"\x14UpdateNoticeResponse\x12)\n" +
 	"\x06notice\x18\x01 \x01(\v2\x11.muster.v1.NoticeR\x06notice\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"u\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"u\n" +
 	"\x13DeleteNoticeRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1225,7 +1245,8 @@ var file_muster_v1_notice_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
 	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
 	(ChangeType)(0),               // 21: muster.v1.ChangeType
-	(WriteResult)(0),              // 22: muster.v1.WriteResult
+	(*WarningDetail)(nil),         // 22: muster.v1.WarningDetail
+	(WriteResult)(0),              // 23: muster.v1.WriteResult
 }
 var file_muster_v1_notice_proto_depIdxs = []int32{
 	17, // 0: muster.v1.Notice.meta:type_name -> muster.v1.ObjectMeta
@@ -1246,27 +1267,29 @@ var file_muster_v1_notice_proto_depIdxs = []int32{
 	1,  // 15: muster.v1.WatchNoticesResponse.notice:type_name -> muster.v1.Notice
 	1,  // 16: muster.v1.CreateNoticeRequest.notice:type_name -> muster.v1.Notice
 	1,  // 17: muster.v1.CreateNoticeResponse.notice:type_name -> muster.v1.Notice
-	1,  // 18: muster.v1.UpdateNoticeRequest.notice:type_name -> muster.v1.Notice
-	1,  // 19: muster.v1.UpdateNoticeResponse.notice:type_name -> muster.v1.Notice
-	22, // 20: muster.v1.UpdateNoticeResponse.result:type_name -> muster.v1.WriteResult
-	1,  // 21: muster.v1.DeleteNoticeResponse.notice:type_name -> muster.v1.Notice
-	4,  // 22: muster.v1.NoticeService.GetNotice:input_type -> muster.v1.GetNoticeRequest
-	6,  // 23: muster.v1.NoticeService.ListNotices:input_type -> muster.v1.ListNoticesRequest
-	8,  // 24: muster.v1.NoticeService.WatchNotices:input_type -> muster.v1.WatchNoticesRequest
-	10, // 25: muster.v1.NoticeService.CreateNotice:input_type -> muster.v1.CreateNoticeRequest
-	12, // 26: muster.v1.NoticeService.UpdateNotice:input_type -> muster.v1.UpdateNoticeRequest
-	14, // 27: muster.v1.NoticeService.DeleteNotice:input_type -> muster.v1.DeleteNoticeRequest
-	5,  // 28: muster.v1.NoticeService.GetNotice:output_type -> muster.v1.GetNoticeResponse
-	7,  // 29: muster.v1.NoticeService.ListNotices:output_type -> muster.v1.ListNoticesResponse
-	9,  // 30: muster.v1.NoticeService.WatchNotices:output_type -> muster.v1.WatchNoticesResponse
-	11, // 31: muster.v1.NoticeService.CreateNotice:output_type -> muster.v1.CreateNoticeResponse
-	13, // 32: muster.v1.NoticeService.UpdateNotice:output_type -> muster.v1.UpdateNoticeResponse
-	15, // 33: muster.v1.NoticeService.DeleteNotice:output_type -> muster.v1.DeleteNoticeResponse
-	28, // [28:34] is the sub-list for method output_type
-	22, // [22:28] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	22, // 18: muster.v1.CreateNoticeResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 19: muster.v1.UpdateNoticeRequest.notice:type_name -> muster.v1.Notice
+	1,  // 20: muster.v1.UpdateNoticeResponse.notice:type_name -> muster.v1.Notice
+	23, // 21: muster.v1.UpdateNoticeResponse.result:type_name -> muster.v1.WriteResult
+	22, // 22: muster.v1.UpdateNoticeResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 23: muster.v1.DeleteNoticeResponse.notice:type_name -> muster.v1.Notice
+	4,  // 24: muster.v1.NoticeService.GetNotice:input_type -> muster.v1.GetNoticeRequest
+	6,  // 25: muster.v1.NoticeService.ListNotices:input_type -> muster.v1.ListNoticesRequest
+	8,  // 26: muster.v1.NoticeService.WatchNotices:input_type -> muster.v1.WatchNoticesRequest
+	10, // 27: muster.v1.NoticeService.CreateNotice:input_type -> muster.v1.CreateNoticeRequest
+	12, // 28: muster.v1.NoticeService.UpdateNotice:input_type -> muster.v1.UpdateNoticeRequest
+	14, // 29: muster.v1.NoticeService.DeleteNotice:input_type -> muster.v1.DeleteNoticeRequest
+	5,  // 30: muster.v1.NoticeService.GetNotice:output_type -> muster.v1.GetNoticeResponse
+	7,  // 31: muster.v1.NoticeService.ListNotices:output_type -> muster.v1.ListNoticesResponse
+	9,  // 32: muster.v1.NoticeService.WatchNotices:output_type -> muster.v1.WatchNoticesResponse
+	11, // 33: muster.v1.NoticeService.CreateNotice:output_type -> muster.v1.CreateNoticeResponse
+	13, // 34: muster.v1.NoticeService.UpdateNotice:output_type -> muster.v1.UpdateNoticeResponse
+	15, // 35: muster.v1.NoticeService.DeleteNotice:output_type -> muster.v1.DeleteNoticeResponse
+	30, // [30:36] is the sub-list for method output_type
+	24, // [24:30] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_notice_proto_init() }

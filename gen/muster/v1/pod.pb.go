@@ -4498,9 +4498,11 @@ type CreatePodResponse struct {
 	Pod *Pod `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
 	// Warnings, each starting with a field path. If the pod currently fits on no node, a final warning without a path
 	// explains why.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreatePodResponse) Reset() {
@@ -4543,6 +4545,13 @@ func (x *CreatePodResponse) GetPod() *Pod {
 func (x *CreatePodResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreatePodResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -4619,9 +4628,11 @@ type UpdatePodResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user. A warning about a field starts with the field's path.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdatePodResponse) Reset() {
@@ -4671,6 +4682,13 @@ func (x *UpdatePodResponse) GetResult() WriteResult {
 func (x *UpdatePodResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdatePodResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -6519,18 +6537,20 @@ const file_muster_v1_pod_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"Y\n" +
 	"\x10CreatePodRequest\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"Q\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\x94\x01\n" +
 	"\x11CreatePodResponse\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"~\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"~\n" +
 	"\x10UpdatePodRequest\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x81\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xc4\x01\n" +
 	"\x11UpdatePodResponse\x12 \n" +
 	"\x03pod\x18\x01 \x01(\v2\x0e.muster.v1.PodR\x03pod\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\xb3\x01\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\xb3\x01\n" +
 	"\x10DeletePodRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -6888,9 +6908,10 @@ var file_muster_v1_pod_proto_goTypes = []any{
 	(*Condition)(nil),                // 89: muster.v1.Condition
 	(*timestamppb.Timestamp)(nil),    // 90: google.protobuf.Timestamp
 	(ChangeType)(0),                  // 91: muster.v1.ChangeType
-	(WriteResult)(0),                 // 92: muster.v1.WriteResult
-	(*ObjectReference)(nil),          // 93: muster.v1.ObjectReference
-	(*ProbeAttempt)(nil),             // 94: muster.v1.ProbeAttempt
+	(*WarningDetail)(nil),            // 92: muster.v1.WarningDetail
+	(WriteResult)(0),                 // 93: muster.v1.WriteResult
+	(*ObjectReference)(nil),          // 94: muster.v1.ObjectReference
+	(*ProbeAttempt)(nil),             // 95: muster.v1.ProbeAttempt
 }
 var file_muster_v1_pod_proto_depIdxs = []int32{
 	81,  // 0: muster.v1.Pod.meta:type_name -> muster.v1.ObjectMeta
@@ -6974,61 +6995,63 @@ var file_muster_v1_pod_proto_depIdxs = []int32{
 	18,  // 78: muster.v1.WatchPodsResponse.pod:type_name -> muster.v1.Pod
 	18,  // 79: muster.v1.CreatePodRequest.pod:type_name -> muster.v1.Pod
 	18,  // 80: muster.v1.CreatePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 81: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
-	18,  // 82: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
-	92,  // 83: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
-	82,  // 84: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 85: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
-	18,  // 86: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
-	82,  // 87: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
-	67,  // 88: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
-	68,  // 89: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
-	67,  // 90: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
-	82,  // 91: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
-	18,  // 92: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
-	14,  // 93: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
-	73,  // 94: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
-	78,  // 95: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
-	93,  // 96: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
-	15,  // 97: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
-	79,  // 98: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
-	90,  // 99: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
-	90,  // 100: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
-	90,  // 101: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
-	16,  // 102: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
-	94,  // 103: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
-	49,  // 104: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
-	17,  // 105: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
-	82,  // 106: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
-	50,  // 107: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
-	53,  // 108: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
-	55,  // 109: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
-	57,  // 110: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
-	59,  // 111: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
-	61,  // 112: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
-	63,  // 113: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
-	65,  // 114: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
-	69,  // 115: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
-	71,  // 116: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
-	74,  // 117: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
-	76,  // 118: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
-	51,  // 119: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
-	54,  // 120: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
-	56,  // 121: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
-	58,  // 122: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
-	60,  // 123: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
-	62,  // 124: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
-	64,  // 125: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
-	66,  // 126: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
-	70,  // 127: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
-	72,  // 128: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
-	75,  // 129: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
-	77,  // 130: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
-	119, // [119:131] is the sub-list for method output_type
-	107, // [107:119] is the sub-list for method input_type
-	107, // [107:107] is the sub-list for extension type_name
-	107, // [107:107] is the sub-list for extension extendee
-	0,   // [0:107] is the sub-list for field type_name
+	92,  // 81: muster.v1.CreatePodResponse.warning_details:type_name -> muster.v1.WarningDetail
+	18,  // 82: muster.v1.UpdatePodRequest.pod:type_name -> muster.v1.Pod
+	18,  // 83: muster.v1.UpdatePodResponse.pod:type_name -> muster.v1.Pod
+	93,  // 84: muster.v1.UpdatePodResponse.result:type_name -> muster.v1.WriteResult
+	92,  // 85: muster.v1.UpdatePodResponse.warning_details:type_name -> muster.v1.WarningDetail
+	82,  // 86: muster.v1.DeletePodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 87: muster.v1.DeletePodResponse.pod:type_name -> muster.v1.Pod
+	18,  // 88: muster.v1.MovePodResponse.pod:type_name -> muster.v1.Pod
+	82,  // 89: muster.v1.ReadPodLogsRequest.since:type_name -> google.protobuf.Duration
+	67,  // 90: muster.v1.ExecStart.size:type_name -> muster.v1.TerminalSize
+	68,  // 91: muster.v1.ExecPodRequest.start:type_name -> muster.v1.ExecStart
+	67,  // 92: muster.v1.ExecPodRequest.size:type_name -> muster.v1.TerminalSize
+	82,  // 93: muster.v1.EvictPodRequest.grace:type_name -> google.protobuf.Duration
+	18,  // 94: muster.v1.EvictPodResponse.pod:type_name -> muster.v1.Pod
+	14,  // 95: muster.v1.EvictPodResponse.eviction:type_name -> muster.v1.Eviction
+	73,  // 96: muster.v1.PortForwardPodRequest.start:type_name -> muster.v1.PortForwardStart
+	78,  // 97: muster.v1.GetPodDiagnosisResponse.diagnosis:type_name -> muster.v1.PodDiagnosis
+	94,  // 98: muster.v1.PodDiagnosis.pod:type_name -> muster.v1.ObjectReference
+	15,  // 99: muster.v1.PodDiagnosis.kind:type_name -> muster.v1.DiagnosisKind
+	79,  // 100: muster.v1.PodDiagnosis.steps:type_name -> muster.v1.DiagnosisStep
+	90,  // 101: muster.v1.PodDiagnosis.time:type_name -> google.protobuf.Timestamp
+	90,  // 102: muster.v1.PodDiagnosis.since:type_name -> google.protobuf.Timestamp
+	90,  // 103: muster.v1.DiagnosisStep.time:type_name -> google.protobuf.Timestamp
+	16,  // 104: muster.v1.DiagnosisStep.kind:type_name -> muster.v1.DiagnosisStepKind
+	95,  // 105: muster.v1.DiagnosisStep.attempt:type_name -> muster.v1.ProbeAttempt
+	49,  // 106: muster.v1.DiagnosisStep.terminated:type_name -> muster.v1.ContainerTerminated
+	17,  // 107: muster.v1.DiagnosisStep.phase:type_name -> muster.v1.FailoverPhase
+	82,  // 108: muster.v1.DiagnosisStep.duration:type_name -> google.protobuf.Duration
+	50,  // 109: muster.v1.PodService.GetPod:input_type -> muster.v1.GetPodRequest
+	53,  // 110: muster.v1.PodService.ListPods:input_type -> muster.v1.ListPodsRequest
+	55,  // 111: muster.v1.PodService.WatchPods:input_type -> muster.v1.WatchPodsRequest
+	57,  // 112: muster.v1.PodService.CreatePod:input_type -> muster.v1.CreatePodRequest
+	59,  // 113: muster.v1.PodService.UpdatePod:input_type -> muster.v1.UpdatePodRequest
+	61,  // 114: muster.v1.PodService.DeletePod:input_type -> muster.v1.DeletePodRequest
+	63,  // 115: muster.v1.PodService.MovePod:input_type -> muster.v1.MovePodRequest
+	65,  // 116: muster.v1.PodService.ReadPodLogs:input_type -> muster.v1.ReadPodLogsRequest
+	69,  // 117: muster.v1.PodService.ExecPod:input_type -> muster.v1.ExecPodRequest
+	71,  // 118: muster.v1.PodService.EvictPod:input_type -> muster.v1.EvictPodRequest
+	74,  // 119: muster.v1.PodService.PortForwardPod:input_type -> muster.v1.PortForwardPodRequest
+	76,  // 120: muster.v1.PodService.GetPodDiagnosis:input_type -> muster.v1.GetPodDiagnosisRequest
+	51,  // 121: muster.v1.PodService.GetPod:output_type -> muster.v1.GetPodResponse
+	54,  // 122: muster.v1.PodService.ListPods:output_type -> muster.v1.ListPodsResponse
+	56,  // 123: muster.v1.PodService.WatchPods:output_type -> muster.v1.WatchPodsResponse
+	58,  // 124: muster.v1.PodService.CreatePod:output_type -> muster.v1.CreatePodResponse
+	60,  // 125: muster.v1.PodService.UpdatePod:output_type -> muster.v1.UpdatePodResponse
+	62,  // 126: muster.v1.PodService.DeletePod:output_type -> muster.v1.DeletePodResponse
+	64,  // 127: muster.v1.PodService.MovePod:output_type -> muster.v1.MovePodResponse
+	66,  // 128: muster.v1.PodService.ReadPodLogs:output_type -> muster.v1.ReadPodLogsResponse
+	70,  // 129: muster.v1.PodService.ExecPod:output_type -> muster.v1.ExecPodResponse
+	72,  // 130: muster.v1.PodService.EvictPod:output_type -> muster.v1.EvictPodResponse
+	75,  // 131: muster.v1.PodService.PortForwardPod:output_type -> muster.v1.PortForwardPodResponse
+	77,  // 132: muster.v1.PodService.GetPodDiagnosis:output_type -> muster.v1.GetPodDiagnosisResponse
+	121, // [121:133] is the sub-list for method output_type
+	109, // [109:121] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_pod_proto_init() }

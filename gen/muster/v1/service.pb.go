@@ -1158,9 +1158,11 @@ type CreateServiceResponse struct {
 	// The stored object, with defaults applied.
 	Service *Service `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateServiceResponse) Reset() {
@@ -1203,6 +1205,13 @@ func (x *CreateServiceResponse) GetService() *Service {
 func (x *CreateServiceResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateServiceResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1279,9 +1288,11 @@ type UpdateServiceResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateServiceResponse) Reset() {
@@ -1331,6 +1342,13 @@ func (x *UpdateServiceResponse) GetResult() WriteResult {
 func (x *UpdateServiceResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateServiceResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -2105,18 +2123,20 @@ const file_muster_v1_service_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"i\n" +
 	"\x14CreateServiceRequest\x12,\n" +
 	"\aservice\x18\x01 \x01(\v2\x12.muster.v1.ServiceR\aservice\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"a\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xa4\x01\n" +
 	"\x15CreateServiceResponse\x12,\n" +
 	"\aservice\x18\x01 \x01(\v2\x12.muster.v1.ServiceR\aservice\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x8e\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x8e\x01\n" +
 	"\x14UpdateServiceRequest\x12,\n" +
 	"\aservice\x18\x01 \x01(\v2\x12.muster.v1.ServiceR\aservice\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\x91\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xd4\x01\n" +
 	"\x15UpdateServiceResponse\x12,\n" +
 	"\aservice\x18\x01 \x01(\v2\x12.muster.v1.ServiceR\aservice\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"Z\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"Z\n" +
 	"\x14DeleteServiceRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -2239,7 +2259,8 @@ var file_muster_v1_service_proto_goTypes = []any{
 	(Protocol)(0),                   // 34: muster.v1.Protocol
 	(*PortReference)(nil),           // 35: muster.v1.PortReference
 	(ChangeType)(0),                 // 36: muster.v1.ChangeType
-	(WriteResult)(0),                // 37: muster.v1.WriteResult
+	(*WarningDetail)(nil),           // 37: muster.v1.WarningDetail
+	(WriteResult)(0),                // 38: muster.v1.WriteResult
 }
 var file_muster_v1_service_proto_depIdxs = []int32{
 	33, // 0: muster.v1.Service.meta:type_name -> muster.v1.ObjectMeta
@@ -2264,47 +2285,49 @@ var file_muster_v1_service_proto_depIdxs = []int32{
 	3,  // 19: muster.v1.WatchServicesResponse.service:type_name -> muster.v1.Service
 	3,  // 20: muster.v1.CreateServiceRequest.service:type_name -> muster.v1.Service
 	3,  // 21: muster.v1.CreateServiceResponse.service:type_name -> muster.v1.Service
-	3,  // 22: muster.v1.UpdateServiceRequest.service:type_name -> muster.v1.Service
-	3,  // 23: muster.v1.UpdateServiceResponse.service:type_name -> muster.v1.Service
-	37, // 24: muster.v1.UpdateServiceResponse.result:type_name -> muster.v1.WriteResult
-	3,  // 25: muster.v1.DeleteServiceResponse.service:type_name -> muster.v1.Service
-	6,  // 26: muster.v1.GetEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	9,  // 27: muster.v1.ListEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
-	6,  // 28: muster.v1.ListEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	9,  // 29: muster.v1.WatchEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
-	36, // 30: muster.v1.WatchEndpointsResponse.type:type_name -> muster.v1.ChangeType
-	6,  // 31: muster.v1.WatchEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	6,  // 32: muster.v1.UpdateEndpointsRequest.endpoints:type_name -> muster.v1.Endpoints
-	6,  // 33: muster.v1.UpdateEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	37, // 34: muster.v1.UpdateEndpointsResponse.result:type_name -> muster.v1.WriteResult
-	6,  // 35: muster.v1.DeleteEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
-	10, // 36: muster.v1.ServiceService.GetService:input_type -> muster.v1.GetServiceRequest
-	12, // 37: muster.v1.ServiceService.ListServices:input_type -> muster.v1.ListServicesRequest
-	14, // 38: muster.v1.ServiceService.WatchServices:input_type -> muster.v1.WatchServicesRequest
-	16, // 39: muster.v1.ServiceService.CreateService:input_type -> muster.v1.CreateServiceRequest
-	18, // 40: muster.v1.ServiceService.UpdateService:input_type -> muster.v1.UpdateServiceRequest
-	20, // 41: muster.v1.ServiceService.DeleteService:input_type -> muster.v1.DeleteServiceRequest
-	22, // 42: muster.v1.EndpointsService.GetEndpoints:input_type -> muster.v1.GetEndpointsRequest
-	24, // 43: muster.v1.EndpointsService.ListEndpoints:input_type -> muster.v1.ListEndpointsRequest
-	26, // 44: muster.v1.EndpointsService.WatchEndpoints:input_type -> muster.v1.WatchEndpointsRequest
-	28, // 45: muster.v1.EndpointsService.UpdateEndpoints:input_type -> muster.v1.UpdateEndpointsRequest
-	30, // 46: muster.v1.EndpointsService.DeleteEndpoints:input_type -> muster.v1.DeleteEndpointsRequest
-	11, // 47: muster.v1.ServiceService.GetService:output_type -> muster.v1.GetServiceResponse
-	13, // 48: muster.v1.ServiceService.ListServices:output_type -> muster.v1.ListServicesResponse
-	15, // 49: muster.v1.ServiceService.WatchServices:output_type -> muster.v1.WatchServicesResponse
-	17, // 50: muster.v1.ServiceService.CreateService:output_type -> muster.v1.CreateServiceResponse
-	19, // 51: muster.v1.ServiceService.UpdateService:output_type -> muster.v1.UpdateServiceResponse
-	21, // 52: muster.v1.ServiceService.DeleteService:output_type -> muster.v1.DeleteServiceResponse
-	23, // 53: muster.v1.EndpointsService.GetEndpoints:output_type -> muster.v1.GetEndpointsResponse
-	25, // 54: muster.v1.EndpointsService.ListEndpoints:output_type -> muster.v1.ListEndpointsResponse
-	27, // 55: muster.v1.EndpointsService.WatchEndpoints:output_type -> muster.v1.WatchEndpointsResponse
-	29, // 56: muster.v1.EndpointsService.UpdateEndpoints:output_type -> muster.v1.UpdateEndpointsResponse
-	31, // 57: muster.v1.EndpointsService.DeleteEndpoints:output_type -> muster.v1.DeleteEndpointsResponse
-	47, // [47:58] is the sub-list for method output_type
-	36, // [36:47] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	37, // 22: muster.v1.CreateServiceResponse.warning_details:type_name -> muster.v1.WarningDetail
+	3,  // 23: muster.v1.UpdateServiceRequest.service:type_name -> muster.v1.Service
+	3,  // 24: muster.v1.UpdateServiceResponse.service:type_name -> muster.v1.Service
+	38, // 25: muster.v1.UpdateServiceResponse.result:type_name -> muster.v1.WriteResult
+	37, // 26: muster.v1.UpdateServiceResponse.warning_details:type_name -> muster.v1.WarningDetail
+	3,  // 27: muster.v1.DeleteServiceResponse.service:type_name -> muster.v1.Service
+	6,  // 28: muster.v1.GetEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	9,  // 29: muster.v1.ListEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
+	6,  // 30: muster.v1.ListEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	9,  // 31: muster.v1.WatchEndpointsRequest.filter:type_name -> muster.v1.ServiceFilter
+	36, // 32: muster.v1.WatchEndpointsResponse.type:type_name -> muster.v1.ChangeType
+	6,  // 33: muster.v1.WatchEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	6,  // 34: muster.v1.UpdateEndpointsRequest.endpoints:type_name -> muster.v1.Endpoints
+	6,  // 35: muster.v1.UpdateEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	38, // 36: muster.v1.UpdateEndpointsResponse.result:type_name -> muster.v1.WriteResult
+	6,  // 37: muster.v1.DeleteEndpointsResponse.endpoints:type_name -> muster.v1.Endpoints
+	10, // 38: muster.v1.ServiceService.GetService:input_type -> muster.v1.GetServiceRequest
+	12, // 39: muster.v1.ServiceService.ListServices:input_type -> muster.v1.ListServicesRequest
+	14, // 40: muster.v1.ServiceService.WatchServices:input_type -> muster.v1.WatchServicesRequest
+	16, // 41: muster.v1.ServiceService.CreateService:input_type -> muster.v1.CreateServiceRequest
+	18, // 42: muster.v1.ServiceService.UpdateService:input_type -> muster.v1.UpdateServiceRequest
+	20, // 43: muster.v1.ServiceService.DeleteService:input_type -> muster.v1.DeleteServiceRequest
+	22, // 44: muster.v1.EndpointsService.GetEndpoints:input_type -> muster.v1.GetEndpointsRequest
+	24, // 45: muster.v1.EndpointsService.ListEndpoints:input_type -> muster.v1.ListEndpointsRequest
+	26, // 46: muster.v1.EndpointsService.WatchEndpoints:input_type -> muster.v1.WatchEndpointsRequest
+	28, // 47: muster.v1.EndpointsService.UpdateEndpoints:input_type -> muster.v1.UpdateEndpointsRequest
+	30, // 48: muster.v1.EndpointsService.DeleteEndpoints:input_type -> muster.v1.DeleteEndpointsRequest
+	11, // 49: muster.v1.ServiceService.GetService:output_type -> muster.v1.GetServiceResponse
+	13, // 50: muster.v1.ServiceService.ListServices:output_type -> muster.v1.ListServicesResponse
+	15, // 51: muster.v1.ServiceService.WatchServices:output_type -> muster.v1.WatchServicesResponse
+	17, // 52: muster.v1.ServiceService.CreateService:output_type -> muster.v1.CreateServiceResponse
+	19, // 53: muster.v1.ServiceService.UpdateService:output_type -> muster.v1.UpdateServiceResponse
+	21, // 54: muster.v1.ServiceService.DeleteService:output_type -> muster.v1.DeleteServiceResponse
+	23, // 55: muster.v1.EndpointsService.GetEndpoints:output_type -> muster.v1.GetEndpointsResponse
+	25, // 56: muster.v1.EndpointsService.ListEndpoints:output_type -> muster.v1.ListEndpointsResponse
+	27, // 57: muster.v1.EndpointsService.WatchEndpoints:output_type -> muster.v1.WatchEndpointsResponse
+	29, // 58: muster.v1.EndpointsService.UpdateEndpoints:output_type -> muster.v1.UpdateEndpointsResponse
+	31, // 59: muster.v1.EndpointsService.DeleteEndpoints:output_type -> muster.v1.DeleteEndpointsResponse
+	49, // [49:60] is the sub-list for method output_type
+	38, // [38:49] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_service_proto_init() }

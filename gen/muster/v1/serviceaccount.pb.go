@@ -488,9 +488,11 @@ type CreateServiceAccountResponse struct {
 	// The stored object, with defaults applied.
 	ServiceAccount *ServiceAccount `protobuf:"bytes,1,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateServiceAccountResponse) Reset() {
@@ -533,6 +535,13 @@ func (x *CreateServiceAccountResponse) GetServiceAccount() *ServiceAccount {
 func (x *CreateServiceAccountResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateServiceAccountResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -609,9 +618,11 @@ type UpdateServiceAccountResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateServiceAccountResponse) Reset() {
@@ -661,6 +672,13 @@ func (x *UpdateServiceAccountResponse) GetResult() WriteResult {
 func (x *UpdateServiceAccountResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateServiceAccountResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -879,18 +897,20 @@ const file_muster_v1_serviceaccount_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"\x86\x01\n" +
 	"\x1bCreateServiceAccountRequest\x12B\n" +
 	"\x0fservice_account\x18\x01 \x01(\v2\x19.muster.v1.ServiceAccountR\x0eserviceAccount\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"~\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xc1\x01\n" +
 	"\x1cCreateServiceAccountResponse\x12B\n" +
 	"\x0fservice_account\x18\x01 \x01(\v2\x19.muster.v1.ServiceAccountR\x0eserviceAccount\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\xab\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\xab\x01\n" +
 	"\x1bUpdateServiceAccountRequest\x12B\n" +
 	"\x0fservice_account\x18\x01 \x01(\v2\x19.muster.v1.ServiceAccountR\x0eserviceAccount\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xae\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xf1\x01\n" +
 	"\x1cUpdateServiceAccountResponse\x12B\n" +
 	"\x0fservice_account\x18\x01 \x01(\v2\x19.muster.v1.ServiceAccountR\x0eserviceAccount\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"}\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"}\n" +
 	"\x1bDeleteServiceAccountRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -940,7 +960,8 @@ var file_muster_v1_serviceaccount_proto_goTypes = []any{
 	(*ServiceAccountFilter)(nil),         // 13: muster.v1.ServiceAccountFilter
 	(*ObjectMeta)(nil),                   // 14: muster.v1.ObjectMeta
 	(ChangeType)(0),                      // 15: muster.v1.ChangeType
-	(WriteResult)(0),                     // 16: muster.v1.WriteResult
+	(*WarningDetail)(nil),                // 16: muster.v1.WarningDetail
+	(WriteResult)(0),                     // 17: muster.v1.WriteResult
 }
 var file_muster_v1_serviceaccount_proto_depIdxs = []int32{
 	14, // 0: muster.v1.ServiceAccount.meta:type_name -> muster.v1.ObjectMeta
@@ -952,27 +973,29 @@ var file_muster_v1_serviceaccount_proto_depIdxs = []int32{
 	0,  // 6: muster.v1.WatchServiceAccountsResponse.service_account:type_name -> muster.v1.ServiceAccount
 	0,  // 7: muster.v1.CreateServiceAccountRequest.service_account:type_name -> muster.v1.ServiceAccount
 	0,  // 8: muster.v1.CreateServiceAccountResponse.service_account:type_name -> muster.v1.ServiceAccount
-	0,  // 9: muster.v1.UpdateServiceAccountRequest.service_account:type_name -> muster.v1.ServiceAccount
-	0,  // 10: muster.v1.UpdateServiceAccountResponse.service_account:type_name -> muster.v1.ServiceAccount
-	16, // 11: muster.v1.UpdateServiceAccountResponse.result:type_name -> muster.v1.WriteResult
-	0,  // 12: muster.v1.DeleteServiceAccountResponse.service_account:type_name -> muster.v1.ServiceAccount
-	1,  // 13: muster.v1.ServiceAccountService.GetServiceAccount:input_type -> muster.v1.GetServiceAccountRequest
-	3,  // 14: muster.v1.ServiceAccountService.ListServiceAccounts:input_type -> muster.v1.ListServiceAccountsRequest
-	5,  // 15: muster.v1.ServiceAccountService.WatchServiceAccounts:input_type -> muster.v1.WatchServiceAccountsRequest
-	7,  // 16: muster.v1.ServiceAccountService.CreateServiceAccount:input_type -> muster.v1.CreateServiceAccountRequest
-	9,  // 17: muster.v1.ServiceAccountService.UpdateServiceAccount:input_type -> muster.v1.UpdateServiceAccountRequest
-	11, // 18: muster.v1.ServiceAccountService.DeleteServiceAccount:input_type -> muster.v1.DeleteServiceAccountRequest
-	2,  // 19: muster.v1.ServiceAccountService.GetServiceAccount:output_type -> muster.v1.GetServiceAccountResponse
-	4,  // 20: muster.v1.ServiceAccountService.ListServiceAccounts:output_type -> muster.v1.ListServiceAccountsResponse
-	6,  // 21: muster.v1.ServiceAccountService.WatchServiceAccounts:output_type -> muster.v1.WatchServiceAccountsResponse
-	8,  // 22: muster.v1.ServiceAccountService.CreateServiceAccount:output_type -> muster.v1.CreateServiceAccountResponse
-	10, // 23: muster.v1.ServiceAccountService.UpdateServiceAccount:output_type -> muster.v1.UpdateServiceAccountResponse
-	12, // 24: muster.v1.ServiceAccountService.DeleteServiceAccount:output_type -> muster.v1.DeleteServiceAccountResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	16, // 9: muster.v1.CreateServiceAccountResponse.warning_details:type_name -> muster.v1.WarningDetail
+	0,  // 10: muster.v1.UpdateServiceAccountRequest.service_account:type_name -> muster.v1.ServiceAccount
+	0,  // 11: muster.v1.UpdateServiceAccountResponse.service_account:type_name -> muster.v1.ServiceAccount
+	17, // 12: muster.v1.UpdateServiceAccountResponse.result:type_name -> muster.v1.WriteResult
+	16, // 13: muster.v1.UpdateServiceAccountResponse.warning_details:type_name -> muster.v1.WarningDetail
+	0,  // 14: muster.v1.DeleteServiceAccountResponse.service_account:type_name -> muster.v1.ServiceAccount
+	1,  // 15: muster.v1.ServiceAccountService.GetServiceAccount:input_type -> muster.v1.GetServiceAccountRequest
+	3,  // 16: muster.v1.ServiceAccountService.ListServiceAccounts:input_type -> muster.v1.ListServiceAccountsRequest
+	5,  // 17: muster.v1.ServiceAccountService.WatchServiceAccounts:input_type -> muster.v1.WatchServiceAccountsRequest
+	7,  // 18: muster.v1.ServiceAccountService.CreateServiceAccount:input_type -> muster.v1.CreateServiceAccountRequest
+	9,  // 19: muster.v1.ServiceAccountService.UpdateServiceAccount:input_type -> muster.v1.UpdateServiceAccountRequest
+	11, // 20: muster.v1.ServiceAccountService.DeleteServiceAccount:input_type -> muster.v1.DeleteServiceAccountRequest
+	2,  // 21: muster.v1.ServiceAccountService.GetServiceAccount:output_type -> muster.v1.GetServiceAccountResponse
+	4,  // 22: muster.v1.ServiceAccountService.ListServiceAccounts:output_type -> muster.v1.ListServiceAccountsResponse
+	6,  // 23: muster.v1.ServiceAccountService.WatchServiceAccounts:output_type -> muster.v1.WatchServiceAccountsResponse
+	8,  // 24: muster.v1.ServiceAccountService.CreateServiceAccount:output_type -> muster.v1.CreateServiceAccountResponse
+	10, // 25: muster.v1.ServiceAccountService.UpdateServiceAccount:output_type -> muster.v1.UpdateServiceAccountResponse
+	12, // 26: muster.v1.ServiceAccountService.DeleteServiceAccount:output_type -> muster.v1.DeleteServiceAccountResponse
+	21, // [21:27] is the sub-list for method output_type
+	15, // [15:21] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_serviceaccount_proto_init() }

@@ -1133,9 +1133,11 @@ type CreateStatefulSetResponse struct {
 	// The stored object, with defaults applied.
 	StatefulSet *StatefulSet `protobuf:"bytes,1,opt,name=stateful_set,json=statefulSet,proto3" json:"stateful_set,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,2,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,3,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateStatefulSetResponse) Reset() {
@@ -1178,6 +1180,13 @@ func (x *CreateStatefulSetResponse) GetStatefulSet() *StatefulSet {
 func (x *CreateStatefulSetResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *CreateStatefulSetResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1254,9 +1263,11 @@ type UpdateStatefulSetResponse struct {
 	// Whether the object was created, changed or left unchanged.
 	Result WriteResult `protobuf:"varint,2,opt,name=result,proto3,enum=muster.v1.WriteResult" json:"result,omitempty"`
 	// Warnings to show to the user.
-	Warnings      []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Warnings []string `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Facts about the warnings, for programs.
+	WarningDetails []*WarningDetail `protobuf:"bytes,4,rep,name=warning_details,json=warningDetails,proto3" json:"warning_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateStatefulSetResponse) Reset() {
@@ -1306,6 +1317,13 @@ func (x *UpdateStatefulSetResponse) GetResult() WriteResult {
 func (x *UpdateStatefulSetResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
+	}
+	return nil
+}
+
+func (x *UpdateStatefulSetResponse) GetWarningDetails() []*WarningDetail {
+	if x != nil {
+		return x.WarningDetails
 	}
 	return nil
 }
@@ -1584,18 +1602,20 @@ const file_muster_v1_statefulset_proto_rawDesc = "" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\"z\n" +
 	"\x18CreateStatefulSetRequest\x129\n" +
 	"\fstateful_set\x18\x01 \x01(\v2\x16.muster.v1.StatefulSetR\vstatefulSet\x12#\n" +
-	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"r\n" +
+	"\rvalidate_only\x18\x02 \x01(\bR\fvalidateOnly\"\xb5\x01\n" +
 	"\x19CreateStatefulSetResponse\x129\n" +
 	"\fstateful_set\x18\x01 \x01(\v2\x16.muster.v1.StatefulSetR\vstatefulSet\x12\x1a\n" +
-	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"\x9f\x01\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x03 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"\x9f\x01\n" +
 	"\x18UpdateStatefulSetRequest\x129\n" +
 	"\fstateful_set\x18\x01 \x01(\v2\x16.muster.v1.StatefulSetR\vstatefulSet\x12#\n" +
 	"\rallow_missing\x18\x02 \x01(\bR\fallowMissing\x12#\n" +
-	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xa2\x01\n" +
+	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\"\xe5\x01\n" +
 	"\x19UpdateStatefulSetResponse\x129\n" +
 	"\fstateful_set\x18\x01 \x01(\v2\x16.muster.v1.StatefulSetR\vstatefulSet\x12.\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"z\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\x12A\n" +
+	"\x0fwarning_details\x18\x04 \x03(\v2\x18.muster.v1.WarningDetailR\x0ewarningDetails\"z\n" +
 	"\x18DeleteStatefulSetRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1668,7 +1688,8 @@ var file_muster_v1_statefulset_proto_goTypes = []any{
 	(*IntOrPercent)(nil),                     // 30: muster.v1.IntOrPercent
 	(*ControllerRevision)(nil),               // 31: muster.v1.ControllerRevision
 	(ChangeType)(0),                          // 32: muster.v1.ChangeType
-	(WriteResult)(0),                         // 33: muster.v1.WriteResult
+	(*WarningDetail)(nil),                    // 33: muster.v1.WarningDetail
+	(WriteResult)(0),                         // 34: muster.v1.WriteResult
 }
 var file_muster_v1_statefulset_proto_depIdxs = []int32{
 	25, // 0: muster.v1.StatefulSet.meta:type_name -> muster.v1.ObjectMeta
@@ -1695,29 +1716,31 @@ var file_muster_v1_statefulset_proto_depIdxs = []int32{
 	2,  // 21: muster.v1.WatchStatefulSetsResponse.stateful_set:type_name -> muster.v1.StatefulSet
 	2,  // 22: muster.v1.CreateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
 	2,  // 23: muster.v1.CreateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	2,  // 24: muster.v1.UpdateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
-	2,  // 25: muster.v1.UpdateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	33, // 26: muster.v1.UpdateStatefulSetResponse.result:type_name -> muster.v1.WriteResult
-	2,  // 27: muster.v1.DeleteStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
-	9,  // 28: muster.v1.StatefulSetService.GetStatefulSet:input_type -> muster.v1.GetStatefulSetRequest
-	11, // 29: muster.v1.StatefulSetService.ListStatefulSets:input_type -> muster.v1.ListStatefulSetsRequest
-	13, // 30: muster.v1.StatefulSetService.WatchStatefulSets:input_type -> muster.v1.WatchStatefulSetsRequest
-	15, // 31: muster.v1.StatefulSetService.CreateStatefulSet:input_type -> muster.v1.CreateStatefulSetRequest
-	17, // 32: muster.v1.StatefulSetService.UpdateStatefulSet:input_type -> muster.v1.UpdateStatefulSetRequest
-	19, // 33: muster.v1.StatefulSetService.DeleteStatefulSet:input_type -> muster.v1.DeleteStatefulSetRequest
-	7,  // 34: muster.v1.StatefulSetService.ListStatefulSetRevisions:input_type -> muster.v1.ListStatefulSetRevisionsRequest
-	10, // 35: muster.v1.StatefulSetService.GetStatefulSet:output_type -> muster.v1.GetStatefulSetResponse
-	12, // 36: muster.v1.StatefulSetService.ListStatefulSets:output_type -> muster.v1.ListStatefulSetsResponse
-	14, // 37: muster.v1.StatefulSetService.WatchStatefulSets:output_type -> muster.v1.WatchStatefulSetsResponse
-	16, // 38: muster.v1.StatefulSetService.CreateStatefulSet:output_type -> muster.v1.CreateStatefulSetResponse
-	18, // 39: muster.v1.StatefulSetService.UpdateStatefulSet:output_type -> muster.v1.UpdateStatefulSetResponse
-	20, // 40: muster.v1.StatefulSetService.DeleteStatefulSet:output_type -> muster.v1.DeleteStatefulSetResponse
-	8,  // 41: muster.v1.StatefulSetService.ListStatefulSetRevisions:output_type -> muster.v1.ListStatefulSetRevisionsResponse
-	35, // [35:42] is the sub-list for method output_type
-	28, // [28:35] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	33, // 24: muster.v1.CreateStatefulSetResponse.warning_details:type_name -> muster.v1.WarningDetail
+	2,  // 25: muster.v1.UpdateStatefulSetRequest.stateful_set:type_name -> muster.v1.StatefulSet
+	2,  // 26: muster.v1.UpdateStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	34, // 27: muster.v1.UpdateStatefulSetResponse.result:type_name -> muster.v1.WriteResult
+	33, // 28: muster.v1.UpdateStatefulSetResponse.warning_details:type_name -> muster.v1.WarningDetail
+	2,  // 29: muster.v1.DeleteStatefulSetResponse.stateful_set:type_name -> muster.v1.StatefulSet
+	9,  // 30: muster.v1.StatefulSetService.GetStatefulSet:input_type -> muster.v1.GetStatefulSetRequest
+	11, // 31: muster.v1.StatefulSetService.ListStatefulSets:input_type -> muster.v1.ListStatefulSetsRequest
+	13, // 32: muster.v1.StatefulSetService.WatchStatefulSets:input_type -> muster.v1.WatchStatefulSetsRequest
+	15, // 33: muster.v1.StatefulSetService.CreateStatefulSet:input_type -> muster.v1.CreateStatefulSetRequest
+	17, // 34: muster.v1.StatefulSetService.UpdateStatefulSet:input_type -> muster.v1.UpdateStatefulSetRequest
+	19, // 35: muster.v1.StatefulSetService.DeleteStatefulSet:input_type -> muster.v1.DeleteStatefulSetRequest
+	7,  // 36: muster.v1.StatefulSetService.ListStatefulSetRevisions:input_type -> muster.v1.ListStatefulSetRevisionsRequest
+	10, // 37: muster.v1.StatefulSetService.GetStatefulSet:output_type -> muster.v1.GetStatefulSetResponse
+	12, // 38: muster.v1.StatefulSetService.ListStatefulSets:output_type -> muster.v1.ListStatefulSetsResponse
+	14, // 39: muster.v1.StatefulSetService.WatchStatefulSets:output_type -> muster.v1.WatchStatefulSetsResponse
+	16, // 40: muster.v1.StatefulSetService.CreateStatefulSet:output_type -> muster.v1.CreateStatefulSetResponse
+	18, // 41: muster.v1.StatefulSetService.UpdateStatefulSet:output_type -> muster.v1.UpdateStatefulSetResponse
+	20, // 42: muster.v1.StatefulSetService.DeleteStatefulSet:output_type -> muster.v1.DeleteStatefulSetResponse
+	8,  // 43: muster.v1.StatefulSetService.ListStatefulSetRevisions:output_type -> muster.v1.ListStatefulSetRevisionsResponse
+	37, // [37:44] is the sub-list for method output_type
+	30, // [30:37] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_statefulset_proto_init() }

@@ -91,7 +91,8 @@ func TestStandardMethodsCarryEveryField(t *testing.T) {
 				continue
 			}
 			check(m.Input(), &Request{"ns", "a", "uid", "k=v", "node", "Pod", 1, "token", 2, since, "c", 1, 1, object, true, true}, &Request{})
-			check(m.Output(), &Response{object, 1, []string{"w", "x"}, []Message{object, object}, "token", 2, 3}, &Response{})
+			details := []*musterv1.WarningDetail{{Index: 1, Field: "spec"}}
+			check(m.Output(), &Response{object, 1, []string{"w", "x"}, details, []Message{object, object}, "token", 2, 3}, &Response{})
 		}
 	}
 }

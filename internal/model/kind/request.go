@@ -46,6 +46,8 @@ type Response struct {
 	Object   Message
 	Result   musterv1.WriteResult `proto:"result"`
 	Warnings []string             `proto:"warnings"`
+	// WarningDetails is always empty if the coordinator is of an older build.
+	WarningDetails []*musterv1.WarningDetail `proto:"warning_details"`
 
 	Objects       []Message
 	NextPageToken string              `proto:"next_page_token"`
@@ -53,8 +55,18 @@ type Response struct {
 	Type          musterv1.ChangeType `proto:"type"`
 }
 
-// fieldIndexes caches the results of fieldIndex by field descriptor. Without the cache, a watch would
-// repeat the search for every message that it sends.
+// DetailOfWarning returns the detail about the warning with the given index, or nil.
+func DetailOfWarning(details []*musterv1.WarningDetail, index int) *musterv1.WarningDetail {
+	for _, detail := range details {
+		if int(detail.GetIndex()) == index {
+			return detail
+		}
+	}
+	return nil
+}
+
+// fieldIndexes caches the results of fieldIndex by field descriptor. Without the cache, a watch would repeat the search for every
+// message that it sends.
 var fieldIndexes sync.Map
 
 // structField returns the field of a *Request or *Response that corresponds to f, or the zero Value.

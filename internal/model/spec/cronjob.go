@@ -82,6 +82,8 @@ type CronJobStatus struct {
 	// MissedSince is the start of the current period in which runs have been due, but no pod has started for them. The alert about missed runs
 	// uses this time. It is zero while the CronJob is suspended, and while a Job runs.
 	MissedSince time.Time
+	// Suspended is the value of Spec.Suspend that the leader has last seen. If only this field is true, the CronJob has just been resumed.
+	Suspended bool
 }
 
 // AnnotationScheduledTime has the time at which a CronJob's Job was due, in RFC 3339.

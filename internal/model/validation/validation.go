@@ -41,6 +41,8 @@ type FieldError struct {
 	// Remedy tells the user how to change an immutable field in another way. If Remedy is empty, the
 	// method Detail advises the user to replace the object.
 	Remedy string
+	// MissingKind and MissingName are set in a warning that the field refers to an object that does not exist.
+	MissingKind, MissingName string
 }
 
 // ReasonImmutable is the reason of an error about an immutable field.

@@ -314,6 +314,7 @@ func (c *decoding) cronJobStatus(context *parser, source *v11.CronJobStatus) *sp
 		specCronJobStatus.ObservedSchedule = (*source).ObservedSchedule
 		specCronJobStatus.SkippedUntil = decodeTime(context, (*source).SkippedUntil)
 		specCronJobStatus.MissedSince = decodeTime(context, (*source).MissedSince)
+		specCronJobStatus.Suspended = (*source).Suspended
 		pSpecCronJobStatus = &specCronJobStatus
 	}
 	return pSpecCronJobStatus
@@ -973,6 +974,7 @@ func (c *decoding) pMusterv1CronJobStatusToSpecCronJobStatus(source *v11.CronJob
 		specCronJobStatus.ObservedSchedule = (*source).ObservedSchedule
 		specCronJobStatus.SkippedUntil = decodeTime(context, (*source).SkippedUntil)
 		specCronJobStatus.MissedSince = decodeTime(context, (*source).MissedSince)
+		specCronJobStatus.Suspended = (*source).Suspended
 	}
 	return specCronJobStatus
 }
@@ -2835,6 +2837,7 @@ func (c *encoding) cronJobStatus(source *spec.CronJobStatus) *v11.CronJobStatus 
 		musterv1CronJobStatus.ObservedSchedule = (*source).ObservedSchedule
 		musterv1CronJobStatus.SkippedUntil = encodeTime((*source).SkippedUntil)
 		musterv1CronJobStatus.MissedSince = encodeTime((*source).MissedSince)
+		musterv1CronJobStatus.Suspended = (*source).Suspended
 		pMusterv1CronJobStatus = &musterv1CronJobStatus
 	}
 	return pMusterv1CronJobStatus
@@ -4041,6 +4044,7 @@ func (c *encoding) specCronJobStatusToPMusterv1CronJobStatus(source spec.CronJob
 	musterv1CronJobStatus.ObservedSchedule = source.ObservedSchedule
 	musterv1CronJobStatus.SkippedUntil = encodeTime(source.SkippedUntil)
 	musterv1CronJobStatus.MissedSince = encodeTime(source.MissedSince)
+	musterv1CronJobStatus.Suspended = source.Suspended
 	return &musterv1CronJobStatus
 }
 func (c *encoding) specDNSOptionToPMusterv1DnsOption(source spec.DNSOption) *v11.DnsOption {
