@@ -10,9 +10,6 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-const cronJobSuspended = `it is suspended. To resume it, set spec.suspend to false and run "muster apply -f FILE". ` +
-	"The latest missed run then starts at once, unless startingDeadlineSeconds has passed"
-
 // decideCronJob creates a Job when one is due, and deletes old ones. Of several missed runs, it starts only the latest, as in Kubernetes.
 //
 // A leader change must neither lose a run nor start it twice. Three rules ensure that:
@@ -150,10 +147,7 @@ func (c *cronJob) findDue() {
 	if c.Status.Waiting != "" {
 		first = c.Now
 	}
-	// The status has no field that records a suspension. To detect that the CronJob was suspended until now, compare Waiting with
-	// the message that advance stores for a suspension. If a new version of muster changes that message, this check misses the
-	// CronJobs that are suspended during the upgrade.
-	resumed := c.Status.Waiting == cronJobSuspended
+	resumed := c.Status.Suspended
 	eventType := spec.EventWarning
 	if resumed || c.JobRuns {
 		eventType = spec.EventNormal
@@ -190,9 +184,11 @@ func (c *cronJob) manualRun() string {
 // advance starts the due run, or records why no run can start.
 func (c *cronJob) advance() {
 	st := &c.status
+	st.Suspended = c.Spec.Suspend
 	if c.Spec.Suspend {
 		st.MissedSince = time.Time{}
-		c.waitFor(spec.EventNormal, "Suspended", cronJobSuspended)
+		c.waitFor(spec.EventNormal, "Suspended", `it is suspended. To resume it, set spec.suspend to false and run "muster apply -f FILE". `+
+			"The latest missed run then starts at once, unless startingDeadlineSeconds has passed")
 		return
 	}
 	c.findDue()

@@ -135,6 +135,14 @@ func TestTheTimeOfASuspensionIsNotMissed(t *testing.T) {
 		d.mustStart("03:30", "03:00", "Normal MissSchedule")
 		d.mustMissSince("03:30")
 	})
+	onCronDay(t, "an older build has stored the suspension", func(d *cronDay) {
+		d.Spec.Suspend = true
+		d.Status.Waiting = "it is suspended, in other words"
+		d.mustStart("00:30", "", "Normal Suspended")
+		d.Spec.Suspend = false
+		d.Status.Waiting = "it is suspended, in other words"
+		d.mustStart("03:30", "03:00", "Normal MissSchedule")
+	})
 	onCronDay(t, "it is too late", func(d *cronDay) {
 		suspend(d)
 		d.Spec.StartingDeadline = new(time.Minute)
