@@ -348,9 +348,9 @@ func (t *term) buildAPI() *api.API {
 	return users
 }
 
-// warnings returns the problems that "muster status" shows in addition to those in the store.
+// warnings returns the problems that "muster status" shows in addition to those in the store and those of the alerter.
 func (t *term) warnings() []string {
-	warnings := append(t.alerter.Warnings(), t.followers.ClockWarnings()...)
+	warnings := t.followers.ClockWarnings()
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
 	}

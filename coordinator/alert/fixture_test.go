@@ -219,7 +219,14 @@ func (f *fixture) wantMessages(d time.Duration, host string, want int) {
 // wantWarning checks that the warnings contain a text. With "", there must be none.
 func (f *fixture) wantWarning(want string) {
 	f.t.Helper()
-	got := strings.Join(f.Warnings(), "\n")
+	var texts []string
+	for _, w := range f.Warnings() {
+		texts = append(texts, w.Text)
+		if w.ReceiverFails != strings.HasPrefix(w.Text, "the receiver ") {
+			f.t.Errorf("ReceiverFails is wrong in %+v", w)
+		}
+	}
+	got := strings.Join(texts, "\n")
 	if !strings.Contains(got, want) || (want == "") != (got == "") || strings.Contains(got, "s3cr3t") {
 		f.t.Fatalf("warnings: got %q, want %q", got, want)
 	}

@@ -177,19 +177,29 @@ func (a *Alerter) pendingLocked(q *queue) (count int) {
 	return count
 }
 
-// Warnings describes the problems with delivery. The texts contain no secrets.
-func (a *Alerter) Warnings() (warnings []string) {
+// Warning is a problem with delivery.
+type Warning struct {
+	// Text contains no secrets.
+	Text string
+	// ReceiverFails means that a receiver fails or has missed alerts. It is false for a heartbeat that muster has stopped.
+	ReceiverFails bool
+}
+
+// Warnings returns the problems with delivery.
+func (a *Alerter) Warnings() (warnings []Warning) {
 	if problem := a.heartbeatProblem(); problem != "" && len(a.cfg.Heartbeats) > 0 {
-		warnings = append(warnings, problem)
+		warnings = append(warnings, Warning{Text: problem})
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, q := range a.queues {
 		if q.Error != "" {
-			warnings = append(warnings, fmt.Sprintf("the receiver %v fails: %s (notifications waiting: %d)", q, q.Error, a.pendingLocked(q)))
+			text := fmt.Sprintf("the receiver %v fails: %s (notifications waiting: %d)", q, q.Error, a.pendingLocked(q))
+			warnings = append(warnings, Warning{Text: text, ReceiverFails: true})
 		}
 		if q.dropped > 0 {
-			warnings = append(warnings, fmt.Sprintf("the receiver %v has missed ended alerts: the leader's log names all %d", q, q.dropped))
+			text := fmt.Sprintf("the receiver %v has missed ended alerts: the leader's log names all %d", q, q.dropped)
+			warnings = append(warnings, Warning{Text: text, ReceiverFails: true})
 		}
 	}
 	return warnings

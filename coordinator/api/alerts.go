@@ -28,7 +28,7 @@ type Alerter interface {
 	Alerts() []alert.Status
 	Receivers() []alert.ReceiverStatus
 	Test(ctx context.Context, name string) []alert.ReceiverStatus
-	Warnings() []string
+	Warnings() []alert.Warning
 }
 
 type alertService struct {
@@ -115,7 +115,10 @@ func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 				fmt.Sprintf("unknown receiver %q, so the default receivers get its alerts; the cluster has: %s", name, strings.Join(known, ", ")))
 		}
 	}
-	return append(warnings, a.deps.Alerter.Warnings()...)
+	for _, w := range a.deps.Alerter.Warnings() {
+		warnings = append(warnings, w.Text)
+	}
+	return warnings
 }
 
 // lacksReceiver reports whether the cluster has a check that sends alerts, but no receiver for them.

@@ -1217,3 +1217,4 @@ func TestTheCauseOfAnInternalErrorIsLoggedAndNotSent(t *testing.T) {
 type noReceivers struct{ Alerter }
 
 func (noReceivers) Receivers() []alert.ReceiverStatus { return nil }
+func (noReceivers) Warnings() []alert.Warning         { return nil }

@@ -133,7 +133,8 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 					Path: "spec.dependsOn", Kind: validation.Invalid, Value: c.Spec.DependsOn, Message: message,
 				})
 			} else if next == nil && name == c.Spec.DependsOn {
-				warn("spec.dependsOn", fmt.Sprintf("the check %s does not exist, so the field has no effect yet", name))
+				message := "the check " + name + " does not exist, so the field has no effect yet"
+				problems = append(problems, missingObject("spec.dependsOn", kind.Check, name, message))
 			}
 			seen[name] = true
 			if next != nil && name != c.Name {
@@ -146,7 +147,8 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 	}
 	for _, name := range c.Spec.Probe.Secrets() {
 		if a.deps.Cache.View().Lookup(store.Key{Family: store.Secrets, Namespace: c.Namespace, Name: name}) == nil {
-			warn("spec", fmt.Sprintf("the Secret %s does not exist, so the check stays Unknown until it does", name))
+			message := "the Secret " + name + " does not exist, so the check stays Unknown until it does"
+			problems = append(problems, missingObject("spec", kind.Secret, name, message))
 		} else if push != nil && checks.TokenOf(a.deps.Cache.View(), c) == "" {
 			warn("spec.push.secretName", push.WhyNoToken())
 		}
@@ -154,11 +156,16 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 	return problems
 }
 
+// missingObject returns a warning that a field refers to an object that does not exist.
+func missingObject(path string, k *kind.Kind, name, message string) validation.FieldError {
+	return validation.FieldError{Path: path, Warning: true, Message: message, MissingKind: k.Name, MissingName: name}
+}
+
 // checkWarning is for a Service that takes its endpoints from a check. It warns if the check is missing, or has targets that can't be
 // endpoints.
 func (a *API) checkWarning(service *spec.Service) []validation.FieldError {
 	name := service.Annotations[spec.AnnotationCheck]
-	message := ""
+	path := "metadata.annotations[" + spec.AnnotationCheck + "]"
 	c, _, ok := store.Get[*check.Check](a.deps.Cache.View(), store.Key{Family: store.Checks, Namespace: service.Namespace, Name: name})
 	s := service.Spec
 	// The call of Accepts below needs the Service's cluster IP. A new Service has none yet, so use an address from the range of cluster IPs.
@@ -171,13 +178,13 @@ func (a *API) checkWarning(service *spec.Service) []validation.FieldError {
 	}
 	switch {
 	case name != "" && !ok:
-		message = "the check " + name + " does not exist, so the Service has no endpoints yet"
+		message := "the check " + name + " does not exist, so the Service has no endpoints yet"
+		return []validation.FieldError{missingObject(path, kind.Check, name, message)}
 	case ok && slices.ContainsFunc(c.Spec.Targets, refused):
-		message = "only targets with an ordinary IPv4 address become endpoints, and the check " + name + " has others"
-	default:
-		return nil
+		message := "only targets with an ordinary IPv4 address become endpoints, and the check " + name + " has others"
+		return []validation.FieldError{{Path: path, Warning: true, Message: message}}
 	}
-	return []validation.FieldError{{Path: "metadata.annotations[" + spec.AnnotationCheck + "]", Warning: true, Message: message}}
+	return nil
 }
 
 type checkService struct {

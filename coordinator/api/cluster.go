@@ -61,9 +61,20 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 	if why := s.deps.Leader.Frozen(); why != "" {
 		resp.Frozen, resp.FrozenReason = true, why
 	}
+	// explainLast gives the latest warning a reason.
+	explainLast := func(reason musterv1.WarningReason) {
+		resp.WarningDetails = append(resp.WarningDetails, &musterv1.WarningDetail{Index: int32(len(resp.Warnings) - 1), Reason: reason})
+	}
+	for _, w := range s.deps.Alerter.Warnings() {
+		resp.Warnings = append(resp.Warnings, w.Text)
+		if w.ReceiverFails {
+			explainLast(musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS)
+		}
+	}
 	resp.Warnings = append(resp.Warnings, s.deps.Warnings()...)
 	if s.lacksReceiver() {
 		resp.Warnings = append(resp.Warnings, display.NoReceiver)
+		explainLast(musterv1.WarningReason_WARNING_REASON_NO_RECEIVER)
 	}
 	for secret := range store.AllOf[*spec.Secret](s.deps.Cache.View(), store.Secrets) {
 		if secret.Unreadable != "" {

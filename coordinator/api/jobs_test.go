@@ -8,6 +8,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func TestAJobThatACoordinatorsOutageWouldFailGetsAWarning(t *testing.T) {
@@ -52,7 +53,8 @@ func TestAJobThatACoordinatorsOutageWouldFailGetsAWarning(t *testing.T) {
 			s.Template.Spec.Volumes = []spec.Volume{{Name: "data", Claim: &spec.ClaimVolume{ClaimName: tc.claim}}}
 		}
 		check := func(k *kind.Kind, object spec.Object, at string) {
-			_, warnings, err := w.api.workloads(k).admit(k.ToProto(object))
+			_, problems, err := w.api.workloads(k).admit(k.ToProto(object))
+			warnings, _ := validation.SplitWarnings(problems)
 			remedy := `"muster.dev/failover: stay" in ` + at + ".template.metadata.annotations"
 			if err != nil || strings.Contains(strings.Join(warnings, " "), remedy) != tc.want {
 				t.Errorf("%s with %s: %q, %v", k.Name, name, warnings, err)

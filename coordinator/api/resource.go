@@ -186,7 +186,7 @@ func (r *resource) watch(ctx context.Context, req kind.Request, send func(kind.R
 
 // admit converts an object that a client has sent. It clears the fields that only the server may set, applies defaults, and
 // validates the object.
-func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string, err error) {
+func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []validation.FieldError, err error) {
 	if pb == nil {
 		return nil, nil, invalid(r.kind.ObjectField(), "required")
 	}
@@ -207,11 +207,26 @@ func (r *resource) admit(pb kind.Message) (object spec.Object, warnings []string
 	if r.warn != nil {
 		errs = append(errs, r.warn(object)...)
 	}
-	warnings, errs = validation.SplitWarnings(errs)
-	if len(errs) > 0 {
-		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: errs}
+	if _, wrong := validation.SplitWarnings(errs); len(wrong) > 0 {
+		return nil, nil, &InvalidError{Object: r.kind.Singular() + "/" + m.Name, Fields: wrong}
 	}
-	return object, warnings, nil
+	return object, errs, nil
+}
+
+// writeResponse starts the response to a write with the warnings from admit. Further warnings may only be appended, because the details
+// refer to the warnings by position.
+func writeResponse(result musterv1.WriteResult, object spec.Object, warnings []validation.FieldError) kind.Response {
+	resp := kind.Response{Result: result}
+	resp.Warnings, _ = validation.SplitWarnings(warnings)
+	for i, w := range warnings {
+		detail := &musterv1.WarningDetail{Index: int32(i), Field: w.Path}
+		if w.MissingKind != "" {
+			detail.Reason = musterv1.WarningReason_WARNING_REASON_MISSING_OBJECT
+			detail.MissingObject = &musterv1.ObjectReference{Kind: w.MissingKind, Namespace: object.ObjectMeta().Namespace, Name: w.MissingName}
+		}
+		resp.WarningDetails = append(resp.WarningDetails, detail)
+	}
+	return resp
 }
 
 // maxGeneratedNames limits how many names create tries for an object with only a generateName.
@@ -231,9 +246,11 @@ func (r *resource) create(ctx context.Context, req kind.Request) (resp kind.Resp
 }
 
 // insert assigns a UID and a creation time to a validated object, and stores it. It returns ErrExists if the name is taken.
-func (r *resource) insert(ctx context.Context, req kind.Request, object spec.Object, warnings []string) (kind.Response, error) {
+func (r *resource) insert(
+	ctx context.Context, req kind.Request, object spec.Object, warnings []validation.FieldError,
+) (kind.Response, error) {
 	m := object.ObjectMeta()
-	resp := kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_CREATED, Warnings: warnings}
+	resp := writeResponse(musterv1.WriteResult_WRITE_RESULT_CREATED, object, warnings)
 	if m.UID != "" {
 		return resp, invalid("metadata.uid", "must be empty for a new "+r.kind.Singular())
 	}
@@ -258,7 +275,7 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 		return r.create(ctx, req)
 	}
 	object, warnings, err := r.admit(req.Object)
-	resp := kind.Response{Result: musterv1.WriteResult_WRITE_RESULT_UNCHANGED, Warnings: warnings}
+	resp := writeResponse(musterv1.WriteResult_WRITE_RESULT_UNCHANGED, object, warnings)
 	if err != nil {
 		return resp, err
 	}

@@ -24,10 +24,10 @@ type fixedAlerter struct {
 func (f fixedAlerter) Alerts() []alert.Status            { return f.alerts }
 func (f fixedAlerter) Receivers() []alert.ReceiverStatus { return f.receivers }
 
-func (f fixedAlerter) Warnings() (warnings []string) {
+func (f fixedAlerter) Warnings() (warnings []alert.Warning) {
 	for _, r := range f.receivers {
 		if r.Error != "" {
-			warnings = append(warnings, r.Name+" fails")
+			warnings = append(warnings, alert.Warning{Text: r.Name + " fails", ReceiverFails: true})
 		}
 	}
 	return warnings
@@ -91,9 +91,9 @@ func TestEachReceiverHasOneLineWithItsState(t *testing.T) {
 	receivers[1].Error = "500\nbroken \xff"
 	receivers[2].LastSuccess = time.Time{}
 	s := shellWithAlerter(t, fixedAlerter{receivers: receivers})
-	for _, command := range []string{"get receivers", "status"} {
-		s.shows(command, `good .*OK.*\n.*bad .*Failing.*500 broken.*\n.*new .*Untested.*\nexit 0`)
-	}
+	const lines = `good .*OK.*\n.*bad .*Failing.*500 broken.*\n.*new .*Untested.*\n`
+	s.shows("get receivers", lines+`exit 0`)
+	s.shows("status", lines+`warning: +bad fails\nexit 0`)
 	s.shows("get receivers -o json", `(?s)"state": "Failing".*"kind": "List"`)
 	s.shows("notify test", `^good .*\nbad .*500 broken.*\nnew .*\nexit 1`)
 	s.shows("create check c http://x/", `(?s)bad fails.*exit 0`)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -89,7 +88,7 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 type outcome struct {
 	// done is the word that describes the result to the user: "created", "configured", "unchanged" or "replaced".
 	done     string
-	warnings []string
+	warnings []warning
 	// node is the node on which a dry run would place a new pod, or empty.
 	node string
 	// generated is the name that the coordinator has made from metadata.generateName, or empty.
@@ -97,18 +96,29 @@ type outcome struct {
 	err       error
 }
 
-// missingObject matches the coordinator's warning that an object refers to a missing object. The groups are the kind and the name of
-// the missing object. The API sends warnings only as text, so there is no field to read instead.
-var missingObject = regexp.MustCompile(`: the (\w+) (\S+) does not exist, so `)
+// warning is a warning about an object.
+type warning struct {
+	text string
+	// detail is nil if the warning is the client's own, or if the coordinator has sent only the text.
+	detail *musterv1.WarningDetail
+}
+
+// warningsOf returns the warnings in the response to a write.
+func warningsOf(r kind.Response) (warnings []warning) {
+	for i, text := range r.Warnings {
+		warnings = append(warnings, warning{text, kind.DetailOfWarning(r.WarningDetails, i)})
+	}
+	return warnings
+}
 
 // dropWarningsAbout drops each warning about a missing object if the same command also applies that object, in the same namespace.
 // The coordinator sends such needless warnings because it sees one object at a time. The missing object may come later in the
 // manifests, or a dry run may have left it unstored.
 func (r *outcome) dropWarningsAbout(objects []object.Manifest, namespace string) {
-	r.warnings = slices.DeleteFunc(r.warnings, func(warning string) bool {
-		missing := missingObject.FindStringSubmatch(warning)
+	r.warnings = slices.DeleteFunc(r.warnings, func(w warning) bool {
+		missing := w.detail.GetMissingObject()
 		return missing != nil && slices.ContainsFunc(objects, func(x object.Manifest) bool {
-			return x.Name == missing[2] && x.Namespace == namespace && strings.EqualFold(x.Kind.Singular(), missing[1])
+			return x.Name == missing.GetName() && x.Namespace == namespace && x.Kind.Name == missing.GetKind()
 		})
 	})
 }
@@ -138,15 +148,14 @@ func printOutcome(o *command.Options, x *object.Manifest, a applyFlags, r outcom
 // printProblems prints the warnings and the error of r, and reports whether there is an error.
 func printProblems(o *command.Options, x *object.Manifest, r outcome) bool {
 	for _, w := range r.warnings {
-		if slices.Contains(o.ReceiverWarnings, w) {
+		if slices.Contains(o.ReceiverWarnings, w.text) {
 			continue
 		}
-		// A warning about the receivers of alerts is usually the same for all checks, so remember it and print it only once. The API sends each
-		// warning as one text that starts with the path of its field.
-		if strings.HasPrefix(w, "spec.receivers:") {
-			o.ReceiverWarnings = append(o.ReceiverWarnings, w)
+		// A warning about receivers is usually the same for all checks, so it is printed only once.
+		if w.detail.GetField() == "spec.receivers" {
+			o.ReceiverWarnings = append(o.ReceiverWarnings, w.text)
 		}
-		fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %s\n", x.Source, x.Ref(), w)
+		fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: %s\n", x.Source, x.Ref(), w.text)
 	}
 	if r.err != nil {
 		o.Report(*x, r.err)
@@ -268,7 +277,7 @@ func dryRunCreate(ctx context.Context, x object.Manifest, c *object.Client) (out
 	}
 	r, err := x.Kind.Call(ctx, c, kind.Create, kind.Request{Object: x.Value, ValidateOnly: true})
 	applied := object.NewItem(x.Kind, r.Object)
-	warnings := r.Warnings
+	warnings := warningsOf(r)
 	out := outcome{done: "created", warnings: warnings, err: err}
 	if err != nil || x.Kind != kind.Pod {
 		return out, applied
@@ -276,7 +285,7 @@ func dryRunCreate(ctx context.Context, x object.Manifest, c *object.Client) (out
 	out.node = r.Object.(*musterv1.Pod).GetNode()
 	// If no node fits the pod, the coordinator sends the reason as the last warning.
 	if n := len(warnings); out.node == "" && n > 0 {
-		out.err = &unschedulableError{warnings[n-1]}
+		out.err = &unschedulableError{warnings[n-1].text}
 		out.warnings = warnings[:n-1]
 	}
 	return out, applied
@@ -350,7 +359,7 @@ func (e *unschedulableError) Error() string {
 func updateObject(ctx context.Context, x object.Manifest, c *object.Client, validateOnly bool) (outcome, object.Item) {
 	r, err := x.Kind.Call(ctx, c, kind.Update, kind.Request{Object: x.Value, AllowMissing: true, ValidateOnly: validateOnly})
 	stored := object.NewItem(x.Kind, r.Object)
-	return outcome{done: wire.Text(r.Result), warnings: r.Warnings, generated: stored.Name, err: err}, stored
+	return outcome{done: wire.Text(r.Result), warnings: warningsOf(r), generated: stored.Name, err: err}, stored
 }
 
 // clientDryRun returns the outcome that a write would have. It sends the object to the coordinator only if the object already
@@ -372,7 +381,7 @@ func clientDryRun(ctx context.Context, x object.Manifest, c *object.Client) outc
 //   - The output of "muster get" causes no such warnings.
 //   - A different metadata.ownerReferences is an error, because users expect this field to take effect. With x.Lenient, it is a
 //     warning.
-func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client) (warnings []string, err error) {
+func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client) (warnings []warning, err error) {
 	if len(x.ServerFields) == 0 || x.Name == "" {
 		return nil, nil
 	}
@@ -399,12 +408,12 @@ func checkServerFields(ctx context.Context, x object.Manifest, c *object.Client)
 			f := validation.FieldError{Path: claim.Path, Kind: validation.NotBuilt, Message: "leave it out"}
 			rejected = errors.New(f.String())
 		case isRequest:
-			warnings = append(warnings, claim.Path+": ignored: not built yet")
+			warnings = append(warnings, warning{text: claim.Path + ": ignored: not built yet"})
 		case exported:
 		case is == nil:
-			warnings = append(warnings, claim.Path+": ignored: the server sets this field")
+			warnings = append(warnings, warning{text: claim.Path + ": ignored: the server sets this field"})
 		default:
-			warnings = append(warnings, claim.Path+": ignored: the live object has a different value")
+			warnings = append(warnings, warning{text: claim.Path + ": ignored: the live object has a different value"})
 		}
 	}
 	return warnings, rejected

@@ -145,5 +145,5 @@ func storeEdit(ctx context.Context, o *command.Options, c *object.Client, before
 	if done == "configured" {
 		done = "edited"
 	}
-	return cli.ReportedIf(printOutcome(o, &objects[0], applyFlags{}, outcome{done: done, warnings: r.Warnings, err: err}))
+	return cli.ReportedIf(printOutcome(o, &objects[0], applyFlags{}, outcome{done: done, warnings: warningsOf(r), err: err}))
 }

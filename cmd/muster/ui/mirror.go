@@ -276,6 +276,7 @@ func (m *mirror) pollStatus(ctx context.Context, _ string) (time.Duration, error
 	}
 	store(m, &m.status, &musterv1.GetStatusResponse{
 		FrozenReason: s.GetFrozenReason(), Writable: s.GetWritable(), Warnings: s.GetWarnings(), Receivers: s.GetReceivers(),
+		WarningDetails: s.GetWarningDetails(),
 	})
 	failovers, err := m.client.Cluster.ListFailovers(ctx, &musterv1.ListFailoversRequest{})
 	if err == nil {

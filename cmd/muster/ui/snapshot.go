@@ -285,15 +285,15 @@ func (s *snapshot) addProblems(c *copied) {
 	if c.status != nil && !c.status.GetWritable() {
 		add(0, problem{Title: "Store", State: state{Level: failing, Word: "Read-only", claim: "the store is read-only"}})
 	}
-	// The API has the cluster's warnings only as text, so two kinds of them are recognized by their words.
-	for _, w := range c.status.GetWarnings() {
+	for i, w := range c.status.GetWarnings() {
+		reason := kind.DetailOfWarning(c.status.GetWarningDetails(), i).GetReason()
 		// This warning gets its own banner. It is not a problem of health, so it stays out of the headline.
-		if w == display.NoReceiver {
+		if reason == musterv1.WarningReason_WARNING_REASON_NO_RECEIVER {
 			s.NoReceiver = true
 			continue
 		}
 		claim := "the cluster has a warning"
-		if strings.HasPrefix(w, "the receiver ") {
+		if reason == musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS {
 			claim = "alerts do not reach a receiver"
 		}
 		add(0, problem{Title: "Cluster", State: state{Level: warning, Word: "Warning", Reason: w, claim: claim}})

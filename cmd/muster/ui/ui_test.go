@@ -301,7 +301,10 @@ func TestPageListsAlertsAndReceiversOrWarnsOfNone(t *testing.T) {
 		}
 		shows(newCluster(1, "x"), "NodeLost", "Waits for x", ">ops<")
 		none := newCluster(1, "x")
-		none.responses["GetStatus"][0] = &musterv1.GetStatusResponse{Writable: true, Warnings: []string{display.NoReceiver}}
+		none.responses["GetStatus"][0] = &musterv1.GetStatusResponse{
+			Writable: true, Warnings: []string{display.NoReceiver},
+			WarningDetails: []*musterv1.WarningDetail{{Reason: musterv1.WarningReason_WARNING_REASON_NO_RECEIVER}},
+		}
 		shows(none, "There is no receiver", "There are none")
 	})
 }
