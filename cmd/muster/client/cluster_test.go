@@ -14,6 +14,7 @@ import (
 	"math/big"
 	"net"
 	"net/url"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -179,8 +180,8 @@ func (c *cluster) receive(req proto.Message) (proto.Message, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.calls = append(c.calls, proto.Clone(req))
-	for i := len(c.onCall) - 1; i >= 0; i-- {
-		if resp, err := c.onCall[i](req); resp != nil || err != nil {
+	for _, handle := range slices.Backward(c.onCall) {
+		if resp, err := handle(req); resp != nil || err != nil {
 			return resp, err
 		}
 	}
