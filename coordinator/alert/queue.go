@@ -154,7 +154,9 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 			a.finishLocked(q, r, expiry)
 			continue
 		}
-		n.WantsReminders = r.isCritical() && a.routed(r, q)
+		// Routing allocates, and an outage can have 100,000 records. Skip it for the notifications that never get a reminder.
+		mayRemind := !state.Waiting && !to.Alertmanager
+		n.WantsReminders = mayRemind && r.isCritical() && a.routed(r, q)
 		records = append(records, r)
 		open = append(open, n)
 	}

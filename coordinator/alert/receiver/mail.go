@@ -145,9 +145,9 @@ func submit(client *smtp.Client, c *mailurl.Config, n note) error {
 	if err != nil {
 		return classify(err, false)
 	}
-	if _, err := composeMail(c, n).WriteTo(content); err != nil {
-		return err
-	}
+	// A server may refuse a large mail before its end, and close the connection. The write then fails, but only the reply has the cause.
+	// So ignore that error. Close reads the reply, or reports the broken connection.
+	_, _ = composeMail(c, n).WriteTo(content)
 	return classify(content.Close(), true)
 }
 
