@@ -101,7 +101,7 @@ func (c *Client) CheckAPI(ctx context.Context, resource Resource) error {
 }
 
 // List returns all objects in a namespace that match the label selector. The namespace and the selector may be "", which matches all
-// objects. List reads pages of 500 objects, and at most 64 MiB in all. If one page fails, it returns no objects. A namespace that does
+// objects. List reads pages of 100 objects, and at most 64 MiB in all. If one page fails, it returns no objects. A namespace that does
 // not exist gives an empty list, and no error.
 func List[T any](ctx context.Context, c *Client, resource Resource, namespace, selector string) ([]T, error) {
 	pages := pager.New(func(ctx context.Context, options metav1.ListOptions) (runtime.Object, error) {
@@ -116,7 +116,9 @@ func List[T any](ctx context.Context, c *Client, resource Resource, namespace, s
 		}
 		return page, nil
 	})
-	// Do not let the pager fetch pages in advance. A page has whole objects, so it needs much more memory than the few fields in T.
+	// The dynamic client decodes whole objects into maps, which need many times the memory of their JSON, and a Node can have 20 KiB.
+	// So use small pages, and queue none. At most two are then in memory: one is fetched while the other is converted.
+	pages.PageSize = 100
 	pages.PageBufferSize = 0
 	var items []T
 	err := pages.EachListItem(withByteLimit(ctx), metav1.ListOptions{LabelSelector: selector}, func(object runtime.Object) error {

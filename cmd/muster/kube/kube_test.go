@@ -74,8 +74,8 @@ func TestListReadsEveryPage(t *testing.T) {
 		"b": `{"kind": "NodeList", "metadata": {}, "items": [{"n": 3}]}`,
 	}
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.FormValue("limit") != "500" || r.FormValue("labelSelector") != "a=b" {
-			t.Errorf("got the query %s, want a limit of 500 and the selector", r.URL.RawQuery)
+		if r.FormValue("limit") != "100" || r.FormValue("labelSelector") != "a=b" {
+			t.Errorf("got the query %s, want a limit of 100 and the selector", r.URL.RawQuery)
 		}
 		fmt.Fprint(w, pages[r.FormValue("continue")])
 	})
@@ -87,7 +87,7 @@ func TestListReadsEveryPage(t *testing.T) {
 // listWithSecondPage lists Nodes from a server that has a good first page, and passes all later requests to the handler.
 func listWithSecondPage(t *testing.T, handler http.HandlerFunc) ([]item, error) {
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.RawQuery == "limit=500" {
+		if r.URL.RawQuery == "limit=100" {
 			fmt.Fprint(w, `{"kind": "NodeList", "metadata": {"continue": "a"}, "items": [{"n": 1}]}`)
 			return
 		}
