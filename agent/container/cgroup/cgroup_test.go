@@ -208,6 +208,24 @@ func TestVersion1LimitsSwapOnlyIfTheKernelAccountsForIt(t *testing.T) {
 	}
 }
 
+func TestVersion2LimitsMemoryWithoutSwapAccounting(t *testing.T) {
+	tr := newTree(t, "cpu memory pids")
+	_, _, container := tr.pod()
+	// In its test mode, the library creates a missing file. A link into a missing directory gives the error of a real kernel instead.
+	swapFile := filepath.Join(container.Unified, "memory.swap.max")
+	if err := errors.Join(os.Remove(swapFile), os.Symlink("missing/file", swapFile)); err != nil {
+		t.Fatal(err)
+	}
+	for bytes, want := range map[int64]string{32 << 20: "33554432", 0: "max"} {
+		if err := container.Limit(Limits{MemoryBytes: bytes}); err != nil {
+			t.Fatal(err)
+		}
+		if got := tr.text(container.Unified, "memory.max"); got != want {
+			t.Errorf("memory.max has %s, want %s", got, want)
+		}
+	}
+}
+
 func TestVersion2UsageMatchesKubelet(t *testing.T) {
 	_, _, container := newTree(t, "cpuset cpu io memory hugetlb pids").pod()
 	if cpu, memory, err := container.Usage(); err != nil || cpu != 1234567000 || memory != 10485760-4194304 {
