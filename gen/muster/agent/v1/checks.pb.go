@@ -32,7 +32,7 @@ type VoteRequest struct {
 	Reports []*VoteReport `protobuf:"bytes,2,rep,name=reports,proto3" json:"reports,omitempty"`
 	// Up to 1,000 responses to Trial messages. Their vote is MISSING.
 	Trials []*VoteReport `protobuf:"bytes,3,rep,name=trials,proto3" json:"trials,omitempty"`
-	// An outpost describes itself in its first message, because it has no other session. Only the labels, the handlers,
+	// An outpost describes itself in its first message, because it has no other session. Only the handlers,
 	// check_trace, the version, the operating system and the architecture are used.
 	Outpost       *v1.NodeInfo `protobuf:"bytes,4,opt,name=outpost,proto3" json:"outpost,omitempty"`
 	unknownFields protoimpl.UnknownFields
