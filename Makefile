@@ -12,6 +12,8 @@ buf  := go tool -modfile=internal/tools/buf/go.mod buf
 lint := go tool -modfile=internal/tools/lint/go.mod golangci-lint
 goverter := go tool -modfile=internal/tools/gen/go.mod goverter
 
+# The benchmark that bench runs. Only the command line can change it, because some shells set a variable NAME.
+NAME := go
 # The file that build writes.
 out := bin/muster
 # The commit in "muster version". Set it by hand to build without a Git checkout.
@@ -53,15 +55,15 @@ test: build ## run the quick tests and one real cluster, without root or a netwo
 
 .PHONY: ci
 ci: ## run all checks that a change must pass (STAGE=NAME runs one, STAGE=list lists them)
-	@internal/tools/ci.sh $(STAGE)
+	@internal/tools/ci.sh '$(STAGE)'
 
 .PHONY: soak
 soak: ## run the long tests, for hours (SUITE=NAME runs one suite of at most an hour, SUITE=list lists them)
-	@internal/tools/soak.sh $(SUITE)
+	@internal/tools/soak.sh '$(SUITE)'
 
 .PHONY: bench
 bench: ## run a benchmark (NAME=NAME selects it, NAME=list lists them, ARGS='...' passes flags)
-	@internal/tools/bench.sh $(or $(NAME),go) $(ARGS)
+	@internal/tools/bench.sh $(NAME) $(ARGS)
 
 .PHONY: fmt
 fmt: ## format the code

@@ -7,7 +7,7 @@ pattern=$2
 user=65534
 cd "$(dirname "$0")/../.."
 if [ "$(id -u)" -ne 0 ]; then
-	echo "not root: the tests have already run as a non-root user"
+	echo "not root: "make ci STAGE=cluster" runs these tests as this user"
 	exit 0
 fi
 command -v setpriv >/dev/null || {

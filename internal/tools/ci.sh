@@ -151,7 +151,7 @@ all_stages() {
 	printf '%-14s %4d s\n' all $(($(date +%s) - began))
 }
 
-if [ $# = 0 ]; then
+if [ -z "${1:-}" ]; then
 	all_stages
 else
 	run_step STAGE "$1"

@@ -66,7 +66,8 @@ test_cluster() {
 
 # packages prints all packages but the cluster tests. Those with the longest tests come first, so that they start first.
 packages() {
-	go list ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster
+	# With -e, a package that does not load is listed too, so its tests fail.
+	go list -e ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster
 }
 
 # build_bench builds bin/muster, and bin/bench with the benchmarks of failover and of other probers.

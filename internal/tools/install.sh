@@ -51,13 +51,18 @@ install_conda() {
 	micromamba create -q -y -p "/usr/local/lib/$1" -c conda-forge "${3:-$1}=$2"
 	ln -sf "/usr/local/lib/$1/bin/$1" "/usr/local/bin/$1"
 }
-# Debian 12 has no ntfy, so it needs micromamba.
-if ! command -v ntfy >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1; then
+need_micromamba() {
+	command -v micromamba >/dev/null 2>&1 && return
+	echo "$1 is missing, and Debian 12 lacks it: install micromamba, so that it can come from conda-forge" >&2
+	exit 1
+}
+if ! command -v ntfy >/dev/null 2>&1; then
+	need_micromamba ntfy
 	install_conda ntfy 2.21.0
 fi
-need ntfy ntfy
-# The tests of discovery need kube-apiserver, which Debian 12 lacks too.
-if ! command -v kube-apiserver >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1; then
+# The tests of discovery need kube-apiserver.
+if ! command -v kube-apiserver >/dev/null 2>&1; then
+	need_micromamba kube-apiserver
 	micromamba create -q -y -p /usr/local/lib/kubernetes-server -c conda-forge kubernetes-server=1.34.3
 	ln -sf /usr/local/lib/kubernetes-server/bin/kube-apiserver /usr/local/bin/kube-apiserver
 fi

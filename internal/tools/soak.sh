@@ -19,18 +19,21 @@ checks_files='check[a-z]*|outposts|routers|push|notices|receivers|discover[a-z]*
 load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks'
 divided_files="$failover_files|$partition_files|$takeover_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
 
-# cluster_tests_in FILES prints a pattern that matches the tests of the files, and no others.
-cluster_tests_in() {
-	files=$(find test/cluster -name '*_test.go' | grep -E "/($1)_test.go\$")
-	printf '^(%s)$' "$(sed -n 's/^func \(Test[A-Za-z0-9_]*\)(t .*/\1/p' $files | paste -s -d '|')"
+# install_tools installs the programs that the tests need. A test that still lacks one then fails, and is not skipped.
+install_tools() {
+	need_root
+	internal/tools/install.sh "$@"
+	export CI=true
 }
 
-# soak_cluster ARGUMENT... runs cluster tests with their full sizes, their tight bounds and 20 rounds of each failure.
+# soak_cluster FLAG FILES runs cluster tests with their full sizes, their tight bounds and 20 rounds of each failure.
+# FLAG is -run for the tests in the files, or -skip for all others.
 soak_cluster() {
-	need_root
-	internal/tools/install.sh
+	files=$(find test/cluster -name '*_test.go' | grep -E "/($2)_test.go\$")
+	tests=$(sed -n 's/^func \(Test[A-Za-z0-9_]*\)(t .*/\1/p' $files | paste -s -d '|')
+	install_tools
 	build_bench
-	MUSTER_ROUNDS=20 test_cluster -count=1 -v -timeout 1h "$@"
+	MUSTER_ROUNDS=20 test_cluster -count=1 -v -timeout 1h "$1" "^($tests)\$"
 }
 
 # use_oldest_build builds the oldest supported commit from the Git history, for the tests that mix it with the current build.
@@ -60,73 +63,77 @@ step_fuzz() { # 120,000 inputs for each fuzz test, and 100,000 random pods for t
 }
 
 step_race() { # as root: all package tests under the race detector, also the slow ones
-	need_root
-	internal/tools/install.sh
+	install_tools
 	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go_test -race -count=1 -timeout 1h $(packages | grep -v /muster/test/)
 }
 
 step_flaky() { # "make test" four times on the idle machine, and four times on a busy one (ROUNDS=20 and PACKAGES=./agent/... select)
-	internal/tools/flaky/repeat.sh "${ROUNDS:-4}" "$cache/flaky" make test GOFLAGS="-count=1 $GOFLAGS"
+	if [ -z "${PACKAGES:-}" ]; then
+		internal/tools/flaky/repeat.sh "${ROUNDS:-4}" "$cache/flaky" make test GOFLAGS="-count=1 $GOFLAGS"
+		return
+	fi
+	# Selected packages run all their tests, also the slow ones.
+	build_bench
+	MUSTER_BIN=$PWD/bin/muster internal/tools/flaky/repeat.sh "${ROUNDS:-4}" "$cache/flaky" \
+		internal/tools/flaky/summary.sh go test -vet=off -count=1 -timeout 30m $PACKAGES
 }
 
 step_failover() { # as root: 20 rounds of each way to lose a node, with the times that the README gives
-	soak_cluster -run "$(cluster_tests_in "$failover_files")"
+	soak_cluster -run "$failover_files"
 	MUSTER_ROUNDS=20 go_test -count=1 -v -run NoOrphan ./agent/container/process
 }
 
 step_partition() { # as root: all cuts between nodes and all blocked ports, also with agents of the oldest supported build
 	use_oldest_build
-	soak_cluster -run "$(cluster_tests_in "$partition_files")"
+	soak_cluster -run "$partition_files"
 }
 
 step_takeover() { # as root: each fault of three coordinators, three times
-	soak_cluster -run "$(cluster_tests_in "$takeover_files")"
+	soak_cluster -run "$takeover_files"
 }
 
 step_coordinators() { # as root: growth, restores and the loss of the leader (MUSTER_FULL_STORE=1 adds full stores; 20 GiB of memory)
 	use_oldest_build
-	soak_cluster -run "$(cluster_tests_in "$coordinators_files")"
+	soak_cluster -run "$coordinators_files"
 }
 
 step_upgrade() { # as root: the store and the agents of the oldest supported build, power cuts, and half an hour of busy cores
 	use_oldest_build
-	soak_cluster -run "$(cluster_tests_in "$upgrade_files")"
+	soak_cluster -run "$upgrade_files"
 }
 
 step_checks() { # as root: the cluster tests of checks and alerts, with their full sizes and default periods
-	soak_cluster -run "$(cluster_tests_in "$checks_files")"
+	soak_cluster -run "$checks_files"
 }
 
 step_load() { # as root: large fleets, many targets, costs and leaks
-	soak_cluster -run "$(cluster_tests_in "$load_files")"
+	soak_cluster -run "$load_files"
 }
 
 step_cluster() { # as root: the long versions of all other cluster tests
-	soak_cluster -skip "$(cluster_tests_in "$divided_files")"
+	soak_cluster -skip "$divided_files"
 }
 
 step_user() { # as root: the cluster tests as a non-root user
-	need_root
-	internal/tools/install.sh
+	install_tools
 	build_bench
 	internal/tools/as-user.sh "$PWD/bin/muster" .
 }
 
-step_fresh() { # "make demo", "make test" and the cluster tests in a fresh clone with empty caches
+step_fresh() { # as root: "make demo", "make test" and the cluster tests in a fresh clone with empty caches
+	install_tools
 	internal/tools/fresh.sh
 }
 
 step_kubelet() { # as root: run generated pods under a real kubelet and under muster, and compare them
-	need_root
-	internal/tools/install.sh
+	install_tools
 	prepare internal/tools/kubelet.sh "$cache/kubelet"
 	make build
 	MUSTER_KUBELET=$cache/kubelet/bin MUSTER_BIN=$PWD/bin/muster go_test -count=1 -v -timeout 1h ./test/compare
 }
 
 step_verdicts() { # as root: probe generated servers with muster, curl, dig and blackbox_exporter, and compare the verdicts
-	need_root
-	internal/tools/install.sh
+	install_tools
 	prepare internal/tools/references.sh "$cache/references"
 	make build
 	MUSTER_REFERENCES=$cache/references/bin MUSTER_BIN=$PWD/bin/muster go_test -count=1 -v ./test/compare/checks
@@ -140,15 +147,13 @@ step_images() { # as root: run nginx, redis, PostgreSQL, Java and Python from im
 }
 
 step_lockout() { # as root: the remedies for probes that MariaDB and OpenSSH block
-	need_root
-	internal/tools/install.sh
+	install_tools
 	internal/tools/lockout.sh "$cache/lockout"
 	MUSTER_LOCKOUT=$cache/lockout go_test -count=1 -v -run Lockout ./agent/checks/handler
 }
 
 step_packages() { # as root: install, reboot, upgrade, restore and purge three machines with the Debian package
-	need_root
-	internal/tools/install.sh mmdebstrap systemd-container lintian rpm
+	install_tools mmdebstrap systemd-container lintian rpm
 	prepare internal/tools/guest/nspawn.sh "$cache/guests/nspawn"
 	version=$(sed -n 's/^var release = "\(.*\)"/\1/p' internal/version/version.go)
 	make release DIST=bin/dist-old RELEASE_ARCH="$(go env GOHOSTARCH)"
@@ -157,8 +162,7 @@ step_packages() { # as root: install, reboot, upgrade, restore and purge three m
 }
 
 step_kubernetes() { # as root: install the Helm chart on a real Kubernetes, delete its pods and upgrade it
-	need_root
-	internal/tools/install.sh
+	install_tools
 	prepare internal/tools/kubelet.sh "$cache/kubelet"
 	make release DIST=bin/dist-kubernetes RELEASE_ARCH="$(go env GOHOSTARCH)"
 	MUSTER_KUBELET=$cache/kubelet/bin MUSTER_DIST=$PWD/bin/dist-kubernetes go_test -count=1 -v -timeout 1h ./test/kubernetes
@@ -166,8 +170,7 @@ step_kubernetes() { # as root: install the Helm chart on a real Kubernetes, dele
 
 # test_guest ARCH QEMU runs the checks on Debian 12's own kernel. QEMU is the Debian package that emulates the architecture.
 test_guest() {
-	need_root
-	internal/tools/install.sh mmdebstrap openssh-client qemu-user-static "$2"
+	install_tools mmdebstrap openssh-client qemu-user-static "$2"
 	internal/tools/guest/build.sh "$cache/guests/$1" "$1"
 	make release DIST=bin/dist-guest RELEASE_ARCH="$1"
 	GOARCH=$1 go test -c -o "bin/dist-guest/volume-$1.test" ./agent/volume
@@ -186,7 +189,7 @@ step_guest_arm64() { # as root: the same on arm64
 	test_guest arm64 qemu-system-arm
 }
 
-if [ $# = 0 ]; then
+if [ -z "${1:-}" ]; then
 	exec internal/tools/each.sh "$cache/soak" internal/tools/soak.sh $(step_names)
 fi
 run_step SUITE "$1"

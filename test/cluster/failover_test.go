@@ -361,7 +361,7 @@ func TestLongCoordinatorOutageStopsOnlyFencedPods(t *testing.T) {
 	}
 }
 
-// This is the only cluster test of "make test", and the Makefile names it. It must stay short, and work without root.
+// This is the only cluster test of "make test", and internal/tools/common.sh names it. It must stay short, and work without root.
 func TestProbesReportAndActAndPodsLeaveADeadMachine(t *testing.T) {
 	c := Start(t, 3)
 	probedCluster{c}.probedPods(2) // one readiness probe succeeds, and one fails with its output
