@@ -16,7 +16,7 @@ import (
 	podutil "k8s.io/kubernetes/pkg/api/pod"
 	"k8s.io/kubernetes/pkg/apis/core"
 	corev1api "k8s.io/kubernetes/pkg/apis/core/v1"
-	"k8s.io/kubernetes/pkg/apis/core/validation"
+	corevalidation "k8s.io/kubernetes/pkg/apis/core/validation"
 	"k8s.io/kubernetes/pkg/features"
 
 	"github.com/musterhq/muster/internal/model/manifest"
@@ -58,7 +58,7 @@ func Kubernetes(p *corev1.Pod) (*corev1.Pod, []FieldError, error) {
 	opts := podutil.GetValidationOptionsFromPodSpecAndMeta(&in.Spec, nil, &in.ObjectMeta, nil)
 	opts.ResourceIsPod = true
 	var all []FieldError
-	for _, e := range validation.ValidatePodCreate(&in, opts) {
+	for _, e := range corevalidation.ValidatePodCreate(&in, opts) {
 		kind, known := kinds[e.Type]
 		if !known {
 			return nil, nil, fmt.Errorf("an error of the kind %s: %w", e.Type, e)

@@ -19,12 +19,11 @@ import (
 	batchapi "k8s.io/kubernetes/pkg/apis/batch/v1"
 	batchvalidation "k8s.io/kubernetes/pkg/apis/batch/validation"
 	coreapi "k8s.io/kubernetes/pkg/apis/core/v1"
-	"k8s.io/kubernetes/pkg/apis/core/validation"
+	corevalidation "k8s.io/kubernetes/pkg/apis/core/validation"
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/model/validation"
 )
 
 // choices describes a JSON object. Each field is either a nested object, or a list of values whose first is valid. nil omits the field.
@@ -54,7 +53,7 @@ var (
 	counts  = []any{nil, 0, 1, 7, -1}
 	shares  = []any{nil, 0, 1, "0%", "30%", "101%", -1}
 	labels  = choices{"app": []any{"a", "b"}}
-	options = validation.PodValidationOptions{}
+	options = corevalidation.PodValidationOptions{}
 )
 
 func template(policies ...any) choices {
