@@ -133,9 +133,10 @@ func TestEveryKindIsProbedAtItsRate(t *testing.T) {
 			// Each probe may have an unfinished attempt, and one that has timed out may have no connection. A TCP probe succeeds before
 			// the target accepts its connection.
 			seen := *r.ConnectionsPerAttempt
-			margin := float64(int64(cfg.Targets)+r.Failed) / attempts(r)
-			tooFew := seen < 1-margin && kind != KindTCP
-			if tooFew || seen > 1+margin {
+			surplus := math.Round((seen - 1) * attempts(r))
+			margin := float64(int64(cfg.Targets) + r.Failed)
+			tooFew := surplus < -margin && kind != KindTCP
+			if tooFew || surplus > margin {
 				t.Errorf("the targets have seen %v connections per attempt", seen)
 			}
 			if r.CPU < 1 || r.CPU > 50_000 || r.Anon < 1<<20 || r.Anon > 1<<30 || r.RSS < r.Anon || *r.Latency.P50 <= 0 {
