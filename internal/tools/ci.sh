@@ -89,8 +89,8 @@ step_oracle() { # compare the defaults and errors of 3,000 generated pods and wo
 	internal/tools/oracle.sh 3000 1
 }
 
-step_models() { # seeded histories: 300,000 of the fence, 20,000 of workloads, 200 of alerts and of nodes, 100 of checks
-	internal/tools/models.sh 300000 200 200 20000
+step_models() { # seeded histories: 60,000 of the fence, 2,000 of workloads, 200 of nodes, 50 of alerts and 20 of checks
+	internal/tools/models.sh 60000 50 200 2000
 }
 
 step_fuzz() { # compare the fast paths with net, net/http and grpc-go, and send hostile reports (2,000 inputs each)

@@ -48,7 +48,7 @@ use_oldest_build() {
 	export MUSTER_BASELINE_BIN="$source/bin/muster"
 }
 
-step_models() { # seeded histories: 3,000,000 of the fence, 5,000 of alerts, 2,000 of nodes, and a month of lossy targets
+step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads, 5,000 of alerts, 2,000 of nodes; a lossy month
 	internal/tools/models.sh 3000000 5000 2000 20000
 	MUSTER_LOSSY_DAYS=30 go_test -count=1 -timeout 1h -run SteadyShare ./agent/checks
 }
