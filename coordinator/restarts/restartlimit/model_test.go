@@ -251,7 +251,7 @@ func drawFleet(t *rapid.T, s spec.RestartLimit) *fleet {
 
 func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 	most := 0
-	rapid.Check(t, func(t *rapid.T) {
+	property := func(t *rapid.T) {
 		f := drawFleet(t, settings())
 		for range rapid.IntRange(1, 150).Draw(t, "steps") {
 			switch c := rapid.SampledFrom(f.pods).Draw(t, "pod"); rapid.IntRange(0, 3).Draw(t, "pod action") {
@@ -272,7 +272,14 @@ func TestNeverMoreThanTheShareIsRestartedWithinAWindow(t *testing.T) {
 				most++
 			}
 		}
-	})
+	}
+	// Few cases reach the bound, and with -short a run has only 20 cases. So repeat the run until one has reached it.
+	for range 20 {
+		rapid.Check(t, property)
+		if most > 0 {
+			break
+		}
+	}
 	if most == 0 {
 		t.Error("the bound was never reached: the check proves nothing")
 	}
