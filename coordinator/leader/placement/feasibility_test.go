@@ -20,7 +20,7 @@ func TestFeasiblePodCanBePlaced(t *testing.T) {
 
 func TestFeasibilityIsExactWithoutInterPodRules(t *testing.T) {
 	fitted := 0
-	rapid.Check(t, func(t *rapid.T) {
+	property := func(t *rapid.T) {
 		nodes, pods := draw(t)
 		s := NewFeasibility(nodes)
 		for i := range min(10, len(pods)) {
@@ -32,7 +32,14 @@ func TestFeasibilityIsExactWithoutInterPodRules(t *testing.T) {
 				fitted++
 			}
 		}
-	})
+	}
+	// With -short, a run has only 20 cases, and it may be that no pod fits in any of them. So repeat the run until one has fitted.
+	for range 20 {
+		rapid.Check(t, property)
+		if fitted > 0 {
+			break
+		}
+	}
 	if fitted == 0 {
 		t.Error("no pod fits anywhere")
 	}
