@@ -27,7 +27,10 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 	shop := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(int(status.Load())) }))
 	defer shop.Close()
 
-	useOldest := func(c *Cluster) { c.bin = oldest }
+	useOldest := func(c *Cluster) {
+		c.bin = oldest
+		c.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
+	}
 	c := Start(t, 2, useOldest, WithLease(30*time.Second, 30*time.Second),
 		WithCoordinator("--webhook", webhook.URL, "--ping-listen", "127.0.0.1:0", "--cluster-alerts=false"))
 	awaitAlerts := func(want ...string) {
@@ -35,7 +38,7 @@ func TestTheStoreAndTheAgentsOfTheOldestSupportedBuildStillWork(t *testing.T) {
 		c.Eventually(2*time.Minute, fmt.Sprint(want), func() bool { return slices.Equal(in.alerts("", "shop"), want) })
 	}
 	c.Apply(sleepers("calm", 2))
-	c.Muster("create", "secret", "generic", "db", "--from-literal", "password=hunter2")
+	c.Apply("{apiVersion: v1, kind: Secret, metadata: {name: db}, stringData: {password: example}}")
 	c.Muster("create", "notice", "weekly", "-l", "team=shop", "--message", "Updates", "--schedule", "30 2 * * 0", "--for", "1h")
 	c.Muster("create", "check", "shop", shop.URL, "--period", "1s", "--alert-after", "0s")
 	ping := createPushCheck(c, "backup")
