@@ -163,7 +163,7 @@ func hostileRequest(random *rand.Rand) *agentv1.VoteRequest {
 	return request
 }
 
-// The seeds run as a test. "make ci STAGE=fuzz" tries further ones.
+// The seeds run as a test. "make soak SUITE=fuzz" tries further ones.
 func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 	seeds := uint64(9)
 	if testing.Short() {

@@ -93,10 +93,6 @@ step_models() { # seeded histories: 60,000 of the fence, 2,000 of workloads, 200
 	internal/tools/models.sh 60000 50 200 2000
 }
 
-step_fuzz() { # compare the fast paths with net, net/http and grpc-go, and send hostile reports (2,000 inputs each)
-	internal/tools/fuzz.sh 2000
-}
-
 step_arm64() { # check that the supervisor and the agent compile for arm64
 	GOARCH=arm64 go build ./cmd/muster-supervisor ./agent
 }
@@ -144,7 +140,7 @@ all_stages() {
 		run_stages 0 tools
 	fi
 	run_stages 0 test
-	run_together 'cluster user kubelet verdicts' 'lint gen proto cgroups oracle unit-untimed models arm64 race-untimed fuzz'
+	run_together 'cluster user kubelet verdicts' 'lint gen proto cgroups oracle unit-untimed models arm64 race-untimed'
 	run_stages 0 unit race
 	printf '\n'
 	cat "$dir/times"

@@ -42,7 +42,10 @@ func startChatMachines(t *testing.T, options ...Option) *machines {
 }
 
 // These two tests take minutes. As parallel subtests they would start last, and prolong the whole run.
-func TestOnHostsChatLearnsOfALostLeaderAndThenAFollower(t *testing.T) { testLostMachines(t, false) }
+func TestOnHostsChatLearnsOfALostLeaderAndThenAFollower(t *testing.T) {
+	onlyInSoak(t)
+	testLostMachines(t, false)
+}
 
 func TestOnHostsChatLearnsOfALostFollowerAndThenTheLeader(t *testing.T) {
 	onlyInSoak(t)

@@ -18,6 +18,7 @@ var outages = []time.Duration{
 func TestOnHostsCoordinatorNetworkOutageMovesNoPod(t *testing.T) { testNetworkOutage(t, 6) }
 
 func TestOnHostsCoordinatorNetworkOutageMovesNoPodToAColocatedAgent(t *testing.T) {
+	onlyInSoak(t)
 	testNetworkOutage(t, 7, WithColocatedAgent("node-7"))
 }
 

@@ -42,6 +42,7 @@ func TestRealReceiversGetOneMessageForAnOutageAndOneForItsEnd(t *testing.T) {
 }
 
 func TestRealReceiversMissNothingWhileTheyAreAwayAndTheLeaderIsKilled(t *testing.T) {
+	onlyInSoak(t)
 	r := startRealReceivers(t, "ann@example.test,ops@example.test")
 	leader := r.growToThree()
 	r.useOnly((leader + 1) % 3)
