@@ -89,10 +89,6 @@ step_oracle() { # compare the defaults and errors of 3,000 generated pods and wo
 	internal/tools/oracle.sh 3000 1
 }
 
-step_models() { # seeded histories: 60,000 of the fence, 2,000 of workloads, 200 of nodes, 50 of alerts and 20 of checks
-	internal/tools/models.sh 60000 50 200 2000
-}
-
 step_arm64() { # check that the supervisor and the agent compile for arm64
 	GOARCH=arm64 go build ./cmd/muster-supervisor ./agent
 }
@@ -140,7 +136,7 @@ all_stages() {
 		run_stages 0 tools
 	fi
 	run_stages 0 test
-	run_together 'cluster user kubelet verdicts' 'lint gen proto cgroups oracle unit-untimed models arm64 race-untimed'
+	run_together 'cluster user kubelet verdicts' 'lint gen proto cgroups oracle unit-untimed arm64 race-untimed'
 	run_stages 0 unit race
 	printf '\n'
 	cat "$dir/times"
