@@ -51,7 +51,7 @@ type Request struct {
 	Guard string
 }
 
-// Reachability tells whether one member can reach a node's agent and the node's guard. The guard is a
+// Reachability reports whether one member can reach a node's agent and the node's guard. The guard is a
 // small process that answers even if the agent is dead.
 type Reachability struct {
 	// Agent is true if the agent answered at least one ping.

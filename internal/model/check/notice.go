@@ -40,8 +40,8 @@ type NoticeSpec struct {
 	StartTime, EndTime time.Time
 }
 
-// NoticeStatus tells whether a notice is active, when its current or next active period starts and ends, and how many checks it
-// selects. It is computed on demand and never stored.
+// NoticeStatus is the state of a notice at one time. StartTime and EndTime are those of its current window, or else of the next one.
+// Checks is the number of selected checks. The status is computed on demand and never stored.
 type NoticeStatus struct {
 	Active             bool
 	StartTime, EndTime time.Time
