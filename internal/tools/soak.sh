@@ -49,7 +49,11 @@ use_oldest_build() {
 }
 
 step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads, 5,000 of alerts, 2,000 of nodes; a lossy month
-	internal/tools/models.sh 3000000 5000 2000 20000
+	# The verdicts of checks get one history for every 3,000 of the fence.
+	MUSTER_MODEL_HISTORIES=3000000 go_test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
+	MUSTER_ALERT_HISTORIES=5000 go_test -timeout 1h -run Random ./test/promise
+	MUSTER_NODE_HISTORIES=2000 go_test -timeout 1h -run Random ./test/partition
+	MUSTER_WORKLOAD_HISTORIES=20000 go_test -timeout 1h -run Random ./test/workloads
 	MUSTER_LOSSY_DAYS=30 go_test -count=1 -timeout 1h -run SteadyShare ./agent/checks
 }
 
@@ -58,7 +62,13 @@ step_mutants() { # inject bugs, and expect the tests to catch each (MUTANTS=aler
 }
 
 step_fuzz() { # 120,000 inputs for each fuzz test, and 100,000 random pods for the comparison with Kubernetes' validation
-	internal/tools/fuzz.sh 120000
+	# The limit is a number of inputs. With a duration, Go 1.26 sometimes fails a run when its time is up (go.dev/issue/75804).
+	go test -run '^$' -fuzz HTTPAttempt -fuzztime 120000x -fuzzminimizetime 20x ./agent/probing/attempt
+	go test -run '^$' -fuzz HTTP2Attempt -fuzztime 120000x -fuzzminimizetime 20x ./agent/probing/attempt
+	go test -run '^$' -fuzz BothPaths -fuzztime 120000x -fuzzminimizetime 20x ./agent/checks/handler
+	go test -run AfterAnyReports ./coordinator/checks/verdict -rapid.checks 120000
+	# Each input of this test has 150 reports, so it gets fewer.
+	go test -run '^$' -fuzz Reports -fuzztime 2410x -fuzzminimizetime 1x ./coordinator/checks
 	internal/tools/oracle.sh 100000 0
 }
 
