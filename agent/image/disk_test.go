@@ -2,6 +2,7 @@ package image
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -121,6 +122,24 @@ func TestFullDiskCollectsGarbageThenFailsCleanly(t *testing.T) {
 		ageImages(s)
 		pullImage(t, s, reg.Push(t, "new:1", sizedImage(t, "new", 16)))
 		equal(t, "images", shortTags(t, s), "new:1")
+	})
+}
+
+func TestOnlyAnImportThatGoesOnDeletesImagesForRoom(t *testing.T) {
+	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
+		pullImage(t, s, reg.Push(t, "old:1", sizedImage(t, "old", 16)))
+		ageImages(s)
+		fillTo(s, 101)
+		archive := imagetest.Archive(t, "new:1", imageOf(t, "new"))
+
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, err := s.Import(canceled, bytes.NewReader(archive))
+		wantIs(t, err, context.Canceled)
+		equal(t, "images after the canceled import", shortTags(t, s), "old:1")
+
+		must(s.Import(t.Context(), bytes.NewReader(archive)))
+		equal(t, "images after the import", shortTags(t, s), "new:1")
 	})
 }
 
