@@ -7,11 +7,15 @@ cd "$(dirname "$0")/../.."
 . internal/tools/common.sh
 
 # The tests of these packages use fake time or none, so a busy machine can't disturb them.
-untimed='coordinator/(alert|checks|store/backlog|cluster/(peers|router)|leader)|cmd/muster/ui|agent/pod$|internal/(fence|model)'
-untimed="$untimed|test/(mutants|partition|promise|structure|workloads)"
+untimed='agent/(checks$|checks/(race|resolve)|container/seccomp|image/(prepull|unpack)|pod$|probing/(health|history)|usage)'
+untimed="$untimed|cmd/muster/(cli$|client/(probelint|targetlist)|config|ui)"
+untimed="$untimed|coordinator/(alert|api/disruption|backup/snapshot|checks|cluster|events|fleet|leader|lease|restarts|results)"
+untimed="$untimed|coordinator/(network/(podnet|servicenet)|store/backlog)"
+untimed="$untimed|internal/(diagnosis|event|excerpt|feed|fence|locator|model|wake)"
+untimed="$untimed|test/(guest|kubernetes|mutants|partition|promise|release|structure|workloads)"
 # The tests of these packages are slow under the race detector. They start no goroutines, or only those that other tests race.
-not_raced='alert/rules|test/(mutants|promise|structure|workloads)|checks/verdict|leader/(connectivity|failover|placement)'
-not_raced="$not_raced|internal/(fence|model/manifest)"
+not_raced='alert/rules|checks/verdict|leader/(connectivity|failover|placement)|internal/(fence|model/manifest)'
+not_raced="$not_raced|test/(guest|kubernetes|mutants|promise|release|structure|workloads)"
 
 raced_packages() {
 	packages | grep -vE "$not_raced"
