@@ -17,7 +17,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/backup/rebuild"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -151,8 +151,8 @@ func TestSnapshotOfFormat1IsNotRestored(t *testing.T) {
 	file := filepath.Join(dir, "old.snapshot")
 	must(0, os.WriteFile(file, append(body, sum[:]...), 0o600))
 	before := contents(dir)
-	options := restore.Options{Now: time.Now(), Log: slog.New(slog.DiscardHandler)}
-	if _, _, err := restore.CreateDataDir(t.Context(), file, filepath.Join(dir, "new", "data"), options); !errors.Is(err, version.ErrFormat) {
+	options := rebuild.Options{Now: time.Now(), Log: slog.New(slog.DiscardHandler)}
+	if _, _, err := rebuild.CreateDataDir(t.Context(), file, filepath.Join(dir, "new", "data"), options); !errors.Is(err, version.ErrFormat) {
 		t.Errorf("got %v, want ErrFormat", err)
 	}
 	if diff := cmp.Diff(before, contents(dir)); diff != "" {

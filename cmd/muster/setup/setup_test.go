@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/backup/rebuild"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 )
 
@@ -41,8 +41,8 @@ func restoredNode(t *testing.T) *machine {
 	file := filepath.Join(t.TempDir(), "manual.snapshot")
 	must(t, os.WriteFile(file, data.Bytes(), 0o600))
 	m := joinedNode(t)
-	options := restore.Options{Now: time.Now(), Log: slog.New(slog.DiscardHandler)}
-	_, _, err = restore.CreateDataDir(t.Context(), file, m.settings[coordinator]["data-dir"], options)
+	options := rebuild.Options{Now: time.Now(), Log: slog.New(slog.DiscardHandler)}
+	_, _, err = rebuild.CreateDataDir(t.Context(), file, m.settings[coordinator]["data-dir"], options)
 	must(t, err)
 	return m
 }

@@ -1,5 +1,5 @@
-// Package restore restores a coordinator from a snapshot. It ensures that a fenced pod (one that must never run twice) has only one
-// instance even then. CreateDataDir creates the data directory, and Recovery restricts the coordinator that starts on it.
+// Package restore has the rules for a cluster after a restore. It ensures that a fenced pod (one that must never run twice) has only one
+// instance even then. Package rebuild creates the data directory, and Recovery restricts the coordinator that starts on it.
 //
 // After the snapshot was taken, pods may have moved, finished or been recreated. Restored bindings therefore start out
 // unconfirmed, and each agent reports its local pods when it connects. If a node still has a pod at the restored epoch, the
@@ -48,7 +48,8 @@ type State struct {
 	Replaced bool `json:"replaced,omitempty"`
 }
 
-func encode(s State) (*spec.Blob, error) {
+// Encode returns the value of the record at Key.
+func (s State) Encode() (*spec.Blob, error) {
 	text, err := json.Marshal(s)
 	return &spec.Blob{Data: text}, err
 }
@@ -72,6 +73,18 @@ func Generation(v *store.View) (int64, error) {
 		return 1, err
 	}
 	return s.Generation, nil
+}
+
+const (
+	// A restore raises the revision by minRevisionBump, plus revisionBumpPerSecond for each second since the snapshot. The old
+	// store cannot have used that many revisions in that time.
+	minRevisionBump, revisionBumpPerSecond = 1_000_000_000, 100_000
+)
+
+// BaseRevision returns the first revision of a restored store. The original store may have kept running after the snapshot, but
+// it cannot have reached this revision.
+func BaseRevision(revision int64, taken, now time.Time) int64 {
+	return revision + minRevisionBump + revisionBumpPerSecond*max(0, int64(now.Sub(taken)/time.Second))
 }
 
 type binding struct {
@@ -213,9 +226,9 @@ func Unreported(p *fleet.Pod) bool {
 	return c != nil && c.Reason == notReported
 }
 
-// markUnreported returns a copy of the status in which the pod is marked as not ready. It returns the status of a stopped or
+// MarkUnreported returns a copy of the status in which the pod is marked as not ready. It returns the status of a stopped or
 // finished pod unchanged.
-func markUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
+func MarkUnreported(h *spec.ReportedStatus, now time.Time) *spec.ReportedStatus {
 	if h.Stopped || h.Status.Phase.Final() {
 		return h
 	}
@@ -291,6 +304,6 @@ func (w *Recovery) End(v *store.View) (store.Txn, error) {
 }
 
 func rewrite(s State, revision int64) (store.Txn, error) {
-	value, err := encode(s)
+	value, err := s.Encode()
 	return store.Swap(Key, revision, value), err
 }

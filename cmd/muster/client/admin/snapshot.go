@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/client/output"
-	"github.com/musterhq/muster/coordinator/backup/restore"
+	"github.com/musterhq/muster/coordinator/backup/rebuild"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -105,7 +105,7 @@ or incomplete. The checksum is not a signature, so it does not detect deliberate
 
 func snapshotRestoreCommand(o *command.Options) *cobra.Command {
 	dir := ""
-	opts := restore.Options{}
+	opts := rebuild.Options{}
 	cmd := &cobra.Command{
 		Use: "restore FILE --data-dir DIR", Args: cobra.ExactArgs(1), Short: "Create a coordinator's data directory from a snapshot",
 		Long: `Create a data directory with an embedded store from a snapshot. Stop all old coordinators permanently before you start
@@ -125,7 +125,7 @@ Pods that are not in the snapshot are stopped.`,
 				return cli.Usagef("--secrets-key and --without-secrets cannot be used together")
 			}
 			opts.Now, opts.Log = time.Now(), slog.New(slog.NewTextHandler(o.Env.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
-			s, state, err := restore.CreateDataDir(cmd.Context(), args[0], dir, opts)
+			s, state, err := rebuild.CreateDataDir(cmd.Context(), args[0], dir, opts)
 			if err != nil {
 				return err
 			}

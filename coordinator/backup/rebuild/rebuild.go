@@ -1,4 +1,6 @@
-package restore
+// Package rebuild creates a coordinator's data directory from a snapshot, for "muster snapshot restore". Package restore has the rules
+// for the coordinator that starts on this directory. The packages are separate, so that those rules don't depend on etcd's server.
+package rebuild
 
 import (
 	"context"
@@ -9,6 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/backup/snapshot"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
@@ -20,18 +23,6 @@ import (
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
-
-const (
-	// A restore raises the revision by minRevisionBump, plus revisionBumpPerSecond for each second since the snapshot. The old
-	// store cannot have used that many revisions in that time.
-	minRevisionBump, revisionBumpPerSecond = 1_000_000_000, 100_000
-)
-
-// baseRevision returns the first revision of a restored store. The original store may have kept running after the snapshot, but
-// it cannot have reached this revision.
-func baseRevision(revision int64, taken, now time.Time) int64 {
-	return revision + minRevisionBump + revisionBumpPerSecond*max(0, int64(now.Sub(taken)/time.Second))
-}
 
 // Errors returned by CreateDataDir.
 var (
@@ -52,7 +43,7 @@ type Options struct {
 
 // CreateDataDir creates a coordinator's data directory from a snapshot file. If dir already exists, it must be empty. The
 // directory is built under a temporary name and then renamed atomically.
-func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *State, error) {
+func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.Summary, *restore.State, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, nil, err
@@ -80,8 +71,10 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	if err != nil {
 		return nil, nil, err
 	}
-	state := &State{Generation: baseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, RestoreTime: o.Now,
-		Longest: max(longest, sum.LeaseTTL), Pending: true}
+	state := &restore.State{
+		Generation: restore.BaseRevision(sum.Revision, sum.Time, o.Now), Snapshot: sum.Revision, Time: sum.Time, RestoreTime: o.Now,
+		Longest: max(longest, sum.LeaseTTL), Pending: true,
+	}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, nil, err
 	}
@@ -103,7 +96,7 @@ func CreateDataDir(ctx context.Context, file, dir string, o Options) (*snapshot.
 	return sum, state, atomicfile.SyncParent(dir)
 }
 
-func build(ctx context.Context, file, dir string, state *State, o Options) error {
+func build(ctx context.Context, file, dir string, state *restore.State, o Options) error {
 	mark, err := datadir.Lock(dir, datadir.Coordinator, "")
 	if err != nil {
 		return err
@@ -137,7 +130,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 		return fmt.Errorf("--secrets-key %s is not a valid key: want 64 hex digits", o.SecretsKey)
 	}
 	codec.Secrets = key
-	value, err := encode(*state)
+	value, err := state.Encode()
 	if err != nil {
 		return err
 	}
@@ -146,7 +139,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 		return err
 	}
 	return etcd.Fill(ctx, filepath.Join(dir, "etcd"), state.Generation, o.Log, func(put func(etcd.Raw) error) error {
-		mine := etcd.Raw{Key: Key.String(), Value: data, Revision: state.Generation, Created: state.Generation, Version: 1}
+		mine := etcd.Raw{Key: restore.Key.String(), Value: data, Revision: state.Generation, Created: state.Generation, Version: 1}
 		if err := put(mine); err != nil {
 			return err
 		}
@@ -165,7 +158,7 @@ func build(ctx context.Context, file, dir string, state *State, o Options) error
 const minFreeBytes = 80 << 20
 
 // restoreRecord checks that a record can be decoded, adjusts it for the restored store, and reports whether to keep it.
-func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options) (keep bool, err error) {
+func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o Options) (keep bool, err error) {
 	family := store.Family(r.Family())
 	value, err := codec.Decode(string(family), r.Value)
 	switch {
@@ -181,14 +174,14 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *State, o Options
 		return false, nil
 	case store.Config:
 		// Drop the list of the old coordinators, and the state of any earlier restore.
-		return r.Key != Key.String() && r.Key != "config/coordinators", nil
+		return r.Key != restore.Key.String() && r.Key != "config/coordinators", nil
 	case store.Secrets:
 		if s := value.(*spec.Secret); s.Unreadable != "" && !o.WithoutSecrets {
 			return false, fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or pass --without-secrets and apply the Secrets again (%s: %s)",
 				ErrSecretsKey, trust.SecretKeyFile, r.Key, s.Unreadable)
 		}
 	case store.PodStatuses:
-		if r.Value, err = codec.Encode(markUnreported(value.(*spec.ReportedStatus), o.Now)); err != nil {
+		if r.Value, err = codec.Encode(restore.MarkUnreported(value.(*spec.ReportedStatus), o.Now)); err != nil {
 			return false, err
 		}
 	case store.NodeLeases:
