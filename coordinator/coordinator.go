@@ -170,8 +170,8 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		if errors.Is(err, store.ErrTooNew) || errors.Is(err, version.ErrFormat) {
 			return &RepairError{err, "run that version again, or restore a snapshot from before the upgrade"}
 		}
-		if errors.Is(err, etcd.ErrRemoved) {
-			return &RepairError{etcd.ErrRemoved, "to join again, delete " + dir.Path() + " and pass --join with a new token"}
+		if errors.Is(err, store.ErrRemoved) {
+			return &RepairError{store.ErrRemoved, "to join again, delete " + dir.Path() + " and pass --join with a new token"}
 		}
 		if errors.Is(err, peers.ErrRefused) {
 			return &RepairError{errors.New("cannot start"), err.Error()}

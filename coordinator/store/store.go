@@ -35,7 +35,13 @@ var (
 	ErrTooNew = errors.New("written by a newer version of muster")
 	// ErrClosed means that the store was closed.
 	ErrClosed = errors.New("store closed")
+	// ErrRemoved means that this coordinator was removed from its cluster. Retrying does not help.
+	ErrRemoved = errors.New("this coordinator was removed from the cluster")
 )
+
+// MaxLearners limits the learners (members without a vote) of a replicated store. It is 2, so that two new members can join a single
+// member at the same time.
+const MaxLearners = 2
 
 // These limits apply to one call of Commit or CommitEach. In the constants' names, "Round" means one such call.
 const (

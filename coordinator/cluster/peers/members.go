@@ -12,7 +12,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/etcd"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/validation"
@@ -118,7 +117,7 @@ func (f *Followers) newMember(req *peerv1.JoinRequest) (Member, error) {
 	if others >= maxMembers {
 		return m, fmt.Errorf("%w: the cluster has %d coordinators, which is the limit", ErrRefused, others)
 	}
-	if learners >= etcd.MaxLearners {
+	if learners >= store.MaxLearners {
 		return m, fmt.Errorf(`%w: wait for them, or delete one that "muster get coordinators" shows as not started`, ErrBusy)
 	}
 	return m, nil

@@ -30,7 +30,6 @@ import (
 
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -148,7 +147,7 @@ func New(cfg Config, deps Deps) *Peers {
 	return p
 }
 
-// Run watches the stored list of coordinators until ctx is canceled. It returns etcd.ErrRemoved if this coordinator was removed.
+// Run watches the stored list of coordinators until ctx is canceled. It returns store.ErrRemoved if this coordinator was removed.
 func (p *Peers) Run(ctx context.Context) error {
 	defer close(p.stopped)
 	defer p.setAddresses(nil, false)
@@ -174,7 +173,7 @@ func (p *Peers) Run(ctx context.Context) error {
 				return err
 			}
 			if slices.Contains(r.Removed, p.cfg.ID) {
-				return etcd.ErrRemoved
+				return store.ErrRemoved
 			}
 			p.setAddresses(r.addresses(), true)
 		}
@@ -182,7 +181,7 @@ func (p *Peers) Run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-removed:
-			return etcd.ErrRemoved
+			return store.ErrRemoved
 		case <-changed:
 		}
 	}

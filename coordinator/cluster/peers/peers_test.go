@@ -16,7 +16,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/store"
-	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
 	peerv1 "github.com/musterhq/muster/gen/muster/peer/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -172,8 +171,8 @@ func TestRunAndWaitingCallsEndAfterARemovalOrDamage(t *testing.T) {
 		event func(*world)
 		want  error
 	}{
-		{func(w *world) { w.edit(func(r *Roster) { r.remove("1") }) }, etcd.ErrRemoved},
-		{func(w *world) { close(w.raft.removed) }, etcd.ErrRemoved},
+		{func(w *world) { w.edit(func(r *Roster) { r.remove("1") }) }, store.ErrRemoved},
+		{func(w *world) { close(w.raft.removed) }, store.ErrRemoved},
 		{func(w *world) { w.store.Commit(w.t.Context(), damage) }, store.ErrDamaged},
 	} {
 		inCluster(t, "ok ok", func(w *world) {

@@ -115,7 +115,7 @@ func (p *Peers) configure(ec *embed.Config) {
 	// Disable etcd's safety check for membership changes, because it refuses every change for 5 s after a member has connected. Package peers
 	// checks instead that a change keeps the quorum.
 	ec.StrictReconfigCheck = false
-	ec.MaxLearners = MaxLearners
+	ec.MaxLearners = store.MaxLearners
 	// Each Raft message contains this URL. A member that does not know the sender yet sends its reply there.
 	if p.Address != "" {
 		ec.AdvertisePeerUrls = []url.URL{{Scheme: "https", Host: p.Address}}
@@ -228,7 +228,7 @@ func Open(ctx context.Context, cfg Config) (_ *Store, err error) {
 	select {
 	case <-s.Member().Removed():
 		// etcd was already stopping, so it may not have started the goroutine above.
-		return nil, errors.Join(ErrRemoved, s.Close())
+		return nil, errors.Join(store.ErrRemoved, s.Close())
 	default:
 		return s, nil
 	}

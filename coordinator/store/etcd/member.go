@@ -2,7 +2,6 @@ package etcd
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -18,10 +17,6 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/wake"
 )
-
-// MaxLearners is the maximum number of learners (members without a vote) in a cluster. It is 2, so that two new
-// members can join a single member at the same time.
-const MaxLearners = 2
 
 const peerScheme = "https://"
 
@@ -184,7 +179,7 @@ func (s *Store) Local(ctx context.Context) (store.Store, error) {
 		case <-m.server.ReadyNotify():
 			return localStore{s}, nil
 		case <-m.Removed():
-			return nil, ErrRemoved
+			return nil, store.ErrRemoved
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-time.After(20 * time.Millisecond):
@@ -192,9 +187,6 @@ func (s *Store) Local(ctx context.Context) (store.Store, error) {
 	}
 	return localStore{s}, nil
 }
-
-// ErrRemoved means that this member was removed from its cluster.
-var ErrRemoved = errors.New("this coordinator was removed from the cluster")
 
 type localStore struct{ *Store }
 
