@@ -7,7 +7,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/object"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/kind"
 )
 
 func TestGetFiltersSortsAndShowsCustomColumns(t *testing.T) {
@@ -132,5 +136,22 @@ func TestWatchOnlyOmitsInitialList(t *testing.T) {
 	}
 	if strings.Contains(stdout.String(), "web") {
 		t.Errorf("unexpected output %q", stdout)
+	}
+}
+
+func TestCustomColumnJoinsAllMatches(t *testing.T) {
+	var out strings.Builder
+	p, err := output.NewPrinter(cli.Env{Stdout: &out}, "custom-columns=A:.a[*],B:.b,C:.c")
+	if err != nil {
+		t.Fatal(err)
+	}
+	i := object.Item{Kind: kind.Pod, Value: func() any { return map[string]any{"a": []any{"x", 1, true}, "b": map[string]any{"k": "<v>"}} }}
+	err = p.One(i)
+	cells := strings.Fields(out.String())
+	if want := []string{"A", "B", "C", "x,1,true", `{"k":"<v>"}`, "<none>"}; err != nil || !slices.Equal(cells, want) {
+		t.Errorf("%q, %v, want %q", cells, err, want)
+	}
+	if _, err := output.ParseJSONPath(".a["); err == nil {
+		t.Error("an incomplete JSONPath was accepted")
 	}
 }

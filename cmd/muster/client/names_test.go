@@ -1,8 +1,9 @@
-package object
+package client
 
 import (
 	"testing"
 
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
@@ -12,16 +13,17 @@ func TestTypesHaveKubectlsNames(t *testing.T) {
 		"deployment": kind.Deployment, "deployments.apps": kind.Deployment, "ev": kind.Event, "events": kind.Event, "member": kind.Member,
 		"probes": kind.Probe, "failover": kind.Failover,
 	} {
-		if got, err := KindOf(word); got != want {
-			t.Errorf("kindOf(%q) = %v, %v", word, got, err)
+		if got, err := object.KindOf(word); got != want {
+			t.Errorf("KindOf(%q) = %v, %v", word, got, err)
 		}
 	}
-	got, err := ParseNames([]string{"po,deploy", "a", "b"})
-	if err != nil || len(got) != 4 || got[1] != (Name{kind.Pod, "b"}) || got[2] != (Name{kind.Deployment, "a"}) {
+	got, err := object.ParseNames([]string{"po,deploy", "a", "b"})
+	second, third := object.Name{Kind: kind.Pod, Name: "b"}, object.Name{Kind: kind.Deployment, Name: "a"}
+	if err != nil || len(got) != 4 || got[1] != second || got[2] != third {
 		t.Errorf("TYPE,TYPE NAME NAME: %v, %v", got, err)
 	}
-	got, err = ParseNames([]string{"po/a", "deploy/b"})
-	if err != nil || len(got) != 2 || got[1] != (Name{kind.Deployment, "b"}) {
+	got, err = object.ParseNames([]string{"po/a", "deploy/b"})
+	if err != nil || len(got) != 2 || got[1] != (object.Name{Kind: kind.Deployment, Name: "b"}) {
 		t.Errorf("TYPE/NAME TYPE/NAME: %v, %v", got, err)
 	}
 }

@@ -1,4 +1,4 @@
-package output
+package client
 
 import (
 	"encoding/json"
@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/musterhq/muster/cmd/muster/client/output"
 )
 
 func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
@@ -24,7 +25,7 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 		{`{.items[*].c[?(@.t=="Ready")].s}`, "True", []any{"True"}},
 		{"{.items[0].missing.deeper}", "", nil},
 	} {
-		p, err := ParseJSONPath(c.template)
+		p, err := output.ParseJSONPath(c.template)
 		if err != nil {
 			t.Errorf("%s: %v", c.template, err)
 			continue
@@ -38,7 +39,7 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 			t.Errorf("%s finds %v, %v", c.template, d, err)
 		}
 	}
-	p, err := ParseJSONPath(`{range .items[*]}{.name}={.n}{"\n"}{end}`)
+	p, err := output.ParseJSONPath(`{range .items[*]}{.name}={.n}{"\n"}{end}`)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -47,14 +48,14 @@ func TestJSONPathFindsAndPrintsAsKubectlDoes(t *testing.T) {
 		t.Errorf("range prints %q, %v", b.String(), err)
 	}
 	for _, bad := range []string{"", "{.a", "{.a[}"} {
-		if _, err := ParseJSONPath(bad); err == nil {
+		if _, err := output.ParseJSONPath(bad); err == nil {
 			t.Errorf("parseJSONPath(%q) gives no error", bad)
 		}
 	}
 }
 
 func TestJSONPathErrorOmitsTheObject(t *testing.T) {
-	p, err := ParseJSONPath("{.a[1]}")
+	p, err := output.ParseJSONPath("{.a[1]}")
 	if err != nil {
 		t.Fatal(err)
 	}

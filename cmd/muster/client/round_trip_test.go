@@ -1,4 +1,4 @@
-package object
+package client
 
 import (
 	"encoding/json"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -111,9 +112,9 @@ func TestDeploymentsAndBudgetsRoundTrip(t *testing.T) {
 	for i, o := range decode([]byte(rolling)) {
 		var printed any
 		if o.Kind == "PodDisruptionBudget" {
-			printed = JSONValue(kind.PodDisruptionBudget, wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
+			printed = object.JSONValue(kind.PodDisruptionBudget, wire.PodDisruptionBudgetToProto(o.Value.(*spec.PodDisruptionBudget), nil))
 		} else {
-			printed = JSONValue(kind.Deployment, wire.DeploymentToProto(o.Value.(*spec.Deployment)))
+			printed = object.JSONValue(kind.Deployment, wire.DeploymentToProto(o.Value.(*spec.Deployment)))
 		}
 		text, err := json.Marshal(printed)
 		if err != nil {
@@ -139,7 +140,7 @@ func TestPodManifestRoundTrips(t *testing.T) {
 		return p
 	}
 	applied := decode([]byte(everything))
-	text, err := json.Marshal(JSONValue(kind.Pod, wire.PodToProto(applied)))
+	text, err := json.Marshal(object.JSONValue(kind.Pod, wire.PodToProto(applied)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package object
+package client
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	api "github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 )
@@ -58,7 +59,7 @@ func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var got []api.EventType
-		err := Follow(t.Context(), &flakyServer{watches: 3}, kind.Probe, Query{}, func(ch Change) (bool, error) {
+		err := object.Follow(t.Context(), &flakyServer{watches: 3}, kind.Probe, object.Query{}, func(ch object.Change) (bool, error) {
 			got = append(got, ch.Type)
 			return false, nil
 		})
@@ -75,7 +76,8 @@ func TestWatchGivesUpOneMinuteAfterLastContact(t *testing.T) {
 func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		if err := Follow(t.Context(), &flakyServer{}, kind.Probe, Query{}, nil); status.Code(err) != codes.Unavailable || time.Since(began) != 0 {
+		err := object.Follow(t.Context(), &flakyServer{}, kind.Probe, object.Query{}, nil)
+		if status.Code(err) != codes.Unavailable || time.Since(began) != 0 {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	})
@@ -83,8 +85,8 @@ func TestWatchFailsAtOnceIfCoordinatorIsAway(t *testing.T) {
 
 func TestWatchBeginsDuringATakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		done := func(Change) (bool, error) { return true, nil }
-		if err := Follow(t.Context(), &flakyServer{takeovers: 2, watches: 1}, kind.Probe, Query{}, done); err != nil {
+		done := func(object.Change) (bool, error) { return true, nil }
+		if err := object.Follow(t.Context(), &flakyServer{takeovers: 2, watches: 1}, kind.Probe, object.Query{}, done); err != nil {
 			t.Error(err)
 		}
 	})

@@ -1,10 +1,11 @@
-package output
+package client
 
 import (
 	"strings"
 	"testing"
 	"unicode/utf8"
 
+	"github.com/musterhq/muster/cmd/muster/client/output"
 	"pgregory.net/rapid"
 )
 
@@ -32,14 +33,14 @@ func TestCellsArePaddedAndOtherwiseUnchanged(t *testing.T) {
 			}
 		}
 		want := padded(lines, longest)
-		if got := Align(lines); got != want {
+		if got := output.Align(lines); got != want {
 			t.Errorf("Align: got %q, want %q", got, want)
 		}
-		if got := AlignTo(lines, WidthsOf(lines)); got != want {
+		if got := output.AlignTo(lines, output.WidthsOf(lines)); got != want {
 			t.Errorf("AlignTo with WidthsOf: got %q, want %q", got, want)
 		}
 		fixed := rapid.SliceOfN(rapid.IntRange(0, 5), columns-1, columns-1).Draw(t, "widths")
-		if got, want := AlignTo(lines, fixed), padded(lines, fixed); got != want {
+		if got, want := output.AlignTo(lines, fixed), padded(lines, fixed); got != want {
 			t.Errorf("AlignTo: got %q, want %q", got, want)
 		}
 	})
