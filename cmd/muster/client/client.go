@@ -6,7 +6,8 @@
 //   - object: TYPE/NAME arguments and API calls
 //   - output: tables and the formats of -o
 //
-// The tests that run a whole command line are in this package. They use the coordinator's real API, with a store in memory.
+// The tests that run a whole command line are in this package. They use the coordinator's real API, with a store in memory. The tests
+// of the packages above are here too, except those of discover, because each further test program takes seconds to link.
 //
 // # Design
 //

@@ -58,3 +58,16 @@ func TestProbeNowSaysWhatItCannotProbe(t *testing.T) {
 		s.shows("probe now "+args, "(?s)"+want)
 	}
 }
+
+func TestOnlyOneNamedCheckCountsAsACheck(t *testing.T) {
+	s := newShell(t, newCluster(t))
+	const lookedUp, refused = `check "shop" not found`, "want one check/NAME"
+	for args, want := range map[string]string{
+		"check/shop": lookedUp, "checks shop": lookedUp,
+		"": refused, "shop": refused, "check": refused, "pod/shop": refused, "check/a check/b": refused,
+	} {
+		if got := s.run(strings.Fields("probe now " + args)...); !strings.Contains(got.stderr, want) {
+			t.Errorf("%q: got %q, want %q", args, got.stderr, want)
+		}
+	}
+}

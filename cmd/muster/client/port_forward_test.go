@@ -191,6 +191,22 @@ func TestPortForwardToServicePicksReadyPod(t *testing.T) {
 	}
 }
 
+func TestPortForwardPicksTheTCPPortOfAService(t *testing.T) {
+	f := aCluster(t)
+	target := &musterv1.PortReference{Port: &musterv1.PortReference_Number{Number: 5353}}
+	f.write(objectWrite(kind.Service, &musterv1.Service{
+		Meta: &musterv1.ObjectMeta{Namespace: "default", Name: "dns"},
+		Spec: &musterv1.ServiceSpec{Selector: map[string]string{"app": "web"}, Ports: []*musterv1.ServicePort{
+			{Port: 53, Protocol: musterv1.Protocol_PROTOCOL_UDP}, {Port: 53, Protocol: musterv1.Protocol_PROTOCOL_TCP, TargetPort: target},
+		}},
+	}))
+	stdout, _, stop := newShell(t, f).background("port-forward", "svc/dns", ":53", "--address=127.0.0.1")
+	defer stop()
+	if got := eventually(t, stdout, `Forwarding from \S+ -> (\d+)\n`)[1]; got != "5353" {
+		t.Errorf("got the port %s, want the target port 5353", got)
+	}
+}
+
 func TestPortForwardValidatesBeforeListening(t *testing.T) {
 	f := aCluster(t)
 	pending := webPod("late", "", false)

@@ -174,3 +174,26 @@ func TestProbeRunFailsIfAProbeFailsOrCannotRun(t *testing.T) {
 		}
 	}
 }
+
+func TestParseProbeHost(t *testing.T) {
+	// The probe prints the host. It is an exec probe, so it runs only if the host is this machine.
+	name := file(t, `{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c, command: [x],
+  env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}],
+  livenessProbe: {exec: {command: [sh, -c, "echo host=$IP"]}, timeoutSeconds: 30}}]}}`)
+	s := newShell(t, nil)
+	s.env["PATH"] = os.Getenv("PATH")
+	for address, want := range map[string]struct {
+		host string
+		here bool
+	}{
+		"127.0.0.1": {"127.0.0.1", true}, "127.9.9.9": {"127.9.9.9", true}, "::1": {"::1", true}, "[::1]": {"::1", true},
+		"localhost": {"localhost", true}, "10.0.0.1": {"10.0.0.1", false}, "Web.example.org": {"Web.example.org", false},
+	} {
+		got := s.run("probe", "run", "-f", name, "--address", address)
+		ran := strings.HasSuffix(got.stdout, " host="+want.host+"\n")
+		skipped := strings.Contains(got.stderr, " and "+want.host+" is another machine")
+		if ran != want.here || skipped == want.here {
+			t.Errorf("%s: got %+v, want %+v", address, got, want)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package client
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
@@ -68,6 +69,21 @@ func TestTaintsAreAddedAndRemoved(t *testing.T) {
 	if out := strings.Join(strings.Fields(s.ok("describe", "node/n1")), " "); !strings.Contains(out,
 		"Taints: a:NoExecute gpu=yes:NoSchedule Session:") {
 		t.Errorf("describe node: %s", out)
+	}
+}
+
+func TestRemovingATaintUndoesAddingIt(t *testing.T) {
+	f := aCluster(t)
+	s := newShell(t, f)
+	s.ok("taint", "node/n1", "old:NoSchedule")
+	want := []spec.Taint{{Key: "old", Effect: spec.NoSchedule}}
+	for _, removal := range []string{"gpu-", "gpu:NoSchedule-"} {
+		s.ok("taint", "node/n1", "gpu=yes:NoSchedule")
+		// The node already has the taint "old", so adding it changes only the output.
+		out := s.ok("taint", "node/n1", "old:NoSchedule", removal)
+		if got := f.node("n1").User.Taints; out != "node/n1 modified\n" || !slices.Equal(got, want) {
+			t.Errorf("%s: got %v, %q; want %v, modified", removal, got, out, want)
+		}
 	}
 }
 

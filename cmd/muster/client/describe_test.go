@@ -1,4 +1,4 @@
-package describe
+package client
 
 import (
 	"os/exec"
@@ -11,7 +11,13 @@ func TestAShellReadsQuotedArgumentsBack(t *testing.T) {
 	for c := ' '; c <= '~'; c++ {
 		args = append(args, string(c), string(c)+"a")
 	}
-	sh := exec.CommandContext(t.Context(), "sh", "-c", `printf '%s\n' `+quoteArgs(args))
+	f := newCluster(t)
+	pod := webPod("web", "", false)
+	pod.Spec.Containers[0].Command = args
+	f.setPod(pod)
+	_, rest, _ := strings.Cut(newShell(t, f).ok("describe", "pod", "web"), " Command: ")
+	quoted, _, _ := strings.Cut(rest, "\n")
+	sh := exec.CommandContext(t.Context(), "sh", "-c", `printf '%s\n' `+quoted)
 	sh.Dir = t.TempDir()
 	got, err := sh.Output()
 	if want := strings.Join(args, "\n") + "\n"; err != nil || string(got) != want {

@@ -1,26 +1,18 @@
-package workloads
+package client
 
 import (
-	"flag"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/diagnosis"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
 
 // diagnosedAt is the current time in these tests.
-var update = flag.Bool("update", false, "rewrite the golden files")
-
-func TestMain(m *testing.M) {
-	time.Local = time.UTC // makes golden files independent of the time zone
-	m.Run()
-}
-
 var diagnosedAt = time.Date(2026, 3, 4, 12, 0, 0, 0, time.UTC)
 
 // before returns diagnosedAt minus d.
@@ -156,6 +148,7 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 		Status:  spec.ConditionTrue,
 		Message: "more than half of the pods of deployment web fail", TransitionTime: before(9 * time.Second)})
 
+	c := newCluster(t)
 	for name, f := range map[string]*diagnosis.Input{
 		"deferred": deferred,
 		"liveness": killed, "oom": oomed, "crash": crashed, "move": moved, "unready": unready,
@@ -163,16 +156,14 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := diagnosis.Diagnose(f)
-			var got strings.Builder
-			if err := printDiagnosis(&got, wire.DiagnosisToProto(&s)); err != nil {
-				t.Fatal(err)
-			}
+			respond[*musterv1.GetPodDiagnosisRequest](c, &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&s)})
+			got := newShell(t, c).ok("why", "web")
 			golden := filepath.Join("testdata", "why", name+".golden")
 			if *update {
 				if err := os.MkdirAll(filepath.Dir(golden), 0o755); err != nil {
 					t.Fatal(err)
 				}
-				if err := os.WriteFile(golden, []byte(got.String()), 0o644); err != nil {
+				if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -180,8 +171,8 @@ func TestWhyMatchesGoldenFiles(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got.String() != string(want) {
-				t.Errorf("got\n%swant\n%s", &got, want)
+			if got != string(want) {
+				t.Errorf("got\n%swant\n%s", got, want)
 			}
 		})
 	}

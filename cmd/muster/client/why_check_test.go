@@ -1,4 +1,4 @@
-package checks
+package client
 
 import (
 	"regexp"
@@ -11,6 +11,15 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
+// whyTarget returns the output of "muster why" for a check that has only this target.
+func whyTarget(t *testing.T, target *musterv1.CheckTarget) string {
+	t.Helper()
+	f := newCluster(t)
+	respond[*musterv1.ListCheckTargetsRequest](f, &musterv1.ListCheckTargetsResponse{Targets: []*musterv1.CheckTarget{target}})
+	respond[*musterv1.GetCheckHistoryRequest](f, &musterv1.GetCheckHistoryResponse{})
+	return newShell(t, f).ok("why", "check/shop")
+}
+
 func TestWhyHasEachPathAndTheirCommonEnd(t *testing.T) {
 	router := &musterv1.PathHop{Address: "10.80.5.1"}
 	ends := &musterv1.Path{Address: "10.80.6.2", Hops: []*musterv1.PathHop{router, {}}}
@@ -21,14 +30,13 @@ func TestWhyHasEachPathAndTheirCommonEnd(t *testing.T) {
 		{Node: "n3", Vote: musterv1.Vote_VOTE_PASS, Path: complete},
 		{Node: "n4", Vote: musterv1.Vote_VOTE_FAIL, Path: &musterv1.Path{Message: "the address is denied"}},
 	}}
-	var out strings.Builder
-	explainTarget(&out, target, targetNotes(target, nil))
+	out := whyTarget(t, target)
 	for _, want := range []string{
 		`n1 +path: 10.80.5.1 > \* \(10.80.6.2 not reached\)`, `n2 +path: `, `n3 +path: 10.80.5.1 > 10.80.6.2 \(10.80.6.2 reached\)`,
 		`n4 +path: no trace: the address is denied`, `The paths of 2 nodes end after 10.80.5.1\.\n`,
 	} {
-		if !regexp.MustCompile(want).MatchString(out.String()) {
-			t.Errorf("%s is missing in:\n%s", want, &out)
+		if !regexp.MustCompile(want).MatchString(out) {
+			t.Errorf("%s is missing in:\n%s", want, out)
 		}
 	}
 }
@@ -40,12 +48,12 @@ func TestWhySaysIfAPathIsNotOfThisFailure(t *testing.T) {
 		after   time.Duration
 		shared  bool
 	}{{"10.80.6.2", time.Second, false}, {"10.80.6.3", time.Second, true}, {"10.80.6.2", -time.Second, true}} {
-		notes := targetNotes(&musterv1.CheckTarget{Votes: []*musterv1.NodeVote{{
+		out := whyTarget(t, &musterv1.CheckTarget{Votes: []*musterv1.NodeVote{{
 			Vote: musterv1.Vote_VOTE_FAIL, Since: timestamppb.New(since), Cause: &musterv1.CheckAttempt{Address: "10.80.6.2"},
 			Path: &musterv1.Path{Address: test.address, Time: timestamppb.New(since.Add(test.after)), Hops: []*musterv1.PathHop{{}}},
-		}}}, nil)
-		if strings.Contains(strings.Join(notes, ""), "another target") != test.shared {
-			t.Errorf("%+v: %q", test, notes)
+		}}})
+		if strings.Contains(out, "another target") != test.shared {
+			t.Errorf("%+v: %q", test, out)
 		}
 	}
 }
