@@ -123,6 +123,9 @@ func TestOnlyARecoveryOrANewURLEndsAnOutage(t *testing.T) {
 }
 
 func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates 120 nights")
+	}
 	for _, stopsAtNight := range []bool{false, true} {
 		w := healthyWeb(t)
 		w.outage(time.Minute, time.Minute)

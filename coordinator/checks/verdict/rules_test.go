@@ -314,6 +314,10 @@ func TestAddressServesWhileAllItsTargetsWereLastSeenUp(t *testing.T) {
 }
 
 func TestEveryChangeIsPublishedAndNoPublishedRecordChanges(t *testing.T) {
+	steps := 400
+	if testing.Short() {
+		steps = 100
+	}
 	w := healthy(t, 1)
 	id := idOf("web", 0)
 	visible := func() string {
@@ -321,7 +325,7 @@ func TestEveryChangeIsPublishedAndNoPublishedRecordChanges(t *testing.T) {
 		return fmt.Sprint(target.Verdict, target.Reason, target.Votes[0].Vote, target.Votes[1].Vote, target.Votes[2].Vote)
 	}
 	random := rand.New(rand.NewPCG(1, 1))
-	for step := range 400 {
+	for step := range steps {
 		record := w.table.Record(id)
 		wasStored, wasVisible := fmt.Sprint(record), visible()
 		switch random.IntN(4) {

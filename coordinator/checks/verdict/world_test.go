@@ -1,6 +1,7 @@
 package verdict
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -33,10 +34,13 @@ type world struct {
 type agent struct {
 	Node
 	probes map[TargetID]*probe
+	// ordered has the same probes, sorted by their handles.
+	ordered []*probe
 }
 
 type probe struct {
 	check.VoteReport
+	url         string
 	spec        check.Probe
 	due, ends   time.Time
 	running     *check.Attempt
@@ -61,14 +65,14 @@ func newWorld(t testing.TB, zones ...string) *world {
 
 func (w *world) addNode(name, zone string) {
 	labels := map[string]string{zoneLabel: zone}
-	w.agents[name] = &agent{Node{Name: name, Labels: labels, Handlers: []spec.CheckHandler{check.HandlerHTTP}}, nil}
+	w.agents[name] = &agent{Node: Node{Name: name, Labels: labels, Handlers: []spec.CheckHandler{check.HandlerHTTP}}}
 	w.setReady(name, true)
 }
 
 // setReady starts or kills a node.
 func (w *world) setReady(name string, ready bool) {
 	a := w.agents[name]
-	a.Ready, a.probes = ready, map[TargetID]*probe{}
+	a.Ready, a.probes, a.ordered = ready, map[TargetID]*probe{}, nil
 	w.table.SetNode(a.Node, w.now)
 	w.table.Reassign(w.now)
 	w.assign(a)
@@ -174,10 +178,9 @@ func (w *world) cutOff(d time.Duration, nodes ...string) {
 	}
 }
 
-func (w *world) sortedAgents() (agents []*agent) {
-	for _, name := range slices.Sorted(maps.Keys(w.agents)) {
-		agents = append(agents, w.agents[name])
-	}
+func (w *world) sortedAgents() []*agent {
+	agents := slices.AppendSeq(make([]*agent, 0, len(w.agents)), maps.Values(w.agents))
+	slices.SortFunc(agents, func(x, y *agent) int { return cmp.Compare(x.Name, y.Name) })
 	return agents
 }
 
@@ -194,7 +197,7 @@ func (w *world) assign(a *agent) {
 			id := TargetID{name, g.URL}
 			p := old[id]
 			if p == nil || p.spec.Period != c.Spec.Probe.Period {
-				p = &probe{VoteReport: check.VoteReport{Vote: check.VoteMissing}, spec: c.Spec.Probe, due: w.now}
+				p = &probe{VoteReport: check.VoteReport{Vote: check.VoteMissing}, url: g.URL, spec: c.Spec.Probe, due: w.now}
 				if !g.Urgent {
 					p.due = w.now.Add(time.Duration(hash(a.Name+g.URL) % uint64(p.spec.Period)))
 				}
@@ -211,15 +214,15 @@ func (w *world) assign(a *agent) {
 			}
 		}
 	}
+	a.ordered = slices.SortedFunc(maps.Values(a.probes), func(x, y *probe) int { return cmp.Compare(x.Handle, y.Handle) })
 }
 
 func (w *world) run(d time.Duration) {
 	for end := w.now.Add(d); w.now.Before(end); {
 		w.now = w.now.Add(time.Second)
 		for _, a := range w.sortedAgents() {
-			ids := slices.SortedFunc(maps.Keys(a.probes), func(x, y TargetID) int { return int(a.probes[x].Handle) - int(a.probes[y].Handle) })
-			for _, id := range ids {
-				w.step(a, id.URL, a.probes[id])
+			for _, p := range a.ordered {
+				w.step(a, p)
 			}
 		}
 		if w.table != nil {
@@ -231,9 +234,9 @@ func (w *world) run(d time.Duration) {
 }
 
 // step starts or ends an attempt. A failure takes the whole timeout.
-func (w *world) step(a *agent, url string, p *probe) {
+func (w *world) step(a *agent, p *probe) {
 	if p.running == nil && !w.now.Before(p.due) {
-		p.running, p.ends = &check.Attempt{Time: w.now, Outcome: w.outcome(a.Name, url), Duration: time.Millisecond}, w.now
+		p.running, p.ends = &check.Attempt{Time: w.now, Outcome: w.outcome(a.Name, p.url), Duration: time.Millisecond}, w.now
 		switch p.running.Outcome {
 		case spec.OutcomeFailure:
 			p.running.Reason, p.running.Message, p.ends = check.ReasonTimeout, "no response", w.now.Add(p.spec.Timeout)
