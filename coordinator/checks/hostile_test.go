@@ -269,6 +269,9 @@ func TestReconnectsOfAnOutpostCauseFewSmallWrites(t *testing.T) {
 }
 
 func TestReportsOfAnOutpostHaveARate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("sends thousands of reports")
+	}
 	for size, perSecond := range map[int]int{0: 200, 1: 200, wire.MaxVoteReports: 20} {
 		synctest.Test(t, func(t *testing.T) {
 			f := start(t)

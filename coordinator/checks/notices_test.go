@@ -87,6 +87,9 @@ func TestWindowOpensOnceWhenTheClocksChange(t *testing.T) {
 }
 
 func TestAdjacentWindowsAndAManualPauseAreOnePause(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates three nodes for ten minutes")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		f := start(t, "n1", "n2", "n3")
 		begin := time.Now()

@@ -253,6 +253,9 @@ func TestWatchGetsTheChangesOfItsChecksUntilItClosesOrFallsBehind(t *testing.T) 
 		}
 		want(other, context.DeadlineExceeded)
 		want(closed, context.DeadlineExceeded)
+		if testing.Short() {
+			return // the rest adds 200,000 changes
+		}
 		f.Do(func(*verdict.Table, time.Time) {
 			for i := range 2*check.MaxClusterTargets + 2 {
 				watch.add(verdict.TargetID{Check: shop, URL: fmt.Sprint(i)})
