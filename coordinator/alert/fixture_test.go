@@ -43,9 +43,10 @@ type fixture struct {
 }
 
 type request struct {
-	ctx    context.Context
-	time   time.Time
-	body   string
+	ctx  context.Context
+	time time.Time
+	body string
+	// Alerts is set only after the receiver has accepted the request.
 	Alerts []rules.Alert
 }
 
@@ -121,8 +122,6 @@ func (f *fixture) RoundTrip(req *http.Request) (*http.Response, error) {
 	if req.Body != nil {
 		body, _ := io.ReadAll(req.Body)
 		r.body = string(body)
-		_ = json.Unmarshal(body, &r)        // a webhook
-		_ = json.Unmarshal(body, &r.Alerts) // Alertmanager
 	}
 	host := req.URL.Host
 	f.mu.Lock()
@@ -134,6 +133,11 @@ func (f *fixture) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	resp, err := handle(r)
 	if err == nil && resp.StatusCode == http.StatusOK {
+		if strings.HasPrefix(r.body, "[") {
+			_ = json.Unmarshal([]byte(r.body), &r.Alerts) // Alertmanager
+		} else {
+			_ = json.Unmarshal([]byte(r.body), &r) // a webhook
+		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.accepted[host] = append(f.accepted[host], r)

@@ -93,7 +93,11 @@ func TestNoLeaderFollowsTheSettings(t *testing.T) {
 }
 
 func TestFlappingLeadershipGivesOneAlertIfItIsMostlyAbsent(t *testing.T) {
-	for _, seconds := range []struct{ absent, present time.Duration }{{2, 1}, {11, 10}, {40, 5}, {30, 29}, {90, 20}, {3, 10}, {45, 100}} {
+	rhythms := []struct{ absent, present time.Duration }{{2, 1}, {3, 10}, {11, 10}, {40, 5}, {30, 29}, {90, 20}, {45, 100}}
+	if testing.Short() {
+		rhythms = rhythms[:2]
+	}
+	for _, seconds := range rhythms {
 		runLocal(t, func(f *localFixture) {
 			for start := time.Now(); time.Since(start) < 4*time.Minute; {
 				f.led.Store(false)

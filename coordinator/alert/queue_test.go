@@ -165,7 +165,11 @@ func TestBatchThatIsTooLargeIsSplit(t *testing.T) {
 }
 
 func TestRefusedAlertsBlockNoOthersAndAreKept(t *testing.T) {
-	for _, code := range []int{400, 413, 422, 500} {
+	codes := []int{400, 413, 422, 500}
+	if testing.Short() {
+		codes = []int{400, 500}
+	}
+	for _, code := range codes {
 		run(t, func(f *fixture) {
 			f.on("hook", status(503))
 			f.fireMany("a", 50)
@@ -188,16 +192,18 @@ func TestRefusedAlertsBlockNoOthersAndAreKept(t *testing.T) {
 
 func TestBrokenReceiverGetsFewRequestsDelaysNoOtherAndThenGetsOneMessage(t *testing.T) {
 	pairs := map[string]string{"chat": "hook", "hook": "chat"}
-	if testing.Short() {
-		delete(pairs, "chat")
-	}
 	busy := func(request) (*http.Response, error) {
 		return &http.Response{StatusCode: http.StatusTooManyRequests, Header: http.Header{"Retry-After": {"600"}}, Body: http.NoBody}, nil
 	}
-	for i, test := range []struct {
+	tests := []struct {
 		handle handler
 		limit  int
-	}{{status(400), 30}, {status(404), 30}, {status(503), 30}, {hang, 3}, {busy, 1}} {
+	}{{hang, 3}, {busy, 1}, {status(400), 30}, {status(404), 30}, {status(503), 30}}
+	if testing.Short() {
+		delete(pairs, "chat")
+		tests = tests[:3]
+	}
+	for i, test := range tests {
 		for broken, other := range pairs {
 			run(t, func(f *fixture) {
 				f.on(broken, test.handle)

@@ -24,7 +24,7 @@ func slow(r request) (*http.Response, error) {
 func TestReceiverEndsUpWithExactlyTheFiringAlerts(t *testing.T) {
 	seeds := uint64(40)
 	if testing.Short() {
-		seeds = 8
+		seeds = 2
 	}
 	for seed := range seeds {
 		run(t, func(f *fixture) {
