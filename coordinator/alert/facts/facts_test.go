@@ -87,9 +87,13 @@ func TestAProblemGivesOneAlertAndOneEndDespiteFlappingAndTakeovers(t *testing.T)
 }
 
 func TestShortProblemsAreQuietAndLastingOnesWriteNothing(t *testing.T) {
-	for _, fault := range faults {
+	rounds := 3
+	if testing.Short() {
+		rounds = 1
+	}
+	for i, fault := range faults {
 		inCluster(t, fault.alert, func(f *fixture) {
-			for range 3 {
+			for range rounds {
 				fault.set(f, true)
 				f.run(40 * time.Second)
 				fault.set(f, false)
@@ -102,6 +106,9 @@ func TestShortProblemsAreQuietAndLastingOnesWriteNothing(t *testing.T) {
 			f.expect(time.Minute, "")
 			if f.deps.Cache.View().Revision() != before {
 				f.Error("the store was written")
+			}
+			if testing.Short() && i > 0 {
+				return // all alerts are turned off in the same way
 			}
 			f.deps.Off = true
 			f.takeOver(time.Hour)
@@ -226,6 +233,10 @@ func TestAHangingDiagnosisOnlyDelaysAnAlert(t *testing.T) {
 }
 
 func TestFailedJobsAreReportedEvenIfTheyAreDeletedAtOnce(t *testing.T) {
+	rounds, runs := 2, 3
+	if testing.Short() {
+		rounds, runs = 1, 2
+	}
 	fail := func(f *fixture, name string, owner *spec.OwnerRef, deleted bool) {
 		job := &spec.Job{Meta: meta(name)}
 		job.Owner = owner
@@ -247,8 +258,8 @@ func TestFailedJobsAreReportedEvenIfTheyAreDeletedAtOnce(t *testing.T) {
 		})
 		inCluster(t, fmt.Sprint("CronJob ", deleted), func(f *fixture) {
 			f.put(store.CronJobs, "backup", &spec.CronJob{Meta: meta("backup")})
-			for range 2 {
-				for run := range 3 {
+			for range rounds {
+				for run := range runs {
 					fail(f, fmt.Sprint("backup-", run), &spec.OwnerRef{Kind: spec.KindCronJob, Name: "backup"}, deleted)
 					f.run(someMinutes)
 					f.takeOver(0)
