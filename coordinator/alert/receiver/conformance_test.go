@@ -41,8 +41,12 @@ func TestUnreachableReceiverFailsUntilItIsBack(t *testing.T) {
 }
 
 func TestFailuresAreClassified(t *testing.T) {
+	statuses := []int{304, 400, 401, 403, 404, 413, 429, 500, 502, 503}
+	if testing.Short() {
+		statuses = []int{304, 400, 401, 503}
+	}
 	forEachSample(t, "smtp", func(_ *testing.T, n *network, r *Receiver) {
-		for _, status := range []int{304, 400, 401, 403, 404, 413, 429, 500, 502, 503} {
+		for _, status := range statuses {
 			n.answer(status, "<html>sorry</html>")
 			n.mustFail(r, Error{Text: fmt.Sprint("status ", status), Refused: status == 400 || status == 413})
 		}
@@ -58,8 +62,13 @@ func TestFailuresAreClassified(t *testing.T) {
 }
 
 func TestLoginPageIsNoAcceptance(t *testing.T) {
+	repeats := maxResponseBytes
+	if testing.Short() {
+		repeats = 1
+	}
+	page := "\n<html>" + strings.Repeat("log in", repeats)
 	forEachSample(t, "smtp webhook heartbeat generic json", func(_ *testing.T, n *network, r *Receiver) {
-		n.answer(200, "\n<html>"+strings.Repeat("log in", maxResponseBytes))
+		n.answer(200, page)
 		n.mustFail(r, Error{Text: "no confirmation"})
 	})
 }

@@ -48,8 +48,12 @@ func TestErrorNamesTheWrongPartOfAURL(t *testing.T) {
 }
 
 func TestCutURLGivesReceiversOrAnError(t *testing.T) {
+	step := 1
+	if testing.Short() {
+		step = 5
+	}
 	for _, s := range samples {
-		for i := range s.setting() {
+		for i := 0; i < len(s.setting()); i += step {
 			all, err := Parse(s.kind, s.setting()[:i])
 			if (err == nil) == (len(all) == 0) {
 				t.Errorf("%s: got %v and %v", s.setting()[:i], all, err)
