@@ -113,10 +113,14 @@ func TestEphemeralTokenDoesNotReplaceAnAgentThatMissedARotation(t *testing.T) {
 }
 
 func TestEphemeralTokenCountsNamesAndNotJoins(t *testing.T) {
+	joins := MaxUses + 1
+	if testing.Short() {
+		joins = 3 // each join makes a key and a certificate
+	}
 	c := newCluster(t)
 	tok := c.ephemeralToken(1, nil)
 	c.judge("n1", spec.VerdictUnreachable)
-	for i := range MaxUses + 1 {
+	for i := range joins {
 		if _, err := c.joinAs(identity.RoleOutpost, tok, "n1"); err != nil {
 			t.Fatalf("join %d: %v", i+1, err)
 		}
