@@ -44,11 +44,15 @@ func exists(path string) bool {
 }
 
 func TestAClaimsDataIsDeletedOnlyOnRequestAndAfterItsLastPod(t *testing.T) {
+	wait := time.Hour
+	if testing.Short() {
+		wait = 2 * time.Minute
+	}
 	withClaims(t, func(b *fixture, data string) {
 		b.fullSync(1, claimUser("a", 1))
 		b.settle(time.Second)
 		b.fullSync(2)
-		b.settle(time.Hour)
+		b.settle(wait)
 		if !exists(data) {
 			b.t.Fatal("the data has left with the pod")
 		}

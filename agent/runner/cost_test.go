@@ -58,6 +58,9 @@ func TestExpensiveProbesWarnHourlyPerInstance(t *testing.T) {
 			!strings.Contains(got[0], "liveness probe took") {
 			t.Fatalf("events %v, want one about the expensive liveness probe", got)
 		}
+		if testing.Short() {
+			return // the rest simulates an hour of probes
+		}
 		seconds(51 * 60)
 		if got := b.costEvents(); len(got) != 2 {
 			t.Errorf("an hour later: %v, want another event", got)

@@ -122,6 +122,10 @@ func TestEmptyDirLivesAsLongAsThePodStaysOnItsNode(t *testing.T) {
 }
 
 func TestDataIsDeletedOnlyWhenTheCoordinatorHasSpoken(t *testing.T) {
+	wait := time.Hour
+	if testing.Short() {
+		wait = 2 * time.Minute
+	}
 	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fullSync(1, fenced(b.diary(), 1))
 		b.settle(time.Second)
@@ -129,7 +133,7 @@ func TestDataIsDeletedOnlyWhenTheCoordinatorHasSpoken(t *testing.T) {
 		b.settle(time.Minute)
 		b.stop()
 		b.start()
-		b.settle(time.Hour)
+		b.settle(wait)
 		if b.retained() != 1 {
 			t.Fatal("an agent without assignments has deleted the data")
 		}

@@ -249,6 +249,9 @@ func TestRestartAfterTheFenceDoesNotWaitForTheRegistry(t *testing.T) {
 }
 
 func TestMovedPodReturnsToItsPullPolicyAfterTheFailover(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates an hour")
+	}
 	withImages(t, func(_ *testing.T, b *fixture, s *imageStore) {
 		s.local.Store("down", true)
 		a := fast(imagePod("down"), 1)

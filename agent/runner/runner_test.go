@@ -787,6 +787,10 @@ func TestSharedPortCausesWarning(t *testing.T) {
 }
 
 func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
+	idle := 10 * time.Minute
+	if testing.Short() {
+		idle = time.Minute
+	}
 	withFixture(t, func(t *testing.T, b *fixture) {
 		var set []runner.Assignment
 		for i := range 50 {
@@ -802,7 +806,7 @@ func TestIdleNodeWritesAndReportsNothing(t *testing.T) {
 			b.r.Acked([]container.PodRef{{UID: s.UID, Epoch: s.Epoch}}, nil)
 		}
 		before := modTimes(t, b.cfg.StateDir)
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), idle)
 		defer cancel()
 		if s, err := b.r.Next(ctx, 1000); err == nil {
 			t.Errorf("%d statuses while idle", len(s))
