@@ -195,6 +195,9 @@ func TestImageThatCanNeverFitDeletesNoOtherImage(t *testing.T) {
 }
 
 func TestGarbageCollectionWaitsForAPullThatFillsTheDisk(t *testing.T) {
+	if testing.Short() {
+		t.Skip("fills a disk with real layers")
+	}
 	onSmallDisk(t, func(s *Store, reg *imagetest.Registry) {
 		pullImage(t, s, reg.Push(t, "old:1", imageOf(t, "old")))
 		ageImages(s)
@@ -272,6 +275,9 @@ func eventually(t *testing.T, what string, done func() bool) {
 }
 
 func TestImagesAreCollectedWhenInodesRunOut(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs the test binary again, and unpacks an image")
+	}
 	onSmallDisk(t, func(s *Store, registry *imagetest.Registry) {
 		must(s.Pull(t.Context(), registry.Push(t, "old:1", sizedImage(t, "old", 1)), nil, nil))
 		ageImages(s)
