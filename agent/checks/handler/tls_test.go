@@ -170,6 +170,9 @@ func TestChainCacheHoldsOnlyForSameNameRootsAndTime(t *testing.T) {
 }
 
 func TestChainCacheNeverChangesResult(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes 72 TLS handshakes")
+	}
 	t.Parallel()
 	issuer := testCA.issue("Issuer", 100*day)
 	lapsed := *issuer.Certificate

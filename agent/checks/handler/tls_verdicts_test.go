@@ -66,7 +66,7 @@ func TestOwnClientCertificateWarnsAndThenIsErrored(t *testing.T) {
 	lapsed := testCA.issue("Lapsed", -3*day)
 	early := *siteCert.Certificate
 	early.NotBefore = time.Now().Add(day)
-	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+	for _, version := range tlsVersions() {
 		for _, c := range everyTLSHandler(t, requiresClient(version)) {
 			c.asClient(expired).want(t, "errored: "+own+"expired on "+date(expired.NotAfter))
 			c.asClient(lapsed.issue("client", 90*day, "a"), lapsed).want(t, "errored: "+own+"expired on "+date(lapsed.NotAfter))
@@ -78,6 +78,14 @@ func TestOwnClientCertificateWarnsAndThenIsErrored(t *testing.T) {
 	// These results don't depend on the certificate.
 	tlsTarget(t, siteTLS).asClient(expired).want(t, "warning CertificateExpires: "+own+"expired on …")
 	testCheck{target: "tls://" + closedPort(t)}.asClient(expired).want(t, "Refused: …")
+}
+
+// tlsVersions returns the versions for tests that make many handshakes. With -short, it returns only the cheaper one.
+func tlsVersions() []uint16 {
+	if testing.Short() {
+		return []uint16{tls.VersionTLS12}
+	}
+	return []uint16{tls.VersionTLS12, tls.VersionTLS13}
 }
 
 func TestOwnCAWarnsAndThenIsErrored(t *testing.T) {
@@ -293,7 +301,7 @@ func TestOnlyAuthenticStapledRevocationFails(t *testing.T) {
 		{staple(ocsp.Revoked, leaf, issuer, issuer.Certificate, time.Time{}), revoked},
 		{staple(ocsp.Revoked, leaf, responder, responder.Certificate, fresh), revoked},
 	} {
-		for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		for _, version := range tlsVersions() {
 			cfg := leaf.config(issuer)
 			cfg.MaxVersion = version
 			cfg.Certificates[0].OCSPStaple = tc.staple
