@@ -653,6 +653,9 @@ func (s sender) misses(h *host, p *pod) func() error {
 }
 
 func TestUDPFlowMovesToNewOwnerOfHostPort(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the kernel in real time")
+	}
 	t.Parallel()
 	hosts, outsider := segment(t, 1)
 	setCluster(t, hosts)
@@ -764,6 +767,9 @@ func TestAttachReplacesIncompleteAndOutdatedLinks(t *testing.T) {
 }
 
 func TestTwoAgentsShareAMachine(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs two agents in real namespaces")
+	}
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	one, other := hosts[0], &host{name: "n1b", address: "192.0.2.3", log: &bytes.Buffer{}, dir: t.TempDir()}
@@ -979,6 +985,9 @@ func TestNodeBehindRouterIsReportedOnce(t *testing.T) {
 }
 
 func TestAThousandPortsAndNodesFitTheTable(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes a large table to the kernel")
+	}
 	hosts, _ := segment(t, 1)
 	h := hosts[0]
 	want := &rules{clusterCIDR: cidr("10.77.0.0/16"), podCIDR: netip.MustParsePrefix("10.77.1.0/24")}
@@ -1041,6 +1050,9 @@ func TestPodsAreRefusedOutsideThePodCIDRsOfNodes(t *testing.T) {
 }
 
 func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs two agents in real namespaces")
+	}
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	setCluster(t, hosts)
@@ -1060,6 +1072,9 @@ func TestLeftoverTableOfAnotherAgentRefusesNothing(t *testing.T) {
 }
 
 func TestConnectionsToUnusedPodAddressesAreRefused(t *testing.T) {
+	if testing.Short() {
+		t.Skip("opens many connections through real namespaces")
+	}
 	t.Parallel()
 	hosts, _ := segment(t, 2)
 	setCluster(t, hosts)
