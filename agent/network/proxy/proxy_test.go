@@ -24,6 +24,9 @@ func withAndWithoutBridgeFilter(t *testing.T, test func(*testing.T, *cluster)) {
 	t.Parallel()
 	for _, on := range []string{"0", "1"} {
 		t.Run("br_netfilter="+on, func(t *testing.T) {
+			if testing.Short() && on == "1" {
+				t.Skip("runs the same code in seven more network namespaces")
+			}
 			c := newCluster(t)
 			c.n1.do(func() {
 				if err := os.WriteFile("/proc/sys/net/bridge/bridge-nf-call-iptables", []byte(on), 0); err != nil && on == "1" {
@@ -343,6 +346,9 @@ func TestRepairsWhatOthersRemove(t *testing.T) {
 		"map":             func(k *kernel) { k.conn.FlushSet(k.sets[endpointsMap]) },
 		"table and route": func(k *kernel) { check(t, k.remove(k.owner)) },
 	} {
+		if testing.Short() && name != "table and route" {
+			continue // each case needs a cluster of seven network namespaces
+		}
 		c := newCluster(t)
 		c.set(service(clusterIP, c.c))
 		damage(c.n1.model.kernel)
@@ -445,6 +451,9 @@ func TestEndpointsGetEqualShares(t *testing.T) {
 }
 
 func TestTheNftToolListsTheRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs nft in real namespaces")
+	}
 	t.Parallel()
 	c := newCluster(t)
 	if _, err := exec.LookPath("nft"); err != nil && os.Getenv("CI") != "true" {
