@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -167,7 +168,10 @@ func testBodies(t *testing.T, rows []bodyRow) {
 	t.Cleanup(site.Close)
 	for _, row := range rows {
 		t.Run(row.condition, func(t *testing.T) {
-			for i, body := range append(row.pass, row.fail...) {
+			if testing.Short() { // each body needs a translation of its own
+				row.pass, row.fail = row.pass[:min(len(row.pass), 1)], row.fail[:min(len(row.fail), 1)]
+			}
+			for i, body := range slices.Concat(row.pass, row.fail) {
 				file := fmt.Sprintf("endpoints: [{url: %q, conditions: [%q]}]", site.URL+"/echo?body="+url.QueryEscape(body), row.condition)
 				if got, want := attempt(t, translate(t, "gatus", file)), outcomes[i < len(row.pass)]; got.Outcome != want {
 					t.Errorf("%s: got %v (%s), want %v", body, got.Outcome, got.Message, want)
