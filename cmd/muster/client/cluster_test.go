@@ -250,6 +250,8 @@ func newCredentials(t testing.TB, address string) (*tls.Config, clientconfig.Con
 		ClientCAs:    pool, ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13,
 		// Each command makes a handshake, and the default hybrid key exchange needs more CPU time.
 		CurvePreferences: []tls.CurveID{tls.X25519},
+		// No command resumes a session.
+		SessionTicketsDisabled: true,
 	}
 	return server, clientconfig.Context{
 		Name: "test", Server: address, CA: block("CERTIFICATE", ca.Raw), Certificate: block("CERTIFICATE", cert.Raw),

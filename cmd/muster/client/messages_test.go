@@ -235,6 +235,9 @@ spec: {targets: ["https://shop.example.test/"], alert: false, http: {followRedir
 `
 
 func TestEveryKindSupportsLabelDiffAndReapply(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs the same commands for every kind")
+	}
 	s := realShell(t)
 	if a := s.runWith(everyKind, "apply", "-f", "-"); a.status != 0 || strings.Count(a.stdout, "created") != 7 {
 		t.Fatalf("%+v", a)
