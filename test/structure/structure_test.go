@@ -6,6 +6,7 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -40,10 +41,16 @@ var parseSources = sync.OnceValues(func() (map[string]*ast.File, error) {
 		case d.IsDir() || filepath.Ext(path) != ".go":
 			return nil
 		}
-		file, err := parser.ParseFile(positions, path, nil, parser.ParseComments|parser.SkipObjectResolution)
-		if err == nil && !ast.IsGenerated(file) {
-			files[path] = file
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
 		}
+		// Generated files are large, and their header is enough to recognize them.
+		header, err := parser.ParseFile(token.NewFileSet(), path, text, parser.PackageClauseOnly|parser.ParseComments)
+		if err != nil || ast.IsGenerated(header) {
+			return err
+		}
+		files[path], err = parser.ParseFile(positions, path, text, parser.SkipObjectResolution)
 		return err
 	})
 })
