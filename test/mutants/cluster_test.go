@@ -10,7 +10,7 @@ var clusterAlertMutants = []mutant{
 	// A hanging diagnosis blocks an alert.
 	{"cluster-alerts", "coordinator/alert/facts/facts.go", `time.Since(known.asked) >= whyTimeout`, `false`},
 	// The pods of a lost node are not read.
-	{"cluster-alerts", "coordinator/alert/facts/objects.go", `maps.Equal(before, o.unready)`, `before != nil`},
+	{"cluster-alerts", "coordinator/alert/facts/objects.go", `if maps.Equal(before, `, `if before != nil || maps.Equal(before, `},
 	// Several rollouts count as flapping.
 	{"cluster-alerts", "coordinator/alert/facts/objects.go", `meta.UID, meta.Generation`, `meta.UID`},
 	// A drained node counts as lost.
