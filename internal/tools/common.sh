@@ -54,9 +54,9 @@ go_test() {
 # test_packages ARGUMENT... runs package tests. These wait more than they compute, so more of them run at a time than there are cores.
 #
 # Linking the test programs takes more CPU time than the short tests do. Several linkers run at once, so each needs only one thread.
-# With that and with fewer garbage collections, they need about a fifth less. The tests themselves keep the default settings.
+# The linkers and the tests are short-lived, so fewer garbage collections save them about a fifth of their CPU time.
 test_packages() {
-	go_test -p $((2 * $(nproc))) -parallel 6 -toolexec 'env GOGC=400 GOMAXPROCS=1' "$@"
+	GOGC=400 go_test -p $((2 * $(nproc))) -parallel 6 -toolexec 'env GOMAXPROCS=1' "$@"
 }
 
 # test_cluster ARGUMENT... runs tests with real processes against bin/muster. Only those that mostly wait run in parallel.

@@ -58,7 +58,7 @@ step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads,
 }
 
 step_mutants() { # inject bugs, and expect the tests to catch each (MUTANTS=alerts selects an area)
-	MUSTER_MUTANTS=1 go_test -count=1 -v -timeout 1h -run "/(${MUTANTS:-})" ./test/mutants
+	GOGC=400 MUSTER_MUTANTS=1 go_test -count=1 -v -timeout 1h -run "/(${MUTANTS:-})" ./test/mutants
 }
 
 step_fuzz() { # 120,000 inputs for each fuzz test, and 100,000 random pods for the comparison with Kubernetes' validation
