@@ -48,12 +48,17 @@ use_oldest_build() {
 	export MUSTER_BASELINE_BIN="$source/bin/muster"
 }
 
-step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads, 5,000 of alerts, 2,000 of nodes; a lossy month
+step_models() { # seeded histories: 3,000,000 of the fence, 20,000 of workloads, 2,000 of nodes and 1,000 of verdicts
+	# The heaps of the models are tiny, so by default the garbage collector would run almost all the time.
+	export GOGC=400
 	# The verdicts of checks get one history for every 3,000 of the fence.
 	MUSTER_MODEL_HISTORIES=3000000 go_test -timeout 1h ./internal/fence/... ./coordinator/checks/verdict
-	MUSTER_ALERT_HISTORIES=5000 go_test -timeout 1h -run Random ./test/promise
 	MUSTER_NODE_HISTORIES=2000 go_test -timeout 1h -run Random ./test/partition
 	MUSTER_WORKLOAD_HISTORIES=20000 go_test -timeout 1h -run Random ./test/workloads
+}
+
+step_alerts() { # the models of alerts: 5,000 seeded histories, and a month with a target that loses some attempts
+	MUSTER_ALERT_HISTORIES=5000 go_test -timeout 1h -run Random ./test/promise
 	MUSTER_LOSSY_DAYS=30 go_test -count=1 -timeout 1h -run SteadyShare ./agent/checks
 }
 
