@@ -28,6 +28,19 @@ stamp = -X github.com/musterhq/muster/internal/version.release=$(VERSION) -X git
 # The scripts stamp bin/bench with the same version.
 ci soak bench: export STAMP = $(stamp)
 
+# Without a selection, ci and soak run for a long time and install programs. So a mistyped selection must not count as none.
+selector.ci := STAGE
+selector.soak := SUITE
+selector.bench := NAME
+selective := $(firstword $(filter ci soak bench,$(MAKECMDGOALS)))
+ifneq ($(selective),)
+selectors_given := $(foreach name,STAGE SUITE NAME stage suite name,$(if $(findstring command line,$(origin $(name))),$(name)))
+mistyped := $(filter-out $(selective) $(selector.$(selective)),$(MAKECMDGOALS) $(selectors_given))
+ifneq ($(mistyped),)
+$(error "make $(selective)" does not take $(mistyped). Try "make $(selective) $(selector.$(selective))=list")
+endif
+endif
+
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 
@@ -63,7 +76,7 @@ soak: ## run the long tests, for hours (SUITE=NAME runs one suite of at most an 
 
 .PHONY: bench
 bench: ## run a benchmark (NAME=NAME selects it, NAME=list lists them, ARGS='...' passes flags)
-	@internal/tools/bench.sh $(NAME) $(ARGS)
+	@internal/tools/bench.sh '$(NAME)' $(ARGS)
 
 .PHONY: fmt
 fmt: ## format the code

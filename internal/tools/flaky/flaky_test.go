@@ -126,6 +126,24 @@ func TestAnUnknownNameListsTheKnownOnes(t *testing.T) {
 	}
 }
 
+func TestAMistypedSelectionStartsNothing(t *testing.T) {
+	const root = "../../.."
+	if _, err := os.Stat(root + "/Makefile"); err != nil { // this call also makes Go's test cache depend on the file
+		t.Fatal(err)
+	}
+	for args, valid := range map[string]bool{
+		"ci": true, "ci STAGE=lint": true, "soak SUITE=mutants MUTANTS=push": true, "bench NAME=go": true,
+		"ci lint": false, "ci SUITE=lint": false, "soak list": false, "soak suite=mutants": false, "bench STAGE=go": false,
+	} {
+		dryRun := exec.Command("make", append([]string{"-n", "-C", root}, strings.Fields(args)...)...)
+		out, err := dryRun.CombinedOutput()
+		starts := strings.Contains(string(out), "internal/tools/")
+		if starts != valid || (err == nil) != valid {
+			t.Errorf("make %s: %v\n%s", args, err, out)
+		}
+	}
+}
+
 func TestTheDocsListEverySuite(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/testing.md")
 	if err != nil {
