@@ -66,7 +66,7 @@ step_mutants() { # inject bugs, and expect the tests to catch each (MUTANTS=aler
 	GOGC=400 MUSTER_MUTANTS=1 go_test -count=1 -v -timeout 1h -run "/(${MUTANTS:-})" ./test/mutants
 }
 
-step_fuzz() { # 120,000 inputs for each fuzz test, and 100,000 random pods for the comparison with Kubernetes' validation
+step_fuzz() { # fuzz the fast paths of probes and the reports of nodes; compare 100,000 random pods with Kubernetes' validation
 	# The limit is a number of inputs. With a duration, Go 1.26 sometimes fails a run when its time is up (go.dev/issue/75804).
 	go test -run '^$' -fuzz HTTPAttempt -fuzztime 120000x -fuzzminimizetime 20x ./agent/probing/attempt
 	go test -run '^$' -fuzz HTTP2Attempt -fuzztime 120000x -fuzzminimizetime 20x ./agent/probing/attempt

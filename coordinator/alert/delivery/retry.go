@@ -8,7 +8,8 @@ import (
 const (
 	// minRetry is the pause after the first failure. It doubles with each further failure.
 	minRetry = time.Second
-	// MaxRetry is the longest pause between two retries. The pause stops doubling at this value.
+	// MaxRetry is the longest pause between two retries. The pause stops doubling at this value, and BlamesContent then
+	// suspects the message.
 	MaxRetry = 30 * time.Second
 	// minUncertainRetry and maxUncertainRetry replace minRetry and MaxRetry after a timeout, when the message may have
 	// arrived. They are longer, because each retry may then deliver a duplicate.
