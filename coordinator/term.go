@@ -144,16 +144,12 @@ func (t *term) buildLeases() (err error) {
 	if t.restore, err = restore.New(t.cache.View(), t.settings.LeaseTTL, t.now); err != nil {
 		return err
 	}
-	cfg := lease.Config{
-		Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, Claim: t.elected.Revision,
-		Generation: t.generation, TTL: t.settings.LeaseTTL, Now: t.now,
-	}
 	if notice := t.restoreNotice(); notice != "" {
 		t.log.Warn("the store was restored from a snapshot", "generation", t.generation, "waits", notice)
-		// After a restore, agents must not renew the leases that an earlier leader has granted. The recovery takes a pod from a node that has not
-		// confirmed the pod, and does not block the node's renewals first. That is safe only if the leases from before the restore are never
-		// extended. A lease from an earlier leader is accepted only if its revision is below Claim, so 0 refuses all of them.
-		cfg.Claim = 0
+	}
+	cfg := lease.Config{
+		Grantor: t.elected.ID, Wait: t.elected.Wait, Certain: t.elected.Certain, TTL: t.settings.LeaseTTL, Now: t.now,
+		Revisions: t.restore.Revisions(t.elected.Revision),
 	}
 	t.leases, err = lease.New(cfg, t.store, t.cache, t.log)
 	return err

@@ -31,6 +31,7 @@ import (
 	"github.com/musterhq/muster/coordinator/trust"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -99,7 +100,7 @@ func serve(t *testing.T) *world {
 	w.endpoints = endpoints.New(w.cache)
 	wg.Go(func() { _ = w.endpoints.Run(ctx) })
 	start := time.Now()
-	leases, err := lease.New(lease.Config{Grantor: "me", Claim: math.MaxInt64, TTL: 5 * time.Second,
+	leases, err := lease.New(lease.Config{Grantor: "me", Revisions: fence.Revisions{Claim: math.MaxInt64}, TTL: 5 * time.Second,
 		Now: func() time.Duration { return time.Since(start) + time.Second }}, w.store, w.cache, log)
 	if err != nil {
 		t.Fatal(err)

@@ -37,9 +37,8 @@ type Config struct {
 	Grantor string
 	// Wait is how long after the call of New an earlier leader may still acknowledge renewals.
 	Wait time.Duration
-	// Generation identifies the last restore of the store from a snapshot. Claim is the store revision at which this coordinator became the
-	// leader. fence.Grantor.Resume uses both to refuse sessions from before a restore, and leases that a later leader has written.
-	Generation, Claim int64
+	// Revisions decide which sessions of earlier leaders may be resumed.
+	Revisions fence.Revisions
 	// TTL is how long an acknowledged renewal is valid, from 3 s to 10 min.
 	TTL time.Duration
 	// Now reads a monotonic clock.
@@ -323,7 +322,7 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 	s := l.slot(h.Node)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.grantor.Resume(h.Hello, l.cfg.Generation, l.cfg.Claim); err != nil {
+	if err := s.grantor.Resume(h.Hello, l.cfg.Revisions); err != nil {
 		return Ack{}, err
 	}
 	now := l.cfg.Now()

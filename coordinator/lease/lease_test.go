@@ -86,7 +86,7 @@ func (b *bench) restart() {
 		<-cache.Ready()
 		b.Leases, err = New(Config{
 			Grantor: string(rune('A' + b.runs)), TTL: ttl, Now: func() time.Duration { return time.Since(b.begun) + time.Second },
-			Claim: cache.View().Revision() + 1,
+			Revisions: fence.Revisions{Claim: cache.View().Revision() + 1},
 		}, b.store, cache, slog.New(slog.DiscardHandler))
 		close(ready)
 		b.Run(ctx)

@@ -110,24 +110,36 @@ func (g *Grantor) Admit(now time.Duration, h Hello) (Record, error) {
 	return next, nil
 }
 
+// Revisions are the revisions of the store that decide which sessions a leader may resume. They don't change during its term.
+type Revisions struct {
+	// Generation is the revision of the last restore's writes, or 1 if the store was never restored.
+	Generation int64
+	// Recovery is the revision at which the last leader of the recovery from a restore began. While the recovery lasts, that is the current
+	// leader. Recovery is 0 if the store was never restored.
+	Recovery int64
+	// Claim is the revision at which this coordinator became the leader.
+	Claim int64
+}
+
 // Resume reopens a session whose connection has ended, so that Renew acknowledges it again. This also works for a session that an
 // earlier leader has opened, and it needs no write to the store. If Resume returns ErrNotOpen, the agent must open a new session.
 //
 // Resuming is safe for this reason: before the leader takes pods from a node, it seals the lease (closes it to renewals), and only a new
-// session can reopen it. So if the lease is still Open for this session, no pod has been taken from the node. A restore from a snapshot is
-// the exception, because it writes every lease as Open. Resume therefore refuses the leases and the sessions from before a restore. The
-// parameter generation is the revision of the restore's writes, or 1 if the store was never restored.
+// session can reopen it. So if the lease is still Open for this session, no pod has been taken from the node.
 //
-// The parameter claim is the revision at which this coordinator became the leader. If it has lost the leadership since then, it may see
-// leases that its successor has written after that revision. Resume refuses these leases. The successor assumes that no earlier leader
-// renews them. If this coordinator did renew them, the successor would move pods that still run.
-func (g *Grantor) Resume(h Hello, generation, claim int64) error {
-	fromEarlierTerm := g.inherited && g.revision < claim
+// A restore from a snapshot is the exception. It writes every lease as Open, and the leader that ends the recovery takes pods from nodes
+// without a seal. That leader knows only the sessions that it has opened itself, and waits until all others have expired. So no leader may
+// ever resume those others, which are the leases up to the revision r.Recovery.
+//
+// If this coordinator has lost the leadership, it may see leases that its successor has written after r.Claim. Resume refuses these leases.
+// The successor assumes that no earlier leader renews them. If this coordinator did renew them, the successor would move pods that still
+// run.
+func (g *Grantor) Resume(h Hello, r Revisions) error {
+	fromEarlierTerm := g.inherited && g.revision < r.Claim
 	renewable := g.open || fromEarlierTerm
 	sameSession := h.Session == g.rec.Session && g.rec.Same(h.Incarnation)
-	writtenByRestore := generation > 1 && g.revision <= generation
-	restored := h.Generation != generation || writtenByRestore
-	if !sameSession || restored || g.missing || !renewable {
+	endedByRestore := h.Generation != r.Generation || g.revision <= r.Recovery
+	if !sameSession || endedByRestore || g.missing || !renewable {
 		return ErrNotOpen
 	}
 	g.open = true

@@ -36,7 +36,7 @@ type term struct {
 	w           *world
 	id          string
 	number      int
-	claim       int64 // see Grantor.Resume
+	revisions   Revisions
 	view        *snap
 	feedAt      time.Duration
 	grantors    [modelNodes]*Grantor
@@ -66,11 +66,12 @@ func (w *world) startLone(after time.Duration) {
 // startTerm starts a term on machine m. The leases of earlier terms count from start.
 func (w *world) startTerm(m *machine, view *snap, start time.Duration) *term {
 	w.terms++
-	t := &term{w: w, id: "term " + strconv.Itoa(w.terms), number: w.terms, claim: view.rev + 1, view: view, began: m.clock()}
+	t := &term{w: w, id: "term " + strconv.Itoa(w.terms), number: w.terms, view: view, began: m.clock()}
 	t.on = m
 	t.recoveryEnd = start + w.longestTTL() + Margin(w.longestTTL())
-	if view.recovering && w.bug != bugResumeInRecovery {
-		t.claim = 0
+	t.revisions = Revisions{Generation: view.generation, Recovery: view.recovery, Claim: view.rev + 1}
+	if view.recovering {
+		t.revisions.Recovery = view.rev
 	}
 	if len(w.ttls) > 1 && w.chance(0.5) {
 		w.ttl = w.ttls[w.rng.IntN(len(w.ttls))]

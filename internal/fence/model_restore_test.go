@@ -92,6 +92,7 @@ func (t *term) endRecovery() {
 	rewrite := t.unconfirmed(t.view)
 	t.commit(func(s *snap) bool { return s.recovering }, func(s *snap, rev int64) {
 		s.recovering = false
+		s.recovery = t.revisions.Recovery
 		if rewrite {
 			t.w.take(s)
 			s.epoch = rev

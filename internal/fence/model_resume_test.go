@@ -13,6 +13,7 @@ import (
 const (
 	bugResumeRestored    bug = "resume after a restore"
 	bugResumeInRecovery  bug = "resume while a binding is unconfirmed"
+	bugResumeRecovered   bug = "resume after the recovery has taken the pod"
 	bugResumeSealed      bug = "resume after a seal"
 	bugResumeAdmitted    bug = "resume after a new session was admitted"
 	bugResumeCancelled   bug = "resume after a cancelled extension"
@@ -139,10 +140,17 @@ func (t *term) loadLate(i int) {
 
 // resumeWithBug calls Resume. An injected bug first changes the input of one check, so that it passes.
 func (t *term) resumeWithBug(g *Grantor, h Hello) error {
-	generation, claim := t.view.generation, t.claim
+	r := t.revisions
 	switch t.w.bug {
 	case bugResumeRestored:
-		generation = h.Generation
+		r.Generation = h.Generation
+		r.Recovery = 0
+	case bugResumeInRecovery:
+		r.Recovery = r.Generation
+	case bugResumeRecovered:
+		if !t.view.recovering {
+			r.Recovery = r.Generation
+		}
 	case bugResumeSealed:
 		g.open = g.open || g.rec.State != Open
 	case bugResumeAdmitted:
@@ -150,13 +158,13 @@ func (t *term) resumeWithBug(g *Grantor, h Hello) error {
 	case bugResumeCancelled:
 		g.open = g.open || g.extended && g.rec.State == Open
 	case bugResumeSuccessor:
-		claim = math.MaxInt64
+		r.Claim = math.MaxInt64
 	case bugAnyIncarnation:
 		h.Incarnation = g.rec.Incarnation
 	case bugAnySession:
 		h.Session = g.rec.Session
 	}
-	return g.Resume(h, generation, claim)
+	return g.Resume(h, r)
 }
 
 // breakExpiry injects the bugs in the expiry of a resumed lease, just before its seal.
@@ -178,7 +186,7 @@ func (t *term) noteRefusal(g *Grantor, h Hello) {
 	t.w.note(refusedRestored, g.revision == t.view.generation)
 	t.w.note(refusedSealed, g.rec.State != Open)
 	t.w.note(refusedCancelled, g.rec.State == Open && g.extended)
-	t.w.note(refusedSuccessor, t.claim > 0 && g.inherited && g.revision >= t.claim)
+	t.w.note(refusedSuccessor, g.inherited && g.revision >= t.revisions.Claim)
 }
 
 func (t *term) noteResumption(g *Grantor, a *agent) {

@@ -49,6 +49,15 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	}
 }
 
+// Only long runs draw these histories. In each, a leader resumed a session whose pod the recovery from a restore had taken.
+func TestHistoriesThatOnceBrokeTheFenceAreSafe(t *testing.T) {
+	for _, seed := range []uint64{319780, 1707239, 2583149, 2850790} {
+		if w := play(seed, noBug, true); w.failed != "" {
+			t.Errorf("seed %d: %s\n%s", seed, w.failed, lastLines(w.trace, 60))
+		}
+	}
+}
+
 func TestRandomHistoriesReachEverySituation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("plays thousands of histories")

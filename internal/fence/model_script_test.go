@@ -127,6 +127,27 @@ var scripts = map[bug]func(w *world){
 		w.write(func(*snap) bool { return true }, func(s *snap, _ int64) { s.stop = s.epoch })
 		n.syncFrom = 0
 	},
+	// The agent confirms a pod whose start hangs. The next leader does not know of that, and gives the binding a new epoch. The leader after
+	// that resumes the old session, so the old epoch starts. A drain then ends the new epoch at once, because it has no process.
+	bugResumeRecovered: func(w *world) {
+		n := w.runningNode()
+		n.grace = time.Minute
+		n.syncFrom = 0
+		w.restore(w.db)
+		w.instance().die()
+		w.await(func() bool { return len(n.sups) > 0 })
+		startsAt := w.now + 3*w.ttl
+		n.sups[0].pausedUntil = startsAt
+		n.syncFrom = never
+		n.muted = true
+		w.restartLone()
+		w.await(func() bool { return !w.db.recovering })
+		w.restartLone()
+		n.muted = false
+		w.sleep(startsAt - w.now + second)
+		w.write(func(*snap) bool { return true }, func(s *snap, _ int64) { s.stop = s.epoch })
+		n.syncFrom = 0
+	},
 	bugResumeSealed: func(w *world) {
 		n := w.strandedNode()
 		w.await(w.running)

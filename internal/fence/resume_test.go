@@ -8,21 +8,21 @@ import (
 // resumeCall has the arguments of Resume.
 type resumeCall struct {
 	*Grantor
-	hello             Hello
-	generation, claim int64
+	hello Hello
+	Revisions
 }
 
-// inheritedLease returns a call that succeeds. The store was restored at revision 40, the session opened at 50, and the term began at
-// 60. Earlier leaders may acknowledge renewals until the time 102 s.
+// inheritedLease returns a call that succeeds. The store was restored at revision 40, and the last leader of the recovery began at 49.
+// The session opened at 50, and the term began at 60. Earlier leaders may acknowledge renewals until the time 102 s.
 func inheritedLease(state State, ttl time.Duration) *resumeCall {
 	h := Hello{Session: 7, Generation: 40, Incarnation: Incarnation{DataDirID: "i", Boot: "b", Directory: "d"}}
 	rec := Record{State: state, Grantor: "earlier", Session: h.Session, Incarnation: h.Incarnation, TTL: ttl}
-	return &resumeCall{NewGrantor("now", t10, rec, 50, 102*second, 100*second), h, 40, 60}
+	return &resumeCall{NewGrantor("now", t10, rec, 50, 102*second, 100*second), h, Revisions{Generation: 40, Recovery: 49, Claim: 60}}
 }
 
 // renew returns the granted TTL, or 0 if the session is not resumed.
 func (c *resumeCall) renew(now time.Duration) time.Duration {
-	if c.Resume(c.hello, c.generation, c.claim) != nil {
+	if c.Resume(c.hello, c.Revisions) != nil {
 		return 0
 	}
 	ttl, _ := c.Renew(now, c.rec.Session)
@@ -38,8 +38,8 @@ func TestEachConditionOfResumeRefusesByItself(t *testing.T) {
 		"other boot":             func(c *resumeCall) { c.hello.Boot = "next" },
 		"older generation":       func(c *resumeCall) { c.hello.Generation = 1 },
 		"newer generation":       func(c *resumeCall) { c.hello.Generation++ },
-		"written by a restore":   func(c *resumeCall) { c.generation, c.hello.Generation = 50, 50 },
-		"opened by a later term": func(c *resumeCall) { c.claim = 49 },
+		"ended by a recovery":    func(c *resumeCall) { c.Recovery = 50 },
+		"opened by a later term": func(c *resumeCall) { c.Claim = 49 },
 		"deleted":                func(c *resumeCall) { c.Missing() },
 		"found sealing":          func(c *resumeCall) { *c = *inheritedLease(Sealing, t10) },
 		"found sealed":           func(c *resumeCall) { *c = *inheritedLease(Sealed, t10) },

@@ -137,7 +137,8 @@ func TestRestoreKeepsEpochsAndRaisesRevision(t *testing.T) {
 			}
 			g := fence.NewGrantor("restored", fence.DefaultTTL, lease.Record(v), r.Revision, 0, 0)
 			for _, seen := range []int64{sum.Generation, state.Generation} {
-				if g.Resume(fence.Hello{Session: v.Session, Generation: seen}, state.Generation, revision+1) == nil {
+				firstTerm := fence.Revisions{Generation: state.Generation, Recovery: revision, Claim: revision + 1}
+				if g.Resume(fence.Hello{Session: v.Session, Generation: seen}, firstTerm) == nil {
 					t.Errorf("an agent of generation %d resumed a lease that was sealed in the snapshot", seen)
 				}
 			}

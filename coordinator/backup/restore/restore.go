@@ -46,6 +46,9 @@ type State struct {
 	// Replaced is true once all pods with the failover class "fast" are ready after the restore. Agents may then stop the pods
 	// that are no longer assigned to them (see Recovery.SpareOthers).
 	Replaced bool `json:"replaced,omitempty"`
+	// Recovery is set at the end of the recovery period. It is the revision at which the leader that has ended the period began. Leases up to
+	// this revision are never resumed (see fence.Grantor.Resume).
+	Recovery int64 `json:"recovery,omitempty"`
 }
 
 // Encode returns the value of the record at Key.
@@ -97,6 +100,8 @@ type binding struct {
 type Recovery struct {
 	now   func() time.Duration
 	until time.Duration
+	// generation and revision are the fields Generation and Recovery of fence.Revisions.
+	generation, revision int64
 	// over is set once the recovery period has ended. It caches that fact, so that the stored State is not decoded for every pod.
 	over atomic.Bool
 
@@ -118,15 +123,32 @@ type Recovery struct {
 // given clock must be monotonic. The returned Recovery has no effect if the store was never restored, or if the period ended
 // before this coordinator started.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
-	s, _, _, err := Load(v)
+	s, written, _, err := Load(v)
 	if err != nil {
 		return nil, err
 	}
 	longest := max(s.Longest, ttl, fence.ShutdownTTL)
-	return &Recovery{
+	w := &Recovery{
 		now: now, until: now() + longest + fence.Margin(longest), names: map[string]spec.ObjectName{}, seen: &store.View{},
 		confirmed: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
-	}, nil
+		generation: max(1, s.Generation),
+	}
+	switch {
+	case s.Pending:
+		w.revision = v.Revision()
+	case s.Recovery != 0:
+		w.revision = s.Recovery
+	default:
+		// An older build has ended the period without storing Recovery. The end itself is a later revision, so it refuses more leases and is
+		// safe. If the store was never restored, written is 0.
+		w.revision = written
+	}
+	return w, nil
+}
+
+// Revisions returns the revisions that decide which sessions this leader may resume. claim is the revision at which it became the leader.
+func (w *Recovery) Revisions(claim int64) fence.Revisions {
+	return fence.Revisions{Generation: w.generation, Recovery: w.revision, Claim: claim}
 }
 
 // Pending reports whether the cluster is still recovering after a restore from a snapshot. It also returns the minimum time until
@@ -300,6 +322,7 @@ func (w *Recovery) End(v *store.View) (store.Txn, error) {
 		return store.Txn{}, err
 	}
 	s.Pending = false
+	s.Recovery = w.revision
 	return rewrite(s, revision)
 }
 

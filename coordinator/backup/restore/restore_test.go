@@ -2,6 +2,7 @@ package restore
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
+	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -173,6 +175,53 @@ func TestWindowLastsLongestLeasePlusMarginInEachRun(t *testing.T) {
 		p := pods(cache.View())[0]
 		if _, pending := w.Pending(cache.View()); pending || !w.MayAssign(cache.View(), p) {
 			t.Error("the window does not end")
+		}
+	})
+}
+
+func TestLaterLeadersResumeOnlyTheLeasesOfTheLeaderThatEndsTheRecovery(t *testing.T) {
+	inWindow(t, nil, func(first *Recovery, cache *store.Cache, db *memory.Store, _ int64) {
+		commit := func(txn store.Txn, err error) int64 {
+			if err != nil {
+				t.Fatal(err)
+			}
+			revision, err := db.Commit(context.Background(), txn)
+			if err := errors.Join(err, cache.Wait(context.Background(), revision)); err != nil {
+				t.Fatal(err)
+			}
+			return revision
+		}
+		openSession := func() int64 {
+			write := store.Write{Key: store.Key{Family: store.NodeLeases, Name: "n1"}, Value: &spec.NodeLease{State: spec.LeaseOpen}}
+			return commit(store.Txn{Then: []store.Write{write}}, nil)
+		}
+		nextLeader := func() *Recovery {
+			w, err := New(cache.View(), time.Second, first.now)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return w
+		}
+
+		ofFirst := openSession()
+		second := nextLeader()
+		ofSecond := openSession()
+		commit(second.End(cache.View()))
+		for name, w := range map[string]*Recovery{"second": second, "third": nextLeader()} {
+			if got := w.Revisions(0).Recovery; got < ofFirst || got >= ofSecond {
+				t.Errorf("the %s leader refuses the leases up to %d, want %d but not %d", name, got, ofFirst, ofSecond)
+			}
+		}
+
+		// The build 9872dbbf ends a recovery without the field Recovery.
+		endedByOlderBuild := commit(rewrite(State{Generation: 10}, cache.View().Lookup(Key).Revision))
+		if got := nextLeader().Revisions(0).Recovery; got != endedByOlderBuild {
+			t.Errorf("after an older build, the leases up to %d are refused, want %d", got, endedByOlderBuild)
+		}
+
+		commit(store.Txn{Then: []store.Write{{Key: Key}}}, nil)
+		if got, want := nextLeader().Revisions(7), (fence.Revisions{Generation: 1, Claim: 7}); got != want {
+			t.Errorf("without a restore: got %+v, want %+v", got, want)
 		}
 	})
 }
