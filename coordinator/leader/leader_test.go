@@ -207,11 +207,7 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = w.cache.Run(ctx) })
 		for i := range nodes {
-			name := fmt.Sprint("n", i)
-			w.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore"})
-			w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{
-				State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
-			})
+			w.addNode(fmt.Sprint("n", i))
 		}
 		w.nextTerm = func() {
 			w.endTerm()
@@ -231,6 +227,13 @@ func leadWithLag(t *testing.T, nodes int, lag time.Duration, test func(w *world)
 		w.endTerm()
 		cancel()
 		wg.Wait()
+	})
+}
+
+func (w *world) addNode(name string) {
+	w.put(store.Key{Family: store.NodeInfo, Name: name}, &spec.NodeInfo{GuardAddress: name, MaxPods: 10, Images: "ignore"})
+	w.put(store.Key{Family: store.NodeLeases, Name: name}, &spec.NodeLease{
+		State: spec.LeaseOpen, Grantor: "me", Session: 1, TTL: 5 * time.Second,
 	})
 }
 
@@ -839,27 +842,45 @@ func TestMassLossFreezesFailoverUntilResumed(t *testing.T) {
 
 // After an outage, nodes rejoin the gossip. The coordinator may then choose different witnesses for a silent node.
 func TestAReplacedWitnessDoesNotDelayAVerdict(t *testing.T) {
-	lead(t, 5, func(w *world) {
+	// The leader draws three witnesses at random. With four nodes, it has no choice.
+	lead(t, 4, func(w *world) {
+		letRespond := func(witnesses ...string) {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.witnesses = witnesses
+		}
+		wasAsked := func(witness string) bool {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			return w.witnessAsked[witness+" about n0"] > 0
+		}
+		wantVerdict := func(situation string, want spec.Verdict) {
+			if n, _ := fleet.LookupNode(w.cache.View(), "n0"); n.Verdict() != want {
+				w.t.Errorf("%s: the node is %s, want %s", situation, n.Verdict(), want)
+			}
+		}
 		w.mu.Lock()
 		w.dead["n0"] = w.now()
 		w.guard["n0"] = failover.GuardSilent
 		w.hearing = "n1"
 		w.mu.Unlock()
-		for _, step := range []struct {
-			answer []string
-			want   spec.Verdict
-		}{
-			{[]string{"n1", "n2", "n3"}, spec.VerdictUnreachable},
-			{[]string{"n2", "n3"}, spec.VerdictUnreachable}, // n1 does not respond, but its earlier report still counts
-			{[]string{"n2", "n3", "n4"}, spec.VerdictLost},
-		} {
-			w.mu.Lock()
-			w.witnesses = step.answer
-			w.mu.Unlock()
-			time.Sleep(3 * time.Second)
-			if n, _ := fleet.LookupNode(w.cache.View(), "n0"); n.Verdict() != step.want {
-				w.t.Errorf("responses from %v: the node is %s, want %s", step.answer, n.Verdict(), step.want)
+
+		letRespond("n1", "n2", "n3")
+		time.Sleep(3 * time.Second)
+		wantVerdict("n1 reaches the node", spec.VerdictUnreachable)
+
+		letRespond("n2", "n3", "n4")
+		time.Sleep(3 * time.Second)
+		wantVerdict("n1 is silent, but its last report counts", spec.VerdictUnreachable)
+
+		// Each poll now draws either n1 or n4 as the third witness.
+		w.addNode("n4")
+		for range 100 {
+			if !wasAsked("n4") {
+				time.Sleep(failover.PollInterval)
 			}
 		}
+		time.Sleep(2 * time.Second)
+		wantVerdict("n4 has replaced n1", spec.VerdictLost)
 	})
 }
