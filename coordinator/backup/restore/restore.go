@@ -121,7 +121,7 @@ type Recovery struct {
 
 // New starts the recovery period that follows a restore from a snapshot. Call it before acknowledging any lease renewal. The
 // given clock must be monotonic. The returned Recovery has no effect if the store was never restored, or if the period ended
-// before this coordinator started.
+// before this coordinator started. The view must have all writes of earlier leaders, and no lease that this leader has written.
 func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery, error) {
 	s, written, _, err := Load(v)
 	if err != nil {
