@@ -12,6 +12,7 @@ import (
 type recovery struct {
 	recoveryEnd time.Duration
 	confirmed   int64 // the restored epoch, once its agent has confirmed it
+	rewriting   bool  // the term has decided to give the binding a new epoch, so a confirmation comes too late
 }
 
 // planRestore takes a snapshot at a random time, and restores it later.
@@ -74,7 +75,7 @@ func (t *term) askLocalPods(c *conn) {
 			return
 		}
 		w.step(&t.process, t.latency(n), func() {
-			if live && v.node == n.id {
+			if live && v.node == n.id && !t.rewriting {
 				t.confirmed = v.epoch
 				w.note(confirmedBinding, true)
 			}
@@ -90,6 +91,7 @@ func (t *term) endRecovery() {
 		return
 	}
 	rewrite := t.unconfirmed(t.view)
+	t.rewriting = rewrite
 	t.commit(func(s *snap) bool { return s.recovering }, func(s *snap, rev int64) {
 		s.recovering = false
 		s.recovery = t.revisions.Recovery

@@ -49,9 +49,9 @@ func TestFencedPodNeverRunsTwiceAndEventuallyRuns(t *testing.T) {
 	}
 }
 
-// Only long runs draw these histories. In each, a leader resumed a session whose pod the recovery from a restore had taken.
+// Only long runs draw these histories. In each, an agent got a new deadline for a binding that the recovery from a restore had replaced.
 func TestHistoriesThatOnceBrokeTheFenceAreSafe(t *testing.T) {
-	for _, seed := range []uint64{319780, 1707239, 2583149, 2850790} {
+	for _, seed := range []uint64{319780, 1292520, 1707239, 2583149, 2850790} {
 		if w := play(seed, noBug, true); w.failed != "" {
 			t.Errorf("seed %d: %s\n%s", seed, w.failed, lastLines(w.trace, 60))
 		}

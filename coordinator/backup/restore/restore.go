@@ -108,6 +108,8 @@ type Recovery struct {
 	mu sync.Mutex
 	// confirmed contains the restored bindings whose agent has reported that it still has the pod.
 	confirmed map[binding]bool
+	// rewriting contains the restored bindings for which Rewrites has returned a transaction.
+	rewriting map[binding]bool
 	// superseded contains the UIDs of the pods that were bound again after the snapshot was taken. An agent has reported each of them with a
 	// higher epoch (the version of a binding) than the snapshot has.
 	superseded map[string]bool
@@ -130,7 +132,7 @@ func New(v *store.View, ttl time.Duration, now func() time.Duration) (*Recovery,
 	longest := max(s.Longest, ttl, fence.ShutdownTTL)
 	w := &Recovery{
 		now: now, until: now() + longest + fence.Margin(longest), names: map[string]spec.ObjectName{}, seen: &store.View{},
-		confirmed: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
+		confirmed: map[binding]bool{}, rewriting: map[binding]bool{}, superseded: map[string]bool{}, reported: map[string]bool{},
 		generation: max(1, s.Generation),
 	}
 	switch {
@@ -173,7 +175,7 @@ func (w *Recovery) pending(v *store.View) (State, bool) {
 }
 
 // ReportLocalPods records which pods are present on a node. A binding from the restored snapshot counts as confirmed if its node
-// reports the pod as running or finished, with the same epoch.
+// reports the pod as running or finished, with the same epoch, before [Recovery.Rewrites] has decided to replace the binding.
 func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalPod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -192,6 +194,9 @@ func (w *Recovery) ReportLocalPods(v *store.View, node string, all []spec.LocalP
 			// The pod moved after the snapshot was taken, so the binding from the snapshot is outdated. The pod needs a new
 			// epoch, even if it also still runs on its old node.
 			w.superseded[h.UID] = true
+		case w.rewriting[binding{h.UID, h.Epoch}]:
+			// The write of a new epoch is already on its way. A confirmation would now assign the old epoch, so the agent could start it just
+			// before the write replaces it.
 		case h.Epoch == p.Epoch && p.Node() == node && (h.Live || h.Final):
 			w.confirmed[binding{h.UID, h.Epoch}] = true
 		}
@@ -306,6 +311,7 @@ func (w *Recovery) Rewrites(v *store.View, pods []*fleet.Pod) []store.Txn {
 		if h := p.Current(); h != nil && h.Status.Phase.Final() && !w.reported[p.Node()] {
 			continue
 		}
+		w.rewriting[binding{p.UID, p.Epoch}] = true
 		b := *p.Binding
 		b.Cause = spec.CauseRestored
 		key := store.BindingKey(p.Key())

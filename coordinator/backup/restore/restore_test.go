@@ -130,6 +130,23 @@ func TestSupersededBindingIsRewrittenEvenIfConfirmed(t *testing.T) {
 	})
 }
 
+func TestConfirmationCountsOnlyBeforeTheRewriteIsDecided(t *testing.T) {
+	for _, decided := range []bool{false, true} {
+		inWindow(t, nil, func(w *Recovery, cache *store.Cache, _ *memory.Store, epoch int64) {
+			time.Sleep(144 * time.Second)
+			if decided {
+				w.Rewrites(cache.View(), pods(cache.View()))
+			}
+			w.ReportLocalPods(cache.View(), "n1", []spec.LocalPod{{UID: "u", Epoch: epoch, Live: true}})
+			assigned := w.MayAssign(cache.View(), pods(cache.View())[0])
+			rewritten := len(w.Rewrites(cache.View(), pods(cache.View()))) == 1
+			if assigned == decided || rewritten != decided {
+				t.Errorf("rewrite decided %v: assigned %v, rewritten %v", decided, assigned, rewritten)
+			}
+		})
+	}
+}
+
 func TestFinishedPodIsRewrittenOnlyIfItsNodeLacksIt(t *testing.T) {
 	inWindow(t, &spec.ReportedStatus{Status: spec.PodStatus{Phase: spec.PhaseSucceeded}},
 		func(w *Recovery, cache *store.Cache, _ *memory.Store, _ int64) {
