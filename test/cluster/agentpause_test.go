@@ -12,6 +12,7 @@ import (
 // The agent is paused for 300 ms of every second. Its probes take 50 ms, time out after 200 ms and have a failure threshold of 1.
 // The test is not parallel, because load from other tests would cause real timeouts.
 func TestAgentPausesDoNotFailHealthyPods(t *testing.T) {
+	onlyInSoak(t)
 	c := Start(t, 1)
 	bin := sample(t)
 	const pods = 10

@@ -52,6 +52,7 @@ func testBlockedGossip(t *testing.T, cause, remedy string, firewall ...simhost.R
 }
 
 func TestOnHostsBlockedUDPToTheCoordinatorIsReportedAndDelaysNoFailover(t *testing.T) {
+	onlyInSoak(t)
 	rule := simhost.Rule{Protocol: simhost.UDP, Port: coordinatorGossipPort}
 	testBlockedGossip(t, "does not answer the coordinator", "allow UDP to port 7706", rule)
 }

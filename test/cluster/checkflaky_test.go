@@ -8,6 +8,7 @@ import (
 
 // All faults run at the same time, because each takes a minute or more.
 func TestOnHostsChecksOfLossyTargets(t *testing.T) {
+	onlyInSoak(t)
 	w := startWorld(t, worldConfig{
 		nodes: 3,
 		// A request's ID is random: these patterns match 51 of 256, and 41 of 4,096.

@@ -8,6 +8,7 @@ import (
 )
 
 func TestADaemonSetWhoseNewPodKillsItsNodeTakesOnlyOneNode(t *testing.T) {
+	onlyInSoak(t)
 	t.Parallel()
 	c := Start(t, 3)
 	manifest := daemonSetOf("net")

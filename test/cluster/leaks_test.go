@@ -183,6 +183,7 @@ func (c churnCluster) allRunning() bool {
 }
 
 func TestPodChurnLeaksNothing(t *testing.T) {
+	onlyInSoak(t)
 	const pods = 200
 	churnCluster{Start(t, 2)}.churn(sleepers("many", pods), pods)
 }

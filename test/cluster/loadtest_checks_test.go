@@ -66,6 +66,7 @@ func (l *checksLoadtest) result(t *testing.T) (r checks.Result) {
 }
 
 func TestChecksLoadtestMeasuresItsOwnCluster(t *testing.T) {
+	onlyInSoak(t)
 	t.Parallel()
 	for name, flag := range map[string]string{"real": "", "simulated": "--simulated"} {
 		t.Run(name, func(t *testing.T) {

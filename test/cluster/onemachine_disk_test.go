@@ -103,6 +103,7 @@ func TestServersRunAndStartOnADiskThatAPodHasFilled(t *testing.T) {
 // On ext4, a fallocate that fails for lack of space keeps the blocks that it got (seen on Linux 7.3). The store's reserve must not take the
 // space for the start in this way.
 func TestCoordinatorStartsAgainAndAgainOnAFullDisk(t *testing.T) {
+	onlyInSoak(t)
 	c := startSmallMachine(t)
 	c.Process("node-1").Signal(syscall.SIGKILL)
 	value := strings.Repeat("x", 400<<10)

@@ -56,6 +56,7 @@ var badPods = []badPod{{name: "crashes", script: "exit 1", reason: "BackOff"}}
 
 // One machine runs the coordinator, an agent and two harmless pods. It gets one bad pod after the other.
 func TestBadPodHurtsOnlyItself(t *testing.T) {
+	onlyInSoak(t)
 	machine := startSmallMachine(t)
 	machine.Apply(bystander("fast") + bystander("fenced") + `---
 apiVersion: v1

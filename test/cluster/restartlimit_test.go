@@ -37,6 +37,7 @@ func badLiveness(t *testing.T) string {
 }
 
 func TestBackendOutageRestartsAtMostHalfOfFrontend(t *testing.T) {
+	onlyInSoak(t)
 	t.Parallel()
 	c := Start(t, 3)
 	c.Apply(badLiveness(t))

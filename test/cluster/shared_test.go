@@ -34,6 +34,7 @@ spec:
 }
 
 func TestOnHostsPostgreSQLOnASharedClaimMovesAndKeepsEveryCommittedRow(t *testing.T) {
+	onlyInSoak(t)
 	Binary(t)
 	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(programs) == 0 && os.Getenv("CI") != "" {

@@ -29,6 +29,7 @@ func top(c *Cluster, what, name string) usage {
 }
 
 func TestTopShowsUsageAndProbeCost(t *testing.T) {
+	onlyInSoak(t)
 	t.Parallel()
 	c := Start(t, 1)
 	c.Apply(`apiVersion: v1

@@ -60,6 +60,7 @@ func resolve(c *Cluster, pod, name string) []string {
 }
 
 func TestFrontendServesWhileBackendPodsAreReplaced(t *testing.T) {
+	onlyInSoak(t)
 	c := Start(t, 2)
 	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("MUSTER_EXAMPLES"), "../../deploy/examples"), "two-tier.yaml"))
 	if err != nil {
