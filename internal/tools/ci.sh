@@ -121,7 +121,7 @@ run_stages() {
 	done
 }
 
-# run_together TIMED UNTIMED runs two lists of stages at the same time. Tests with real processes mostly wait, so stages that don't
+# run_together TIMED UNTIMED runs two lists of stages at the same time. Tests on real time mostly wait, so stages that don't
 # depend on time can use the rest of the CPU. They get the lowest priority.
 run_together() {
 	run_stages 19 $2 >"$dir/log" 2>&1 &
@@ -140,8 +140,7 @@ all_stages() {
 		run_stages 0 tools
 	fi
 	run_stages 0 test
-	run_together 'cluster user kubelet verdicts' 'lint gen proto cgroups oracle unit-untimed arm64 race-untimed'
-	run_stages 0 unit race
+	run_together 'cluster user kubelet verdicts unit race' 'race-untimed lint gen proto cgroups oracle arm64 unit-untimed'
 	printf '\n'
 	cat "$dir/times"
 	printf '%-14s %4d s\n' all $(($(date +%s) - began))
