@@ -73,6 +73,7 @@ func (c *calendar) update(view *store.View, now time.Time) (changed []*check.Not
 // windows that select it. A future window extends the pause if it opens no later than the end of the pause.
 func (c *calendar) pause(chk *check.Check) *check.Check {
 	until, by := chk.PausedUntil(), ""
+	onlyRecurring := !until.After(c.updated)
 	for _, w := range c.windows {
 		opensAfterPause := !w.Active && w.StartTime.After(until)
 		if w.notice.Spec.Type != check.NoticeMaintenance || opensAfterPause || !w.notice.Selects(chk) {
@@ -81,10 +82,16 @@ func (c *calendar) pause(chk *check.Check) *check.Check {
 		if w.Active && by == "" {
 			by = w.notice.Name
 		}
+		if w.Active && w.notice.Spec.Schedule == "" {
+			onlyRecurring = false
+		}
 		until = spec.Later(until, w.EndTime)
 	}
 	if until.IsZero() {
 		return chk
+	}
+	if onlyRecurring {
+		return chk.WithRecurringPause(until, by)
 	}
 	return chk.WithPause(until, by)
 }

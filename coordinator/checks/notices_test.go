@@ -265,3 +265,28 @@ func TestPauseIsNamedByItsFirstOpenWindowAndEndsAtTheFirstBreak(t *testing.T) {
 		})
 	}
 }
+
+func TestAPauseRecursOnlyIfNothingButASchedulePausesTheCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, "a")
+		want := func(recurs bool) {
+			t.Helper()
+			f.sleep(time.Second)
+			if _, chk := f.Target(verdict.TargetID{Check: shop}); chk.PauseRecurs() != recurs || !chk.PausedUntil().After(time.Now()) {
+				t.Errorf("the check has the annotations %v", chk.Annotations)
+			}
+		}
+		f.apply(inTeam)
+		f.announce("hourly", check.NoticeSpec{Schedule: "0 * * * *", Duration: 30 * time.Minute})
+		want(true)
+		f.announce("once", check.NoticeSpec{EndTime: time.Now().Add(time.Minute)})
+		want(false)
+		f.sleep(time.Minute)
+		want(true)
+		f.apply(func(c *check.Check) {
+			inTeam(c)
+			c.Annotations = map[string]string{spec.AnnotationPauseUntil: time.Now().Add(time.Minute).Format(time.RFC3339)}
+		})
+		want(false)
+	})
+}

@@ -205,6 +205,19 @@ func (c *Check) WithPause(until time.Time, notice string) *Check {
 	return &paused
 }
 
+// annotationRecurring is the annotation with which WithRecurringPause marks a check. Like annotationPausedBy, users can't set it.
+const annotationRecurring = "pause recurs"
+
+// WithRecurringPause is like WithPause, for a check that is paused only by the windows of notices with a schedule.
+func (c *Check) WithRecurringPause(until time.Time, notice string) *Check {
+	paused := c.WithPause(until, notice)
+	paused.Annotations[annotationRecurring] = "true"
+	return paused
+}
+
+// PauseRecurs reports whether the check is a copy from WithRecurringPause.
+func (c *Check) PauseRecurs() bool { return c.Annotations[annotationRecurring] != "" }
+
 // PausedBy returns the name of the Notice (a maintenance) that pauses the check, or "". Only a copy from WithPause has this name.
 func (c *Check) PausedBy() string { return c.Annotations[annotationPausedBy] }
 
