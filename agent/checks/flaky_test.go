@@ -22,7 +22,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// lossyWorld has one target and three nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.
+// lossyWorld has one target and some nodes, with the real tallies, verdicts and alert rules. It has no goroutines, so a month is cheap.
 type lossyWorld struct {
 	rules.Evaluation
 	check  check.Check
@@ -41,6 +41,10 @@ type lossyNode struct {
 }
 
 func newLossyWorld(seed uint64, probe check.Probe) *lossyWorld {
+	return newLossyWorldOf(seed, probe, "n1", "n2", "n3")
+}
+
+func newLossyWorldOf(seed uint64, probe check.Probe, nodes ...string) *lossyWorld {
 	w := &lossyWorld{table: verdict.New(nil), random: rand.New(rand.NewPCG(seed, 0))}
 	w.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	w.Firing, w.Changed = map[rules.Key]*rules.Alert{}, map[rules.Key]*rules.Alert{}
@@ -48,7 +52,7 @@ func newLossyWorld(seed uint64, probe check.Probe) *lossyWorld {
 	w.check.Spec = check.Spec{Targets: []string{"http://shop.test/"}, Probe: probe}
 	check.Default(&w.check)
 	w.table.SetCheck(&w.check, "", func(string) *check.TargetRecord { return nil }, w.Now)
-	for _, name := range []string{"n1", "n2", "n3"} {
+	for _, name := range nodes {
 		w.table.SetNode(verdict.Node{Name: name, Handlers: check.Handlers(), Version: check.Version, Ready: true}, w.Now)
 		w.table.Reassign(w.Now)
 		_, targets := w.table.Assignment(name, w.check.Key())
@@ -62,15 +66,20 @@ func newLossyWorld(seed uint64, probe check.Probe) *lossyWorld {
 func (w *lossyWorld) run(duration time.Duration, shares ...float64) {
 	for end := w.Now.Add(duration); w.Now.Before(end); {
 		node := slices.MinFunc(w.nodes, func(a, b *lossyNode) int { return a.next.Compare(b.next) })
-		isFailing := slices.ContainsFunc(w.nodes, func(n *lossyNode) bool { return n.vote == check.VoteFail })
-		if isFailing && node.next.Sub(w.Now) > time.Second { // waits can end between two attempts
-			w.Now = w.Now.Add(time.Second)
+		// Waits can end between two attempts, so a failing target is evaluated each second.
+		stop := end
+		if slices.ContainsFunc(w.nodes, func(n *lossyNode) bool { return n.vote == check.VoteFail }) {
+			stop = spec.Earlier(end, w.Now.Add(time.Second))
+		}
+		if node.next.After(stop) {
+			w.Now = stop
 			w.table.Tick(w.Now)
 		} else {
 			w.Now = node.next
 			w.probe(node, shares[slices.Index(w.nodes, node)%len(shares)])
 		}
 		rules.Checks(&w.Evaluation, w.table)
+		w.obeyTriggers()
 		for key, alert := range w.Changed {
 			if alert.Firing() {
 				w.alerts = append(w.alerts, key.Name+" "+alert.Annotations["reason"])
@@ -103,6 +112,9 @@ func (w *lossyWorld) probe(node *lossyNode, share float64) {
 		node.next = w.Now.Add(min(retryAfter, probe.Period))
 	}
 	w.table.Observe(node.name, check.VoteReport{Handle: node.handle, Vote: node.vote, Since: node.since, Attempt: attempt}, w.Now)
+}
+
+func (w *lossyWorld) obeyTriggers() {
 	triggers := w.table.Take().Triggers
 	for _, other := range w.nodes {
 		if soon := w.Now.Add(50 * time.Millisecond); triggers[other.name] != nil && soon.Before(other.next) {

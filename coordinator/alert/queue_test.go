@@ -82,6 +82,15 @@ func TestRemindersShareOneMessageAndKeepTheirSchedule(t *testing.T) {
 	})
 }
 
+func TestAnAlertGetsNoReminderInARecurringWindow(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg.RepeatInterval = 20 * time.Second
+		f.restart()
+		f.fireWith("a", func(a *rules.Alert) { a.Paused = true })
+		f.want(time.Minute, "hook", "a")
+	})
+}
+
 func TestChatCollectsChangesForALimitedTime(t *testing.T) {
 	if testing.Short() {
 		t.Skip("stores and sends 2,000 alerts")

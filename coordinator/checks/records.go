@@ -18,8 +18,9 @@ import (
 )
 
 const (
-	// flapPause is the shortest time between two writes of a flapping target.
-	flapPause = time.Minute
+	// flapPause is the shortest time between two writes of a target that has had busyTransitions transitions within busyTime.
+	flapPause                 = time.Minute
+	busyTransitions, busyTime = 6, 10 * time.Minute
 	// maxRecordBytes limits the size of a target's stored record; see the function fit. The list of outages is not
 	// included in this limit, and adds at most 20 KiB.
 	maxRecordBytes = 8 << 10
@@ -91,10 +92,25 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	if record == nil {
 		return &store.Write{Key: recordKey(id)}, 0
 	}
-	if verdict.Flapping(record, time.Now()) {
+	if changesOften(record, time.Now()) {
 		rest = flapPause
 	}
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
+}
+
+// changesOften reports whether the writes of a record must be limited, so that one target can't flood the store.
+func changesOften(record *check.TargetRecord, now time.Time) bool {
+	count := 0
+	for i := len(record.Transitions) - 1; i > 0 && now.Sub(record.Transitions[i].Time) < busyTime; i-- {
+		// Only the current URL counts. The start and the end of a pause don't, because the target does not cause them.
+		if record.Transitions[i].URLChanged {
+			break
+		}
+		if record.Transitions[i].Paused == record.Transitions[i-1].Paused {
+			count++
+		}
+	}
+	return count >= busyTransitions
 }
 
 // fit shrinks a record until it has at most maxRecordBytes. It first drops the traced network paths from the transitions, oldest first. If

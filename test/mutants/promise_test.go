@@ -3,10 +3,10 @@ package mutants
 // The random histories of package promise must detect each of these ways to stay silent, or to send too much.
 var promiseMutants = []mutant{
 	// Each recovery of a flapping target restarts the wait.
-	{"promise", "coordinator/alert/rules/history.go", `return flaps || h.mostlyBad(wait+extra, now)`,
-		`_ = flaps; return len(h.intervals) > 0 && now.Sub(h.intervals[0].from) >= wait+extra`},
+	{"promise", "coordinator/alert/rules/badtime.go", `return b.mostlyBad(wait+extra) || b.oftenBad(extra)`,
+		`return len(b.spells) > 0 && b.spells[0].Start >= wait+extra`},
 	// Each recovery of a flapping target ends its alert.
-	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if watched < 0 &&`},
+	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if good < 0 &&`},
 	// One outpost has a veto.
 	{"promise", "coordinator/checks/verdict/decide.go", `failing != nil && passing == 1 &&`, `failing != nil && passing == 0 &&`},
 	// A target that dies with its zone is only Unknown.

@@ -90,7 +90,7 @@ func (c *cluster) shiftStoredTimes(offset time.Duration) {
 			c.put(record.Key, &shifted)
 		case *check.TargetRecord:
 			shifted := *value
-			shift(&shifted.CreateTime, &shifted.UnsteadySince)
+			shift(&shifted.CreateTime)
 			shifted.Transitions = slices.Clone(value.Transitions)
 			for i := range shifted.Transitions {
 				shift(&shifted.Transitions[i].Time, &shifted.Transitions[i].NotifyTime)

@@ -84,7 +84,7 @@ func targetState(t *musterv1.CheckTarget) state {
 		if s.Level == ok {
 			s.Level = warning
 			s.claim = "is flapping"
-			s.Reason = "the verdict has changed at least six times in ten minutes"
+			s.Reason = "it has become bad at least three times in 20 minutes"
 		}
 	}
 	return s

@@ -81,6 +81,10 @@ type Alert struct {
 	Receivers []string `json:"receivers,omitempty"`
 	// Targets is set in an alert about a group of targets. It has the same targets as the annotation "targets".
 	Targets []verdict.TargetID `json:"targets,omitempty"`
+	// Paused is true while all targets of the alert are in a recurring maintenance window. The alert then gets no reminder.
+	Paused bool `json:"paused,omitempty"`
+	// Agreed is used by CheckNodeSuspect. It is the result of verdict.Table.Agreement, which the next leader continues.
+	Agreed time.Duration `json:"agreed,omitempty"`
 }
 
 // New returns a firing alert.

@@ -27,8 +27,8 @@ const (
 type checkEvaluation struct {
 	*Evaluation
 	table *verdict.Table
-	// named maps each target to the names of the firing alerts that include it.
-	named map[verdict.TargetID][]string
+	// named maps each target to the rules of the firing alerts that include it.
+	named map[verdict.TargetID][]*targetRule
 	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires.
 	failingChecks map[spec.ObjectName]bool
 }
@@ -36,14 +36,14 @@ type checkEvaluation struct {
 // Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many targets
 // which other nodes reach). Checks must run after the rule for NodeLost.
 func Checks(e *Evaluation, table *verdict.Table) {
-	c := &checkEvaluation{e, table, map[verdict.TargetID][]string{}, map[spec.ObjectName]bool{}}
+	c := &checkEvaluation{e, table, map[verdict.TargetID][]*targetRule{}, map[spec.ObjectName]bool{}}
 	for key, alert := range e.Firing {
 		c.index(key, alert)
 	}
 	c.beginAlerts()
 	for _, rule := range targetRules {
 		for key, alert := range e.Firing {
-			if key.Name == rule.name && e.Changed[key] == nil {
+			if key.Name == rule.name && e.Changed[key] == nil && ruleOf(key, alert) == rule {
 				c.updateAlert(rule, key, alert)
 			}
 		}
@@ -74,8 +74,12 @@ func targetsOf(key Key, alert *Alert) []verdict.TargetID {
 }
 
 func (c *checkEvaluation) index(key Key, alert *Alert) {
+	rule := ruleOf(key, alert)
+	if rule == nil {
+		return
+	}
 	for _, id := range targetsOf(key, alert) {
-		c.named[id] = append(c.named[id], key.Name)
+		c.named[id] = append(c.named[id], rule)
 		if key.Name == CheckDown || key.Name == ChecksUnconfirmed {
 			c.failingChecks[id.Check] = true
 		}
@@ -84,7 +88,7 @@ func (c *checkEvaluation) index(key Key, alert *Alert) {
 
 // names reports whether one of the given alerts fires for a target.
 func (c *checkEvaluation) names(target *verdict.Facts, alerts ...string) bool {
-	return slices.ContainsFunc(c.named[target.ID], func(name string) bool { return slices.Contains(alerts, name) })
+	return slices.ContainsFunc(c.named[target.ID], func(rule *targetRule) bool { return slices.Contains(alerts, rule.name) })
 }
 
 // groupKey identifies the targets that may share one alert.
@@ -99,6 +103,12 @@ func (c *checkEvaluation) beginAlerts() {
 	for target := range c.table.Unwell() {
 		rule := c.ruleFor(target)
 		decided := c.decideStart(rule, target)
+		if decided == awaitsAttempt {
+			c.table.Confirm(target.ID)
+		}
+		if decided == alreadyNamed {
+			c.beginHiddenCertificate(target)
+		}
 		if decided != begins && decided != awaitsGroup {
 			continue
 		}
@@ -124,6 +134,22 @@ func (c *checkEvaluation) beginAlerts() {
 	}
 }
 
+// beginHiddenCertificate begins the alert about an expiring certificate, if the target's reason hides it. A target may fail from one
+// node for months, and would otherwise go Down without a warning about its certificate.
+func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
+	isHidden := hasFailuresWarning(target) && !target.ExpiringCertificate.IsZero()
+	isNamed := slices.Contains(c.named[target.ID], certificateRule) || c.names(target, certificateRule.replacedBy...)
+	if !isHidden || isNamed {
+		return
+	}
+	expiring := *target
+	expiring.State.Time = c.Now
+	expiring.State.Reason = check.ReasonCertificateExpires
+	expiring.State.Message = "the certificate expires on " + target.ExpiringCertificate.UTC().Format(time.DateOnly)
+	expiring.Warning = target.Passing
+	c.begin(groupKey{rule: certificateRule}, []*verdict.Facts{&expiring})
+}
+
 // causeOf returns the value of the label "cause" for an alert about a group that includes this target.
 func causeOf(target *verdict.Facts) string {
 	switch {
@@ -147,7 +173,10 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	if rule.severity == Warning || alert.Labels["severity"] == "" {
 		alert.Labels["severity"] = rule.severity
 	}
-	key := Key{Name: rule.name, Target: targets[0].ID}
+	key := Key{Name: rule.name, Target: targets[0].ID, Subject: rule.cause}
+	if rule.cause != "" {
+		alert.Labels["cause"] = rule.cause
+	}
 	// Give each alert about a group of targets a unique label "batch". Alertmanager identifies an alert by its labels. Without this
 	// label, it would treat the alert about a second group as a repeat of the first alert.
 	if rule.grouped {
@@ -160,7 +189,8 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 }
 
 // updateAlert updates a firing alert about targets. It ends the alert if all targets have recovered. Otherwise it removes the recovered
-// targets, or applies a change of the receivers or of the annotation last_hop (the last router that answers on the path to the target).
+// targets, or applies a change of the receivers, of Alert.Paused or of the annotation last_hop (the last router that answers on the path
+// to the target).
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
@@ -181,6 +211,7 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		last = end
 	}
 	stillBad := func(target *verdict.Facts) bool { return rule.continues(target.State) }
+	paused := !slices.ContainsFunc(remaining, func(target *verdict.Facts) bool { return !inRecurringWindow(target.Check, c.Now) })
 	switch receivers := rule.receivers(remaining...); {
 	case len(remaining) == 0:
 		c.End(key, last.resolution, last.since)
@@ -189,9 +220,10 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		next.Labels, next.StartsAt = alert.Labels, alert.StartsAt
 		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])
 		c.Fire(key, next)
-	case !slices.Equal(receivers, alert.Receivers):
+	case !slices.Equal(receivers, alert.Receivers) || paused != alert.Paused:
 		next := *alert
 		next.Receivers = receivers
+		next.Paused = paused
 		c.Fire(key, &next)
 	case !rule.grouped && remaining[0].LastHop != "" && remaining[0].LastHop != alert.Annotations[LastHop]:
 		next := *alert
@@ -236,8 +268,8 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 	summary := fmt.Sprintf("%s is %s (check/%s)", id.URL, rule.adjective, id.Check.Name)
 	description := explain(first)
 	page := "/target?" + url.Values{"namespace": {id.Check.Namespace}, "name": {id.Check.Name}, "target": {id.URL}}.Encode()
-	if historyOf(first, rule.begins, c.Now).series(verdict.SteadyAfter).count >= flapIntervals {
-		description += " (flapping)"
+	if past := measure(first, rule.begins, c.Now); rule.begins(first.State) && past.flapping() {
+		description += " (flapping: " + past.describeFlapping() + ")"
 	}
 	if len(targets) > 1 {
 		subject = fmt.Sprint(len(targets), " targets")
@@ -276,7 +308,7 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 
 func describeVotes(target *verdict.Facts) string {
 	text := fmt.Sprintf("%d of %d nodes warn", target.Warning, target.Nodes)
-	if isDown(target.State) || target.State.Reason == check.ReasonPartial {
+	if verdict.IsDown(target.State) || target.State.Reason == check.ReasonPartial {
 		text = fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
 	}
 	if missing := target.Nodes - target.Passing - target.Failing; missing > 0 {
@@ -297,13 +329,18 @@ func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
 // updateSuspects keeps one alert firing for each suspect node, which is a node that fails many targets that other nodes reach. These alerts
 // are the only stored record of the suspect nodes, so a new leader restores the list from them.
 func (c *checkEvaluation) updateSuspects() {
-	for key := range c.Firing {
+	for key, alert := range c.Firing {
 		if key.Name != CheckNodeSuspect {
 			continue
 		}
-		c.table.InheritSuspect(key.Subject, c.Now)
-		if c.table.Suspects()[key.Subject].IsZero() && c.Now.Sub(c.TermStart) >= verdict.Grace {
+		c.table.InheritSuspect(key.Subject, alert.Agreed, c.Now)
+		switch agreed := c.table.Agreement(key.Subject, c.Now); {
+		case c.table.Suspects()[key.Subject].IsZero():
 			c.End(key, "resolved", c.Now)
+		case agreed != alert.Agreed:
+			next := *alert
+			next.Agreed = agreed
+			c.Fire(key, &next)
 		}
 	}
 	for node, since := range c.table.Suspects() {

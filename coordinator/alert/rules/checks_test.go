@@ -18,12 +18,14 @@ type checkFixture struct {
 	Evaluation
 	table *verdict.Table
 	check check.Check
+	// attempt has the reason and the certificate of the attempts.
+	attempt check.Attempt
 	// sent has the states for the receivers.
 	sent []*Alert
 }
 
 func newCheckFixture(wait time.Duration, urls ...string) *checkFixture {
-	f := &checkFixture{table: verdict.New(nil)}
+	f := &checkFixture{table: verdict.New(nil), attempt: check.Attempt{Message: "got 503"}}
 	f.Now = time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	f.Firing = map[Key]*Alert{}
 	f.check.Name = "shop"
@@ -39,7 +41,8 @@ func (f *checkFixture) run(duration time.Duration, outcome spec.Outcome) {
 	_, targets := f.table.Assignment("n1", f.check.Key())
 	for range duration / time.Second {
 		for _, target := range targets {
-			attempt := &check.Attempt{Time: f.Now, Outcome: outcome, Message: "got 503"}
+			attempt := new(f.attempt)
+			attempt.Time, attempt.Outcome = f.Now, outcome
 			f.table.Observe("n1", check.VoteReport{Handle: target.Handle, Vote: check.VoteOf(outcome), Since: f.Now, Attempt: attempt}, f.Now)
 		}
 		f.Changed = map[Key]*Alert{}
@@ -164,8 +167,9 @@ func TestAlertTakesTheFirstLabelsOfItsCheckAndKeepsItsOwn(t *testing.T) {
 	}
 	for outcome, own := range map[spec.Outcome]map[string]string{
 		spec.OutcomeFailure: {"alertname": CheckDown, "severity": "page"},
-		spec.OutcomeWarning: {"alertname": CheckWarning, "severity": Warning},
+		spec.OutcomeWarning: {"alertname": CheckWarning, "severity": Warning, "cause": "failures"},
 	} {
+		want := maps.Clone(want)
 		maps.Copy(want, own)
 		f := newCheckFixture(0, shopURL)
 		f.check.Labels = labels

@@ -10,8 +10,6 @@ import (
 )
 
 const (
-	// reconnectTime is how long a new leader waits for the nodes to reconnect before it reports a target without votes.
-	reconnectTime = 30 * time.Second
 	// dependencyWait limits how long the alert about a target is delayed while the check that it depends on (dependsOn) is failing. In that
 	// time, an alert about the dependency may begin, and then no alert about the target is needed.
 	dependencyWait = 2 * time.Minute
@@ -27,6 +25,8 @@ const (
 // targetRule describes one of the alerts about targets.
 type targetRule struct {
 	name, severity string
+	// cause tells apart the rules that have the name CheckWarning. It is the value of their label "cause".
+	cause string
 	// title is the first part of the alert's title. adjective describes the targets in the alert's text.
 	title, adjective string
 	// begins reports whether a state of a target counts toward the start of the alert. continues reports whether a state keeps the alert
@@ -38,10 +38,9 @@ type targetRule struct {
 	grouped bool
 }
 
-func isDown(s check.Transition) bool    { return s.Verdict == check.Down }
 func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
 func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
-func isFailing(s check.Transition) bool { return isDown(s) || verdict.MayBeDown(s.Reason) }
+func isFailing(s check.Transition) bool { return verdict.IsDown(s) || verdict.MayBeDown(s.Reason) }
 
 // isNotPassing reports whether the verdict is Down or Unknown. Unknown is included, because it does not show that the target has recovered.
 func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) }
@@ -49,7 +48,7 @@ func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) 
 // isFlaky reports whether a target has the reason Flaky, or had it right before it went Down.
 func isFlaky(target *verdict.Facts) bool {
 	for _, state := range slices.Backward(target.Transitions) {
-		if !isDown(state) {
+		if !verdict.IsDown(state) {
 			return state.Reason == check.ReasonFlaky || target.State.Reason == check.ReasonFlaky
 		}
 	}
@@ -58,13 +57,56 @@ func isFlaky(target *verdict.Facts) bool {
 
 // targetRules has a rule for every state other than Up. A target gets the first rule whose function "begins" accepts its state.
 var targetRules = []*targetRule{
-	{CheckDown, Critical, "Down", "Down", isDown, isNotPassing, nil, false},
-	{ChecksUnconfirmed, Critical, "Unconfirmed outage", "failing, but unconfirmed", isFailing, isNotPassing, []string{CheckDown}, true},
-	{CheckWarning, Warning, "Warning", "Warning", isWarning, isNotUp, []string{CheckDown, ChecksUnconfirmed}, false},
+	{name: CheckDown, severity: Critical, title: "Down", adjective: "Down", begins: verdict.IsDown, continues: isNotPassing},
+	{
+		name: ChecksUnconfirmed, severity: Critical, title: "Unconfirmed outage", adjective: "failing, but unconfirmed",
+		begins: isFailing, continues: isNotPassing, replacedBy: []string{CheckDown}, grouped: true,
+	},
+	failuresRule,
+	certificateRule,
+	warningRule("latency", verdict.CauseLatency),
+	warningRule("tls", verdict.CauseLegacyTLS),
+	warningRule("exit", verdict.CauseExitStatus),
 	unknownRule,
 }
 
-var unknownRule = &targetRule{ChecksUnknown, Warning, "Unknown", "Unknown", verdict.Unjudged, verdict.Unjudged, nil, true}
+var (
+	failuresRule    = warningRule("failures", verdict.CauseFailures)
+	certificateRule = warningRule("certificate", verdict.CauseCertificate)
+	unknownRule     = &targetRule{
+		name: ChecksUnknown, severity: Warning, title: "Unknown", adjective: "Unknown",
+		begins: verdict.Unjudged, continues: verdict.Unjudged, grouped: true,
+	}
+)
+
+// warningRule returns the rule for one cause of warnings. Each cause needs another remedy, and so has an alert of its own.
+func warningRule(label string, cause verdict.WarningCause) *targetRule {
+	return &targetRule{
+		name: CheckWarning, severity: Warning, cause: label, title: "Warning", adjective: "Warning",
+		begins: func(s check.Transition) bool { return isWarning(s) && verdict.CauseOf(s.Reason) == cause },
+		continues: func(s check.Transition) bool {
+			// Another cause may hide this one. But if the target shows a cause that this one would hide, this one is gone.
+			isGone := isWarning(s) && verdict.CauseOf(s.Reason) > cause
+			return isNotUp(s) && !isGone
+		},
+		replacedBy: []string{CheckDown, ChecksUnconfirmed},
+	}
+}
+
+// ruleOf returns the rule that has begun an alert, or nil if the alert is not about targets.
+func ruleOf(key Key, alert *Alert) *targetRule {
+	// Earlier builds have stored a CheckWarning without the label "cause", so its reason selects the rule.
+	warning := check.Transition{Verdict: check.Warning, Reason: check.Reason(alert.Annotations["reason"])}
+	for _, rule := range targetRules {
+		if rule.name != key.Name {
+			continue
+		}
+		if rule.name != CheckWarning || rule.begins(warning) {
+			return rule
+		}
+	}
+	return nil
+}
 
 // decision says whether an alert about a target begins now, and if not, why. docs/alerts.md promises an alert for every
 // bad target. Only the decisions muted, alreadyNamed and covered are exceptions to that promise. Each "awaits" decision
@@ -78,6 +120,7 @@ const (
 
 	awaitsEvidence   decision = "no current vote supports the verdict"
 	awaitsTime       decision = "it has not been bad for long enough"
+	awaitsAttempt    decision = "it is due, if a new attempt shows that it is still bad"
 	awaitsDependency decision = "an alert about its dependency may still begin"
 	awaitsGroup      decision = "it is due, and other targets with the same cause may follow"
 
@@ -85,7 +128,17 @@ const (
 )
 
 func isMuted(check *check.Check, now time.Time) bool {
-	return now.Before(check.PausedUntil()) || check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
+	return now.Before(check.PausedUntil()) || alertsAreOff(check)
+}
+
+func alertsAreOff(check *check.Check) bool {
+	return check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
+}
+
+// inRecurringWindow reports whether a check is muted only by a maintenance with a schedule. Nobody has asked to end its alerts then.
+// They go on, because they would otherwise end and begin again with each window.
+func inRecurringWindow(check *check.Check, now time.Time) bool {
+	return now.Before(check.PausedUntil()) && check.PauseRecurs() && !alertsAreOff(check)
 }
 
 // ruleFor returns the rule for a target that is not Up, or has no passing vote.
@@ -113,7 +166,7 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 	switch {
 	case isMuted(target.Check, c.Now):
 		return muted
-	case c.names(target, rule.name) || c.names(target, rule.replacedBy...):
+	case slices.Contains(c.named[target.ID], rule) || c.names(target, rule.replacedBy...):
 		return alreadyNamed
 	case slices.ContainsFunc(mayCover, func(dependency *check.Check) bool { return c.failingChecks[dependency.Key()] }):
 		return covered
@@ -123,11 +176,15 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 	// can report both the nodes and the target.
 	case c.allNodesLost(target):
 		return begins
-	case !c.lasted(rule, target, 0):
+	case !c.lasted(rule, target, 0, c.Now):
 		return awaitsTime
-	case len(mayCover) > 0 && !c.lasted(rule, target, dependencyWait):
+	// A vote stays until the node's next attempt, so the target may have recovered unnoticed. A spell that is shorter than the wait must
+	// give no message. So only the time up to the latest bad attempt counts.
+	case !target.Confirmed.IsZero() && !c.lasted(rule, target, 0, target.Confirmed):
+		return awaitsAttempt
+	case len(mayCover) > 0 && !c.lasted(rule, target, dependencyWait, c.Now):
 		return awaitsDependency
-	case !c.lasted(rule, target, rule.groupWait(target)):
+	case !c.lasted(rule, target, rule.groupWait(target), c.Now):
 		return awaitsGroup
 	}
 	return begins
@@ -144,7 +201,9 @@ func (c *checkEvaluation) reachesReceivers(dependency, check *check.Check) bool 
 func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) bool {
 	switch {
 	case rule == unknownRule:
-		return c.Now.Sub(c.TermStart) >= reconnectTime || target.State.Reason == check.ReasonGap
+		// After a restore, the nodes take longer to come back.
+		votesWereDue := c.nodesHaveReconnected() && !c.Restored
+		return votesWereDue || target.State.Reason == check.ReasonGap
 	case rule.name == CheckWarning:
 		return target.Warning+target.Failing > 0
 	case target.State.Reason == check.ReasonDependency:
@@ -153,12 +212,17 @@ func (c *checkEvaluation) hasEvidence(rule *targetRule, target *verdict.Facts) b
 	return target.Failing > 0
 }
 
-// lasted reports whether a target has been bad for its check's alertAfter plus the extra time.
+// nodesHaveReconnected reports whether the nodes have had the time to send their votes to this leader.
+func (c *checkEvaluation) nodesHaveReconnected() bool {
+	return c.Now.Sub(c.TermStart) >= verdict.ReconnectTime
+}
+
+// lasted reports whether a target's bad time up to the parameter until is enough for an alert. The parameter extra delays the result.
 //
 // A target may alternate between bad states, such as Down and Unknown, so that no single state lasts long enough. So if no alert names the
-// target yet, the times of all bad states are added up. When that sum is long enough, the state that this rule is about needs to last only
-// one minute, or alertAfter if that is shorter.
-func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration) bool {
+// target yet, the times of all bad states are added up. If the target has often been bad in that sense, the alert is due. If it has
+// mostly been bad, the state that this rule is about needs to last only one minute, or alertAfter if that is shorter.
+func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration, until time.Time) bool {
 	if !rule.begins(target.State) {
 		return false
 	}
@@ -175,19 +239,26 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 		waited := target.Undecided - c.Now.Sub(target.State.Time)
 		wait -= min(max(waited, 0), verdict.Grace, wait)
 	}
-	own := historyOf(target, rule.begins, c.Now)
+	own := measure(target, rule.begins, until)
 	// A flaky target fails some of its attempts, so it has short outages by chance. The alert CheckWarning already reports that. So CheckDown
 	// begins only if the target is Down for at least half of the time.
 	if rule.name == CheckDown && isFlaky(target) && c.names(target, CheckWarning) {
-		return own.mostlyBad(wait+extra, c.Now)
+		return own.mostlyBad(wait + extra)
 	}
-	if own.lasted(wait, extra, c.Now) {
+	if own.due(wait, extra) {
 		return true
 	}
-	longUnwell := len(c.named[target.ID]) == 0 && historyOf(target, isNotUp, c.Now).lasted(wait, extra, c.Now)
+	longUnwell := false
+	if len(c.named[target.ID]) == 0 {
+		unwell := measure(target, verdict.IsUnwell, until)
+		if unwell.oftenBad(extra) {
+			return true
+		}
+		longUnwell = unwell.mostlyBad(wait + extra)
+	}
 	ageUnknown := c.Now.Sub(target.Rewound) < verdict.SteadyAfter
 	waitIsOver := longUnwell || ageUnknown
-	return waitIsOver && own.lasted(min(wait, time.Minute), extra, c.Now)
+	return waitIsOver && own.mostlyBad(min(wait, time.Minute)+extra)
 }
 
 // groupWait returns how long an alert for several targets is delayed after its first target is due, so that the other targets can join.
@@ -221,41 +292,70 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	switch {
 	case target == nil:
 		return ending{resolution: "no longer checked", since: c.Now}
-	case isMuted(target.Check, c.Now):
+	case isMuted(target.Check, c.Now) && !inRecurringWindow(target.Check, c.Now):
 		return ending{resolution: "paused", since: c.Now}
 	case c.names(target, rule.replacedBy...):
 		return ending{resolution: resolutionFor(target.State.Verdict), since: c.Now}
+	case rule == certificateRule && isRenewedBehindFailures(target):
+		return ending{resolution: "resolved", since: c.Now}
 	case rule.continues(target.State) || target.Passing+target.Failing == 0:
 		return ending{}
+	case !c.nodesHaveReconnected() && !c.Restored:
+		return ending{}
 	}
-	past := historyOf(target, rule.continues, c.Now)
-	recovered := target.State.Time
-	if len(past.intervals) > 0 {
-		recovered = past.intervals[0].to
+	past := measure(target, rule.continues, c.Now)
+	recovered := recoveryOf(rule, target)
+	good := c.Now.Sub(recovered)
+	// Gaps and pauses are no good time. The exception is a target that recovers in a recurring window, which may be open for hours.
+	if len(past.spells) > 0 && !target.State.Paused {
+		good = past.spells[0].End
 	}
-	watched := min(c.Now.Sub(recovered), c.Now.Sub(c.TermStart))
-	overdue := watched - rule.keepFiringFor(target, past)
+	overdue := good - rule.keepFiringFor(target, past)
 	if overdue < 0 && !c.Restored {
 		return ending{}
 	}
 	return ending{resolutionFor(target.State.Verdict), recovered, overdue < rule.groupWait(target)}
 }
 
+// recoveryOf returns since when a target has had no state that keeps a rule's alert firing. The target must not have such a state now.
+func recoveryOf(rule *targetRule, target *verdict.Facts) time.Time {
+	since := target.State.Time
+	for _, state := range slices.Backward(target.Transitions) {
+		if rule.continues(state) {
+			break
+		}
+		since = state.Time
+	}
+	return since
+}
+
+// hasFailuresWarning reports whether a target is Warning because some of its attempts fail. That reason hides all others.
+func hasFailuresWarning(target *verdict.Facts) bool { return failuresRule.begins(target.State) }
+
+// isRenewedBehindFailures reports whether a target's certificate no longer expires soon, although its reason can't show that.
+func isRenewedBehindFailures(target *verdict.Facts) bool {
+	return hasFailuresWarning(target) && 2*target.Passing > target.Nodes && target.ExpiringCertificate.IsZero()
+}
+
 // keepFiringFor returns how long a target must stay recovered before its alert ends. The name is from Prometheus' alerting rules.
-func (r *targetRule) keepFiringFor(target *verdict.Facts, past history) time.Duration {
+func (r *targetRule) keepFiringFor(target *verdict.Facts, past badTime) time.Duration {
 	wait := *target.Check.Spec.AlertAfter
 	keep := min(2*wait, time.Minute)
 	if r == unknownRule {
 		keep = knownTime
 	}
-	limit := max(verdict.SteadyAfter, wait)
-	recent := past.series(limit)
 	// A push check may get its next ping only a day later, so waiting would bring no more evidence.
-	if target.Check.Spec.Probe.Push != nil && recent.count < flapIntervals {
+	if target.Check.Spec.Probe.Push != nil && !past.flapping() {
 		return 0
 	}
-	if recent.count > 1 {
-		keep = min(keep+3*recent.longestBreak+2*target.Check.Spec.Probe.Period, limit)
+	// The target has relapsed. Its next break may be longer than the earlier ones, and must not look like a recovery. The breaks of a
+	// target that is just bad enough for an alert last almost half of its window.
+	limit := max(verdict.SteadyAfter, wait)
+	if past.flapping() {
+		limit = past.window / 2
+	}
+	if spells, longestBreak := past.series(limit); spells > 1 {
+		keep = min(keep+3*longestBreak+2*target.Check.Spec.Probe.Period, limit)
 	}
 	if r.name == CheckDown && isFlaky(target) {
 		keep = max(keep, past.chanceBreak(target.Check.Spec.Probe.Period))

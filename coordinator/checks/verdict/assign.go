@@ -128,7 +128,8 @@ func (t *Table) Reassign(now time.Time) {
 // of the leader, nodes reconnect in batches. Without Await, the first batch would get the targets of the whole fleet.
 func (t *Table) Await(returning func(node string) bool, now time.Time) {
 	for name, node := range t.nodes {
-		if !node.Ready && !node.Outpost && node.available && returning(name) {
+		node.returning = !node.Ready && !node.Outpost && node.available && returning(name)
+		if node.returning {
 			node.unready = now
 		}
 	}

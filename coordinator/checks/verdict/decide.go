@@ -14,7 +14,7 @@ const (
 	Grace = time.Minute
 	// partialAfter is how long a vote must fail while others pass before the target is Warning.
 	partialAfter = time.Minute
-	// SteadyAfter is how long a target must be healthy before its next failure counts as a new problem, and not as flapping.
+	// SteadyAfter is how long a target must be healthy before the waits of its verdict start again.
 	SteadyAfter = 3 * time.Minute
 )
 
@@ -35,6 +35,8 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	dependency := t.dependencyOf(target.check)
 	target.undecided.update(failing != nil, now)
 	target.outvoted.update(failing != nil && passing > 0, now)
+	// This wait runs only while row 7 is reached, which starts it again.
+	target.firstVote.update(false, now)
 	if !up(unchanged.verdict) {
 		target.outvoted.total = 0
 	}
@@ -91,10 +93,13 @@ func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	}
 
 	// Row 7: the target is Warning or Unconfirmed, but the vote that caused this is missing, for example after a takeover. Keep the verdict
-	// while that vote may still arrive.
+	// while that vote may still arrive, but for at most Grace.
 	doubted := unchanged.verdict == check.Warning || unchanged.reason == check.ReasonUnconfirmed
 	if doubted && target.expectsVote(now) {
-		return unchanged
+		target.firstVote.update(true, now)
+		if target.firstVote.total < Grace {
+			return unchanged
+		}
 	}
 
 	// Row 8: otherwise.
@@ -256,26 +261,4 @@ func (c *checkState) whyNoNodes() string {
 		message += "; agents of an older build don't know the check's settings, so upgrade them"
 	}
 	return message
-}
-
-// stopwatch adds up the time in which a condition is true. A short break does not reset it, so a flapping target can't restart a wait. It
-// is reset after a break of SteadyAfter.
-type stopwatch struct {
-	total   time.Duration
-	running bool
-	// lastRun is the latest time at which the condition held.
-	lastRun time.Time
-}
-
-func (s *stopwatch) update(holds bool, now time.Time) {
-	if !holds && !s.running {
-		return
-	}
-	if elapsed := now.Sub(s.lastRun); elapsed >= SteadyAfter {
-		s.total = 0
-	} else if s.running {
-		s.total += elapsed
-	}
-	s.running = holds
-	s.lastRun = now
 }

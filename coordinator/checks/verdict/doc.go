@@ -11,11 +11,12 @@
 //     four steps in order.
 //  4. paths.go requests traces for failing votes, with the rules of package paths.
 //  5. decide.go concludes the verdict from the votes. For a push check, push.go does that with the rules of package push.
-//  6. history.go records a new verdict and counts the uptime. outages.go keeps the list of outages.
+//  6. history.go records a new verdict and counts the uptime. outages.go keeps the list of outages. If the verdict still waits for
+//     evidence, waits.go records for how long.
 //  7. idle.go decides whether the next ticks may skip the target.
 //
 // After each tick, suspect.go looks for nodes whose own network is broken. read.go describes targets for the API, and facts.go
-// describes them for the alert rules.
+// describes them for the alert rules. Those also use badtime.go, which measures how long a target has been bad, and warnings.go.
 //
 // The steps share four files, which start no step themselves. target.go and vote.go have the state of a target and of its votes.
 // quorum.go says which votes make a target Down. changes.go collects the work for the caller.

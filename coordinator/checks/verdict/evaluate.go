@@ -69,6 +69,7 @@ func (t *Table) evaluate(target *targetState, now time.Time) {
 		t.applyConclusion(target, t.decidePush(target, now), now)
 	} else {
 		t.applyConclusion(target, t.decide(target, now), now)
+		t.storeWaits(target, now)
 	}
 	t.updateActive(target)
 }

@@ -15,15 +15,18 @@ type Facts struct {
 	Check *check.Check
 	// State is the last transition, with the current reason and message.
 	State check.Transition
-	// Transitions has the changes of the verdict since the target got its current URL. It is never empty. UnsteadySince is copied from the
-	// target's record. It is zero if Transitions omits the changes of a previous URL.
-	Transitions   []check.Transition
-	UnsteadySince time.Time
+	// Timeline has the target's past since it got its current URL. Its Transitions are never empty.
+	Timeline
+	// Confirmed is the latest time at which the target is known to have been in its state. For a state that rests on failing votes or
+	// on warnings, that is the start of the latest such attempt. It is zero for other states, which need no attempt as evidence.
+	Confirmed time.Time
+	// ExpiringCertificate is when the target's certificate expires, if most passing nodes see that within the check's
+	// certificateWarningDays. Otherwise it is zero. It is also set if another reason hides that warning.
+	ExpiringCertificate time.Time
 	// Rewound is when the record's times were corrected because a clock had been ahead, or zero. After such a correction, it is unknown how
 	// long the target has really been in its state.
 	Rewound time.Time
-	// Undecided is how long some nodes have been failing without making the target Down or Warning. Only the
-	// time under the current leader is counted.
+	// Undecided is how long some nodes have been failing without making the target Down or Warning.
 	Undecided time.Duration
 	// Nodes is the number of nodes that probe the target. Passing, Warning and Failing are the numbers of their valid votes with each result.
 	// A vote with a warning also counts in Passing. A push check has no nodes, and its job counts as one vote.
@@ -68,7 +71,8 @@ func (t *Table) Facts(id TargetID) *Facts {
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
 		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,
-		Transitions: sinceURLChange(&target.record), Nodes: len(target.votes),
+		Timeline: t.timelineOf(target), Confirmed: target.confirmed(), ExpiringCertificate: target.expiringCertificate(),
+		Nodes:   len(target.votes),
 		Passing: target.count((*voteState).passes), Warning: target.count((*voteState).warns), Failing: target.count((*voteState).fails),
 		Errored: target.has((*voteState).errored), LastHop: target.lastHop(),
 	}
@@ -77,9 +81,6 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		facts.Failing = 1
 	} else if target.push != nil {
 		facts.Passing = 1
-	}
-	if len(facts.Transitions) == len(target.record.Transitions) {
-		facts.UnsteadySince = target.record.UnsteadySince
 	}
 	if len(facts.Transitions) == 0 {
 		facts.Transitions = []check.Transition{facts.State}
@@ -95,6 +96,28 @@ func (t *Table) factsOf(target *targetState) *Facts {
 		facts.Dependencies = t.failingDependencies(target.check)
 	}
 	return facts
+}
+
+// showsTrouble reports whether a vote counts, and fails or has a warning.
+func (v *voteState) showsTrouble() bool { return v.fails() || v.warns() }
+
+// confirmed computes Facts.Confirmed.
+func (t *targetState) confirmed() (latest time.Time) {
+	isWarning := t.current().Verdict == check.Warning
+	for _, vote := range t.votes {
+		warnsToo := isWarning && vote.warns()
+		if vote.fails() || warnsToo {
+			latest = spec.Later(latest, vote.cause.Time, t.current().Time)
+		}
+	}
+	return latest
+}
+
+// Confirm asks the nodes whose votes fail or have a warning to probe a target now. It ignores an unknown target.
+func (t *Table) Confirm(id TargetID) {
+	if target := t.target(id); target != nil {
+		t.trigger(target, (*voteState).showsTrouble)
+	}
 }
 
 func (t *targetState) blamesDependency() bool { return t.reason == check.ReasonDependency }

@@ -17,8 +17,6 @@ const (
 	recentTransitions = 10
 	// uptimeDays is the number of UTC days, including today, over which CheckTarget.Uptime is computed.
 	uptimeDays = 30
-	// A target is flapping if it has had at least flapTransitions transitions within the last flapWindow.
-	flapTransitions, flapWindow = 6, 10 * time.Minute
 )
 
 // Gap is an interval in which no coordinator ran. It counts as neither uptime nor downtime of any target.
@@ -53,18 +51,6 @@ func withGaps(transitions []check.Transition, gaps []Gap) []check.Transition {
 	return transitions
 }
 
-// Flapping reports whether a target has had six transitions in the last ten minutes. Changes of the pause don't count.
-func Flapping(record *check.TargetRecord, now time.Time) bool {
-	transitions := sinceURLChange(record)
-	count := 0
-	for i := len(transitions) - 1; i >= 0 && now.Sub(transitions[i].Time) < flapWindow; i-- {
-		if !changesOnlyPause(transitions, i) {
-			count++
-		}
-	}
-	return count >= flapTransitions
-}
-
 func changesOnlyPause(transitions []check.Transition, i int) bool {
 	return i > 0 && transitions[i].Paused != transitions[i-1].Paused && transitions[i].Verdict == transitions[i-1].Verdict
 }
@@ -77,9 +63,10 @@ func (t *Table) applyConclusion(target *targetState, next conclusion, now time.T
 	target.reason, target.message = next.reason, next.message
 	paused := now.Before(target.check.pausedUntil)
 	was := target.current()
-	// Usually no transition is recorded if only the reason changes. There are two exceptions, because alerts depend on them: the reasons of
-	// push checks, and the reasons that mean that the target may be Down.
-	reasonMatters := MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil
+	// Usually no transition is recorded if only the reason changes. There are three exceptions, because alerts depend on them: the reasons
+	// of push checks, the reasons that mean that the target may be Down, and a warning that needs another remedy.
+	otherRemedy := next.verdict == check.Warning && CauseOf(next.reason) != CauseOf(was.Reason)
+	reasonMatters := MayBeDown(next.reason) || MayBeDown(was.Reason) || target.push != nil || otherRemedy
 	newReason := next.reason != was.Reason && reasonMatters
 	if next.verdict != was.Verdict || paused != was.Paused || newReason {
 		t.transition(target, next.verdict, paused, now)
@@ -104,7 +91,7 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 	addOutage(record, record.Transitions, next.Time, t.gaps)
 	record.Transitions = slices.Concat(record.Transitions, []check.Transition{next})
 	if len(record.Transitions) > maxTransitions {
-		dropTransitions(record)
+		dropTransitions(record, t.gaps, Window(target.check.Check))
 	}
 	dropExplanations(record.Transitions)
 	if verdict != was.Verdict {
@@ -118,9 +105,12 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 }
 
 // dropTransitions removes one or two old transitions from a full record. It prefers those of pauses, so that a nightly
-// maintenance does not push out the outages.
-func dropTransitions(record *check.TargetRecord) {
+// maintenance does not push out the outages. The parameter window is the result of Window for the record's check.
+func dropTransitions(record *check.TargetRecord, gaps []Gap, window time.Duration) {
 	all := record.Transitions
+	isBeforeWindow := func(i int) bool {
+		return Timeline{Transitions: all[i:], gaps: gaps}.length(all[len(all)-1].Time) >= window
+	}
 	drop := func(i, count int) {
 		record.TransitionsSince = spec.Later(record.TransitionsSince, all[i+1].Time)
 		record.Transitions = slices.Delete(all, i, i+count)
@@ -132,20 +122,15 @@ func dropTransitions(record *check.TargetRecord) {
 			// The verdict has changed during a pause.
 			drop(i, 1)
 			return
-		case !after.Paused && !after.URLChanged && after.Verdict == before.Verdict:
-			// The verdict is the same before and after the pause, so its start and its end can both go.
+		case !after.Paused && !after.URLChanged && after.Verdict == before.Verdict && isBeforeWindow(i+1):
+			// The verdict is the same before and after the pause, so its start and its end can both go. The pause then looks like
+			// watched time, so it must be too old to matter for the target's bad time.
 			drop(i, 2)
 			return
 		}
 	}
-	// No pause can be removed, so remove the oldest transition. It may be part of a series of quick transitions (flapping). In that case, keep
-	// the start of that series in UnsteadySince.
-	if record.UnsteadySince.IsZero() {
-		record.UnsteadySince = all[0].Time
-	}
-	if all[0].Paused || all[1].URLChanged || all[1].Time.Sub(all[0].Time) >= SteadyAfter {
-		record.UnsteadySince = time.Time{}
-	}
+	// No pause can be removed, so remove the oldest transition.
+	record.Earlier = sumUpOldest(record, gaps, window)
 	drop(0, 1)
 }
 
@@ -170,6 +155,7 @@ func dropExplanations(transitions []check.Transition) {
 func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.record = previous.record
 	target.record.Target = target.url
+	target.record.Earlier = nil
 	t.Series.Claim(&target.record)
 	target.reason = check.ReasonNoNodes
 	target.message = excerpt.Head("the URL was changed from "+previous.url, check.MaxMessage)
@@ -191,7 +177,6 @@ func (t *Table) rewind(target *targetState, now time.Time) {
 	if record.CreateTime.After(now) {
 		record.CreateTime = record.CreateTime.Add(offset)
 	}
-	record.UnsteadySince = time.Time{}
 	record.Transitions = slices.Clone(record.Transitions)
 	previous := record.CreateTime
 	for i := range record.Transitions {

@@ -19,6 +19,10 @@ func (t *Table) updateActive(target *targetState) {
 	passing := target.count((*voteState).passes)
 	state := target.current()
 	idle := passing > 0 && passing == len(target.votes) && state.Verdict == check.Up && !state.Time.After(t.ticked)
+	// A stored wait is forgotten after some good time, which takes an evaluation.
+	if target.record.Waits != (check.VerdictWaits{}) {
+		idle = false
+	}
 	if target.push != nil && state.Verdict == check.Up && !state.Time.After(t.ticked) {
 		idle = true
 		target.check.idleUntil = target.push.job.IdleUntil(*target.record.LastPing)

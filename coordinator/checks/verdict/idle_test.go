@@ -101,7 +101,7 @@ func (w *twins) disturb() {
 	case 1:
 		w.both(func(t *Table) { t.RemoveNode(node) })
 	case 2:
-		w.both(func(t *Table) { t.InheritSuspect(node, w.now) })
+		w.both(func(t *Table) { t.InheritSuspect(node, 0, w.now) })
 	case 3:
 		w.both(func(t *Table) { t.RemoveCheck(idOf(check, 0).Check) })
 	case 4, 5, 6:

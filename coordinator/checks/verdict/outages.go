@@ -11,6 +11,9 @@ import (
 // maxOutages limits the outages in a record. maxOutageText limits the message and the URL of each outage, in bytes.
 const maxOutages, maxOutageText = 50, 160
 
+// flapWindow is the time within which three outages must begin to share one row of the list of outages.
+const flapWindow = 10 * time.Minute
+
 // isOutage reports whether a transition begins or continues an outage.
 func isOutage(state check.Transition) bool {
 	return state.Verdict == check.Down && !state.Paused

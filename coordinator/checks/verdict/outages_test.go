@@ -148,11 +148,11 @@ func TestAnOutageHasItsVotesAfterSixtyNightlyWindows(t *testing.T) {
 
 func TestChangesOfThePauseAreNoFlapping(t *testing.T) {
 	w := healthyWeb(t)
-	for range flapTransitions {
+	for range 2 * FlapSpells {
 		w.apply("web", 1, pausedUntil(w.now.Add(5*time.Second)))
 		w.run(10 * time.Second)
 	}
-	if got := w.target("web", 0); got.Flapping || len(w.history().Transitions) < 2*flapTransitions {
+	if got := w.target("web", 0); got.Flapping || len(w.history().Transitions) < 4*FlapSpells {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -61,7 +61,7 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
-		Uptime: uptime, Flapping: Flapping(&target.record, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
+		Uptime: uptime, Flapping: t.flapping(target, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
 	}
 	if target.push != nil {
 		job := target.push.job
@@ -118,13 +118,15 @@ func (t *Table) Record(id TargetID) *check.TargetRecord {
 }
 
 // History is like Record, but for users. Its counters and outages include the time since the last transition, and each gap appears as a
-// transition to Unknown.
+// transition to Unknown. It lacks the fields that only the next leader needs.
 func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	record := t.Record(id)
 	if record != nil {
 		record.Days = t.countDays(record.Days, t.target(id).current(), now, 1)
 		record.Outages, record.OutagesSince = t.Outages(id, now)
 		record.Transitions = withGaps(record.Transitions, t.gaps)
+		record.Earlier = nil
+		record.Waits = check.VerdictWaits{}
 	}
 	return record
 }

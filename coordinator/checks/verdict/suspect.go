@@ -13,7 +13,7 @@ const (
 	// The votes of a suspect node don't count, because its own network seems broken. With fewer hosts, the cause may be a single bad route.
 	suspectHosts = 5
 	// clearAfter is how long a suspect must agree with the other nodes before its votes count again.
-	clearAfter = time.Minute
+	clearAfter = Grace
 	// cancelWithin is the maximum age of an outage that cancelOutages removes. It does so when a node whose vote caused the
 	// outage turns out to have a broken network.
 	cancelWithin = time.Minute
@@ -125,12 +125,24 @@ func (t *Table) Suspects() map[string]time.Time {
 	return suspects
 }
 
+// Agreement returns for how long a suspect node has agreed with the other nodes again, in steps of 10 s and up to 50 s. It returns 0 for
+// any other node.
+func (t *Table) Agreement(name string, now time.Time) time.Duration {
+	if node := t.nodes[name]; node != nil && node.suspect() {
+		return progress(now.Sub(node.lastDoubt))
+	}
+	return 0
+}
+
 // InheritSuspect marks a node as suspect (its votes don't count) because an earlier leader did so. This leader might never reach that
 // result itself, because a node needs more evidence to become suspect than to stay suspect. InheritSuspect ignores an unknown node, and a
 // node whose suspicion this Table has already ended.
-func (t *Table) InheritSuspect(name string, now time.Time) {
+//
+// The parameter agreed is the last result of Agreement under the earlier leader.
+func (t *Table) InheritSuspect(name string, agreed time.Duration, now time.Time) {
 	if node := t.nodes[name]; node != nil && !node.suspect() && !node.cleared {
-		node.suspectSince, node.lastDoubt = now, now
+		node.suspectSince = now
+		node.lastDoubt = now.Add(-agreed)
 		t.move(node)
 	}
 }

@@ -79,6 +79,8 @@ type nodeState struct {
 	unready time.Time
 	// available is true until the node has been unready for replaceAfter.
 	available bool
+	// returning is true while the node waits for its turn to connect to a new leader; see Table.Await.
+	returning bool
 	// moved means that the node's rank or eligibility has changed since the last Reassign.
 	moved bool
 	// checks counts the node's targets per check.

@@ -45,6 +45,8 @@ type targetState struct {
 	// undecided measures how long votes have failed without leading to a verdict. outvoted measures how long one vote has failed while
 	// another has passed.
 	undecided, outvoted stopwatch
+	// firstVote measures how long the verdict Warning or Unconfirmed has been kept because a node has not voted yet.
+	firstVote stopwatch
 	// retryWait measures how long the verdict has waited for new attempts after an unsound node has reconnected; see updateRetryWait.
 	retryWait stopwatch
 }
@@ -55,6 +57,7 @@ func newTarget(c *checkState, url string, stored *check.TargetRecord, now time.T
 	target.record = check.TargetRecord{CheckUID: c.UID, Target: url, CreateTime: now}
 	if stored != nil && stored.CheckUID == c.UID {
 		target.record = *stored
+		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message
 	return target

@@ -14,7 +14,7 @@ func TestFailuresFromBeforeTheReturnOfASuspectZoneMakeNoTargetDown(t *testing.T)
 	breakUplink := func(t *testing.T) *world {
 		w := newWorld(t, "a", "a", "a", "b")
 		w.apply("web", 1)
-		w.table.InheritSuspect("n4", w.now)
+		w.table.InheritSuspect("n4", 0, w.now)
 		w.eachStep = func() { w.table.nodes["n4"].lastDoubt = w.now }
 		w.run(time.Minute)
 		w.failAll()

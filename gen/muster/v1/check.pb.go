@@ -2852,7 +2852,7 @@ type CheckTarget struct {
 	Since *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=since,proto3" json:"since,omitempty"`
 	// Whether the check is paused.
 	Paused bool `protobuf:"varint,9,opt,name=paused,proto3" json:"paused,omitempty"`
-	// Whether the target had at least six transitions in the last ten minutes.
+	// Whether the target has become bad at least three times in the last 20 watched minutes.
 	Flapping bool `protobuf:"varint,10,opt,name=flapping,proto3" json:"flapping,omitempty"`
 	// One entry for each node that probes the target.
 	Votes []*NodeVote `protobuf:"bytes,11,rep,name=votes,proto3" json:"votes,omitempty"`
@@ -3263,7 +3263,9 @@ type TargetRecord struct {
 	Transitions []*CheckTransition `protobuf:"bytes,4,rep,name=transitions,proto3" json:"transitions,omitempty"`
 	// Up to 90 days, oldest first. Days with two zeros are omitted.
 	Days []*CheckDay `protobuf:"bytes,5,rep,name=days,proto3" json:"days,omitempty"`
-	// When the series of quick transitions began that leads up to the oldest kept one. It may be unset.
+	// Only earlier builds set this field.
+	//
+	// Deprecated: Marked as deprecated in muster/v1/check.proto.
 	UnsteadySince *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=unsteady_since,json=unsteadySince,proto3" json:"unsteady_since,omitempty"`
 	// Up to 50 outages, oldest first. They have no namespace, check and target.
 	Outages []*Outage `protobuf:"bytes,7,rep,name=outages,proto3" json:"outages,omitempty"`
@@ -3276,7 +3278,12 @@ type TargetRecord struct {
 	// When the target got its slot. Earlier latencies in the slot belong to another target.
 	SlotTime *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=slot_time,json=slotTime,proto3" json:"slot_time,omitempty"`
 	// It is set for a push check. It may lack the pings of the last 60s.
-	LastPing      *PingRecord `protobuf:"bytes,12,opt,name=last_ping,json=lastPing,proto3" json:"last_ping,omitempty"`
+	LastPing *PingRecord `protobuf:"bytes,12,opt,name=last_ping,json=lastPing,proto3" json:"last_ping,omitempty"`
+	// The watched time right before the oldest transition, in up to 41 parts, oldest first. It is set only while the target changes so
+	// often that its transitions don't cover the window of its bad time.
+	Earlier []*WatchedTime `protobuf:"bytes,13,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	// How long the verdict has waited for evidence, so that the next leader can continue.
+	Waits         *VerdictWaits `protobuf:"bytes,14,opt,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3346,6 +3353,7 @@ func (x *TargetRecord) GetDays() []*CheckDay {
 	return nil
 }
 
+// Deprecated: Marked as deprecated in muster/v1/check.proto.
 func (x *TargetRecord) GetUnsteadySince() *timestamppb.Timestamp {
 	if x != nil {
 		return x.UnsteadySince
@@ -3395,6 +3403,157 @@ func (x *TargetRecord) GetLastPing() *PingRecord {
 	return nil
 }
 
+func (x *TargetRecord) GetEarlier() []*WatchedTime {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetWaits() *VerdictWaits {
+	if x != nil {
+		return x.Waits
+	}
+	return nil
+}
+
+// WatchedTime sums up consecutive states of a target. It leaves out pauses and the times in which no coordinator ran.
+type WatchedTime struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The length of all the states.
+	Total *durationpb.Duration `protobuf:"bytes,1,opt,name=total,proto3" json:"total,omitempty"`
+	// The part of total in which the target was not Up.
+	Bad *durationpb.Duration `protobuf:"bytes,2,opt,name=bad,proto3" json:"bad,omitempty"`
+	// The part of bad in which the target was Down.
+	Down          *durationpb.Duration `protobuf:"bytes,3,opt,name=down,proto3" json:"down,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchedTime) Reset() {
+	*x = WatchedTime{}
+	mi := &file_muster_v1_check_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchedTime) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchedTime) ProtoMessage() {}
+
+func (x *WatchedTime) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchedTime.ProtoReflect.Descriptor instead.
+func (*WatchedTime) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *WatchedTime) GetTotal() *durationpb.Duration {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *WatchedTime) GetBad() *durationpb.Duration {
+	if x != nil {
+		return x.Bad
+	}
+	return nil
+}
+
+func (x *WatchedTime) GetDown() *durationpb.Duration {
+	if x != nil {
+		return x.Down
+	}
+	return nil
+}
+
+// VerdictWaits is the progress of the waits that keep a verdict unchanged. Each is a multiple of 10s, and at most 50s.
+type VerdictWaits struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The wait for missing votes that could make the target Down, or for its dependency.
+	Evidence *durationpb.Duration `protobuf:"bytes,1,opt,name=evidence,proto3" json:"evidence,omitempty"`
+	// The time for which votes have failed without leading to a verdict.
+	Undecided *durationpb.Duration `protobuf:"bytes,2,opt,name=undecided,proto3" json:"undecided,omitempty"`
+	// The time for which one vote has failed while another has passed.
+	Outvoted *durationpb.Duration `protobuf:"bytes,3,opt,name=outvoted,proto3" json:"outvoted,omitempty"`
+	// The wait for the first vote of a node, before a Warning or an unconfirmed outage ends.
+	FirstVote     *durationpb.Duration `protobuf:"bytes,4,opt,name=first_vote,json=firstVote,proto3" json:"first_vote,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerdictWaits) Reset() {
+	*x = VerdictWaits{}
+	mi := &file_muster_v1_check_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerdictWaits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerdictWaits) ProtoMessage() {}
+
+func (x *VerdictWaits) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerdictWaits.ProtoReflect.Descriptor instead.
+func (*VerdictWaits) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *VerdictWaits) GetEvidence() *durationpb.Duration {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
+func (x *VerdictWaits) GetUndecided() *durationpb.Duration {
+	if x != nil {
+		return x.Undecided
+	}
+	return nil
+}
+
+func (x *VerdictWaits) GetOutvoted() *durationpb.Duration {
+	if x != nil {
+		return x.Outvoted
+	}
+	return nil
+}
+
+func (x *VerdictWaits) GetFirstVote() *durationpb.Duration {
+	if x != nil {
+		return x.FirstVote
+	}
+	return nil
+}
+
 // PingRecord is what a push check knows about its job.
 type PingRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3416,7 +3575,7 @@ type PingRecord struct {
 
 func (x *PingRecord) Reset() {
 	*x = PingRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3428,7 +3587,7 @@ func (x *PingRecord) String() string {
 func (*PingRecord) ProtoMessage() {}
 
 func (x *PingRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[28]
+	mi := &file_muster_v1_check_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3441,7 +3600,7 @@ func (x *PingRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRecord.ProtoReflect.Descriptor instead.
 func (*PingRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{28}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PingRecord) GetSince() *timestamppb.Timestamp {
@@ -3516,7 +3675,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3528,7 +3687,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[29]
+	mi := &file_muster_v1_check_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3541,7 +3700,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{29}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Outage) GetNamespace() string {
@@ -3636,7 +3795,7 @@ type CheckPoint struct {
 
 func (x *CheckPoint) Reset() {
 	*x = CheckPoint{}
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3807,7 @@ func (x *CheckPoint) String() string {
 func (*CheckPoint) ProtoMessage() {}
 
 func (x *CheckPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[30]
+	mi := &file_muster_v1_check_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3820,7 @@ func (x *CheckPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPoint.ProtoReflect.Descriptor instead.
 func (*CheckPoint) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{30}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CheckPoint) GetTime() *timestamppb.Timestamp {
@@ -3723,7 +3882,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3735,7 +3894,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3748,7 +3907,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -3796,7 +3955,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +3967,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +3980,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -3874,7 +4033,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3886,7 +4045,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3899,7 +4058,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -3961,7 +4120,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3973,7 +4132,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3986,7 +4145,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -4030,7 +4189,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4042,7 +4201,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4055,7 +4214,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -4085,7 +4244,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4097,7 +4256,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4110,7 +4269,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -4140,7 +4299,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4152,7 +4311,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4165,7 +4324,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -4197,7 +4356,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4368,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4381,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -4257,7 +4416,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4428,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4441,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -4312,7 +4471,7 @@ type GetCheckSeriesRequest struct {
 
 func (x *GetCheckSeriesRequest) Reset() {
 	*x = GetCheckSeriesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4483,7 @@ func (x *GetCheckSeriesRequest) String() string {
 func (*GetCheckSeriesRequest) ProtoMessage() {}
 
 func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4496,7 @@ func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetCheckSeriesRequest) GetNamespace() string {
@@ -4388,7 +4547,7 @@ type GetCheckSeriesResponse struct {
 
 func (x *GetCheckSeriesResponse) Reset() {
 	*x = GetCheckSeriesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4559,7 @@ func (x *GetCheckSeriesResponse) String() string {
 func (*GetCheckSeriesResponse) ProtoMessage() {}
 
 func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4572,7 @@ func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetCheckSeriesResponse) GetPoints() []*CheckPoint {
@@ -4445,7 +4604,7 @@ type ListOutagesRequest struct {
 
 func (x *ListOutagesRequest) Reset() {
 	*x = ListOutagesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4457,7 +4616,7 @@ func (x *ListOutagesRequest) String() string {
 func (*ListOutagesRequest) ProtoMessage() {}
 
 func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4470,7 +4629,7 @@ func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesRequest.ProtoReflect.Descriptor instead.
 func (*ListOutagesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListOutagesRequest) GetFilter() *CheckTargetFilter {
@@ -4509,7 +4668,7 @@ type ListOutagesResponse struct {
 
 func (x *ListOutagesResponse) Reset() {
 	*x = ListOutagesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4521,7 +4680,7 @@ func (x *ListOutagesResponse) String() string {
 func (*ListOutagesResponse) ProtoMessage() {}
 
 func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4534,7 +4693,7 @@ func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesResponse.ProtoReflect.Descriptor instead.
 func (*ListOutagesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListOutagesResponse) GetOutages() []*Outage {
@@ -4576,7 +4735,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4747,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4760,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -4643,7 +4802,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4655,7 +4814,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4668,7 +4827,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -4693,7 +4852,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4705,7 +4864,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4718,7 +4877,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -4755,7 +4914,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4767,7 +4926,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4780,7 +4939,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -4816,7 +4975,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4828,7 +4987,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4841,7 +5000,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -4890,7 +5049,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4902,7 +5061,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4915,7 +5074,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -4944,7 +5103,7 @@ type PingCheckRequest struct {
 
 func (x *PingCheckRequest) Reset() {
 	*x = PingCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5115,7 @@ func (x *PingCheckRequest) String() string {
 func (*PingCheckRequest) ProtoMessage() {}
 
 func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5128,7 @@ func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckRequest.ProtoReflect.Descriptor instead.
 func (*PingCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PingCheckRequest) GetToken() string {
@@ -5016,7 +5175,7 @@ type PingCheckResponse struct {
 
 func (x *PingCheckResponse) Reset() {
 	*x = PingCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5028,7 +5187,7 @@ func (x *PingCheckResponse) String() string {
 func (*PingCheckResponse) ProtoMessage() {}
 
 func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5041,7 +5200,7 @@ func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckResponse.ProtoReflect.Descriptor instead.
 func (*PingCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
 }
 
 // GetCheckRequest is the request of GetCheck.
@@ -5057,7 +5216,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5069,7 +5228,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5082,7 +5241,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -5110,7 +5269,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5281,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5294,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -5160,7 +5319,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5172,7 +5331,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5185,7 +5344,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -5224,7 +5383,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5236,7 +5395,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5249,7 +5408,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -5286,7 +5445,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5457,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5470,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -5343,7 +5502,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5355,7 +5514,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5368,7 +5527,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -5405,7 +5564,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5417,7 +5576,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5430,7 +5589,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -5462,7 +5621,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5474,7 +5633,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5487,7 +5646,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -5526,7 +5685,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5538,7 +5697,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5551,7 +5710,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -5592,7 +5751,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5604,7 +5763,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5617,7 +5776,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -5665,7 +5824,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[62]
+	mi := &file_muster_v1_check_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5677,7 +5836,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[62]
+	mi := &file_muster_v1_check_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5690,7 +5849,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -5732,7 +5891,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[63]
+	mi := &file_muster_v1_check_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5744,7 +5903,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[63]
+	mi := &file_muster_v1_check_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5757,7 +5916,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -6029,22 +6188,34 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xe2\x04\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xc7\x05\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
 	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"createTime\x12<\n" +
 	"\vtransitions\x18\x04 \x03(\v2\x1a.muster.v1.CheckTransitionR\vtransitions\x12'\n" +
-	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x12A\n" +
-	"\x0eunsteady_since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\runsteadySince\x12+\n" +
+	"\x04days\x18\x05 \x03(\v2\x13.muster.v1.CheckDayR\x04days\x12E\n" +
+	"\x0eunsteady_since\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampB\x02\x18\x01R\runsteadySince\x12+\n" +
 	"\aoutages\x18\a \x03(\v2\x11.muster.v1.OutageR\aoutages\x12?\n" +
 	"\routages_since\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\foutagesSince\x12G\n" +
 	"\x11transitions_since\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\x10transitionsSince\x12\x12\n" +
 	"\x04slot\x18\n" +
 	" \x01(\x05R\x04slot\x127\n" +
 	"\tslot_time\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\bslotTime\x122\n" +
-	"\tlast_ping\x18\f \x01(\v2\x15.muster.v1.PingRecordR\blastPing\"\x8f\x02\n" +
+	"\tlast_ping\x18\f \x01(\v2\x15.muster.v1.PingRecordR\blastPing\x120\n" +
+	"\aearlier\x18\r \x03(\v2\x16.muster.v1.WatchedTimeR\aearlier\x12-\n" +
+	"\x05waits\x18\x0e \x01(\v2\x17.muster.v1.VerdictWaitsR\x05waits\"\x9a\x01\n" +
+	"\vWatchedTime\x12/\n" +
+	"\x05total\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05total\x12+\n" +
+	"\x03bad\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03bad\x12-\n" +
+	"\x04down\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04down\"\xef\x01\n" +
+	"\fVerdictWaits\x125\n" +
+	"\bevidence\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\bevidence\x127\n" +
+	"\tundecided\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tundecided\x125\n" +
+	"\boutvoted\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\boutvoted\x128\n" +
+	"\n" +
+	"first_vote\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tfirstVote\"\x8f\x02\n" +
 	"\n" +
 	"PingRecord\x120\n" +
 	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x121\n" +
@@ -6305,7 +6476,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
 	(CheckHandler)(0),                 // 1: muster.v1.CheckHandler
@@ -6343,75 +6514,77 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*CheckTransition)(nil),           // 33: muster.v1.CheckTransition
 	(*CheckDay)(nil),                  // 34: muster.v1.CheckDay
 	(*TargetRecord)(nil),              // 35: muster.v1.TargetRecord
-	(*PingRecord)(nil),                // 36: muster.v1.PingRecord
-	(*Outage)(nil),                    // 37: muster.v1.Outage
-	(*CheckPoint)(nil),                // 38: muster.v1.CheckPoint
-	(*CheckResult)(nil),               // 39: muster.v1.CheckResult
-	(*CheckFilter)(nil),               // 40: muster.v1.CheckFilter
-	(*CheckTargetFilter)(nil),         // 41: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 42: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 43: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 44: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 45: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 46: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 47: muster.v1.GetCheckHistoryResponse
-	(*GetCheckSeriesRequest)(nil),     // 48: muster.v1.GetCheckSeriesRequest
-	(*GetCheckSeriesResponse)(nil),    // 49: muster.v1.GetCheckSeriesResponse
-	(*ListOutagesRequest)(nil),        // 50: muster.v1.ListOutagesRequest
-	(*ListOutagesResponse)(nil),       // 51: muster.v1.ListOutagesResponse
-	(*ListCheckResultsRequest)(nil),   // 52: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 53: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 54: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 55: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 56: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 57: muster.v1.RunCheckResponse
-	(*PingCheckRequest)(nil),          // 58: muster.v1.PingCheckRequest
-	(*PingCheckResponse)(nil),         // 59: muster.v1.PingCheckResponse
-	(*GetCheckRequest)(nil),           // 60: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 61: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 62: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 63: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 64: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 65: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 66: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 67: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 68: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 69: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 70: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 71: muster.v1.DeleteCheckResponse
-	nil,                               // 72: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 73: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 74: google.protobuf.Duration
-	(*ExecAction)(nil),                // 75: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 76: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 77: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 78: muster.v1.ChangeType
-	(*WarningDetail)(nil),             // 79: muster.v1.WarningDetail
-	(WriteResult)(0),                  // 80: muster.v1.WriteResult
+	(*WatchedTime)(nil),               // 36: muster.v1.WatchedTime
+	(*VerdictWaits)(nil),              // 37: muster.v1.VerdictWaits
+	(*PingRecord)(nil),                // 38: muster.v1.PingRecord
+	(*Outage)(nil),                    // 39: muster.v1.Outage
+	(*CheckPoint)(nil),                // 40: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 41: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 42: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 43: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 44: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 45: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 46: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 47: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 48: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 49: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 50: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 51: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 52: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 53: muster.v1.ListOutagesResponse
+	(*ListCheckResultsRequest)(nil),   // 54: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 55: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 56: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 57: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 58: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 59: muster.v1.RunCheckResponse
+	(*PingCheckRequest)(nil),          // 60: muster.v1.PingCheckRequest
+	(*PingCheckResponse)(nil),         // 61: muster.v1.PingCheckResponse
+	(*GetCheckRequest)(nil),           // 62: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 63: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 64: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 65: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 66: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 67: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 68: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 69: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 70: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 71: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 72: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 73: muster.v1.DeleteCheckResponse
+	nil,                               // 74: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 75: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 76: google.protobuf.Duration
+	(*ExecAction)(nil),                // 77: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 78: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 79: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 80: muster.v1.ChangeType
+	(*WarningDetail)(nil),             // 81: muster.v1.WarningDetail
+	(WriteResult)(0),                  // 82: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	73,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	75,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
 	9,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
 	26,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
 	10,  // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
 	12,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	74,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	74,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	74,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	74,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	76,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	76,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	76,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	76,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
 	13,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
 	14,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
 	19,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
 	21,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
 	23,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	75,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	77,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
 	24,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
 	22,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
 	11,  // 19: muster.v1.CheckProbe.push:type_name -> muster.v1.PushCheck
-	74,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
-	72,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	76,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	74,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
 	16,  // 22: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
 	18,  // 23: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
 	15,  // 24: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
@@ -6422,141 +6595,150 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	25,  // 29: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
 	3,   // 30: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 31: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	76,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	74,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	76,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	76,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	74,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	76,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	74,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	77,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	78,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	76,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	78,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	78,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	76,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	78,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	76,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	79,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
 	4,   // 40: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	76,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	78,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
 	28,  // 42: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
 	5,   // 43: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
-	74,  // 44: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	74,  // 45: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	74,  // 46: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	74,  // 47: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	74,  // 48: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	76,  // 44: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	76,  // 45: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	76,  // 46: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	76,  // 47: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	76,  // 48: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
 	6,   // 49: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	76,  // 50: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	78,  // 50: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
 	27,  // 51: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
 	30,  // 52: muster.v1.NodeVote.path:type_name -> muster.v1.Path
-	76,  // 53: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	78,  // 53: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
 	31,  // 54: muster.v1.Path.hops:type_name -> muster.v1.PathHop
-	74,  // 55: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	76,  // 55: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
 	3,   // 56: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 57: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	76,  // 58: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	78,  // 58: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
 	29,  // 59: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
 	27,  // 60: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
 	35,  // 61: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	76,  // 62: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	76,  // 63: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	74,  // 64: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	77,  // 65: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	76,  // 66: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	76,  // 67: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	76,  // 68: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	78,  // 62: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	78,  // 63: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	76,  // 64: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	79,  // 65: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	78,  // 66: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	78,  // 67: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	78,  // 68: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
 	3,   // 69: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 70: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
 	29,  // 71: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	76,  // 72: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	74,  // 73: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	74,  // 74: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	76,  // 75: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	78,  // 72: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	76,  // 73: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	76,  // 74: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	78,  // 75: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
 	33,  // 76: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
 	34,  // 77: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	76,  // 78: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	37,  // 79: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	76,  // 80: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	76,  // 81: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	76,  // 82: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	36,  // 83: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	76,  // 84: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	27,  // 85: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	76,  // 86: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	76,  // 87: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	76,  // 88: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	76,  // 89: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	74,  // 90: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	4,   // 91: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	76,  // 92: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	74,  // 93: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	74,  // 94: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	74,  // 95: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	27,  // 96: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	30,  // 97: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	74,  // 98: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	3,   // 99: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	74,  // 100: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	41,  // 101: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	32,  // 102: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	41,  // 103: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	78,  // 104: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	32,  // 105: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	35,  // 106: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	74,  // 107: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	74,  // 108: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	38,  // 109: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	41,  // 110: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	37,  // 111: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	39,  // 112: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	39,  // 113: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 114: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	39,  // 115: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	7,   // 116: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	74,  // 117: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	8,   // 118: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	40,  // 119: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	8,   // 120: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	40,  // 121: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	78,  // 122: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	8,   // 123: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	8,   // 124: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	8,   // 125: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	79,  // 126: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	8,   // 127: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	8,   // 128: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	80,  // 129: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	79,  // 130: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	8,   // 131: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	60,  // 132: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	62,  // 133: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	64,  // 134: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	66,  // 135: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	68,  // 136: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	70,  // 137: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	42,  // 138: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	44,  // 139: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	46,  // 140: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	48,  // 141: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	50,  // 142: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	52,  // 143: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	54,  // 144: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	56,  // 145: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	58,  // 146: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	61,  // 147: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	63,  // 148: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	65,  // 149: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	67,  // 150: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	69,  // 151: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	71,  // 152: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	43,  // 153: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	45,  // 154: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	47,  // 155: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	49,  // 156: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	51,  // 157: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	53,  // 158: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	55,  // 159: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	57,  // 160: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	59,  // 161: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	147, // [147:162] is the sub-list for method output_type
-	132, // [132:147] is the sub-list for method input_type
-	132, // [132:132] is the sub-list for extension type_name
-	132, // [132:132] is the sub-list for extension extendee
-	0,   // [0:132] is the sub-list for field type_name
+	78,  // 78: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	39,  // 79: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	78,  // 80: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	78,  // 81: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	78,  // 82: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	38,  // 83: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	36,  // 84: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
+	37,  // 85: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
+	76,  // 86: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	76,  // 87: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	76,  // 88: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	76,  // 89: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	76,  // 90: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	76,  // 91: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	76,  // 92: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	78,  // 93: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	27,  // 94: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	78,  // 95: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	78,  // 96: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	78,  // 97: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	78,  // 98: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	76,  // 99: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 100: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	78,  // 101: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	76,  // 102: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	76,  // 103: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	76,  // 104: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	27,  // 105: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	30,  // 106: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	76,  // 107: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 108: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	76,  // 109: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	43,  // 110: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	32,  // 111: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	43,  // 112: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	80,  // 113: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	32,  // 114: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	35,  // 115: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	76,  // 116: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	76,  // 117: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	40,  // 118: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	43,  // 119: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	39,  // 120: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	41,  // 121: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	41,  // 122: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 123: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	41,  // 124: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	7,   // 125: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	76,  // 126: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	8,   // 127: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	42,  // 128: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	8,   // 129: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	42,  // 130: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	80,  // 131: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	8,   // 132: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	8,   // 133: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 134: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	81,  // 135: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	8,   // 136: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 137: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	82,  // 138: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	81,  // 139: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	8,   // 140: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	62,  // 141: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	64,  // 142: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	66,  // 143: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	68,  // 144: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	70,  // 145: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	72,  // 146: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	44,  // 147: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	46,  // 148: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	48,  // 149: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	50,  // 150: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	52,  // 151: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	54,  // 152: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	56,  // 153: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	58,  // 154: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	60,  // 155: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	63,  // 156: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	65,  // 157: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	67,  // 158: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	69,  // 159: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	71,  // 160: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	73,  // 161: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	45,  // 162: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	47,  // 163: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	49,  // 164: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	51,  // 165: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	53,  // 166: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	55,  // 167: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	57,  // 168: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	59,  // 169: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	61,  // 170: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	156, // [156:171] is the sub-list for method output_type
+	141, // [141:156] is the sub-list for method input_type
+	141, // [141:141] is the sub-list for extension type_name
+	141, // [141:141] is the sub-list for extension extendee
+	0,   // [0:141] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -6577,7 +6759,7 @@ func file_muster_v1_check_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   65,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

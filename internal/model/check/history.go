@@ -12,7 +12,8 @@ import (
 const KeptDays = 90
 
 // TargetRecord is the stored state of one target of a check. It is not written for each attempt, but only after one of these events: the
-// target has a Transition, an alert is delivered, the target gets a new Slot, or the job of a push check reports.
+// target has a Transition, one of its Waits advances, an alert is delivered, the target gets a new Slot, or the job of a push
+// check reports.
 type TargetRecord struct {
 	CheckUID, Target string
 	// CreateTime is when the target was added. Earlier time is not measured.
@@ -22,9 +23,11 @@ type TargetRecord struct {
 	// Days has the daily counters for the time before the last transition, for at most KeptDays. A day is left out if both counters are
 	// zero.
 	Days []DaySummary
-	// UnsteadySince keeps the time at which a target began to flap, because the oldest entries of Transitions are dropped. It is set if the
-	// oldest kept transition continues a series of quick transitions, and is then the start of that series. Otherwise it is zero.
-	UnsteadySince time.Time
+	// Earlier sums up the time right before the oldest entry of Transitions, oldest first. It is set only while the target changes so
+	// often that Transitions does not cover the time that the alert rules look at.
+	Earlier []WatchedTime
+	// Waits is how long the verdict has waited for evidence. The next leader continues these waits.
+	Waits VerdictWaits
 	// Outages has the last 50 periods in which the target was Down, oldest first. It has only the periods
 	// that had ended at the time of the last transition.
 	Outages []Outage
@@ -38,6 +41,16 @@ type TargetRecord struct {
 	SlotTime time.Time
 	// LastPing is set only for a push check, in which a job reports to muster. It has the state of that job.
 	LastPing *PingRecord
+}
+
+// WatchedTime sums up consecutive states of a target. The API's message of the same name explains the fields.
+type WatchedTime struct {
+	Total, Bad, Down time.Duration
+}
+
+// VerdictWaits is the progress of the waits that keep a verdict unchanged. The API's message of the same name explains the fields.
+type VerdictWaits struct {
+	Evidence, Undecided, Outvoted, FirstVote time.Duration
 }
 
 // DaySummary has the counters of a target for one UTC day.

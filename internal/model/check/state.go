@@ -213,7 +213,7 @@ type TargetStatus struct {
 	PausedUntil time.Time
 	// PausedBy is the name of the Notice (a maintenance) that pauses the check, or "".
 	PausedBy string
-	// Flapping is true if the target had at least six transitions (changes of its state) in the last ten minutes.
+	// Flapping is true if the target has become bad at least three times in the last 20 minutes. Pauses and gaps don't count.
 	Flapping bool
 	Votes    []NodeVote
 	// Last is the newest attempt that agrees with the verdict, or nil. For a push check, it is the last report with which the job ended a run.

@@ -1794,6 +1794,16 @@ func (c *decoding) pMusterv1VerdictChangeToSpecVerdictChange(source *v11.Verdict
 	}
 	return specVerdictChange
 }
+func (c *decoding) pMusterv1VerdictWaitsToCheckVerdictWaits(source *v11.VerdictWaits, context *parser) check.VerdictWaits {
+	var checkVerdictWaits check.VerdictWaits
+	if source != nil {
+		checkVerdictWaits.Evidence = decodeDuration(context, (*source).Evidence)
+		checkVerdictWaits.Undecided = decodeDuration(context, (*source).Undecided)
+		checkVerdictWaits.Outvoted = decodeDuration(context, (*source).Outvoted)
+		checkVerdictWaits.FirstVote = decodeDuration(context, (*source).FirstVote)
+	}
+	return checkVerdictWaits
+}
 func (c *decoding) pMusterv1VolumeMountToSpecMount(source *v11.VolumeMount) spec.Mount {
 	var specMount spec.Mount
 	if source != nil {
@@ -1815,6 +1825,15 @@ func (c *decoding) pMusterv1VolumeToSpecVolume(source *v11.Volume, context *pars
 		specVolume.Claim = c.pMusterv1ClaimVolumeToPSpecClaimVolume((*source).Claim)
 	}
 	return specVolume
+}
+func (c *decoding) pMusterv1WatchedTimeToCheckWatchedTime(source *v11.WatchedTime, context *parser) check.WatchedTime {
+	var checkWatchedTime check.WatchedTime
+	if source != nil {
+		checkWatchedTime.Total = decodeDuration(context, (*source).Total)
+		checkWatchedTime.Bad = decodeDuration(context, (*source).Bad)
+		checkWatchedTime.Down = decodeDuration(context, (*source).Down)
+	}
+	return checkWatchedTime
 }
 func (c *decoding) pMusterv1WebSocketCheckToPCheckWebSocket(source *v11.WebSocketCheck) *check.WebSocket {
 	var pCheckWebSocket *check.WebSocket
@@ -2247,11 +2266,17 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *chec
 				checkTargetRecord.Days[j] = c.pMusterv1CheckDayToCheckDaySummary((*source).Days[j], context)
 			}
 		}
-		checkTargetRecord.UnsteadySince = decodeTime(context, (*source).UnsteadySince)
+		if (*source).Earlier != nil {
+			checkTargetRecord.Earlier = make([]check.WatchedTime, len((*source).Earlier))
+			for k := 0; k < len((*source).Earlier); k++ {
+				checkTargetRecord.Earlier[k] = c.pMusterv1WatchedTimeToCheckWatchedTime((*source).Earlier[k], context)
+			}
+		}
+		checkTargetRecord.Waits = c.pMusterv1VerdictWaitsToCheckVerdictWaits((*source).Waits, context)
 		if (*source).Outages != nil {
 			checkTargetRecord.Outages = make([]check.Outage, len((*source).Outages))
-			for k := 0; k < len((*source).Outages); k++ {
-				checkTargetRecord.Outages[k] = c.pMusterv1OutageToCheckOutage((*source).Outages[k], context)
+			for l := 0; l < len((*source).Outages); l++ {
+				checkTargetRecord.Outages[l] = c.pMusterv1OutageToCheckOutage((*source).Outages[l], context)
 			}
 		}
 		checkTargetRecord.OutagesSince = decodeTime(context, (*source).OutagesSince)
@@ -2668,6 +2693,14 @@ func (c *encoding) checkTransitionToPMusterv1CheckTransition(source check.Transi
 	musterv1CheckTransition.UrlChanged = source.URLChanged
 	return &musterv1CheckTransition
 }
+func (c *encoding) checkVerdictWaitsToPMusterv1VerdictWaits(source check.VerdictWaits) *v11.VerdictWaits {
+	var musterv1VerdictWaits v11.VerdictWaits
+	musterv1VerdictWaits.Evidence = durationpb.New(source.Evidence)
+	musterv1VerdictWaits.Undecided = durationpb.New(source.Undecided)
+	musterv1VerdictWaits.Outvoted = durationpb.New(source.Outvoted)
+	musterv1VerdictWaits.FirstVote = durationpb.New(source.FirstVote)
+	return &musterv1VerdictWaits
+}
 func (c *encoding) checkVoteReportToPAgentv1VoteReport(source check.VoteReport) *v1.VoteReport {
 	var agentv1VoteReport v1.VoteReport
 	agentv1VoteReport.Handle = source.Handle
@@ -2677,6 +2710,13 @@ func (c *encoding) checkVoteReportToPAgentv1VoteReport(source check.VoteReport) 
 	agentv1VoteReport.Resent = source.Resent
 	agentv1VoteReport.Path = c.pCheckPathToPMusterv1Path(source.Path)
 	return &agentv1VoteReport
+}
+func (c *encoding) checkWatchedTimeToPMusterv1WatchedTime(source check.WatchedTime) *v11.WatchedTime {
+	var musterv1WatchedTime v11.WatchedTime
+	musterv1WatchedTime.Total = durationpb.New(source.Total)
+	musterv1WatchedTime.Bad = durationpb.New(source.Bad)
+	musterv1WatchedTime.Down = durationpb.New(source.Down)
+	return &musterv1WatchedTime
 }
 func (c *encoding) checkWebSocketStepToPMusterv1WebSocketStep(source check.WebSocketStep) *v11.WebSocketStep {
 	var musterv1WebSocketStep v11.WebSocketStep
@@ -4462,7 +4502,6 @@ func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 				musterv1TargetRecord.Days[j] = c.checkDaySummaryToPMusterv1CheckDay((*source).Days[j])
 			}
 		}
-		musterv1TargetRecord.UnsteadySince = encodeTime((*source).UnsteadySince)
 		if (*source).Outages != nil {
 			musterv1TargetRecord.Outages = make([]*v11.Outage, len((*source).Outages))
 			for k := 0; k < len((*source).Outages); k++ {
@@ -4474,6 +4513,13 @@ func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 		musterv1TargetRecord.Slot = (*source).Slot
 		musterv1TargetRecord.SlotTime = encodeTime((*source).SlotTime)
 		musterv1TargetRecord.LastPing = c.pCheckPingRecordToPMusterv1PingRecord((*source).LastPing)
+		if (*source).Earlier != nil {
+			musterv1TargetRecord.Earlier = make([]*v11.WatchedTime, len((*source).Earlier))
+			for l := 0; l < len((*source).Earlier); l++ {
+				musterv1TargetRecord.Earlier[l] = c.checkWatchedTimeToPMusterv1WatchedTime((*source).Earlier[l])
+			}
+		}
+		musterv1TargetRecord.Waits = c.checkVerdictWaitsToPMusterv1VerdictWaits((*source).Waits)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord

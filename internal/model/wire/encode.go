@@ -191,6 +191,7 @@ type encoder interface {
 	// goverter:map Check.Name Check
 	// goverter:ignore History HistoryTime RecentOutcomes RecentSince
 	checkTarget(*check.TargetStatus) *musterv1.CheckTarget
+	// goverter:ignore UnsteadySince
 	targetRecord(*check.TargetRecord) *musterv1.TargetRecord
 	// goverter:ignore Namespace Check Target
 	outage(check.Outage) *musterv1.Outage

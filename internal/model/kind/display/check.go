@@ -142,7 +142,7 @@ func TargetNotes(t *musterv1.CheckTarget) (notes []string) {
 		notes = append(notes, "The check is paused, so it sends no alerts.")
 	}
 	if t.GetFlapping() {
-		notes = append(notes, "The target is flapping: its verdict has changed at least six times in ten minutes.")
+		notes = append(notes, "The target is flapping: it has become bad at least three times in 20 minutes.")
 	}
 	return notes
 }

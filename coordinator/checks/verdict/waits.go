@@ -1,0 +1,84 @@
+package verdict
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/internal/model/check"
+)
+
+const (
+	// ReconnectTime is how long a new leader waits for the nodes' votes, even if earlier leaders have already waited for long enough.
+	ReconnectTime = 10 * time.Second
+	// waitStep is the unit in which the progress of a wait is stored. Most waits are shorter, and so cause no write. A change of the
+	// leader loses less than one step.
+	waitStep = 10 * time.Second
+)
+
+// progress returns what is stored of a wait that has lasted for the given time. Each such wait ends after Grace. The result leaves
+// ReconnectTime of that to the next leader.
+func progress(waited time.Duration) time.Duration {
+	return min(waited.Truncate(waitStep), Grace-ReconnectTime)
+}
+
+// storeWaits copies the progress of the target's waits to its record. Otherwise each new leader would start them again, and frequent
+// changes of the leader would keep an old verdict forever.
+func (t *Table) storeWaits(target *targetState, now time.Time) {
+	waits := check.VerdictWaits{
+		Undecided: progress(target.undecided.totalAt(now)),
+		Outvoted:  progress(target.outvoted.totalAt(now)),
+		FirstVote: progress(target.firstVote.totalAt(now)),
+	}
+	if !target.waiting.IsZero() {
+		waits.Evidence = progress(now.Sub(target.waiting))
+	}
+	if waits == target.record.Waits {
+		return
+	}
+	// In a large cluster, the nodes reconnect to a new leader in batches. Nearly all targets then wait, which is not worth a write.
+	if target.has(func(vote *voteState) bool { return vote.node.returning }) {
+		return
+	}
+	target.record.Waits = waits
+	t.publishRecord(target)
+}
+
+// resumeWaits continues the waits that an earlier leader has stored.
+func (t *targetState) resumeWaits(now time.Time) {
+	stored := t.record.Waits
+	if stored.Evidence > 0 {
+		t.waiting = now.Add(-stored.Evidence)
+	}
+	t.undecided = stopwatch{total: stored.Undecided, lastRun: now}
+	t.outvoted = stopwatch{total: stored.Outvoted, lastRun: now}
+	t.firstVote = stopwatch{total: stored.FirstVote, lastRun: now}
+}
+
+// stopwatch adds up the time in which a condition is true. A short break does not reset it, so a flapping target can't restart a wait. It
+// is reset after a break of SteadyAfter.
+type stopwatch struct {
+	total   time.Duration
+	running bool
+	// lastRun is the latest time at which the condition held.
+	lastRun time.Time
+}
+
+func (s *stopwatch) update(holds bool, now time.Time) {
+	if !holds && !s.running {
+		return
+	}
+	if elapsed := now.Sub(s.lastRun); elapsed >= SteadyAfter {
+		s.total = 0
+	} else if s.running {
+		s.total += elapsed
+	}
+	s.running = holds
+	s.lastRun = now
+}
+
+// totalAt returns the total with which the stopwatch would go on at the given time.
+func (s *stopwatch) totalAt(now time.Time) time.Duration {
+	if now.Sub(s.lastRun) >= SteadyAfter {
+		return 0
+	}
+	return s.total
+}
