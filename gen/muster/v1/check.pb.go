@@ -966,7 +966,7 @@ func (x *CheckProbe) GetPush() *PushCheck {
 // PushCheck says when a job must send a ping.
 type PushCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The five fields of a crontab, or a macro such as "@daily", as Debian's cron reads them. It replaces the period.
+	// The five fields of a crontab, or a macro such as "@daily", as Debian's cron reads them, with "L" and "#". It replaces the period.
 	Schedule string `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The zone of the schedule, such as "Europe/Berlin". The default is "UTC".
 	TimeZone string `protobuf:"bytes,2,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`

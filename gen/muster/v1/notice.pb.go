@@ -153,7 +153,7 @@ type NoticeSpec struct {
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	// Whether the public page may show the notice.
 	Public bool `protobuf:"varint,4,opt,name=public,proto3" json:"public,omitempty"`
-	// When the windows open, in the format of a CronJob's schedule. "@every" is not allowed.
+	// When the windows open, in the format of a push check's schedule.
 	Schedule string `protobuf:"bytes,5,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The time zone of the schedule, such as "Europe/Berlin". The default is UTC.
 	TimeZone string `protobuf:"bytes,6,opt,name=time_zone,json=timeZone,proto3" json:"time_zone,omitempty"`

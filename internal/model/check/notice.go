@@ -2,7 +2,6 @@ package check
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/schedule"
@@ -31,7 +30,7 @@ type NoticeSpec struct {
 	Selector spec.Selector
 	Message  string
 	Public   bool
-	// Schedule and TimeZone have the same format as in a CronJob. At each scheduled time, the notice becomes
+	// Schedule and TimeZone have the same format as in a push check. At each scheduled time, the notice becomes
 	// active for Duration. Such a period is called a window.
 	Schedule, TimeZone string
 	Duration           time.Duration
@@ -79,7 +78,12 @@ func (n *Notice) Window(at time.Time) (start, end time.Time, ok bool) {
 	if resumed := n.AnnotatedTime(spec.AnnotationResumed); resumed.After(after) {
 		after = resumed
 	}
-	next := schedule.Timetable(s.Schedule, s.TimeZone)
+	crontab, err := schedule.ParseStoredCrontab(s.Schedule)
+	zone, zoneErr := time.LoadLocation(s.TimeZone)
+	if err != nil || zoneErr != nil {
+		return start, end, false
+	}
+	next := crontab.Timetable(zone)
 	start = next(after)
 	if start.IsZero() {
 		return start, end, false
@@ -112,6 +116,9 @@ func ValidateNotice(n *Notice) []validation.FieldError {
 	s := &n.Spec
 	errs := spec.ValidateMeta(&n.Meta)
 	errs = append(errs, spec.ValidateTimeAnnotation(&n.Meta, spec.AnnotationResumed)...)
+	if dialect, ok := n.Annotations[spec.AnnotationScheduleDialect]; ok {
+		errs.OneOf("metadata.annotations["+spec.AnnotationScheduleDialect+"]", dialect, spec.DialectDebian)
+	}
 	errs.OneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
 	errs = append(errs, spec.ValidateSelector("spec.selector", &s.Selector)...)
 	if s.Selector.Empty() {
@@ -137,10 +144,11 @@ func ValidateNotice(n *Notice) []validation.FieldError {
 }
 
 func validateNoticeSchedule(s *NoticeSpec) validation.List {
-	errs := schedule.Validate(s.Schedule, s.TimeZone, "no window will open")
-	if strings.HasPrefix(s.Schedule, "@every") {
-		errs.Add("spec.schedule", validation.Invalid, s.Schedule, `must have fixed times, such as "0 */6 * * *"`)
+	crontab, errs := schedule.ValidateCrontab("spec.schedule", s.Schedule)
+	if !errs.HasErrors() && !crontab.HasDay() {
+		errs.Warn("spec.schedule", "this date does not exist, so no window will open")
 	}
+	errs = append(errs, schedule.ValidateTimeZone("spec.timeZone", s.TimeZone)...)
 	if s.Duration < time.Minute || s.Duration > 168*time.Hour {
 		errs.Add("spec.duration", validation.Invalid, s.Duration.String(), "must be 1m to 168h")
 	}

@@ -123,6 +123,12 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"spec.duration", func(n *Notice) { n.Spec.Duration = 169 * time.Hour }},
 		{"metadata.annotations[muster.dev/resumed-at]", func(n *Notice) { n.Annotations = map[string]string{spec.AnnotationResumed: "now"} }},
 		{"warning spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 30 2 *" }},
+		{"warning spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 1-7 * 3" }},
+		{"", func(n *Notice) { n.Spec.Schedule = "0 0 * 2 3#5" }},
+		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "0 0 ? * 3" }},
+		{"metadata.annotations[muster.dev/schedule-dialect]", func(n *Notice) {
+			n.Annotations = map[string]string{spec.AnnotationScheduleDialect: "kubernetes"}
+		}},
 		{"warning spec.duration", func(n *Notice) { n.Spec.Duration = 168 * time.Hour }},
 		{"warning spec.duration", func(n *Notice) { n.Spec.Schedule, n.Spec.Duration = "* * * * *", time.Minute }},
 	} {

@@ -129,20 +129,20 @@ func validatePush(at string, p *Probe) validation.List {
 	// Check that the schedule has a next time. Validation must not read the clock, so search from a fixed date. The date is recent enough that
 	// the time zones have their present rules for daylight saving time.
 	recent := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	switch _, err := schedule.ParseCrontab(push.Schedule); {
-	case err != nil:
-		errs.Add(at+".schedule", validation.Invalid, push.Schedule, err.Error())
-	case len(zoneErrs) == 0 && !p.Timetable()(recent).Before(recent.Add(schedule.SearchLimit)):
+	_, scheduleErrs := schedule.ValidateCrontab(at+".schedule", push.Schedule)
+	canSearch := len(zoneErrs) == 0 && !scheduleErrs.HasErrors()
+	if canSearch && !p.Timetable()(recent).Before(recent.Add(schedule.SearchLimit)) {
 		errs.Add(at+".schedule", validation.Invalid, push.Schedule, "this time does not occur in five years, so no ping would be due")
+		return errs
 	}
-	return errs
+	return append(errs, scheduleErrs...)
 }
 
 // Timetable returns a function that computes when the job of a push check must report next. The check must be valid. The function takes the
 // time of a report (ping), and returns a time at most five years later. Daylight saving time can repeat or skip a local time. If a
 // scheduled time is repeated, only its first occurrence is due. If it is skipped, it is not due.
 func (p *Probe) Timetable() func(t time.Time) time.Time {
-	crontab, err := schedule.ParseCrontab(p.Push.Schedule)
+	crontab, err := schedule.ParseStoredCrontab(p.Push.Schedule)
 	zone, zoneErr := time.LoadLocation(p.Push.TimeZone)
 	if err != nil || zoneErr != nil {
 		// The check has a period instead of a schedule, or this machine lacks the time zone.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
 )
 
 func pushCheck(change func(*Spec, *Push)) *Check {
@@ -87,8 +88,9 @@ func TestPingIsDueWhenEveryCronRunsTheJob(t *testing.T) {
 			at = check.Spec.Probe.Timetable()(at)
 			due = append(due, at.In(berlin).Format("01-02 15:04 MST"))
 		}
-		if got := strings.Join(due, ", "); got != c.want || len(Validate(check)) > 0 {
-			t.Errorf("%q after %s: got %s, want %s; %v", c.schedule, c.after, got, c.want, Validate(check))
+		_, errs := validation.SplitWarnings(Validate(check))
+		if got := strings.Join(due, ", "); got != c.want || len(errs) > 0 {
+			t.Errorf("%q after %s: got %s, want %s; %v", c.schedule, c.after, got, c.want, errs)
 		}
 	}
 }

@@ -1,12 +1,13 @@
 // Package schedule reads cron expressions, and finds their next time in a time zone.
 //
-// The package supports two dialects. Timetable follows the rules of Kubernetes, and is used for CronJobs and maintenance notices. Crontab
-// follows the rules of Debian's cron, and is used for push checks. A push check expects reports from an external job, which cron starts.
+// The package supports two dialects. Timetable follows the rules of Kubernetes, and is used for CronJobs. Crontab follows the rules of
+// Debian's cron, and is used for push checks and notices. docs/schedules.md describes both for users.
 package schedule
 
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -15,10 +16,13 @@ import (
 
 	"github.com/robfig/cron/v3"
 
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
 const day = 24 * time.Hour
+
+var errZoneInSchedule = errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
 
 // Timetable returns a function that finds the first time of the schedule after t. That time is zero if there is none within five years,
 // or if the expression or the zone is invalid.
@@ -35,10 +39,24 @@ func Timetable(expression, timeZone string) func(t time.Time) time.Time {
 		return func(t time.Time) time.Time { return schedule.Next(t.In(zone)) }
 	}
 	if intervalSchedule.MatchString(expression) {
-		return func(t time.Time) time.Time { return nextReading(schedule, t.Add(time.Second).In(zone)) }
+		return intervalTimetable(schedule.Next, zone)
 	}
+	return fixedTimetable(schedule.Next, zone)
+}
+
+// matcher returns the first time after t that matches the fields of a schedule, or zero if there is none within five years. The location of
+// t must have a fixed offset from UTC.
+type matcher func(t time.Time) time.Time
+
+// intervalTimetable returns a function that finds the first time after t at which the clocks of the zone show a matching time.
+func intervalTimetable(nextMatch matcher, zone *time.Location) func(t time.Time) time.Time {
+	return func(t time.Time) time.Time { return nextReading(nextMatch, t.Add(time.Second).In(zone)) }
+}
+
+// fixedTimetable returns a function that finds the first time after t at which the clocks of the zone first reach or pass a matching time.
+func fixedTimetable(nextMatch matcher, zone *time.Location) func(t time.Time) time.Time {
 	return func(t time.Time) time.Time {
-		for clock := schedule.Next(readClock(t, zone)); !clock.IsZero(); clock = schedule.Next(clock) {
+		for clock := nextMatch(readClock(t, zone)); !clock.IsZero(); clock = nextMatch(clock) {
 			if at := firstReach(clock, zone); at.After(t) {
 				return at.In(zone)
 			}
@@ -68,11 +86,11 @@ func firstReach(clock time.Time, zone *time.Location) time.Time {
 // nextReading returns the first time at or after t at which the wall clock in t's zone matches the
 // schedule. It ignores fractions of a second in t.
 //
-// The cron library returns wrong times after a clock change that is not exactly one hour. So nextReading searches each period between two
-// clock changes separately, with a fixed offset from UTC.
-func nextReading(schedule cron.Schedule, t time.Time) time.Time {
+// A matcher needs a fixed offset from UTC, so nextReading searches each period between two clock changes separately. The cron library
+// accepts any zone, but returns wrong times after a clock change that is not exactly one hour.
+func nextReading(nextMatch matcher, t time.Time) time.Time {
 	for {
-		next := schedule.Next(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
+		next := nextMatch(t.Add(-time.Second).In(time.FixedZone(t.Zone())))
 		_, change := t.ZoneBounds()
 		// On the last day of a leap year, ZoneBounds can return an end that is not after t. Step forward, so that the loop ends.
 		if !change.IsZero() && !change.After(t) {
@@ -125,7 +143,7 @@ func replaceWeekdaySeven(schedule string) string {
 // parse reads an expression with the same library as Kubernetes. In addition, it accepts the weekday 7.
 func parse(expression string) (cron.Schedule, error) {
 	if strings.Contains(expression, "TZ") {
-		return nil, errors.New("cannot use TZ or CRON_TZ in schedule, use timeZone field instead")
+		return nil, errZoneInSchedule
 	}
 	schedule, err := cron.ParseStandard(replaceWeekdaySeven(expression))
 	if every, ok := schedule.(cron.ConstantDelaySchedule); ok && every.Delay < time.Minute {
@@ -138,19 +156,41 @@ func parse(expression string) (cron.Schedule, error) {
 	return schedule, err
 }
 
-// Validate validates the fields spec.schedule and spec.timeZone of an object that uses Timetable.
-//
-// A schedule for a date that does not exist, such as 30 February, is valid but gets a warning. The parameter consequence is the text for
-// the end of that warning, such as "no Job will run".
-func Validate(expression, timeZone, consequence string) validation.List {
+// describeError returns the message for an error of parse. The errors of the cron library don't name the field, so describeError parses
+// each field on its own to find it.
+func describeError(expression string, err error) string {
+	words := strings.Fields(expression)
+	if len(words) != len(units) || strings.HasPrefix(expression, "@") || errors.Is(err, errZoneInSchedule) {
+		return err.Error()
+	}
+	for i, u := range units {
+		if !kubernetesAccepts(u, words[i]) {
+			return fmt.Sprintf("the %s %q is not valid: a value must be %s, a range must ascend, and a step must be above 0; "+
+				`a CronJob has neither "L" nor "#"`, u.name, excerpt.Truncate(words[i], maxQuoted), u.syntax)
+		}
+	}
+	return err.Error()
+}
+
+// kubernetesAccepts reports whether parse accepts the text of one field.
+func kubernetesAccepts(u *unit, text string) bool {
+	words := []string{"*", "*", "*", "*", "*"}
+	words[slices.Index(units[:], u)] = text
+	_, err := parse(strings.Join(words, " "))
+	return err == nil
+}
+
+// ValidateCronJob validates the fields spec.schedule and spec.timeZone of a CronJob. A schedule for a date that does not exist, such as
+// 30 February, is valid but gets a warning.
+func ValidateCronJob(expression, timeZone string) validation.List {
 	var errs validation.List
 	switch schedule, err := parse(expression); {
 	case expression == "":
 		errs.Add("spec.schedule", validation.Required, nil, "")
 	case err != nil:
-		errs.Add("spec.schedule", validation.Invalid, expression, err.Error())
+		errs.Add("spec.schedule", validation.Invalid, expression, describeError(expression, err))
 	case schedule.Next(time.Unix(0, 0).UTC()).IsZero():
-		errs.Warn("spec.schedule", "this date does not exist, so "+consequence)
+		errs.Warn("spec.schedule", "this date does not exist, so no Job will run")
 	}
 	return append(errs, ValidateTimeZone("spec.timeZone", timeZone)...)
 }

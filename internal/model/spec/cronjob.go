@@ -133,7 +133,7 @@ func ValidateCronJob(j *CronJob, opts Options) []validation.FieldError {
 	errs = append(errs, warnAboutHostData(KindJob, "spec.jobTemplate.spec.template", j.Template(), errs)...)
 	errs = append(errs, ValidateLabels("spec.jobTemplate.metadata.labels", s.JobTemplate.Labels)...)
 	errs = append(errs, validateAnnotations("spec.jobTemplate.metadata.annotations", s.JobTemplate.Annotations)...)
-	errs = append(errs, schedule.Validate(s.Schedule, s.TimeZone, "no Job will run")...)
+	errs = append(errs, schedule.ValidateCronJob(s.Schedule, s.TimeZone)...)
 	errs.OneOf("spec.concurrencyPolicy", string(s.ConcurrencyPolicy),
 		string(AllowConcurrent), string(ForbidConcurrent), string(ReplaceConcurrent))
 	errs = append(errs, validateOptionalSeconds("spec.startingDeadlineSeconds", s.StartingDeadline)...)

@@ -205,7 +205,7 @@ func ValidateLabels(at string, labels map[string]string) validation.List {
 // knownAnnotations lists the annotations that muster reads or writes.
 var knownAnnotations = []string{
 	AnnotationAlert, AnnotationCheck, AnnotationDisplayName, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
-	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationUnreadable,
+	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationScheduleDialect, AnnotationUnreadable,
 }
 
 // meantForMuster matches the annotation keys that are probably meant for muster. Besides the correct prefix "muster.dev/", it matches

@@ -67,7 +67,7 @@ For one window in the future, apply a manifest with spec.startTime and spec.endT
 	f.StringVar((*string)(&s.Type), "type", string(check.NoticeMaintenance), "Maintenance or Incident")
 	f.BoolVar(&s.Public, "public", false, "also show the notice on the public page")
 	cli.DurationFlag(f, &length, "for", "`duration` of the notice or of each window, such as 2h or 1d (required for a Maintenance)")
-	f.StringVar(&s.Schedule, "schedule", "", "when the windows open, in cron format")
+	f.StringVar(&s.Schedule, "schedule", "", "when the windows open: the five fields of a crontab line")
 	f.StringVar(&s.TimeZone, "time-zone", "", "time zone of --schedule, such as Europe/Berlin (default UTC)")
 	f.BoolVar(&dryRun, "dry-run", false, "only validate the notice in the cluster")
 	o.SelectorFlag(cmd)
