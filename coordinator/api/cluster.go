@@ -82,6 +82,7 @@ func (s *clusterService) GetStatus(ctx context.Context, _ *musterv1.GetStatusReq
 			break
 		}
 	}
+	resp.Warnings = append(resp.Warnings, dialectWarnings(s.deps.Cache.View())...)
 	if err := s.deps.Store.Writable(ctx); err != nil {
 		resp.Writable = false
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("the store is read-only: %v", err))

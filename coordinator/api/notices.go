@@ -2,10 +2,15 @@ package api
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/schedule"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -14,14 +19,7 @@ import (
 // notices returns the standard methods of Notices.
 func (a *API) notices() *resource {
 	return &resource{
-		API: a, kind: kind.Notice, warn: a.noticeProblems, statusInMemory: true,
-		beforeWrite: func(req kind.Request, old, object spec.Object, _ *kind.Response) {
-			// A user may have ended the current maintenance window early, which sets this annotation. Keep the annotation when the manifest is
-			// applied again, or the window would reopen.
-			if old != nil && req.AllowMissing {
-				keepAnnotations(old, object, spec.AnnotationResumed)
-			}
-		},
+		API: a, kind: kind.Notice, warn: a.noticeProblems, keepsSpec: a.keepsNoticeSpec, beforeWrite: prepareNotice, statusInMemory: true,
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
 			n := object.(*check.Notice)
 			status := n.Status(a.deps.Now())
@@ -31,6 +29,57 @@ func (a *API) notices() *resource {
 			return pb
 		},
 	}
+}
+
+// keepsNoticeSpec implements resource.keepsSpec. An older version of muster may have stored a schedule that this version refuses, such as
+// one with "?". Users can still resume and annotate such a notice.
+func (a *API) keepsNoticeSpec(object spec.Object) bool {
+	n := object.(*check.Notice)
+	old, _, exists := store.Get[*check.Notice](a.deps.Cache.View(), a.notices().key(n.Key()))
+	return exists && proto.Equal(wire.NoticeToProto(old).GetSpec(), wire.NoticeToProto(n).GetSpec())
+}
+
+// prepareNotice implements resource.beforeWrite.
+func prepareNotice(req kind.Request, old, object spec.Object, _ *kind.Response) {
+	// A manifest lacks the annotations that commands and the coordinator have set. Keep them when the manifest is applied again. Otherwise a
+	// window that a user has ended would reopen, and the warning about the dialect would return.
+	if old != nil && req.AllowMissing {
+		keepAnnotations(old, object, spec.AnnotationResumed, spec.AnnotationScheduleDialect)
+	}
+	// A schedule that is written now never had windows in Kubernetes' dialect, so dialectWarnings must skip it.
+	n := object.(*check.Notice)
+	isNewSchedule := old == nil || old.(*check.Notice).Spec.Schedule != n.Spec.Schedule
+	if _, differs := schedule.FromKubernetes(n.Spec.Schedule); differs && isNewSchedule {
+		annotations := map[string]string{spec.AnnotationScheduleDialect: spec.DialectDebian}
+		maps.Copy(annotations, n.Annotations)
+		n.Annotations = annotations
+	}
+}
+
+// maxDialectWarnings limits how many notices dialectWarnings names. It is enough for a full namespace.
+const maxDialectWarnings = check.MaxNotices
+
+// dialectWarnings returns a warning for each notice whose windows have changed with an upgrade of muster. Older versions read the schedule
+// of a notice in Kubernetes' dialect. The warning ends when a user changes the schedule, or confirms it with an annotation.
+func dialectWarnings(v *store.View) (warnings []string) {
+	for n := range store.AllOf[*check.Notice](v, store.Notices) {
+		if n.Spec.Schedule == "" || n.Annotations[spec.AnnotationScheduleDialect] == spec.DialectDebian {
+			continue
+		}
+		former, differs := schedule.FromKubernetes(n.Spec.Schedule)
+		if !differs {
+			continue
+		}
+		warnings = append(warnings, fmt.Sprintf(
+			`the windows of notice %s have changed, because muster now combines the day fields of %q as Debian's cron does. `+
+				`For the former windows, set spec.schedule to %q. To keep the new ones, run "muster annotate notice/%s -n %s %s=%s"`,
+			n.Key(), n.Spec.Schedule, former, n.Name, n.Namespace, spec.AnnotationScheduleDialect, spec.DialectDebian))
+	}
+	slices.Sort(warnings)
+	if more := len(warnings) - maxDialectWarnings; more > 0 {
+		warnings = append(warnings[:maxDialectWarnings], fmt.Sprintf("the windows of %d more notices have changed in the same way", more))
+	}
+	return warnings
 }
 
 func countSelected(v *store.View, n *check.Notice) (count int32) {
