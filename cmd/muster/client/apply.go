@@ -186,7 +186,7 @@ func applyObject(ctx context.Context, x object.Manifest, c *object.Client, a app
 	var r outcome
 	switch {
 	case x.Name == "" && a.dryRun == "client":
-		r = outcome{done: "created"}
+		r = clientDryRunCreate(x)
 	case a.dryRun == "client":
 		r = clientDryRun(ctx, x, c)
 	case a.dryRun == "server":
@@ -371,9 +371,19 @@ func clientDryRun(ctx context.Context, x object.Manifest, c *object.Client) outc
 		r, _ := updateObject(ctx, x, c, true)
 		return r
 	case status.Code(err) == codes.NotFound:
-		return outcome{done: "created"}
+		return clientDryRunCreate(x)
 	}
 	return outcome{err: err}
+}
+
+// clientDryRunCreate returns the outcome that the creation of a valid object would have. It has the warnings that need no cluster.
+func clientDryRunCreate(x object.Manifest) outcome {
+	value, err := x.Kind.FromProto(x.Value)
+	if err != nil {
+		return outcome{err: err}
+	}
+	texts, _ := validation.SplitWarnings(x.Kind.Admit(value, manifest.AnyHost))
+	return outcome{done: "created", warnings: warningsOf(kind.Response{Warnings: texts})}
 }
 
 // checkServerFields looks for fields in the manifest that only the server may set, such as metadata.uid. It returns a warning for

@@ -82,3 +82,27 @@ func TestNamespaceHasALimitOfNotices(t *testing.T) {
 	s.shows("create notice more -l a --for 1h -n other", `(?s)created.*exit 0`)
 	s.shows("label notice/n1 a=b", `exit 0`)
 }
+
+func TestEachWayToWriteAScheduleOffersThePlainFormOnce(t *testing.T) {
+	t.Parallel()
+	s := realShell(t)
+	const schedule = "0 0 */2 * *"
+	wantOffer := func(stdin string, args ...string) {
+		t.Helper()
+		if a := s.runWith(stdin, args...); a.status != 0 || strings.Count(a.stderr, `write "0 0 1-31/2 * *"`) != 1 {
+			t.Errorf("%v: got %+v, want one warning with the plain form", args, a)
+		}
+	}
+	pushCheck := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: a}, ` +
+		`spec: {targets: ["push://a"], push: {secretName: a, schedule: "` + schedule + `"}}}`
+	for _, manifest := range []string{pushCheck, noticeManifest("a", `duration: 1h, schedule: "`+schedule+`"`)} {
+		// The second client dry run finds an existing object.
+		for _, dryRun := range []string{"client", "server", "none", "client"} {
+			wantOffer(manifest, "apply", "-f", "-", "--dry-run="+dryRun)
+		}
+	}
+	for _, dryRun := range [][]string{{"--dry-run"}, nil} {
+		wantOffer("", append([]string{"create", "notice", "b", "-l", "a", "--for", "1h", "--schedule", schedule}, dryRun...)...)
+		wantOffer("", append([]string{"create", "check", "b", "push://b", "-o", "json", "--schedule", schedule}, dryRun...)...)
+	}
+}
