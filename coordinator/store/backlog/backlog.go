@@ -32,8 +32,8 @@ const (
 type Owner[K comparable] struct {
 	// Mutex guards the owner's state, and also the Writer's set of changed keys. So a batch never contains a half-finished change.
 	Mutex *sync.Mutex
-	// Record returns the write for a key, or nil if no write is needed. The result rest is a minimum pause: after this write, Run does not
-	// write the key again for that duration. Record is called with Mutex held.
+	// Record returns the write for a key, or nil if no write is needed. The result rest is a minimum pause: after this write, only Flush
+	// writes the key again within that duration. Record is called with Mutex held.
 	Record func(K) (write *store.Write, rest time.Duration)
 	// Commit stores a batch. Its calls never overlap.
 	Commit func(context.Context, store.Txn) (revision int64, err error)
@@ -47,11 +47,15 @@ type Writer[K comparable] struct {
 	// writing is a semaphore that keeps the batches in order.
 	writing chan struct{}
 	marked  map[K]bool
+	// resting has the earliest time for the next write of each key that must pause.
+	resting map[K]time.Time
 }
 
 // New returns a Writer without marked keys.
 func New[K comparable](owner Owner[K]) *Writer[K] {
-	return &Writer[K]{owner: owner, woken: make(chan struct{}, 1), writing: make(chan struct{}, 1), marked: map[K]bool{}}
+	return &Writer[K]{
+		owner: owner, woken: make(chan struct{}, 1), writing: make(chan struct{}, 1), marked: map[K]bool{}, resting: map[K]time.Time{},
+	}
 }
 
 // MarkLocked notes that a key's record may be out of date. The caller holds Owner.Mutex.
@@ -60,22 +64,35 @@ func (w *Writer[K]) MarkLocked(key K) {
 	wake.Notify(w.woken)
 }
 
+// EndRestLocked allows the next write of a key without the pause that Owner.Record has asked for. The caller holds Owner.Mutex.
+func (w *Writer[K]) EndRestLocked(key K) { delete(w.resting, key) }
+
+// awakeLocked reports whether a key's pause between two writes is over.
+func (w *Writer[K]) awakeLocked(key K) bool { return !time.Now().Before(w.resting[key]) }
+
+// pruneRests forgets the pauses that are over, and reports whether a key still waits for its write.
+func (w *Writer[K]) pruneRests() (waiting bool) {
+	w.owner.Mutex.Lock()
+	defer w.owner.Mutex.Unlock()
+	maps.DeleteFunc(w.resting, func(key K, _ time.Time) bool { return w.awakeLocked(key) })
+	return len(w.marked) > 0
+}
+
 // Run keeps the store up to date until ctx ends, and then makes a last attempt.
 func (w *Writer[K]) Run(ctx context.Context) {
-	resting := map[K]time.Time{}
 	failed := false
 	for ctx.Err() == nil {
-		maps.DeleteFunc(resting, func(_ K, until time.Time) bool { return time.Until(until) <= 0 })
-		full, err := w.writeBatch(ctx, resting, nil)
+		full, err := w.writeBatch(ctx, w.awakeLocked)
 		if err != nil && !failed && ctx.Err() == nil {
 			w.owner.Log.Warn("cannot store records: keeping them in memory", "err", err)
 		}
 		failed = err != nil
 		wake.Sleep(ctx, batchPause)
+		waiting := w.pruneRests()
 		switch {
 		case failed:
 			wake.Sleep(ctx, retryPause)
-		case len(resting) == 0:
+		case !waiting:
 			wake.Wait(ctx, w.woken)
 		case !full:
 			wake.WaitAtMost(ctx, w.woken, retryPause)
@@ -88,21 +105,25 @@ func (w *Writer[K]) Run(ctx context.Context) {
 
 // Flush writes all keys that are marked as changed, without waiting for the pause between two writes of a key. It stops at the first error
 // or when ctx ends. Run then retries the remaining keys.
-func (w *Writer[K]) Flush(ctx context.Context) { _ = w.FlushSome(ctx, nil) }
+func (w *Writer[K]) Flush(ctx context.Context) { _ = w.flush(ctx, func(K) bool { return true }) }
 
-// FlushSome is like Flush, but writes only the keys that the callback selects. A nil callback selects all keys. If FlushSome returns nil,
-// the store has all changes that were marked for these keys before the call.
+// FlushSome is like Flush, but writes only the keys that the callback selects, and leaves the keys that must pause to Run. If FlushSome
+// returns nil, the store has all changes that were marked for the other selected keys before the call.
 func (w *Writer[K]) FlushSome(ctx context.Context, selected func(K) bool) error {
+	return w.flush(ctx, func(key K) bool { return selected(key) && w.awakeLocked(key) })
+}
+
+func (w *Writer[K]) flush(ctx context.Context, selected func(K) bool) error {
 	for {
-		if full, err := w.writeBatch(ctx, map[K]time.Time{}, selected); err != nil || !full {
+		if full, err := w.writeBatch(ctx, selected); err != nil || !full {
 			return err
 		}
 	}
 }
 
-// writeBatch makes at most one commit. It skips the keys in the map resting, which has the earliest time for the next write of each key.
-// The result full is true if the batch has reached its size limit, so that more keys may be waiting.
-func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, selected func(K) bool) (full bool, err error) {
+// writeBatch makes at most one commit. It calls selected with Owner.Mutex held. The result full is true if the batch has reached its size
+// limit, so that more keys may be waiting.
+func (w *Writer[K]) writeBatch(ctx context.Context, selected func(K) bool) (full bool, err error) {
 	select {
 	case w.writing <- struct{}{}:
 	case <-ctx.Done():
@@ -110,7 +131,7 @@ func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, sel
 		return false, ctx.Err()
 	}
 	defer func() { <-w.writing }()
-	batch, full := w.takeBatch(resting, selected)
+	batch, full := w.takeBatch(selected)
 	if len(batch) == 0 {
 		return false, nil
 	}
@@ -119,6 +140,7 @@ func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, sel
 		defer w.owner.Mutex.Unlock()
 		for key := range batch {
 			w.MarkLocked(key)
+			w.EndRestLocked(key)
 		}
 	}
 	return full, err
@@ -126,15 +148,13 @@ func (w *Writer[K]) writeBatch(ctx context.Context, resting map[K]time.Time, sel
 
 // takeBatch returns the writes for the next commit, and removes their keys from w.marked. If one of these keys changes during the
 // commit, it is marked again and gets another write.
-func (w *Writer[K]) takeBatch(resting map[K]time.Time, selected func(K) bool) (batch map[K]store.Write, full bool) {
+func (w *Writer[K]) takeBatch(selected func(K) bool) (batch map[K]store.Write, full bool) {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
 	batch = map[K]store.Write{}
 	size := 0
 	for key := range w.marked {
-		_, rests := resting[key]
-		wanted := selected == nil || selected(key)
-		if rests || !wanted {
+		if !selected(key) {
 			continue
 		}
 		delete(w.marked, key)
@@ -143,7 +163,9 @@ func (w *Writer[K]) takeBatch(resting map[K]time.Time, selected func(K) bool) (b
 			continue
 		}
 		batch[key] = *write
-		resting[key] = time.Now().Add(rest)
+		if rest > 0 {
+			w.resting[key] = time.Now().Add(rest)
+		}
 		switch value := write.Value.(type) {
 		case *spec.Blob:
 			size += len(value.Data)
