@@ -316,6 +316,14 @@ func TestCreateCheckNamesTheWrongFlag(t *testing.T) {
 	}
 }
 
+func TestCreateCheckGivesAJobNoWaitAndCanLimitItsMethods(t *testing.T) {
+	s := realShell(t)
+	s.shows("create check backup push://backup --ping-method POST -o yaml", `(?s)alertAfterSeconds: 0\n.*methods:\s+- POST\n.*exit 0`)
+	s.shows("create check patient push://patient --alert-after 1m -o yaml", `(?s)alertAfterSeconds: 60\n.*exit 0`)
+	s.shows("create check wrong push://wrong --ping-method post", `^--ping-method\[0\]: .*\nexit 1$`)
+	s.shows("create check shop http://a/ --ping-method POST", `--ping-method: .*\nexit 1$`)
+}
+
 func TestDiffOfAFreshExportIsSilent(t *testing.T) {
 	s := shellWithAlerter(t, fixedAlerter{}) // there is no receiver
 	s.ok("create", "check", "a", "https://a/", "-o", "json")

@@ -657,7 +657,8 @@ type CheckSpec struct {
 	DependsOn string `protobuf:"bytes,4,opt,name=depends_on,json=dependsOn,proto3" json:"depends_on,omitempty"`
 	// If true, the check sends no notifications.
 	NoAlert bool `protobuf:"varint,5,opt,name=no_alert,json=noAlert,proto3" json:"no_alert,omitempty"`
-	// How long a target must be Down or Warning before a notification, from 0 to 24h. The default is 60s.
+	// How long a target must be Down or Warning before a notification, from 0 to 24h. The default is 60s, and 0 for a
+	// push check. With 0, each failed or overdue run of its job begins an alert, even if the next run succeeds at once.
 	AlertAfter *durationpb.Duration `protobuf:"bytes,6,opt,name=alert_after,json=alertAfter,proto3" json:"alert_after,omitempty"`
 	// The names of up to 8 receivers that get the check's alerts. An empty list and an unknown name mean "default".
 	Receivers     []string `protobuf:"bytes,7,rep,name=receivers,proto3" json:"receivers,omitempty"`
@@ -973,7 +974,9 @@ type PushCheck struct {
 	// How long after the due time a ping may arrive, in whole seconds from 1s to 7 days. The default is 1h.
 	Grace *durationpb.Duration `protobuf:"bytes,3,opt,name=grace,proto3" json:"grace,omitempty"`
 	// A Secret whose key "token" has 22 to 64 characters of A-Za-z0-9_-. Required.
-	SecretName    string `protobuf:"bytes,4,opt,name=secret_name,json=secretName,proto3" json:"secret_name,omitempty"`
+	SecretName string `protobuf:"bytes,4,opt,name=secret_name,json=secretName,proto3" json:"secret_name,omitempty"`
+	// The HTTP methods that a ping may use: GET, HEAD, POST or PUT, each at most once. If it is empty, any method counts.
+	Methods       []string `protobuf:"bytes,5,rep,name=methods,proto3" json:"methods,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1034,6 +1037,13 @@ func (x *PushCheck) GetSecretName() string {
 		return x.SecretName
 	}
 	return ""
+}
+
+func (x *PushCheck) GetMethods() []string {
+	if x != nil {
+		return x.Methods
+	}
+	return nil
 }
 
 // CheckFrom selects the nodes that probe a target. Cordons and taints are ignored.
@@ -3557,18 +3567,26 @@ func (x *VerdictWaits) GetFirstVote() *durationpb.Duration {
 // PingRecord is what a push check knows about its job.
 type PingRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The time from which the next ping is due: the last end of a run, the check's creation, or the end of a gap.
+	// The time from which the next ping is due: the last end of a run, the check's creation, or the end of a gap or a pause.
 	Since *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=since,proto3" json:"since,omitempty"`
 	// The last ping that ended a run, with the time of its arrival. It is unset before the first one.
 	Attempt *CheckAttempt `protobuf:"bytes,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// When the unfinished run began. It is unset without one.
+	// When the unfinished run without an ID began. It is unset without one.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// Whether a deadline has passed since the last end of a run.
 	Missed bool `protobuf:"varint,4,opt,name=missed,proto3" json:"missed,omitempty"`
 	// The deadline of a ping that may have been lost. It is unset without one.
 	GapTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=gap_time,json=gapTime,proto3" json:"gap_time,omitempty"`
 	// The number of gaps that have moved the deadline since the last end of a run.
-	Gaps          int32 `protobuf:"varint,6,opt,name=gaps,proto3" json:"gaps,omitempty"`
+	Gaps int32 `protobuf:"varint,6,opt,name=gaps,proto3" json:"gaps,omitempty"`
+	// The unfinished runs that have an ID, at most 100.
+	OpenRuns []*OpenRun `protobuf:"bytes,7,rep,name=open_runs,json=openRuns,proto3" json:"open_runs,omitempty"`
+	// The last 10 failed or overdue runs, in the order in which the leader learned of them.
+	Failures []*RunFailure `protobuf:"bytes,8,rep,name=failures,proto3" json:"failures,omitempty"`
+	// The number of failed or overdue runs that the firing alert counts, or that wait for an alert.
+	PendingFailures int32 `protobuf:"varint,9,opt,name=pending_failures,json=pendingFailures,proto3" json:"pending_failures,omitempty"`
+	// A pause that begins after this time moves no deadline. It is unset unless a pause has moved one since the last end of a run.
+	PauseLimit    *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=pause_limit,json=pauseLimit,proto3" json:"pause_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3645,6 +3663,207 @@ func (x *PingRecord) GetGaps() int32 {
 	return 0
 }
 
+func (x *PingRecord) GetOpenRuns() []*OpenRun {
+	if x != nil {
+		return x.OpenRuns
+	}
+	return nil
+}
+
+func (x *PingRecord) GetFailures() []*RunFailure {
+	if x != nil {
+		return x.Failures
+	}
+	return nil
+}
+
+func (x *PingRecord) GetPendingFailures() int32 {
+	if x != nil {
+		return x.PendingFailures
+	}
+	return 0
+}
+
+func (x *PingRecord) GetPauseLimit() *timestamppb.Timestamp {
+	if x != nil {
+		return x.PauseLimit
+	}
+	return nil
+}
+
+// OpenRun is a run of a job that has reported its start with an ID, and has not ended.
+type OpenRun struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The run's ID, at most 64 bytes.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// When the start arrived.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// Whether the end may have been lost in a takeover or a restart of a coordinator.
+	Gap bool `protobuf:"varint,3,opt,name=gap,proto3" json:"gap,omitempty"`
+	// Whether the check was paused during the run.
+	Paused        bool `protobuf:"varint,4,opt,name=paused,proto3" json:"paused,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenRun) Reset() {
+	*x = OpenRun{}
+	mi := &file_muster_v1_check_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenRun) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenRun) ProtoMessage() {}
+
+func (x *OpenRun) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenRun.ProtoReflect.Descriptor instead.
+func (*OpenRun) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *OpenRun) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *OpenRun) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *OpenRun) GetGap() bool {
+	if x != nil {
+		return x.Gap
+	}
+	return false
+}
+
+func (x *OpenRun) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+// RunFailure is a run of a job that has failed, or is overdue.
+type RunFailure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the failure arrived, or the deadline that the run missed.
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// EXIT or LATE.
+	Reason CheckReason `protobuf:"varint,2,opt,name=reason,proto3,enum=muster.v1.CheckReason" json:"reason,omitempty"`
+	// The reason as text for people.
+	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	// The run's ID. It may be empty.
+	RunId string `protobuf:"bytes,4,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// When an overdue run began. It is unset if the job has reported no start.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// When the job stopped being late. It is unset while the job is late, and for the reason EXIT.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// Whether PingRecord.pending_failures includes this run.
+	Pending       bool `protobuf:"varint,7,opt,name=pending,proto3" json:"pending,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunFailure) Reset() {
+	*x = RunFailure{}
+	mi := &file_muster_v1_check_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunFailure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunFailure) ProtoMessage() {}
+
+func (x *RunFailure) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunFailure.ProtoReflect.Descriptor instead.
+func (*RunFailure) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *RunFailure) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *RunFailure) GetReason() CheckReason {
+	if x != nil {
+		return x.Reason
+	}
+	return CheckReason_CHECK_REASON_UNSPECIFIED
+}
+
+func (x *RunFailure) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *RunFailure) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *RunFailure) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *RunFailure) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *RunFailure) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
+}
+
 // Outage is a time in which a target was Down, and not paused. It lasts until the target is Up or Warning, or gets another URL.
 // Three outages that begin within ten minutes become one, which ends after ten minutes without another, or before one of that length.
 type Outage struct {
@@ -3675,7 +3894,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3687,7 +3906,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[31]
+	mi := &file_muster_v1_check_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3700,7 +3919,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{31}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Outage) GetNamespace() string {
@@ -3795,7 +4014,7 @@ type CheckPoint struct {
 
 func (x *CheckPoint) Reset() {
 	*x = CheckPoint{}
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3807,7 +4026,7 @@ func (x *CheckPoint) String() string {
 func (*CheckPoint) ProtoMessage() {}
 
 func (x *CheckPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[32]
+	mi := &file_muster_v1_check_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3820,7 +4039,7 @@ func (x *CheckPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPoint.ProtoReflect.Descriptor instead.
 func (*CheckPoint) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{32}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CheckPoint) GetTime() *timestamppb.Timestamp {
@@ -3882,7 +4101,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3894,7 +4113,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[33]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3907,7 +4126,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{33}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -3955,7 +4174,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3967,7 +4186,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3980,7 +4199,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -4033,7 +4252,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4045,7 +4264,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4058,7 +4277,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -4120,7 +4339,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4132,7 +4351,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4145,7 +4364,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -4189,7 +4408,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4201,7 +4420,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4214,7 +4433,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -4244,7 +4463,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4475,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4488,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -4299,7 +4518,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4311,7 +4530,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4324,7 +4543,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -4356,7 +4575,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4368,7 +4587,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4381,7 +4600,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -4416,7 +4635,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +4647,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +4660,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -4471,7 +4690,7 @@ type GetCheckSeriesRequest struct {
 
 func (x *GetCheckSeriesRequest) Reset() {
 	*x = GetCheckSeriesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4483,7 +4702,7 @@ func (x *GetCheckSeriesRequest) String() string {
 func (*GetCheckSeriesRequest) ProtoMessage() {}
 
 func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4496,7 +4715,7 @@ func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetCheckSeriesRequest) GetNamespace() string {
@@ -4547,7 +4766,7 @@ type GetCheckSeriesResponse struct {
 
 func (x *GetCheckSeriesResponse) Reset() {
 	*x = GetCheckSeriesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4778,7 @@ func (x *GetCheckSeriesResponse) String() string {
 func (*GetCheckSeriesResponse) ProtoMessage() {}
 
 func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4791,7 @@ func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetCheckSeriesResponse) GetPoints() []*CheckPoint {
@@ -4604,7 +4823,7 @@ type ListOutagesRequest struct {
 
 func (x *ListOutagesRequest) Reset() {
 	*x = ListOutagesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4616,7 +4835,7 @@ func (x *ListOutagesRequest) String() string {
 func (*ListOutagesRequest) ProtoMessage() {}
 
 func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4629,7 +4848,7 @@ func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesRequest.ProtoReflect.Descriptor instead.
 func (*ListOutagesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListOutagesRequest) GetFilter() *CheckTargetFilter {
@@ -4668,7 +4887,7 @@ type ListOutagesResponse struct {
 
 func (x *ListOutagesResponse) Reset() {
 	*x = ListOutagesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4680,7 +4899,7 @@ func (x *ListOutagesResponse) String() string {
 func (*ListOutagesResponse) ProtoMessage() {}
 
 func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4693,7 +4912,7 @@ func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesResponse.ProtoReflect.Descriptor instead.
 func (*ListOutagesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListOutagesResponse) GetOutages() []*Outage {
@@ -4735,7 +4954,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4747,7 +4966,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4760,7 +4979,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -4802,7 +5021,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4814,7 +5033,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4827,7 +5046,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -4852,7 +5071,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4864,7 +5083,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4877,7 +5096,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -4914,7 +5133,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4926,7 +5145,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4939,7 +5158,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -4975,7 +5194,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4987,7 +5206,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5000,7 +5219,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -5049,7 +5268,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5061,7 +5280,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5074,7 +5293,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -5096,14 +5315,24 @@ type PingCheckRequest struct {
 	// The job's output. Viewers see the last 256 bytes.
 	Body []byte `protobuf:"bytes,4,opt,name=body,proto3" json:"body,omitempty"`
 	// How long ago the ping arrived, if it has waited for a leader.
-	Age           *durationpb.Duration `protobuf:"bytes,5,opt,name=age,proto3" json:"age,omitempty"`
+	Age *durationpb.Duration `protobuf:"bytes,5,opt,name=age,proto3" json:"age,omitempty"`
+	// Pairs the start of a run with its end. An ID with more than 64 bytes, or with other characters than A-Za-z0-9_.:-, is replaced by
+	// its hash. It may be empty.
+	RunId string `protobuf:"bytes,6,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// The HTTP method of the ping. Unless it is empty, the call fails with InvalidArgument if the check does not allow it.
+	Method string `protobuf:"bytes,7,opt,name=method,proto3" json:"method,omitempty"`
+	// Whether the leader may already have this ping, from an earlier call or through another coordinator. A failure then counts only if
+	// no failure with the same ID and text arrived within 2 minutes of it.
+	MaybeRepeated bool `protobuf:"varint,8,opt,name=maybe_repeated,json=maybeRepeated,proto3" json:"maybe_repeated,omitempty"`
+	// It is set if the caller has dropped pings of this check right before this one. It is the age of the first of those.
+	DroppedAge    *durationpb.Duration `protobuf:"bytes,9,opt,name=dropped_age,json=droppedAge,proto3" json:"dropped_age,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PingCheckRequest) Reset() {
 	*x = PingCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5344,7 @@ func (x *PingCheckRequest) String() string {
 func (*PingCheckRequest) ProtoMessage() {}
 
 func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5357,7 @@ func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckRequest.ProtoReflect.Descriptor instead.
 func (*PingCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PingCheckRequest) GetToken() string {
@@ -5166,6 +5395,34 @@ func (x *PingCheckRequest) GetAge() *durationpb.Duration {
 	return nil
 }
 
+func (x *PingCheckRequest) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *PingCheckRequest) GetMethod() string {
+	if x != nil {
+		return x.Method
+	}
+	return ""
+}
+
+func (x *PingCheckRequest) GetMaybeRepeated() bool {
+	if x != nil {
+		return x.MaybeRepeated
+	}
+	return false
+}
+
+func (x *PingCheckRequest) GetDroppedAge() *durationpb.Duration {
+	if x != nil {
+		return x.DroppedAge
+	}
+	return nil
+}
+
 // PingCheckResponse is the response of PingCheck.
 type PingCheckResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5175,7 +5432,7 @@ type PingCheckResponse struct {
 
 func (x *PingCheckResponse) Reset() {
 	*x = PingCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5187,7 +5444,7 @@ func (x *PingCheckResponse) String() string {
 func (*PingCheckResponse) ProtoMessage() {}
 
 func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5200,7 +5457,7 @@ func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckResponse.ProtoReflect.Descriptor instead.
 func (*PingCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
 }
 
 // GetCheckRequest is the request of GetCheck.
@@ -5216,7 +5473,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5228,7 +5485,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5241,7 +5498,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -5269,7 +5526,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5538,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5551,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -5319,7 +5576,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5331,7 +5588,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5344,7 +5601,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -5383,7 +5640,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5395,7 +5652,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5408,7 +5665,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -5445,7 +5702,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5457,7 +5714,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5470,7 +5727,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -5502,7 +5759,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5514,7 +5771,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5527,7 +5784,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -5564,7 +5821,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5576,7 +5833,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5589,7 +5846,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -5621,7 +5878,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5633,7 +5890,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5646,7 +5903,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -5685,7 +5942,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[62]
+	mi := &file_muster_v1_check_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +5954,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[62]
+	mi := &file_muster_v1_check_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +5967,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -5751,7 +6008,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[63]
+	mi := &file_muster_v1_check_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5763,7 +6020,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[63]
+	mi := &file_muster_v1_check_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5776,7 +6033,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -5824,7 +6081,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[64]
+	mi := &file_muster_v1_check_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5836,7 +6093,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[64]
+	mi := &file_muster_v1_check_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5849,7 +6106,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{64}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -5891,7 +6148,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[65]
+	mi := &file_muster_v1_check_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5903,7 +6160,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[65]
+	mi := &file_muster_v1_check_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5916,7 +6173,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{65}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -5970,13 +6227,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x12ip_family_fallback\x18\x13 \x01(\bR\x10ipFamilyFallback\x12(\n" +
 	"\x04push\x18\x14 \x01(\v2\x14.muster.v1.PushCheckR\x04pushB\x1b\n" +
 	"\x19_certificate_warning_daysB\x17\n" +
-	"\x15_warn_failure_percent\"\x96\x01\n" +
+	"\x15_warn_failure_percent\"\xb0\x01\n" +
 	"\tPushCheck\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x1b\n" +
 	"\ttime_zone\x18\x02 \x01(\tR\btimeZone\x12/\n" +
 	"\x05grace\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x05grace\x12\x1f\n" +
 	"\vsecret_name\x18\x04 \x01(\tR\n" +
-	"secretName\"\xf7\x01\n" +
+	"secretName\x12\x18\n" +
+	"\amethods\x18\x05 \x03(\tR\amethods\"\xf7\x01\n" +
 	"\tCheckFrom\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\x05R\x05nodes\x12\x16\n" +
 	"\x06quorum\x18\x02 \x01(\x05R\x06quorum\x12K\n" +
@@ -6215,7 +6473,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\tundecided\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tundecided\x125\n" +
 	"\boutvoted\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\boutvoted\x128\n" +
 	"\n" +
-	"first_vote\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tfirstVote\"\x8f\x02\n" +
+	"first_vote\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\tfirstVote\"\xdb\x03\n" +
 	"\n" +
 	"PingRecord\x120\n" +
 	"\x05since\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\x121\n" +
@@ -6224,7 +6482,29 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"start_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x16\n" +
 	"\x06missed\x18\x04 \x01(\bR\x06missed\x125\n" +
 	"\bgap_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\agapTime\x12\x12\n" +
-	"\x04gaps\x18\x06 \x01(\x05R\x04gaps\"\x86\x03\n" +
+	"\x04gaps\x18\x06 \x01(\x05R\x04gaps\x12/\n" +
+	"\topen_runs\x18\a \x03(\v2\x12.muster.v1.OpenRunR\bopenRuns\x121\n" +
+	"\bfailures\x18\b \x03(\v2\x15.muster.v1.RunFailureR\bfailures\x12)\n" +
+	"\x10pending_failures\x18\t \x01(\x05R\x0fpendingFailures\x12;\n" +
+	"\vpause_limit\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"pauseLimit\"~\n" +
+	"\aOpenRun\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x129\n" +
+	"\n" +
+	"start_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x10\n" +
+	"\x03gap\x18\x03 \x01(\bR\x03gap\x12\x16\n" +
+	"\x06paused\x18\x04 \x01(\bR\x06paused\"\xa9\x02\n" +
+	"\n" +
+	"RunFailure\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12.\n" +
+	"\x06reason\x18\x02 \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12\x15\n" +
+	"\x06run_id\x18\x04 \x01(\tR\x05runId\x129\n" +
+	"\n" +
+	"start_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x18\n" +
+	"\apending\x18\a \x01(\bR\apending\"\x86\x03\n" +
 	"\x06Outage\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
@@ -6323,13 +6603,18 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\tall_nodes\x18\x04 \x01(\bR\ballNodes\x12\x14\n" +
 	"\x05trace\x18\x05 \x01(\bR\x05trace\"D\n" +
 	"\x10RunCheckResponse\x120\n" +
-	"\aresults\x18\x01 \x03(\v2\x16.muster.v1.CheckResultR\aresults\"\xb5\x01\n" +
+	"\aresults\x18\x01 \x03(\v2\x16.muster.v1.CheckResultR\aresults\"\xc7\x02\n" +
 	"\x10PingCheckRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12-\n" +
 	"\x06signal\x18\x02 \x01(\x0e2\x15.muster.v1.PingSignalR\x06signal\x12\x1b\n" +
 	"\texit_code\x18\x03 \x01(\x05R\bexitCode\x12\x12\n" +
 	"\x04body\x18\x04 \x01(\fR\x04body\x12+\n" +
-	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\"\x13\n" +
+	"\x03age\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03age\x12\x15\n" +
+	"\x06run_id\x18\x06 \x01(\tR\x05runId\x12\x16\n" +
+	"\x06method\x18\a \x01(\tR\x06method\x12%\n" +
+	"\x0emaybe_repeated\x18\b \x01(\bR\rmaybeRepeated\x12:\n" +
+	"\vdropped_age\x18\t \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"droppedAge\"\x13\n" +
 	"\x11PingCheckResponse\"C\n" +
 	"\x0fGetCheckRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
@@ -6476,7 +6761,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_muster_v1_check_proto_goTypes = []any{
 	(CheckAddresses)(0),               // 0: muster.v1.CheckAddresses
 	(CheckHandler)(0),                 // 1: muster.v1.CheckHandler
@@ -6517,74 +6802,76 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*WatchedTime)(nil),               // 36: muster.v1.WatchedTime
 	(*VerdictWaits)(nil),              // 37: muster.v1.VerdictWaits
 	(*PingRecord)(nil),                // 38: muster.v1.PingRecord
-	(*Outage)(nil),                    // 39: muster.v1.Outage
-	(*CheckPoint)(nil),                // 40: muster.v1.CheckPoint
-	(*CheckResult)(nil),               // 41: muster.v1.CheckResult
-	(*CheckFilter)(nil),               // 42: muster.v1.CheckFilter
-	(*CheckTargetFilter)(nil),         // 43: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 44: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 45: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 46: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 47: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 48: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 49: muster.v1.GetCheckHistoryResponse
-	(*GetCheckSeriesRequest)(nil),     // 50: muster.v1.GetCheckSeriesRequest
-	(*GetCheckSeriesResponse)(nil),    // 51: muster.v1.GetCheckSeriesResponse
-	(*ListOutagesRequest)(nil),        // 52: muster.v1.ListOutagesRequest
-	(*ListOutagesResponse)(nil),       // 53: muster.v1.ListOutagesResponse
-	(*ListCheckResultsRequest)(nil),   // 54: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 55: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 56: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 57: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 58: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 59: muster.v1.RunCheckResponse
-	(*PingCheckRequest)(nil),          // 60: muster.v1.PingCheckRequest
-	(*PingCheckResponse)(nil),         // 61: muster.v1.PingCheckResponse
-	(*GetCheckRequest)(nil),           // 62: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 63: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 64: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 65: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 66: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 67: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 68: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 69: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 70: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 71: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 72: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 73: muster.v1.DeleteCheckResponse
-	nil,                               // 74: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 75: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 76: google.protobuf.Duration
-	(*ExecAction)(nil),                // 77: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 78: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 79: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 80: muster.v1.ChangeType
-	(*WarningDetail)(nil),             // 81: muster.v1.WarningDetail
-	(WriteResult)(0),                  // 82: muster.v1.WriteResult
+	(*OpenRun)(nil),                   // 39: muster.v1.OpenRun
+	(*RunFailure)(nil),                // 40: muster.v1.RunFailure
+	(*Outage)(nil),                    // 41: muster.v1.Outage
+	(*CheckPoint)(nil),                // 42: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 43: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 44: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 45: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 46: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 47: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 48: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 49: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 50: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 51: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 52: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 53: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 54: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 55: muster.v1.ListOutagesResponse
+	(*ListCheckResultsRequest)(nil),   // 56: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 57: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 58: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 59: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 60: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 61: muster.v1.RunCheckResponse
+	(*PingCheckRequest)(nil),          // 62: muster.v1.PingCheckRequest
+	(*PingCheckResponse)(nil),         // 63: muster.v1.PingCheckResponse
+	(*GetCheckRequest)(nil),           // 64: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 65: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 66: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 67: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 68: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 69: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 70: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 71: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 72: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 73: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 74: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 75: muster.v1.DeleteCheckResponse
+	nil,                               // 76: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 77: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 78: google.protobuf.Duration
+	(*ExecAction)(nil),                // 79: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 80: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 81: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 82: muster.v1.ChangeType
+	(*WarningDetail)(nil),             // 83: muster.v1.WarningDetail
+	(WriteResult)(0),                  // 84: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	75,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	77,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
 	9,   // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
 	26,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
 	10,  // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
 	12,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	76,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	76,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	76,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	76,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	78,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	78,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	78,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	78,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	2,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
 	13,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
 	14,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
 	19,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
 	21,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
 	23,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	77,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	79,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
 	24,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
 	22,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	0,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
 	11,  // 19: muster.v1.CheckProbe.push:type_name -> muster.v1.PushCheck
-	76,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
-	74,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	78,  // 20: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	76,  // 21: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
 	16,  // 22: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
 	18,  // 23: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
 	15,  // 24: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
@@ -6595,150 +6882,159 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	25,  // 29: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
 	3,   // 30: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 31: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	78,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	76,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	78,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	78,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	76,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	78,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	76,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	79,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	80,  // 32: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	78,  // 33: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	80,  // 34: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	80,  // 35: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	78,  // 36: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	80,  // 37: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	78,  // 38: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	81,  // 39: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
 	4,   // 40: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	78,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	80,  // 41: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
 	28,  // 42: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
 	5,   // 43: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
-	76,  // 44: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	76,  // 45: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	76,  // 46: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	76,  // 47: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	76,  // 48: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	78,  // 44: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	78,  // 45: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	78,  // 46: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	78,  // 47: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	78,  // 48: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
 	6,   // 49: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	78,  // 50: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	80,  // 50: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
 	27,  // 51: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
 	30,  // 52: muster.v1.NodeVote.path:type_name -> muster.v1.Path
-	78,  // 53: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	80,  // 53: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
 	31,  // 54: muster.v1.Path.hops:type_name -> muster.v1.PathHop
-	76,  // 55: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	78,  // 55: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
 	3,   // 56: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 57: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	78,  // 58: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	80,  // 58: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
 	29,  // 59: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
 	27,  // 60: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
 	35,  // 61: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	78,  // 62: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	78,  // 63: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	76,  // 64: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	79,  // 65: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	78,  // 66: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	78,  // 67: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	78,  // 68: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	80,  // 62: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	80,  // 63: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	78,  // 64: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	81,  // 65: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	80,  // 66: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	80,  // 67: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	80,  // 68: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
 	3,   // 69: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
 	4,   // 70: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
 	29,  // 71: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	78,  // 72: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	76,  // 73: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	76,  // 74: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	78,  // 75: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	80,  // 72: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	78,  // 73: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	78,  // 74: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	80,  // 75: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
 	33,  // 76: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
 	34,  // 77: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	78,  // 78: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	39,  // 79: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	78,  // 80: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	78,  // 81: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	78,  // 82: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	80,  // 78: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	41,  // 79: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	80,  // 80: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	80,  // 81: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	80,  // 82: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
 	38,  // 83: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
 	36,  // 84: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
 	37,  // 85: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
-	76,  // 86: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
-	76,  // 87: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
-	76,  // 88: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
-	76,  // 89: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
-	76,  // 90: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
-	76,  // 91: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
-	76,  // 92: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
-	78,  // 93: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	78,  // 86: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	78,  // 87: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	78,  // 88: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	78,  // 89: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	78,  // 90: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	78,  // 91: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	78,  // 92: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	80,  // 93: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
 	27,  // 94: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	78,  // 95: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	78,  // 96: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	78,  // 97: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	78,  // 98: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	76,  // 99: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	4,   // 100: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	78,  // 101: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	76,  // 102: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	76,  // 103: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	76,  // 104: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	27,  // 105: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	30,  // 106: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	76,  // 107: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	3,   // 108: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	76,  // 109: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	43,  // 110: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	32,  // 111: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	43,  // 112: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	80,  // 113: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	32,  // 114: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	35,  // 115: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	76,  // 116: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	76,  // 117: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	40,  // 118: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	43,  // 119: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	39,  // 120: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	41,  // 121: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	41,  // 122: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 123: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	41,  // 124: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	7,   // 125: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	76,  // 126: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	8,   // 127: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	42,  // 128: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	8,   // 129: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	42,  // 130: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	80,  // 131: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	8,   // 132: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	8,   // 133: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	8,   // 134: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	81,  // 135: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	8,   // 136: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	8,   // 137: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	82,  // 138: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	81,  // 139: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	8,   // 140: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	62,  // 141: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	64,  // 142: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	66,  // 143: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	68,  // 144: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	70,  // 145: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	72,  // 146: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	44,  // 147: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	46,  // 148: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	48,  // 149: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	50,  // 150: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	52,  // 151: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	54,  // 152: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	56,  // 153: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	58,  // 154: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	60,  // 155: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	63,  // 156: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	65,  // 157: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	67,  // 158: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	69,  // 159: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	71,  // 160: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	73,  // 161: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	45,  // 162: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	47,  // 163: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	49,  // 164: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	51,  // 165: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	53,  // 166: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	55,  // 167: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	57,  // 168: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	59,  // 169: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	61,  // 170: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	156, // [156:171] is the sub-list for method output_type
-	141, // [141:156] is the sub-list for method input_type
-	141, // [141:141] is the sub-list for extension type_name
-	141, // [141:141] is the sub-list for extension extendee
-	0,   // [0:141] is the sub-list for field type_name
+	80,  // 95: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	80,  // 96: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	39,  // 97: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
+	40,  // 98: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
+	80,  // 99: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
+	80,  // 100: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
+	80,  // 101: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
+	4,   // 102: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
+	80,  // 103: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
+	80,  // 104: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
+	80,  // 105: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	80,  // 106: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	78,  // 107: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	4,   // 108: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	80,  // 109: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	78,  // 110: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	78,  // 111: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	78,  // 112: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	27,  // 113: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	30,  // 114: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	78,  // 115: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	3,   // 116: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	78,  // 117: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	45,  // 118: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	32,  // 119: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	45,  // 120: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	82,  // 121: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	32,  // 122: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	35,  // 123: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	78,  // 124: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	78,  // 125: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	42,  // 126: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	45,  // 127: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	41,  // 128: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	43,  // 129: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	43,  // 130: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 131: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	43,  // 132: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	7,   // 133: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	78,  // 134: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	78,  // 135: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
+	8,   // 136: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	44,  // 137: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	8,   // 138: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	44,  // 139: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	82,  // 140: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	8,   // 141: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	8,   // 142: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 143: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	83,  // 144: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	8,   // 145: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	8,   // 146: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	84,  // 147: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	83,  // 148: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	8,   // 149: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	64,  // 150: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	66,  // 151: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	68,  // 152: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	70,  // 153: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	72,  // 154: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	74,  // 155: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	46,  // 156: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	48,  // 157: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	50,  // 158: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	52,  // 159: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	54,  // 160: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	56,  // 161: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	58,  // 162: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	60,  // 163: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	62,  // 164: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	65,  // 165: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	67,  // 166: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	69,  // 167: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	71,  // 168: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	73,  // 169: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	75,  // 170: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	47,  // 171: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	49,  // 172: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	51,  // 173: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	53,  // 174: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	55,  // 175: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	57,  // 176: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	59,  // 177: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	61,  // 178: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	63,  // 179: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	165, // [165:180] is the sub-list for method output_type
+	150, // [150:165] is the sub-list for method input_type
+	150, // [150:150] is the sub-list for extension type_name
+	150, // [150:150] is the sub-list for extension extendee
+	0,   // [0:150] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -6759,7 +7055,7 @@ func file_muster_v1_check_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   67,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

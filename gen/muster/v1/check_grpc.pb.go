@@ -76,7 +76,7 @@ type CheckServiceClient interface {
 	// with FailedPrecondition (CANNOT_PROBE) if no node may probe the check, or if that needs more than 1,000 attempts.
 	RunCheck(ctx context.Context, in *RunCheckRequest, opts ...grpc.CallOption) (*RunCheckResponse, error)
 	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
-	// A repeated call does no harm. It needs the certificate of a coordinator, or the role editor.
+	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role editor.
 	PingCheck(ctx context.Context, in *PingCheckRequest, opts ...grpc.CallOption) (*PingCheckResponse, error)
 }
 
@@ -303,7 +303,7 @@ type CheckServiceServer interface {
 	// with FailedPrecondition (CANNOT_PROBE) if no node may probe the check, or if that needs more than 1,000 attempts.
 	RunCheck(context.Context, *RunCheckRequest) (*RunCheckResponse, error)
 	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
-	// A repeated call does no harm. It needs the certificate of a coordinator, or the role editor.
+	// Repeat a call with maybe_repeated. It needs the certificate of a coordinator, or the role editor.
 	PingCheck(context.Context, *PingCheckRequest) (*PingCheckResponse, error)
 	mustEmbedUnimplementedCheckServiceServer()
 }

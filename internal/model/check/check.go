@@ -103,14 +103,16 @@ func (r SecretKeyRef) String() string { return r.Name + "/" + r.Key }
 // Default sets the defaults of unset fields.
 func Default(c *Check) {
 	c.Namespace = cmp.Or(c.Namespace, "default")
-	c.Spec.AlertAfter = cmp.Or(c.Spec.AlertAfter, new(time.Minute))
 	p := &c.Spec.Probe
 	if p.Push != nil {
 		defaultPush(p)
 	}
 	if c.Handler() == HandlerPush {
+		// The grace is already a wait, and the next success does not make up for a failed run.
+		c.Spec.AlertAfter = cmp.Or(c.Spec.AlertAfter, new(time.Duration))
 		return
 	}
+	c.Spec.AlertAfter = cmp.Or(c.Spec.AlertAfter, new(time.Minute))
 	c.Spec.From.Nodes = cmp.Or(c.Spec.From.Nodes, 3)
 	p.Period = cmp.Or(p.Period, 30*time.Second)
 	p.Timeout = cmp.Or(p.Timeout, min(5*time.Second, p.Period))

@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"crypto/sha256"
+	"fmt"
 	"maps"
 	"reflect"
 	"regexp"
@@ -21,6 +22,8 @@ const HandlerPush spec.CheckHandler = "push"
 const (
 	// MaxPushChecks limits the push checks of a cluster, because each of them may write to the store once a minute.
 	MaxPushChecks = 5000
+	// MaxOpenRuns limits the unfinished runs that a push check pairs by their ID, because they are stored with its state.
+	MaxOpenRuns = 100
 	// MaxPushPeriod limits the period of a push check.
 	MaxPushPeriod = 366 * spec.Day
 	// EarlyPing is a tolerance for a job whose clock is a little ahead. If the job's report (ping) arrives at most this long before a
@@ -47,6 +50,16 @@ type Push struct {
 	// Grace is how long after the due time a ping may arrive. It is nil only until the function Default has run.
 	Grace      *time.Duration
 	SecretName string
+	// Methods has the HTTP methods that a ping may use. If it is empty, any method counts.
+	Methods []string
+}
+
+// pingMethods are the valid items of Push.Methods.
+var pingMethods = []string{"GET", "HEAD", "POST", "PUT"}
+
+// Allows reports whether a ping may use an HTTP method.
+func (p *Push) Allows(method string) bool {
+	return len(p.Methods) == 0 || slices.Contains(p.Methods, method)
 }
 
 // PingRecord is the stored state of a push check's job. Package coordinator/checks/push explains how the fields relate.
@@ -55,7 +68,7 @@ type PingRecord struct {
 	Since time.Time
 	// Attempt is the last report (ping) with which the job ended a run. It is nil until the first run has ended.
 	Attempt *Attempt
-	// StartTime is when the unfinished run began, or zero.
+	// StartTime is when the unfinished run without an ID began, or zero.
 	StartTime time.Time
 	// Missed is true if the job has missed a deadline for its report since the end of its last run.
 	Missed bool
@@ -64,6 +77,37 @@ type PingRecord struct {
 	GapTime time.Time
 	// Gaps counts the gaps that have extended the deadline since the end of the last run.
 	Gaps int32
+	// OpenRuns has the unfinished runs that have an ID, at most MaxOpenRuns.
+	OpenRuns []OpenRun
+	// Failures has the latest failed or overdue runs, in the order in which the leader learned of them.
+	Failures []RunFailure
+	// PendingFailures counts the failed or overdue runs that the firing alert counts, or that wait for an alert. It includes those that
+	// Failures no longer has.
+	PendingFailures int32
+	// PauseLimit is set once a pause has moved the deadline since the end of the last run. A pause that begins later moves no deadline.
+	PauseLimit time.Time
+}
+
+// OpenRun is a run of a job that has reported its start with an ID, and has not ended.
+type OpenRun struct {
+	ID        string
+	StartTime time.Time
+	// Gap is true if the end may have been lost in a gap. Paused is true if the check was paused during the run.
+	Gap, Paused bool
+}
+
+// RunFailure is a run of a job that has failed (ReasonExit) or is overdue (ReasonLate).
+type RunFailure struct {
+	// Time is when the failure arrived, or the deadline that the run missed.
+	Time           time.Time
+	Reason         Reason
+	Message, RunID string
+	// StartTime is when an overdue run began. It is zero if the job has reported no start.
+	StartTime time.Time
+	// EndTime is when the job stopped being late. It is zero while the job is late, and for ReasonExit.
+	EndTime time.Time
+	// Pending is true if PingRecord.PendingFailures includes this run.
+	Pending bool
 }
 
 var pushToken = regexp.MustCompile(`^[\w-]{22,64}$`)
@@ -117,6 +161,7 @@ func validatePush(at string, p *Probe) validation.List {
 	var errs validation.List
 	errs.RequiredSyntax(at+".secretName", push.SecretName, validation.CheckSubdomain)
 	errs.WholeSeconds(at+".graceSeconds", *push.Grace, time.Second, 7*spec.Day)
+	errs = append(errs, validateMethods(at+".methods", push.Methods)...)
 	zoneErrs := schedule.ValidateTimeZone(at+".timeZone", push.TimeZone)
 	errs = append(errs, zoneErrs...)
 	if push.Schedule == "" {
@@ -136,6 +181,19 @@ func validatePush(at string, p *Probe) validation.List {
 		return errs
 	}
 	return append(errs, scheduleErrs...)
+}
+
+func validateMethods(at string, methods []string) validation.List {
+	var errs validation.List
+	errs.AtMost(at, len(methods), len(pingMethods))
+	for i, method := range methods[:min(len(methods), len(pingMethods))] {
+		item := fmt.Sprintf("%s[%d]", at, i)
+		errs.OneOf(item, method, pingMethods...)
+		if slices.Contains(methods[:i], method) {
+			errs.Add(item, validation.Duplicate, method, "")
+		}
+	}
+	return errs
 }
 
 // Timetable returns a function that computes when the job of a push check must report next. The check must be valid. The function takes the

@@ -24,6 +24,9 @@ func TestPushCheckExpectsAPingADayWithAnHourOfGrace(t *testing.T) {
 	if p := c.Spec.Probe; len(Validate(c)) > 0 || p.Period != spec.Day || *p.Push.Grace != time.Hour || p.Push.TimeZone != "UTC" {
 		t.Errorf("got %+v, %+v, %v", p, p.Push, Validate(c))
 	}
+	if *c.Spec.AlertAfter != 0 {
+		t.Errorf("an alert waits for %v", *c.Spec.AlertAfter)
+	}
 }
 
 func TestWrongPushCheckIsRefusedWithItsField(t *testing.T) {
@@ -42,6 +45,9 @@ func TestWrongPushCheckIsRefusedWithItsField(t *testing.T) {
 		{"spec.push.graceSeconds", func(_ *Spec, p *Push) { p.Grace = new(time.Duration) }},
 		{"spec.push.graceSeconds", func(_ *Spec, p *Push) { p.Grace = new(7*spec.Day + time.Second) }},
 		{"spec.push.timeZone", func(_ *Spec, p *Push) { p.Schedule, p.TimeZone = "@daily", "Mars/Olympus" }},
+		{"spec.push.methods[0]", func(_ *Spec, p *Push) { p.Methods = []string{"post"} }},
+		{"spec.push.methods[1]", func(_ *Spec, p *Push) { p.Methods = []string{"POST", "POST"} }},
+		{"spec.push.methods", func(_ *Spec, p *Push) { p.Methods = []string{"GET", "HEAD", "POST", "PUT", "PATCH"} }},
 		{"spec.periodSeconds", func(s *Spec, _ *Push) { s.Probe.Period = 367 * spec.Day }},
 		{"spec.periodSeconds", func(s *Spec, p *Push) { s.Probe.Period, p.Schedule = time.Hour, "@daily" }},
 		{"spec.from", func(s *Spec, _ *Push) { s.From.Nodes = 3 }},

@@ -219,7 +219,7 @@ type TargetStatus struct {
 	// Last is the newest attempt that agrees with the verdict, or nil. For a push check, it is the last report with which the job ended a run.
 	Last *Attempt
 	// PingDeadline is when a push check becomes Down unless its job reports before then. It is zero for other checks, and for a
-	// push check that is already Down or has no valid token.
+	// push check that is already Down, is paused or has no valid token.
 	PingDeadline time.Time
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64

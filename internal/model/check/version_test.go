@@ -39,7 +39,7 @@ func TestEachSettingThatOlderAgentsIgnoreNeedsANewerVersion(t *testing.T) {
 	known := strings.Fields(`Period Timeout FailureThreshold SuccessThreshold WarnAfter CertificateWarningDays IPFamily SecretName ServerName
 		InsecureSkipVerify Method Name Value Key Body NoRedirects ValidStatusCodes FailIfBodyMatchesRegexp FailIfBodyNotMatchesRegexp Path
 		Equals Expect Send StartTLS QueryName QueryType ValidRcodes FailIfNoneMatchesRegexp AllowEmpty Service Command`)
-	known = append(known, "Schedule", "TimeZone", "Grace") // no agent gets a push check
+	known = append(known, "Schedule", "TimeZone", "Grace", "Methods") // no agent gets a push check
 	check := &Check{Spec: Spec{Targets: []string{"http://shop.test/bücher"}}}
 	eachSetting(reflect.ValueOf(&check.Spec.Probe).Elem(), "", func(name string) {
 		if got := check.NeededVersion(); (got == 0) != slices.Contains(known, name) {

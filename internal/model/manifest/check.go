@@ -86,6 +86,7 @@ func mapCheckProbe(m *Mapper, p *check.Probe) {
 		m.Field("timeZone", &push.TimeZone)
 		m.optionalSeconds("graceSeconds", &push.Grace)
 		m.Field("secretName", &push.SecretName)
+		m.Field("methods", &push.Methods)
 	})
 }
 

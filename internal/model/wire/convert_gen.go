@@ -1477,6 +1477,16 @@ func (c *decoding) pMusterv1ObjectReferenceToSpecObjectRef(source *v11.ObjectRef
 	}
 	return specObjectRef
 }
+func (c *decoding) pMusterv1OpenRunToCheckOpenRun(source *v11.OpenRun, context *parser) check.OpenRun {
+	var checkOpenRun check.OpenRun
+	if source != nil {
+		checkOpenRun.ID = (*source).Id
+		checkOpenRun.StartTime = decodeTime(context, (*source).StartTime)
+		checkOpenRun.Gap = (*source).Gap
+		checkOpenRun.Paused = (*source).Paused
+	}
+	return checkOpenRun
+}
 func (c *decoding) pMusterv1OutageToCheckOutage(source *v11.Outage, context *parser) check.Outage {
 	var checkOutage check.Outage
 	if source != nil {
@@ -1543,6 +1553,20 @@ func (c *decoding) pMusterv1PingRecordToPCheckPingRecord(source *v11.PingRecord,
 		checkPingRecord.Missed = (*source).Missed
 		checkPingRecord.GapTime = decodeTime(context, (*source).GapTime)
 		checkPingRecord.Gaps = (*source).Gaps
+		if (*source).OpenRuns != nil {
+			checkPingRecord.OpenRuns = make([]check.OpenRun, len((*source).OpenRuns))
+			for i := 0; i < len((*source).OpenRuns); i++ {
+				checkPingRecord.OpenRuns[i] = c.pMusterv1OpenRunToCheckOpenRun((*source).OpenRuns[i], context)
+			}
+		}
+		if (*source).Failures != nil {
+			checkPingRecord.Failures = make([]check.RunFailure, len((*source).Failures))
+			for j := 0; j < len((*source).Failures); j++ {
+				checkPingRecord.Failures[j] = c.pMusterv1RunFailureToCheckRunFailure((*source).Failures[j], context)
+			}
+		}
+		checkPingRecord.PendingFailures = (*source).PendingFailures
+		checkPingRecord.PauseLimit = decodeTime(context, (*source).PauseLimit)
 		pCheckPingRecord = &checkPingRecord
 	}
 	return pCheckPingRecord
@@ -1631,6 +1655,7 @@ func (c *decoding) pMusterv1PushCheckToPCheckPush(source *v11.PushCheck, context
 		checkPush.TimeZone = (*source).TimeZone
 		checkPush.Grace = decodeOptionalDuration(context, (*source).Grace)
 		checkPush.SecretName = (*source).SecretName
+		checkPush.Methods = (*source).Methods
 		pCheckPush = &checkPush
 	}
 	return pCheckPush
@@ -1683,6 +1708,19 @@ func (c *decoding) pMusterv1RestartRuleToSpecRestartRule(source *v11.RestartRule
 		specRestartRule.ExitCodes = (*source).ExitCodes
 	}
 	return specRestartRule
+}
+func (c *decoding) pMusterv1RunFailureToCheckRunFailure(source *v11.RunFailure, context *parser) check.RunFailure {
+	var checkRunFailure check.RunFailure
+	if source != nil {
+		checkRunFailure.Time = decodeTime(context, (*source).Time)
+		checkRunFailure.Reason = decodeCheckReason(context, (*source).Reason)
+		checkRunFailure.Message = (*source).Message
+		checkRunFailure.RunID = (*source).RunId
+		checkRunFailure.StartTime = decodeTime(context, (*source).StartTime)
+		checkRunFailure.EndTime = decodeTime(context, (*source).EndTime)
+		checkRunFailure.Pending = (*source).Pending
+	}
+	return checkRunFailure
 }
 func (c *decoding) pMusterv1SecretKeyRefToPCheckSecretKeyRef(source *v11.SecretKeyRef) *check.SecretKeyRef {
 	var pCheckSecretKeyRef *check.SecretKeyRef
@@ -2526,6 +2564,14 @@ func (c *encoding) checkNodeVoteToPMusterv1NodeVote(source check.NodeVote) *v11.
 	musterv1NodeVote.Path = c.pCheckPathToPMusterv1Path(source.Path)
 	return &musterv1NodeVote
 }
+func (c *encoding) checkOpenRunToPMusterv1OpenRun(source check.OpenRun) *v11.OpenRun {
+	var musterv1OpenRun v11.OpenRun
+	musterv1OpenRun.Id = source.ID
+	musterv1OpenRun.StartTime = encodeTime(source.StartTime)
+	musterv1OpenRun.Gap = source.Gap
+	musterv1OpenRun.Paused = source.Paused
+	return &musterv1OpenRun
+}
 func (c *encoding) checkPhases(source check.Phases) *v11.CheckPhases {
 	var musterv1CheckPhases v11.CheckPhases
 	musterv1CheckPhases.Resolve = unsetIfZero(source.Resolve)
@@ -2606,6 +2652,17 @@ func (c *encoding) checkResults(source []check.Result) []*v11.CheckResult {
 		}
 	}
 	return pMusterv1CheckResultList
+}
+func (c *encoding) checkRunFailureToPMusterv1RunFailure(source check.RunFailure) *v11.RunFailure {
+	var musterv1RunFailure v11.RunFailure
+	musterv1RunFailure.Time = encodeTime(source.Time)
+	musterv1RunFailure.Reason = encodeCheckReason(source.Reason)
+	musterv1RunFailure.Message = source.Message
+	musterv1RunFailure.RunId = source.RunID
+	musterv1RunFailure.StartTime = encodeTime(source.StartTime)
+	musterv1RunFailure.EndTime = encodeTime(source.EndTime)
+	musterv1RunFailure.Pending = source.Pending
+	return &musterv1RunFailure
 }
 func (c *encoding) checkSpecToPMusterv1CheckSpec(source check.Spec) *v11.CheckSpec {
 	var musterv1CheckSpec v11.CheckSpec
@@ -3439,6 +3496,20 @@ func (c *encoding) pCheckPingRecordToPMusterv1PingRecord(source *check.PingRecor
 		musterv1PingRecord.Missed = (*source).Missed
 		musterv1PingRecord.GapTime = encodeTime((*source).GapTime)
 		musterv1PingRecord.Gaps = (*source).Gaps
+		if (*source).OpenRuns != nil {
+			musterv1PingRecord.OpenRuns = make([]*v11.OpenRun, len((*source).OpenRuns))
+			for i := 0; i < len((*source).OpenRuns); i++ {
+				musterv1PingRecord.OpenRuns[i] = c.checkOpenRunToPMusterv1OpenRun((*source).OpenRuns[i])
+			}
+		}
+		if (*source).Failures != nil {
+			musterv1PingRecord.Failures = make([]*v11.RunFailure, len((*source).Failures))
+			for j := 0; j < len((*source).Failures); j++ {
+				musterv1PingRecord.Failures[j] = c.checkRunFailureToPMusterv1RunFailure((*source).Failures[j])
+			}
+		}
+		musterv1PingRecord.PendingFailures = (*source).PendingFailures
+		musterv1PingRecord.PauseLimit = encodeTime((*source).PauseLimit)
 		pMusterv1PingRecord = &musterv1PingRecord
 	}
 	return pMusterv1PingRecord
@@ -3451,6 +3522,7 @@ func (c *encoding) pCheckPushToPMusterv1PushCheck(source *check.Push) *v11.PushC
 		musterv1PushCheck.TimeZone = (*source).TimeZone
 		musterv1PushCheck.Grace = encodeOptionalDuration((*source).Grace)
 		musterv1PushCheck.SecretName = (*source).SecretName
+		musterv1PushCheck.Methods = (*source).Methods
 		pMusterv1PushCheck = &musterv1PushCheck
 	}
 	return pMusterv1PushCheck

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -38,7 +39,8 @@ var flagNames = strings.NewReplacer(
 	"spec.alertAfterSeconds", "--alert-after", "spec.from.nodes", "--nodes", "spec.receivers", "--receiver", "metadata.labels", "--label",
 	"spec.dnsConfig.nameservers", "--nameserver", "spec.tlsConfig:", "--insecure-skip-verify:",
 	"spec.push.schedule", "--schedule", "spec.push.timeZone", "--time-zone", "spec.push.graceSeconds", "--grace",
-	"spec.push:", "--schedule, --time-zone or --grace:", "spec.from:", "--nodes:", "spec.addresses", "--addresses",
+	"spec.push.methods", "--ping-method",
+	"spec.push:", "--schedule, --time-zone, --grace or --ping-method:", "spec.from:", "--nodes:", "spec.addresses", "--addresses",
 	"metadata.annotations["+spec.AnnotationDisplayName+"]", "--display-name",
 )
 
@@ -46,6 +48,7 @@ type createFlags struct {
 	check         check.Check
 	push          check.Push
 	grace         time.Duration
+	alertAfter    time.Duration
 	statusCodes   []int32
 	keywords      []string
 	displayName   string
@@ -57,7 +60,6 @@ type createFlags struct {
 func CreateCommand(o *command.Options) *cobra.Command {
 	var r createFlags
 	s := &r.check.Spec
-	s.AlertAfter = new(time.Duration)
 	cmd := &cobra.Command{
 		Use: "check NAME TARGET…", Args: cobra.MinimumNArgs(2), Short: "Probe services from several nodes",
 		Long: `Create a check, and print its first verdict. The exit status is 0 once the check is stored, whatever the verdict.
@@ -92,8 +94,11 @@ with a token, unless that exists. Its last line has the path that the job must r
 	f.StringVar(&r.push.Schedule, "schedule", "", "for push://, in place of --period: the five fields of the job's crontab line")
 	f.StringVar(&r.push.TimeZone, "time-zone", "", "zone of --schedule, such as Europe/Berlin (default UTC)")
 	cli.DurationFlag(f, &r.grace, "grace", "for push://: `duration` by which a ping may be late, 1s to 7d (default 1h)")
+	f.StringSliceVar(&r.push.Methods, "ping-method", nil,
+		"for push://: HTTP `method` that a ping may use: GET, HEAD, POST or PUT (may be repeated; default any)")
 	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
-	f.DurationVar(s.AlertAfter, "alert-after", time.Minute, "time for which a target must be Down or Warning before an alert, up to 24h")
+	f.DurationVar(&r.alertAfter, "alert-after", 0,
+		"time for which a target must be Down or Warning before an alert, up to 24h (default 1m; for push://, 0s)")
 	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
 	f.StringSliceVar(&s.Receivers, "receiver", nil, `name of a receiver for the alerts, instead of "default" (may be repeated)`)
 	f.StringVar((*string)(&s.Probe.Addresses), "addresses", "", "addresses of a name to probe: Any (the default) or All")
@@ -140,7 +145,12 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		r.push.Grace = &r.grace
 	}
 	isPush := r.check.Handler() == check.HandlerPush
-	if isPush || r.push != (check.Push{}) {
+	if f.Changed("alert-after") {
+		s.AlertAfter = &r.alertAfter
+	} else if !isPush {
+		s.AlertAfter = new(time.Minute)
+	}
+	if isPush || !reflect.ValueOf(r.push).IsZero() {
 		r.push.SecretName = r.check.Name + "-push"
 		s.Probe.Push = &r.push
 	}
