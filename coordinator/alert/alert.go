@@ -102,6 +102,7 @@ func (a *Alerter) Run(ctx context.Context) error {
 	e := &rules.Evaluation{
 		TermStart: a.started, Route: a.route, Firing: map[rules.Key]*rules.Alert{}, Changed: map[rules.Key]*rules.Alert{},
 	}
+	e.Unsent = a.unsent
 	for key, r := range a.records {
 		if r.Alert.Firing() {
 			e.Firing[key] = r.Alert
@@ -184,6 +185,14 @@ func (a *Alerter) routed(r *record, q *queue) bool {
 		return r.Key.Subject != q.id
 	}
 	return r.Key.Name == rules.NoLeader || slices.ContainsFunc(a.route(r.Alert.Receivers), q.hasName)
+}
+
+// unsent implements rules.Evaluation.Unsent.
+func (a *Alerter) unsent(key rules.Key) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r := a.records[key]
+	return r != nil && slices.ContainsFunc(a.queues, func(q *queue) bool { return r.Deliveries[q.id].Waiting && q.Error == "" })
 }
 
 // Status is a firing alert.

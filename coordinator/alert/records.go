@@ -59,6 +59,10 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	old := r.Alert
 	r.Alert = state
 	begins := old == nil || !old.Firing()
+	// A job can fail with each ping. Its new count needs no write, because the next leader reads it from the check's record.
+	if !begins && onlyCountsRuns(old, state) {
+		return
+	}
 	// Update r.changed only for a change that receivers get. They get no message if only the annotation last_hop (the last router that
 	// answers) has changed. A message to a chat waits for a quiet time after r.changed, so such a change would only delay the message.
 	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) {
@@ -78,12 +82,20 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	a.markLocked(r)
 }
 
+// onlyCountsRuns reports whether the count of a job's failed runs is the only news in the next state of an alert.
+func onlyCountsRuns(old, next *rules.Alert) bool {
+	counted := old.Annotations[rules.FailedRuns] != next.Annotations[rules.FailedRuns]
+	return counted && !differs(old, next) && slices.Equal(old.Receivers, next.Receivers)
+}
+
 // differs reports whether two states of an alert differ so much that a receiver must get the new one. It need not compare EndsAt, because
 // the end of an alert always adds the annotation "resolution".
 func differs(a, b *rules.Alert) bool {
 	texts := func(alert *rules.Alert) map[string]string {
 		all := maps.Clone(alert.Annotations)
 		delete(all, rules.LastHop)
+		delete(all, rules.FailedRuns)
+		delete(all, rules.LastFailure)
 		// The texts of this alert list its nodes. A node that joins or leaves the list is not worth a message.
 		if alert.Labels["alertname"] == rules.NodeNetworkBlocked {
 			delete(all, "summary")

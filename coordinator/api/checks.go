@@ -417,6 +417,8 @@ func (s *checkService) PingCheck(ctx context.Context, req *musterv1.PingCheckReq
 		return nil, invalid("exit_code", "must be 0 to 255")
 	case req.GetAge().AsDuration() < 0:
 		return nil, invalid("age", "must not be negative")
+	case req.GetDroppedAge() != nil && req.GetDroppedAge().AsDuration() < req.GetAge().AsDuration():
+		return nil, invalid("dropped_age", "must not be less than age")
 	}
 	return &musterv1.PingCheckResponse{}, s.deps.Checks.Ping(ctx, req)
 }

@@ -100,6 +100,7 @@ var errorTable = []struct {
 	{ErrTooManySnapshots, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{ErrNotBuilt, codes.Unimplemented, "NOT_BUILT"},
 	{checks.ErrCannotTry, codes.FailedPrecondition, "CANNOT_PROBE"},
+	{checks.ErrMethodNotAllowed, codes.InvalidArgument, reason.Invalid},
 	{checks.ErrTooManyTrials, codes.ResourceExhausted, "TOO_MANY_REQUESTS"},
 	{checks.ErrTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},
 	{dispatch.ErrNoSession, codes.Unavailable, "NODE_UNREACHABLE"},

@@ -2,8 +2,11 @@ package checks
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -29,6 +32,21 @@ func Evidence(body []byte, token string) string {
 	return strings.Clone(excerpt.OneLine(strings.ToValidUTF8(text, "")))
 }
 
+// plainRunID matches the IDs of runs that are stored and shown unchanged.
+var plainRunID = regexp.MustCompile(`^[\w.:-]{0,64}$`)
+
+// RunID returns the form in which the ID of a run is stored and shown. A ping is never refused for its ID. So an ID that is long, has
+// unusual characters or contains the secret token is replaced by its hash.
+func RunID(id, token string) string {
+	if plainRunID.MatchString(id) && !strings.Contains(id, token) {
+		return id
+	}
+	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(id)))
+}
+
+// ErrMethodNotAllowed means that a ping has an HTTP method that its check does not allow.
+var ErrMethodNotAllowed = errors.New("method: the check's push.methods does not allow it")
+
 // TokenOf returns the hash (check.HashToken) of a push check's token. It returns "" if the check has no valid token.
 func TokenOf(view *store.View, c *check.Check) string {
 	if settings := c.Spec.Probe.Push; settings != nil {
@@ -40,28 +58,41 @@ func TokenOf(view *store.View, c *check.Check) string {
 	return ""
 }
 
-// Ping applies a valid request, and waits until its effect is stored. It fails with store.ErrNotFound for an unknown token.
-func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
-	ping := push.Ping{Start: req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_START, Message: Evidence(req.GetBody(), req.GetToken())}
+// pingOf converts a request that arrives now.
+func pingOf(req *musterv1.PingCheckRequest, now time.Time) push.Ping {
+	ping := push.Ping{
+		Time: now.Add(-req.GetAge().AsDuration()), Start: req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_START,
+		Message: Evidence(req.GetBody(), req.GetToken()), RunID: RunID(req.GetRunId(), req.GetToken()), MaybeRepeated: req.GetMaybeRepeated(),
+	}
+	if req.GetDroppedAge() != nil {
+		ping.DroppedSince = now.Add(-req.GetDroppedAge().AsDuration())
+	}
 	failure := "the job reported a failure"
 	if req.GetExitCode() != 0 {
 		failure = fmt.Sprint("exit status ", req.GetExitCode())
 	}
 	if req.GetExitCode() != 0 || req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_FAIL {
-		ping.Failed = true
+		ping.Failed = !ping.Start
 		ping.Message = strings.TrimSuffix(failure+": "+ping.Message, ": ")
 	}
-	ping.Time = time.Now().Add(-req.GetAge().AsDuration())
+	return ping
+}
+
+// Ping applies a valid request, and waits until its effect is stored. It does not wait while the job alternates between failure and
+// success, because such a record is written only once a minute. It fails with store.ErrNotFound for an unknown token, or with
+// ErrMethodNotAllowed.
+func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
+	ping := pingOf(req, time.Now())
 	c.Do(func(table *verdict.Table, now time.Time) {
 		switch id, found := table.PushTarget(check.HashToken(req.GetToken())); {
 		case req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_GAP:
 			table.NotePingGap(push.Gap{From: ping.Time, To: now.Round(0)})
 		case !found:
 			err = fmt.Errorf("the token of a push check: %w", store.ErrNotFound)
+		case req.GetMethod() != "" && !table.Check(id.Check).Spec.Probe.Push.Allows(req.GetMethod()):
+			err = ErrMethodNotAllowed
 		case req.GetSignal() != musterv1.PingSignal_PING_SIGNAL_LOG:
-			if attempt := table.ObservePing(id, ping, now); attempt != nil {
-				c.live.Publish(id, check.Result{Target: id.URL, Attempt: attempt})
-			}
+			c.observePingLocked(id, ping, now)
 		}
 	})
 	if err != nil {
@@ -75,4 +106,15 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 		return nil
 	}
 	return err
+}
+
+func (c *Checks) observePingLocked(id verdict.TargetID, ping push.Ping, now time.Time) {
+	// A failure after a quiet time may begin an alert, and must survive a takeover. So its write does not wait for the end of a pause.
+	isRecent := func(failure check.RunFailure) bool { return now.Sub(failure.Time) < flapPause }
+	if ping.Failed && !slices.ContainsFunc(c.table.Record(id).LastPing.Failures, isRecent) {
+		c.backlog.EndRestLocked(id)
+	}
+	if attempt := c.table.ObservePing(id, ping, now); attempt != nil {
+		c.live.Publish(id, check.Result{Target: id.URL, Attempt: attempt})
+	}
 }

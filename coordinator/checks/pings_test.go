@@ -335,7 +335,7 @@ func TestQueuedPingsCountWithTheirTimeAndCauseNoMessage(t *testing.T) {
 		f.wait(2 * time.Second)
 		f.send(&musterv1.PingCheckRequest{Signal: started, Age: durationpb.New(10 * time.Minute)})
 		f.send(&musterv1.PingCheckRequest{Signal: succeeded, Age: durationpb.New(9 * time.Minute)})
-		f.send(&musterv1.PingCheckRequest{Signal: failed, Age: durationpb.New(15 * time.Minute)}) // from a slower coordinator
+		f.send(&musterv1.PingCheckRequest{Signal: started, Age: durationpb.New(15 * time.Minute)}) // from a slower coordinator
 		f.wait(5 * time.Minute)
 		if last := f.expect("Up").Last; last.Duration != time.Minute || time.Since(last.Time) != 14*time.Minute {
 			t.Errorf("got %+v", last)
@@ -382,8 +382,8 @@ func TestEditKeepsThePingsAndANewScheduleAppliesOnlyToLaterTimes(t *testing.T) {
 		f.apply(pushing(0, time.Minute, "5,12 * * * *"), func(c *check.Check) {
 			c.Annotations = map[string]string{spec.AnnotationPauseUntil: "2000-01-01T00:20:00Z"}
 		})
-		f.wait(9 * time.Minute)
-		f.expect("Down Late")
+		f.wait(55 * time.Minute)
+		f.expect("Up")
 		f.wait(3 * time.Minute)
 		f.expect("Down Late", "CheckDown")
 		f.apply()

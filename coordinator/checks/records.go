@@ -92,7 +92,11 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	if record == nil {
 		return &store.Write{Key: recordKey(id)}, 0
 	}
-	if changesOften(record, time.Now()) {
+	isBusy := changesOften
+	if record.LastPing != nil {
+		isBusy = verdict.JobAlternates
+	}
+	if isBusy(record, time.Now()) {
 		rest = flapPause
 	}
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest

@@ -11,7 +11,7 @@ var checkMutants = []mutant{
 	// Restarts hide a dead job for ever.
 	{"push", "coordinator/checks/push/job.go", ` || j.record.Gaps >= maxGaps`, ``},
 	// The end of a stored start stays in memory.
-	{"push", "coordinator/checks/push/job.go", `runChanged := `, `runChanged := false && `},
+	{"push", "coordinator/checks/push/storage.go", `runChanged := `, `runChanged := false && `},
 	// The ping that meets the schedule stays in memory.
 	{"push", "coordinator/checks/push/job.go", `j.meetsSchedule(stored) || `, ``},
 	// A failure after a redirect is traced, although its port is unknown.

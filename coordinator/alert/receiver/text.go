@@ -104,6 +104,9 @@ func compose(m Message, limit int, style style) note {
 		if details != "" && urgencyOf(alert) == ended {
 			details = ". The cause was" + details
 		}
+		if last := alert.Annotations[rules.LastFailure]; last != "" {
+			details += "\nFailed runs: " + safeName(alert.Annotations[rules.FailedRuns]) + ". The last one" + style.reason(last, minReason)
+		}
 		details += "\n" + votesAndTimes(alert)
 		parts = append(parts, headline, &part{text: details, rank: 1 + 4*turn, headline: headline})
 		for _, list := range []string{"targets", "recovered"} {

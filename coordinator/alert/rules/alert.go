@@ -68,6 +68,8 @@ type Alert struct {
 	//	votes        such as "3 of 3 nodes fail". It is optional, like the following ones.
 	//	reason       the reason of a verdict
 	//	last_hop     the router after which the paths of the failing nodes end. A change of it causes no message.
+	//	failed_runs  how many runs of a job have failed or were overdue during the alert. A change of it causes no message.
+	//	last_failure the cause of the last of those runs, unless "description" is about the same run. It causes no message either.
 	//	targets      one line for each target that an alert about several targets still names
 	//	recovered    one line for each target that has left such an alert
 	//	resolution   why the alert has ended, such as "now Up", "paused" or "resolved"
@@ -122,6 +124,8 @@ type Evaluation struct {
 	Restored bool
 	// Route returns the sorted names of the existing receivers that get an alert with the given Alert.Receivers.
 	Route func(receivers []string) []string
+	// Unsent reports whether a receiver that is not failing still waits for the latest state of an alert. It may be nil.
+	Unsent func(Key) bool
 	// Firing has the firing alerts, including those of earlier leaders. Only Fire and End change it.
 	Firing map[Key]*Alert
 	// Changed has the alerts that have begun, changed or ended in this evaluation. They are sent to the receivers.

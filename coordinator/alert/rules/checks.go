@@ -40,6 +40,7 @@ func Checks(e *Evaluation, table *verdict.Table) {
 	for key, alert := range e.Firing {
 		c.index(key, alert)
 	}
+	c.beginRunAlerts()
 	c.beginAlerts()
 	for _, rule := range targetRules {
 		for key, alert := range e.Firing {
@@ -48,6 +49,7 @@ func Checks(e *Evaluation, table *verdict.Table) {
 			}
 		}
 	}
+	c.countRuns()
 	c.updateSuspects()
 }
 
@@ -102,6 +104,9 @@ func (c *checkEvaluation) beginAlerts() {
 	due := map[groupKey]bool{}
 	for target := range c.table.Unwell() {
 		rule := c.ruleFor(target)
+		if c.leftToRuns(rule, target) {
+			continue
+		}
 		decided := c.decideStart(rule, target)
 		if decided == awaitsAttempt {
 			c.table.Confirm(target.ID)

@@ -298,6 +298,8 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 		return ending{resolution: resolutionFor(target.State.Verdict), since: c.Now}
 	case rule == certificateRule && isRenewedBehindFailures(target):
 		return ending{resolution: "resolved", since: c.Now}
+	case rule.name == CheckDown && followsRuns(target):
+		return c.decideRunEnd(target)
 	case rule.continues(target.State) || target.Passing+target.Failing == 0:
 		return ending{}
 	case !c.nodesHaveReconnected() && !c.Restored:

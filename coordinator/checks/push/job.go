@@ -1,6 +1,7 @@
 package push
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
@@ -8,9 +9,6 @@ import (
 )
 
 const (
-	// writePause limits the store writes for a job that pings often. After a ping is stored, further pings with the same
-	// result stay only in memory for this long.
-	writePause = time.Minute
 	// maxGaps limits how many gaps (times in which pings may have been lost) may extend the deadline between two runs. Without a limit, a
 	// coordinator that keeps restarting would extend the deadline forever, and a dead job would never become Late.
 	maxGaps = 5
@@ -29,6 +27,14 @@ type Ping struct {
 	// the job has sent with the end of the run.
 	Start, Failed bool
 	Message       string
+	// RunID pairs the start of a run with its end. It may be empty.
+	RunID string
+	// Paused is true if the check was paused at Time.
+	Paused bool
+	// MaybeRepeated is true if the job or a coordinator may have sent this ping before.
+	MaybeRepeated bool
+	// DroppedSince is set if a full queue has dropped the pings from that time until Time.
+	DroppedSince time.Time
 }
 
 // Gap is an interval in which pings may have been lost. From is zero if the beginning is unknown.
@@ -43,10 +49,11 @@ type Gap struct{ From, To time.Time }
 //   - Missed is never true while Attempt is a failure. So a job is not Late and Failed at once.
 //   - Gaps is at most maxGaps, and it is at least 1 if GapTime is set.
 //   - The extended deadline is at least minUnsure after GapTime. Further gaps extend it again, but they don't change GapTime.
-//   - The end of a run sets Since and Attempt, and clears Missed, GapTime and Gaps.
+//   - The end of a run sets Since and Attempt, and clears GapTime, Gaps and PauseLimit. It clears Missed too, unless a deadline has passed
+//     after it.
 type Job struct {
 	// record is the job's current state, which may be newer than the stored record. The next due time is computed from record.Since. That
-	// field is set when a run ends, a gap extends the deadline, the schedule changes, or an unusable token is repaired.
+	// field is set when a run ends, a gap or a pause moves the deadline, the schedule changes, or an unusable token is repaired.
 	record check.PingRecord
 	probe  *check.Probe
 	// nextDue returns when the next ping is due after a ping at the given time.
@@ -57,8 +64,10 @@ type Job struct {
 	// takeoverGrace is set to writePause when a new leader restores the job (a takeover). Despite its name, it is also set whenever a gap
 	// extends the deadline, even under the same leader. It is 0 for a new job, and after the end of a run.
 	takeoverGrace time.Duration
-	// lastStoredPing is the time of the last ping for which Receive has asked for a write. It is zero until this leader has asked for one.
+	// lastStoredPing is the time up to which this leader has asked to store the pings, or zero.
 	lastStoredPing time.Time
+	// detailWrites limits the writes that only the open runs or the count of failures cause.
+	detailWrites writeBudget
 }
 
 // New returns the job of a new check. Its first deadline counts from now. The parameter probe must come from a valid push check.
@@ -75,15 +84,28 @@ func Restore(probe *check.Probe, stored check.PingRecord, lastGap Gap) *Job {
 
 // Edit applies new settings, and reports whether the record must be stored. A new schedule applies only from now on. If it applied to the
 // past, the job could be Late at once for missing a run that the old schedule did not have.
+//
+// A job may be Late only because its settings were wrong. So it stops being Late if the new settings give it a deadline in the future.
 func (j *Job) Edit(probe *check.Probe, now time.Time) (store bool) {
 	rescheduled := probe.Push.Schedule != j.probe.Push.Schedule || probe.Push.TimeZone != j.probe.Push.TimeZone
+	retimed := rescheduled || probe.Period != j.probe.Period || *probe.Push.Grace != *j.probe.Push.Grace
 	j.probe = probe
 	j.nextDue = probe.Timetable()
 	if rescheduled {
 		j.CountFrom(now)
+		j.forgetGaps()
+	}
+	if _, deadline := j.window(); retimed && j.record.Missed && deadline.After(now) {
+		j.endMisses(now.Round(0), func(miss check.RunFailure) bool {
+			return miss.RunID == "" || miss.StartTime.Add(*probe.Push.Grace).After(now)
+		})
+		return true
 	}
 	return rescheduled
 }
+
+// forgetGaps clears the original deadline, so that the job does not become Unsure for a ping that is no longer expected.
+func (j *Job) forgetGaps() { j.record.GapTime, j.record.Gaps = time.Time{}, 0 }
 
 // CountFrom makes the next ping due as if a run had ended now. Call it if the job could not send pings until now.
 func (j *Job) CountFrom(now time.Time) { j.record.Since = now.Round(0) }
@@ -93,10 +115,10 @@ func (j *Job) Record() check.PingRecord { return j.record }
 
 // Receipt is the result of Job.Receive.
 type Receipt struct {
-	// Ignored means that the ping is older than the end of the last run, and has changed nothing.
-	Ignored bool
-	// Attempt describes the run that the ping ends. It is nil for a start.
+	// Attempt describes the run that the ping ends. It is nil for a start, and for a ping that is older than the end of the last run.
 	Attempt *check.Attempt
+	// Refuted has the times in which the job was wrongly Late.
+	Refuted []Refutation
 	// Store means that the record must be stored, even if the state is unchanged.
 	Store bool
 }
@@ -105,11 +127,25 @@ type Receipt struct {
 // stored is the record that was last stored.
 func (j *Job) Receive(ping Ping, lastGap Gap, stored check.PingRecord, now time.Time) (receipt Receipt) {
 	ping.Time = ping.Time.Round(0)
+	if !ping.DroppedSince.IsZero() {
+		j.excuseRuns(Gap{ping.DroppedSince, ping.Time})
+	}
+	if !ping.Start {
+		receipt.Refuted = j.refute(ping, now)
+		receipt.Store = len(receipt.Refuted) > 0
+	}
+	if ping.Failed {
+		j.noteFailedRun(ping)
+	}
+	// Newer pings have come through another coordinator. So this one sets neither the result nor the deadline, but it still ends its run.
 	if j.outdated(ping, now) {
-		return Receipt{Ignored: true}
+		if !ping.Start && ping.RunID != "" {
+			j.closeRun(ping)
+		}
+		return receipt
 	}
 	if ping.Start {
-		j.record.StartTime = spec.Later(j.record.StartTime, ping.Time)
+		j.startRun(ping)
 	} else {
 		receipt.Attempt = j.endRun(ping)
 	}
@@ -137,33 +173,15 @@ func (j *Job) endRun(ping Ping) *check.Attempt {
 	if ping.Failed {
 		attempt.Outcome, attempt.Reason = spec.OutcomeFailure, check.ReasonExit
 	}
-	// A start that is later than this ping belongs to the next run, so it is kept.
-	start := j.record.StartTime
-	if !start.IsZero() && !start.After(ping.Time) {
+	if start := j.closeRun(ping); !start.IsZero() {
 		attempt.Duration = ping.Time.Sub(start)
-		start = time.Time{}
 	}
-	j.record = check.PingRecord{Since: ping.Time, Attempt: attempt, StartTime: start}
+	j.record.Since, j.record.Attempt = ping.Time, attempt
+	j.record.PauseLimit = time.Time{}
+	j.forgetGaps()
+	j.endMisses(ping.Time, func(miss check.RunFailure) bool { return ping.Failed || !miss.Time.After(ping.Time) })
 	j.takeoverGrace = 0
 	return attempt
-}
-
-// meetsSchedule reports whether the job has pinged for a scheduled run that the stored record still waits for. The record must then be
-// stored, or a new leader would wait for that ping again and make the job Late. The extra minute of takeoverGrace would not prevent that,
-// because the next ping may be a day away.
-func (j *Job) meetsSchedule(stored check.PingRecord) bool {
-	return j.probe.Period == 0 && !j.nextDue(stored.Since).After(j.record.Since)
-}
-
-// writePauseIsOver reports whether enough time has passed to store another ping with the same result.
-func (j *Job) writePauseIsOver(ping Ping) bool {
-	last := j.lastStoredPing
-	// If the start of a run is stored, its end must be stored too, which costs a second write. So a start is not stored if the
-	// previous run has ended less than writePause ago.
-	if ping.Start && j.record.Attempt != nil {
-		last = spec.Later(last, j.record.Attempt.Time)
-	}
-	return ping.Time.Sub(last).Abs() >= writePause
 }
 
 // window returns the interval in which the ping that ends the next run is expected. It begins before the due
@@ -182,17 +200,27 @@ func (j *Job) window() (from, deadline time.Time) {
 		from = spec.Earlier(from, start)
 		due = spec.Earlier(due, start)
 	}
+	// A run with an ID has a deadline of its own; see expireRuns.
+	for _, run := range j.record.OpenRuns {
+		from = spec.Earlier(from, run.StartTime)
+	}
 	return from, spec.Later(due.Add(grace+j.takeoverGrace), j.record.GapTime.Add(minUnsure))
 }
 
 // Deadline returns when the job becomes Late unless a run ends. It includes all extensions.
 func (j *Job) Deadline() time.Time {
 	_, deadline := j.window()
+	for _, run := range j.record.OpenRuns {
+		if !run.Gap && !run.Paused {
+			deadline = spec.Earlier(deadline, j.deadlineOf(run))
+		}
+	}
 	return deadline
 }
 
-// NoteGap extends the deadline if the expected ping may have been lost in a gap. It does nothing for a job that is Late or Failed.
+// NoteGap extends the deadline if the expected ping may have been lost in a gap. It moves no deadline of a job that is Late or Failed.
 func (j *Job) NoteGap(gap Gap) {
+	j.excuseRuns(gap)
 	from, deadline := j.window()
 	touchesWindow := !gap.To.Before(from) && gap.From.Before(deadline)
 	// After an extension, the window is that of the next run. But the ping of the earlier run could still arrive until its original deadline,
@@ -229,6 +257,38 @@ func (j *Job) extendDeadline(original, gapEnd time.Time) {
 	j.takeoverGrace = writePause
 }
 
+// NotePause moves the deadline after a pause of the check, such as a maintenance window. The job's machine may have been off, so the next
+// ping is due as if a run had ended at the end of the pause. A job that is Late or Failed stays so.
+//
+// Windows that recur could move the deadline of a dead job forever. So the deadline that the first pause gives becomes a limit, and a pause
+// that begins after the limit moves nothing. The time in later pauses does not count toward the limit.
+func (j *Job) NotePause(start, end time.Time) {
+	j.markRuns(start, end, func(run *check.OpenRun) { run.Paused = true })
+	from, deadline := j.window()
+	first := j.record.PauseLimit.IsZero()
+	overLimit := !first && start.After(j.record.PauseLimit)
+	if j.Down() || overLimit || !start.Before(deadline) {
+		return
+	}
+	if !first {
+		j.record.PauseLimit = j.record.PauseLimit.Add(end.Sub(start))
+	}
+	coversOriginalDeadline := start.Before(j.record.GapTime) && !end.Before(j.record.GapTime)
+	touchesWindow := !end.Before(from) || coversOriginalDeadline
+	// A job with a period may begin its count again when its machine starts.
+	restartsPeriod := first && j.probe.Period > 0
+	if !touchesWindow && !restartsPeriod {
+		return
+	}
+	if start.Before(j.record.GapTime) {
+		j.forgetGaps()
+	}
+	j.record.Since = spec.Later(j.record.Since, end.Round(0))
+	if first {
+		j.record.PauseLimit = j.deadlineAfter(j.record.Since)
+	}
+}
+
 // Rewind corrects the times in the record that are in the future. They come from a clock that was ahead, and would delay the deadline. When
 // Rewind corrects Since, it also clears the original deadline (GapTime). So an Unsure job becomes Healthy or Waiting again, without a ping.
 //
@@ -238,40 +298,34 @@ func (j *Job) Rewind(now time.Time) {
 	now = now.Round(0)
 	if j.record.Since.Sub(now) > smallClockStep {
 		j.record.Since = now
-		j.record.GapTime = time.Time{}
+		j.record.GapTime, j.record.PauseLimit = time.Time{}, time.Time{}
 	}
 	j.record.StartTime = spec.Earlier(j.record.StartTime, now)
+	for i, run := range j.record.OpenRuns {
+		if run.StartTime.After(now) {
+			j.record.OpenRuns = slices.Clone(j.record.OpenRuns)
+			j.record.OpenRuns[i].StartTime = now
+		}
+	}
+	// No ping could end a miss whose deadline is in the future.
+	for i, failure := range j.record.Failures {
+		if failure.Time.After(now) {
+			j.record.Failures = slices.Clone(j.record.Failures)
+			j.record.Failures[i].Time = now
+		}
+	}
 }
 
-// CheckDeadline makes the job Late if its deadline has passed. A Failed job stays Failed.
+// CheckDeadline makes the job Late if a deadline has passed. A Failed job stays Failed. Don't call it while the check is paused.
 func (j *Job) CheckDeadline(now time.Time) {
-	if !j.failed() && now.After(j.Deadline()) {
-		j.record.Missed = true
+	j.expireRuns(now)
+	_, deadline := j.window()
+	if j.Down() || !now.After(deadline) {
+		return
 	}
-}
-
-// MustStore reports whether the record has a change that a new leader needs. The caller must also store it when the verdict or its
-// reason changes.
-func (j *Job) MustStore(stored check.PingRecord, now time.Time) bool {
-	record := &j.record
-	missedChanged := record.Missed != stored.Missed
-	gapsChanged := record.Gaps != stored.Gaps
-	extendedAgain := record.Gaps > 0 && record.Since.After(stored.Since)
-	// The start of a run is stored once the run has lasted for writePause. When such a run ends, StartTime becomes the zero time, which acts
-	// as "long ago". So the condition is true again, and the end is stored at once.
-	runChanged := !record.StartTime.Equal(stored.StartTime) && now.Sub(record.StartTime) >= writePause
-	return missedChanged || gapsChanged || extendedAgain || runChanged
-}
-
-// IdleUntil returns the time until which a Healthy job needs no evaluation, unless a ping or a gap is reported. Before that time, neither
-// its state nor the result of MustStore changes.
-func (j *Job) IdleUntil(stored check.PingRecord) time.Time {
-	until := j.Deadline()
-	if !j.record.StartTime.Equal(stored.StartTime) {
-		until = spec.Earlier(until, j.record.StartTime.Add(writePause))
+	failure := check.RunFailure{Time: deadline, Message: j.describeSilence(true)}
+	if start := j.record.StartTime; !start.Before(j.record.Since) {
+		failure.StartTime = start
 	}
-	if !j.record.GapTime.IsZero() {
-		until = spec.Earlier(until, j.record.GapTime)
-	}
-	return until
+	j.miss(failure)
 }

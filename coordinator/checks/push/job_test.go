@@ -208,14 +208,14 @@ func TestRunMustEndWithinTheGrace(t *testing.T) {
 	wantDeadline(t, "after a start that is later than the due time", j, 76*minute)
 }
 
-func TestPingFromBeforeTheLastRunIsIgnored(t *testing.T) {
+func TestPingFromBeforeTheLastRunChangesNoState(t *testing.T) {
 	for _, c := range []struct {
 		ping, now time.Duration
 		ignored   bool
 	}{{-1, 0, true}, {0, 0, false}, {-1, -1, false}} {
 		j := hourly()
 		got := j.Receive(Ping{Time: at(c.ping), Failed: true}, Gap{}, j.Record(), at(c.now))
-		if got.Ignored != c.ignored || j.Down() == c.ignored {
+		if (got.Attempt == nil) != c.ignored || j.Down() == c.ignored {
 			t.Errorf("%+v: got %+v", c, got)
 		}
 	}

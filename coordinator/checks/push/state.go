@@ -1,6 +1,7 @@
 package push
 
 import (
+	"slices"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/check"
@@ -53,27 +54,36 @@ func (j *Job) Verdict(now time.Time) (verdict check.Verdict, reason check.Reason
 	case Failed:
 		return check.Down, check.ReasonExit, j.record.Attempt.Message
 	case Late:
-		return check.Down, check.ReasonLate, j.describeSilence()
+		return check.Down, check.ReasonLate, j.describeMiss()
 	case Unsure:
-		return check.Unknown, check.ReasonGap, "a ping may have been lost in a takeover or a restart: " + j.describeSilence()
+		return check.Unknown, check.ReasonGap, "a ping may have been lost in a takeover or a restart: " + j.describeSilence(false)
 	case Waiting:
-		return check.Unknown, check.ReasonNoPing, j.describeSilence()
+		return check.Unknown, check.ReasonNoPing, j.describeSilence(false)
 	default:
 		return check.Up, "", ""
 	}
 }
 
-// describeSilence says which ping is missing.
-func (j *Job) describeSilence() string {
-	const layout = time.DateTime + " MST"
+// describeMiss says why the job is Late. A record from an earlier build has no failures.
+func (j *Job) describeMiss() string {
+	if i := slices.IndexFunc(j.record.Failures, keepsLate); i >= 0 {
+		return j.record.Failures[i].Message
+	}
+	return j.describeSilence(true)
+}
+
+// describeSilence says which ping is missing. overdue is true if its deadline has passed.
+func (j *Job) describeSilence(overdue bool) string {
 	switch record := &j.record; {
 	case !record.StartTime.IsZero():
-		return "no end of the run that began at " + record.StartTime.UTC().Format(layout)
-	case record.Missed && j.probe.Period == 0:
+		return "no end of the run that began at " + formatTime(record.StartTime)
+	case overdue && j.probe.Period == 0:
 		// The due time helps the user to notice a wrong schedule or time zone.
-		return "no ping for the run that was due at " + j.nextDue(record.Since).UTC().Format(layout)
+		return "no ping for the run that was due at " + formatTime(j.nextDue(record.Since))
 	case record.Attempt != nil:
-		return "no ping since " + record.Attempt.Time.UTC().Format(layout)
+		return "no ping since " + formatTime(record.Attempt.Time)
 	}
 	return "no ping has arrived yet"
 }
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime + " MST") }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/push"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // maxLatency is about the longest duration that the latency history (package series) can store. If a job's run takes
@@ -95,11 +96,18 @@ func (t *Table) NotePingGap(gap push.Gap) {
 
 // ObservePing applies a ping to a target that PushTarget has returned. If the ping ends a run, it returns that run as an attempt.
 // It returns nil for a start, and for a ping that is older than the end of the last run.
+//
+// The ping may have waited in a queue. So the verdict changes at the time of the ping, and the wait costs the job no uptime.
 func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.Attempt {
 	target := t.target(id)
-	receipt := target.push.job.Receive(ping, t.lastPingGap, *target.record.LastPing, now)
-	if receipt.Ignored {
-		return nil
+	job := target.push.job
+	// Since the last Tick, the clock may have been set back, a deadline may have passed, or a pause may have ended.
+	job.Rewind(now)
+	t.judgeJobAt(target, ping.Time, now)
+	ping.Paused = target.pausedAt(ping.Time)
+	receipt := job.Receive(ping, t.lastPingGap, *target.record.LastPing, now)
+	for _, refuted := range receipt.Refuted {
+		t.takeBack(target, refuted, now)
 	}
 	if attempt := receipt.Attempt; attempt != nil {
 		target.push.recent.add(attempt, 1)
@@ -111,19 +119,33 @@ func (t *Table) ObservePing(id TargetID, ping push.Ping, now time.Time) *check.A
 	if receipt.Store {
 		t.storeJob(target)
 	}
+	t.judgeJobAt(target, ping.Time, now)
+	if overdue := job.Deadline().Add(time.Nanosecond); overdue.Before(now) {
+		t.judgeJobAt(target, overdue, now)
+	}
 	t.publish(target)
 	t.evaluate(target, now)
 	return receipt.Attempt
 }
 
-// decidePush is like decide, for the target of a push check. It also updates the stored record of the job when that is needed.
+// judgeJobAt brings the verdict of a push check up to a time in the past. It does not go back behind the last transition.
+func (t *Table) judgeJobAt(target *targetState, when, now time.Time) {
+	when = spec.Earlier(spec.Later(when, target.current().Time), now)
+	t.applyConclusion(target, t.decideJob(target, when), when)
+}
+
+// decidePush is like decide, for the target of a push check.
 func (t *Table) decidePush(target *targetState, now time.Time) conclusion {
-	job := target.push.job
-	job.Rewind(now)
+	target.push.job.Rewind(now)
+	return t.decideJob(target, now)
+}
+
+// decideJob returns the verdict of a push check. It also updates the stored record of the job when that is needed.
+func (t *Table) decideJob(target *targetState, now time.Time) conclusion {
 	result := t.concludePush(target, now)
 	stored := target.record.LastPing
 	verdictChanged := result.verdict != target.current().Verdict || result.reason != target.current().Reason
-	if stored == nil || verdictChanged || job.MustStore(*stored, now) {
+	if stored == nil || verdictChanged || target.push.job.MustStore(*stored, now) {
 		t.storeJob(target)
 	}
 	return result
@@ -142,7 +164,12 @@ func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 		// The token has just been repaired. No ping could arrive before, so the deadline counts from now.
 		job.CountFrom(now)
 	}
-	job.CheckDeadline(now)
+	if paused := now.Before(target.check.pausedUntil); !paused {
+		if target.current().Paused {
+			job.NotePause(target.pauseStart(), now)
+		}
+		job.CheckDeadline(now)
+	}
 	if dependency := t.dependencyOf(target.check); job.Down() && dependency != nil && dependency.down() {
 		return conclusion{check.Unknown, check.ReasonDependency, "the check " + dependency.Name + " is Down"}
 	}

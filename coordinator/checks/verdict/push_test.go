@@ -38,6 +38,22 @@ func TestPingsCountAfterTheClockIsSetBack(t *testing.T) {
 	}
 }
 
+func TestPingEndsAMissFromAClockThatWasAhead(t *testing.T) {
+	for _, ticks := range []bool{false, true} {
+		table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+		id := addPushCheck(table, "job", "", now.AddDate(1, 0, 0))
+		table.Tick(now.AddDate(2, 0, 0))
+		if ticks {
+			table.Tick(now)
+		}
+		now = now.Add(time.Second)
+		table.ObservePing(id, push.Ping{Time: now}, now)
+		if got := table.Target(id, now); got.Verdict != check.Up {
+			t.Errorf("with a tick before the ping: %t: got %+v", ticks, got)
+		}
+	}
+}
+
 func TestLateJobIsUnknownWhileItsDependencyIsDown(t *testing.T) {
 	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	uplink, job := addPushCheck(table, "uplink", "", now), addPushCheck(table, "job", "uplink", now)
@@ -113,7 +129,7 @@ func TestOnlyAJobThatIsDownBlamesADependencyThatIsDown(t *testing.T) {
 func TestJobIsStoredWithANewVerdictAndWithALongRun(t *testing.T) {
 	table, now := New(nil), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	id := addPushCheck(table, "job", "", now)
-	for _, step := range []struct{ failed, stored bool }{{false, true}, {false, false}, {true, true}, {true, false}, {false, true}} {
+	for _, step := range []struct{ failed, stored bool }{{false, true}, {false, false}, {true, true}, {true, true}, {false, true}} {
 		now = now.Add(time.Second)
 		table.ObservePing(id, push.Ping{Time: now, Failed: step.failed}, now)
 		if got := table.Record(id).LastPing; got.Since.Equal(now) != step.stored {

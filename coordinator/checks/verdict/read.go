@@ -66,7 +66,7 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	if target.push != nil {
 		job := target.push.job
 		result.Last = job.Record().Attempt
-		if !job.Down() && target.reason != check.ReasonErrored {
+		if !job.Down() && !state.Paused && target.reason != check.ReasonErrored {
 			result.PingDeadline = job.Deadline()
 		}
 	}
