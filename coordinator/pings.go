@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"time"
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/checks/ping"
@@ -41,7 +42,7 @@ func (r *run) servePings() error {
 	if r.pingListener == nil {
 		return nil
 	}
-	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Log: r.log}
+	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Contact: r.leaderContact, Log: r.log}
 	// If there are several coordinators, tell the ping server when this coordinator stopped. Pings that jobs sent to it after that time may
 	// have been lost. A lone coordinator does not need this, because it records its downtime when it becomes the leader again.
 	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil && r.several {
@@ -53,6 +54,12 @@ func (r *run) servePings() error {
 	}
 	r.spawn(func(ctx context.Context) error { return ping.New(deps).Run(ctx, l) })
 	return nil
+}
+
+// leaderContact implements ping.Deps.Contact.
+func (r *run) leaderContact() time.Time {
+	last, _ := r.peers.Contact()
+	return last
 }
 
 // sendPing implements ping.Deps.Send.

@@ -18,7 +18,7 @@ import (
 // createPushCheck returns the path for the pings of a new check.
 func createPushCheck(c *Cluster, name string, flags ...string) string {
 	c.t.Helper()
-	out := c.Muster(append([]string{"create", "check", name, "push://" + name, "--alert-after", "0s"}, flags...)...)
+	out := c.Muster(append([]string{"create", "check", name, "push://" + name}, flags...)...)
 	_, path, _ := strings.Cut(strings.TrimSpace(out), "\nping path: ")
 	if !strings.HasPrefix(path, "/ping/") || !strings.Contains(out, "Unknown (NoPing") {
 		c.t.Fatalf("got %q", out)
@@ -35,7 +35,8 @@ func awaitCheck(c *Cluster, name string, texts ...string) {
 	})
 }
 
-// pingLikeRunitor repeats a request as runitor 1.4.1 does: three tries within 3 s for 429 and 503, and none after other errors.
+// pingLikeRunitor repeats a request as runitor 1.4.1 does: three tries within 3 s for 429 and 503, and none after other errors. A
+// coordinator keeps a ping for which it responds with 503, so that ping is not lost.
 func pingLikeRunitor(t *testing.T, url, body string) {
 	t.Helper()
 	for try := range 3 {
@@ -45,7 +46,8 @@ func pingLikeRunitor(t *testing.T, url, body string) {
 			t.Fatal(err)
 		}
 		response.Body.Close()
-		if response.StatusCode == http.StatusOK {
+		kept := try == 2 && response.StatusCode == http.StatusServiceUnavailable
+		if response.StatusCode == http.StatusOK || kept {
 			return
 		} else if response.StatusCode != http.StatusTooManyRequests && response.StatusCode != http.StatusServiceUnavailable {
 			break

@@ -1,6 +1,6 @@
 // Package ping receives the pings of push checks in the protocol of Healthchecks, and passes them on to the leader. Every coordinator may
-// run it. Most clients never repeat a ping. So if the leader can't be reached, the ping is still accepted, and waits in a queue in memory
-// (queue.go).
+// run it. Most clients never repeat a ping. So if the leader can't be reached, the ping waits in a queue in memory (queue.go). The job
+// gets 200 during a takeover, and 503 if the leader stays away.
 package ping
 
 import (
@@ -25,6 +25,7 @@ import (
 	"github.com/musterhq/muster/coordinator/store"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
@@ -32,11 +33,16 @@ const (
 	// maxHeaderBytes limits the headers of a request. The effective limit is 8 KiB, because net/http adds 4 KiB to this value.
 	maxHeaderBytes = 4 << 10
 	maxBodyBytes   = 100_000
+	// maxMethodBytes limits the method of a queued ping. It is longer than each method that a check can allow.
+	maxMethodBytes = 16
 	// MaxConnections is the number of connections that the listener of a Server should allow.
 	MaxConnections = 1000
-	// maxRate limits the pings per second for one check. All pings with unknown tokens share one more limit of this size, because
-	// each of them causes a call to the leader.
+	// maxRate limits the pings per second for one check that are passed on at once. All pings with unknown tokens share one more limit of
+	// this size, because each of them causes a call to the leader.
 	maxRate = 10
+	// maxLeaderless is how long a coordinator without a leader still responds with 200. It is a little longer than a takeover. After that
+	// time, the coordinator may be cut off while the others work, and the job should try them.
+	maxLeaderless = 5 * time.Second
 	// stopTimeout limits each of the two steps of a shutdown: finishing the open requests, and passing on the queue.
 	stopTimeout = 500 * time.Millisecond
 )
@@ -47,6 +53,8 @@ type Deps struct {
 	Cache *store.Cache
 	// Send calls PingCheck on the leader. Its errors are those of gRPC.
 	Send func(context.Context, *musterv1.PingCheckRequest) error
+	// Contact returns when this coordinator last led or heard from a leader. It returns the zero time before the first contact.
+	Contact func() time.Time
 	// Stopped is when this coordinator's previous run ended. Unless it is zero, the Server tells the leader that pings may have been lost
 	// since then.
 	Stopped time.Time
@@ -58,18 +66,27 @@ type Server struct {
 	deps     Deps
 	queue    *queue
 	unknowns *rate.Limiter
+	started  time.Time
 
 	mu sync.Mutex
-	// limits has a rate limiter for the hash of each known token. The fields checks and secrets are the views
-	// of the store from which limits was built.
-	limits          map[string]*rate.Limiter
+	// jobs has an entry for the hash of each known token. The fields checks and secrets are the views of the store from which jobs was
+	// built.
+	jobs            map[string]*job
 	checks, secrets *store.View
+}
+
+// job is what a Server knows about a token.
+type job struct {
+	// settings is nil if several checks have the token. Only the leader knows which of them gets the pings.
+	settings *check.Push
+	limit    *rate.Limiter
 }
 
 // New returns a Server. Queued pings are sent to the leader only while Run is running.
 func New(deps Deps) *Server {
 	s := &Server{
 		deps: deps, queue: newQueue(deps.Send), unknowns: rate.NewLimiter(maxRate, maxRate), checks: &store.View{}, secrets: &store.View{},
+		started: time.Now(),
 	}
 	if !deps.Stopped.IsZero() {
 		s.queue.add(&ping{signal: musterv1.PingSignal_PING_SIGNAL_GAP, arrived: deps.Stopped})
@@ -116,57 +133,94 @@ var signals = map[string]musterv1.PingSignal{
 	"fail": musterv1.PingSignal_PING_SIGNAL_FAIL, "log": musterv1.PingSignal_PING_SIGNAL_LOG,
 }
 
-// ServeHTTP accepts any method, as Healthchecks does. Success is always 200, because runitor takes 202 and 204 for errors.
+// ServeHTTP accepts any method that the check allows. Success is always 200, because runitor takes 202 and 204 for errors.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	code := s.receive(r)
+	code := s.receive(r, w.Header())
 	w.Header().Set("Ping-Body-Limit", strconv.Itoa(maxBodyBytes))
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
 	_, _ = io.WriteString(w, http.StatusText(code))
 }
 
-// receive returns the status of the response.
-func (s *Server) receive(r *http.Request) int {
+// receive returns the status of the response, and adds the headers that belong to that status.
+func (s *Server) receive(r *http.Request, header http.Header) int {
 	match := pingPath.FindStringSubmatch(r.URL.Path)
 	if match == nil || check.HashToken(match[1]) == "" {
 		return http.StatusNotFound
 	}
-	// Copy the token, so that a queued ping does not keep a long URL in memory.
+	// Copy the texts, so that a queued ping does not keep a long URL in memory.
 	p := &ping{token: strings.Clone(match[1]), signal: signals[match[2]], arrived: time.Now()}
+	p.method = strings.Clone(r.Method[:min(len(r.Method), maxMethodBytes)])
+	p.runID = strings.Clone(checks.RunID(r.URL.Query().Get("rid"), p.token))
 	exitCode, err := strconv.ParseUint("0"+match[3], 10, 8)
 	if err != nil {
 		return http.StatusBadRequest
 	}
 	p.exitCode = int32(exitCode)
-	limit, ready := s.limitOf(p.token)
-	// A token that this coordinator does not know may belong to a check that was just created. So the ping is still sent to the leader. But if
-	// that call fails, the ping is not queued for a retry.
-	unknown := ready && limit == nil
+	known, ready := s.jobOf(p.token)
+	unknown := ready && known == nil
+	overRate := false
 	switch {
 	case unknown && !s.unknowns.Allow():
 		return http.StatusNotFound
-	case limit != nil && !limit.Allow():
+	case known == nil:
+	case known.settings != nil && !known.settings.Allows(r.Method):
+		header.Set("Allow", strings.Join(known.settings.Methods, ", "))
+		return http.StatusMethodNotAllowed
+	case p.signal == musterv1.PingSignal_PING_SIGNAL_LOG:
+		// This ping has no effect, so it needs neither the leader nor a part of the rate.
+		readBody(r)
+		return http.StatusOK
+	default:
+		overRate = !known.limit.Allow()
+	}
+	// The end of a run is never refused. Above the rate, it waits in the queue, which limits the calls to the leader.
+	if overRate && p.signal == musterv1.PingSignal_PING_SIGNAL_START {
 		return http.StatusTooManyRequests
 	}
-	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // a ping counts even if its body breaks off
-	p.evidence = checks.Evidence(body, p.token)
-	sent := false
-	if !s.queue.has(p.token) {
-		err = s.queue.send(context.WithoutCancel(r.Context()), p)
-		sent = err == nil
+	p.evidence = checks.Evidence(readBody(r), p.token)
+	if !overRate && !s.queue.has(p.token) {
+		switch status.Code(s.queue.send(context.WithoutCancel(r.Context()), p)) {
+		case codes.OK:
+			return http.StatusOK
+		case codes.NotFound:
+			return http.StatusNotFound
+		case codes.InvalidArgument:
+			// All other fields are valid. This coordinator's copy of the check is missing or old.
+			return http.StatusMethodNotAllowed
+		}
 	}
-	switch {
-	case sent:
-	case unknown || status.Code(err) == codes.NotFound:
+	// A token that this coordinator does not know may belong to a check that was just created. So the ping was still sent to the leader. But
+	// it is not queued for a retry.
+	if unknown {
 		return http.StatusNotFound
-	case p.signal != musterv1.PingSignal_PING_SIGNAL_LOG && !s.queue.add(p):
+	}
+	return s.keep(p)
+}
+
+// readBody returns the beginning of a request's body. It ignores errors, because a ping counts even if its body breaks off.
+func readBody(r *http.Request) []byte {
+	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes))
+	return body
+}
+
+// keep queues a ping that the leader has not confirmed, and returns the status of the response. The ping is kept even if the status is
+// 503, because the job may know no other coordinator, or never try again.
+func (s *Server) keep(p *ping) int {
+	if p.signal == musterv1.PingSignal_PING_SIGNAL_LOG {
+		return http.StatusOK
+	}
+	leaderless := max(time.Since(spec.Later(s.deps.Contact(), s.started)), s.queue.stuckFor())
+	cutOff := leaderless > maxLeaderless
+	p.maybeRepeated = p.maybeRepeated || cutOff
+	if added := s.queue.add(p); !added || cutOff {
 		return http.StatusServiceUnavailable
 	}
 	return http.StatusOK
 }
 
-// limitOf returns the limiter of a token, or nil if the token is unknown. ready is false until the cache has read the store.
-func (s *Server) limitOf(token string) (limit *rate.Limiter, ready bool) {
+// jobOf returns the entry of a token, or nil if the token is unknown. ready is false until the cache has read the store.
+func (s *Server) jobOf(token string) (known *job, ready bool) {
 	select {
 	case <-s.deps.Cache.Ready():
 	default:
@@ -176,21 +230,23 @@ func (s *Server) limitOf(token string) (limit *rate.Limiter, ready bool) {
 	defer s.mu.Unlock()
 	view := s.deps.Cache.View()
 	if changed(view, s.checks, store.Checks) || changed(view, s.secrets, store.Secrets) {
-		limits := map[string]*rate.Limiter{}
+		jobs := map[string]*job{}
 		for c := range store.AllOf[*check.Check](view, store.Checks) {
 			hash := checks.TokenOf(view, c)
-			if hash == "" {
-				continue
-			}
-			limits[hash] = s.limits[hash]
-			if limits[hash] == nil {
-				limits[hash] = rate.NewLimiter(maxRate, maxRate)
+			switch {
+			case hash == "":
+			case jobs[hash] != nil:
+				jobs[hash].settings = nil
+			case s.jobs[hash] != nil:
+				jobs[hash] = &job{c.Spec.Probe.Push, s.jobs[hash].limit}
+			default:
+				jobs[hash] = &job{c.Spec.Probe.Push, rate.NewLimiter(maxRate, maxRate)}
 			}
 		}
-		s.limits = limits
+		s.jobs = jobs
 		s.checks, s.secrets = view.Only(store.Checks), view.Only(store.Secrets)
 	}
-	return s.limits[check.HashToken(token)], true
+	return s.jobs[check.HashToken(token)], true
 }
 
 func changed(view, earlier *store.View, family store.Family) bool {

@@ -38,7 +38,10 @@ type fixture struct {
 	mu sync.Mutex
 	// leader is "up", "gone" or "silent".
 	leader string
-	calls  int
+	// contact is when the leader was last up. last is the latest request that it has accepted.
+	contact time.Time
+	last    *musterv1.PingCheckRequest
+	calls   int
 	// delay is how long the next call takes to reach the leader. times has when the leader thinks that each ping has arrived.
 	delay time.Duration
 	times []time.Time
@@ -54,6 +57,9 @@ func test(t *testing.T, cacheReady bool, stopped time.Duration, run func(*testin
 		for _, name := range []string{token, otherToken} {
 			meta := spec.Meta{Namespace: "default", Name: name}
 			c := &check.Check{Meta: meta, Spec: check.Spec{Probe: check.Probe{Push: &check.Push{SecretName: name}}}}
+			if name == otherToken {
+				c.Spec.Probe.Push.Methods = []string{"POST"}
+			}
 			secret := &spec.Secret{Meta: meta, Data: map[string][]byte{"token": []byte(name)}}
 			if _, err := db.Commit(t.Context(), store.Txn{Then: []store.Write{
 				{Key: store.Key{Family: store.Checks, Namespace: "default", Name: name}, Value: c},
@@ -63,7 +69,7 @@ func test(t *testing.T, cacheReady bool, stopped time.Duration, run func(*testin
 			}
 		}
 		f := &fixture{t: t, leader: "up", listener: bufconn.Listen(1 << 20)}
-		deps := Deps{Cache: store.NewCache(db, log), Send: f.lead, Log: log}
+		deps := Deps{Cache: store.NewCache(db, log), Send: f.lead, Contact: f.lastContact, Log: log}
 		if stopped > 0 {
 			deps.Stopped = time.Now().Add(-stopped)
 		}
@@ -98,7 +104,10 @@ func (f *fixture) lead(ctx context.Context, req *musterv1.PingCheckRequest) erro
 		return status.Error(codes.Unavailable, "no leader")
 	case !slices.Contains([]string{token, otherToken, ""}, req.GetToken()):
 		return status.Error(codes.NotFound, "not found")
+	case req.GetToken() == otherToken && req.GetMethod() != "POST":
+		return status.Error(codes.InvalidArgument, "wrong method")
 	}
+	f.last = req
 	time.Sleep(f.delay)
 	f.delay = 0
 	f.times = append(f.times, time.Now().Add(-req.GetAge().AsDuration()))
@@ -110,7 +119,20 @@ func (f *fixture) lead(ctx context.Context, req *musterv1.PingCheckRequest) erro
 func (f *fixture) setLeader(state string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.leader == "up" {
+		f.contact = time.Now()
+	}
 	f.leader = state
+}
+
+// lastContact implements Deps.Contact. A silent leader still sends its heartbeats.
+func (f *fixture) lastContact() time.Time {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.leader == "gone" {
+		return f.contact
+	}
+	return time.Now()
 }
 
 // take returns what the leader has got, after it has had time for the queue.
@@ -140,7 +162,6 @@ func TestPathsAreThoseOfHealthchecks(t *testing.T) {
 			{"POST", "/start?rid=1", "", "START 0  0s"},
 			{"POST", "/255?rid=1", "no space\n", "SUCCESS 255 no space 0s"},
 			{"POST", "/fail", "see /ping/" + token, "FAIL 0 see /ping/TOKEN 0s"},
-			{"POST", "/log", "", "LOG 0  0s"},
 			// borgmatic 1.7.7 appends "/start" to the URL as text.
 			{"POST", "//start", "", "START 0  0s"},
 			{"POST", "?create=1/start", "", "SUCCESS 0  0s"},
@@ -155,23 +176,89 @@ func TestPathsAreThoseOfHealthchecks(t *testing.T) {
 			f.request("GET", "/ping/"+token+path, "", code)
 		}
 		f.request("GET", "/", "", 404)
+		f.request("POST", "/ping/"+token+"/log", "", 200)
 		if got := f.take(); got != nil {
 			t.Errorf("the leader got %q", got)
 		}
 	})
 }
 
-func TestEachCheckGetsTenPingsASecond(t *testing.T) {
+func TestEachCheckGetsTenStartsASecond(t *testing.T) {
 	test(t, true, 0, func(_ *testing.T, f *fixture) {
 		for range 2 {
 			for range 10 {
-				f.request("GET", "/ping/"+token, "", 200)
+				f.request("GET", "/ping/"+token+"/log", "", 200)
+				f.request("GET", "/ping/"+token+"/start", "", 200)
 			}
-			f.request("GET", "/ping/"+token, "", 429)
-			f.request("GET", "/ping/"+otherToken, "", 200)
+			f.request("GET", "/ping/"+token+"/start", "", 429)
+			f.request("POST", "/ping/"+otherToken+"/start", "", 200)
 			time.Sleep(time.Second)
 		}
 	})
+}
+
+func TestEndOfARunIsNeverRefusedOrDroppedForOtherPings(t *testing.T) {
+	for _, flood := range []string{"/log", "/start", "", "/1"} {
+		t.Run(flood, func(t *testing.T) {
+			test(t, true, 0, func(t *testing.T, f *fixture) {
+				send := func() {
+					for range 3 * maxPerToken {
+						f.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/ping/"+token+flood, http.NoBody))
+					}
+				}
+				send()
+				f.request("POST", "/ping/"+token+"/fail", "disk full", 200)
+				if flood != "/1" {
+					send()
+				}
+				f.request("POST", "/ping/"+token, "done", 200)
+				got := f.take()
+				if !slices.Contains(got, "FAIL 0 disk full 0s") || got[len(got)-1] != "SUCCESS 0 done 0s" || len(got) > maxRate+maxPerToken {
+					t.Errorf("got %q", got)
+				}
+			})
+		})
+	}
+}
+
+func TestCoordinatorThatIsCutOffKeepsThePingAndRespondsWith503(t *testing.T) {
+	test(t, true, 0, func(t *testing.T, f *fixture) {
+		f.setLeader("gone")
+		time.Sleep(time.Minute)
+		f.request("POST", "/ping/"+token+"/3?rid=A", "oops", 503) // the first ping of the cut
+		f.setLeader("up")
+		if got := f.take(); !slices.Equal(got, []string{"SUCCESS 3 oops 0s"}) || !f.last.GetMaybeRepeated() || f.last.GetRunId() != "A" {
+			t.Errorf("got %q and %v", got, f.last)
+		}
+		f.request("POST", "/ping/"+token, "", 200)
+		f.take()
+		if f.last.GetMaybeRepeated() {
+			t.Errorf("a new ping is sent as %v", f.last)
+		}
+		f.setLeader("silent")
+		f.request("POST", "/ping/"+token, "", 200)
+		time.Sleep(maxLeaderless)
+		f.request("POST", "/ping/"+token, "", 503)
+	})
+}
+
+func TestOnlyTheAllowedMethodsCount(t *testing.T) {
+	for _, cacheReady := range []bool{false, true} {
+		t.Run(fmt.Sprint(cacheReady), func(t *testing.T) {
+			test(t, cacheReady, 0, func(t *testing.T, f *fixture) {
+				for _, method := range []string{"GET", "HEAD", "post", "POSTPOSTPOSTPOSTPOST"} {
+					f.request(method, "/ping/"+otherToken, "", 405)
+				}
+				f.setLeader("gone")
+				f.request("GET", "/ping/"+otherToken+"/fail", "", map[bool]int{false: 200, true: 405}[cacheReady])
+				f.request("POST", "/ping/"+otherToken, "", 200)
+				f.setLeader("up")
+				if got := f.take(); !slices.Equal(got, []string{"SUCCESS 0  0s"}) {
+					t.Errorf("got %q", got)
+				}
+			})
+		})
+	}
 }
 
 func TestPingThatTheLeaderDoesNotConfirmIsPassedOnLaterWithItsAge(t *testing.T) {
@@ -197,11 +284,15 @@ func TestNeitherWrongTokensNorABusyJobCrowdOutAPing(t *testing.T) {
 		if f.calls > maxRate {
 			t.Errorf("wrong tokens have caused %d calls", f.calls)
 		}
+		time.Sleep(time.Minute)
 		for i := range 3 * maxPerToken {
-			f.request("POST", "/ping/"+token, fmt.Sprint(i), 200)
+			f.request("POST", "/ping/"+token, fmt.Sprint(i), 503)
 			time.Sleep(time.Second)
 		}
-		f.request("GET", "/ping/"+otherToken+"/fail", "", 200)
+		f.request("POST", "/ping/"+otherToken+"/fail", "", 503)
+		if pings := f.queue.waiting[token]; pings[1].droppedSince.Sub(pings[0].arrived) != time.Second {
+			t.Errorf("the ping behind the dropped ones is %+v", pings[1])
+		}
 		f.setLeader("up")
 		got := f.take()
 		if len(got) != maxPerToken+1 || !slices.Contains(got, "FAIL 0  0s") || !slices.Contains(got, "SUCCESS 0 299 1s") {
