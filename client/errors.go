@@ -49,6 +49,7 @@ const (
 	ErrNodeUnreachable    Reason = "NODE_UNREACHABLE"     // the call needs the node's agent, which is not connected
 	ErrNotBound           Reason = "NOT_BOUND"            // the pod has no node yet
 	ErrNotBuilt           Reason = "NOT_BUILT"            // muster does not have this feature
+	ErrNotCordoned        Reason = "NOT_CORDONED"         // the node is schedulable, so it can't have a drain
 	ErrNotFound           Reason = "NOT_FOUND"            // the object does not exist
 	ErrNotFrozen          Reason = "NOT_FROZEN"           // failover is not paused (frozen), so there is nothing to resume
 	ErrNotDeferred        Reason = "NOT_DEFERRED"         // no restart in the Deployment is waiting, so there is nothing to resume

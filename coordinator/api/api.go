@@ -267,18 +267,18 @@ func (a *API) commit(ctx context.Context, revision int64, writes ...store.Write)
 	return rev, nil
 }
 
-// deleteTries is the maximum number of times to try a deletion that conflicts with other writes.
-const deleteTries = 8
+// conflictTries is the maximum number of times to try a change that conflicts with other writes.
+const conflictTries = 8
 
-// retryOnConflict runs a deletion and retries it after a write conflict. Retrying is safe, because a delete request does not
-// depend on a specific revision.
-func retryOnConflict[T any](remove func() (T, error)) (gone T, err error) {
-	for range deleteTries {
-		if gone, err = remove(); !errors.Is(err, store.ErrConflict) {
+// retryOnConflict makes a change and retries it after a write conflict. That is safe only for a request that does not depend on a
+// specific revision, such as a deletion.
+func retryOnConflict[T any](change func() (T, error)) (result T, err error) {
+	for range conflictTries {
+		if result, err = change(); !errors.Is(err, store.ErrConflict) {
 			break
 		}
 	}
-	return gone, err
+	return result, err
 }
 
 // read returns a record's value and revision from the store, or zero values if the record does not exist.

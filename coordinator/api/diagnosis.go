@@ -15,6 +15,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/diagnosis"
+	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
@@ -73,6 +74,9 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 		f.FromAgent = f.AgentError == ""
 	}
 	result := diagnosis.Diagnose(f)
+	if node, _ := fleet.LookupNode(v, p.Node()); node.User != nil && !node.User.DrainEndTime.IsZero() {
+		result.Notes = append(result.Notes, display.DrainNote(node.Name, node.User.DrainEndTime.UTC()))
+	}
 	return &musterv1.GetPodDiagnosisResponse{Diagnosis: wire.DiagnosisToProto(&result)}, nil
 }
 

@@ -35,6 +35,8 @@ var (
 	ErrDeleting = errors.New("is being deleted")
 	// ErrNodeInUse means that a node can't be deleted because it has a session or pods.
 	ErrNodeInUse = errors.New("node is in use")
+	// ErrNotCordoned means that SetDrainEnd was called for a node that is schedulable.
+	ErrNotCordoned = errors.New("is not cordoned")
 	// ErrNotFrozen means that Resume was called although failover is not frozen.
 	ErrNotFrozen = errors.New("failover is not frozen")
 	// ErrNotDeferred means that Resume was called for a Deployment in which no container waits for permission to restart.
@@ -79,6 +81,7 @@ var errorTable = []struct {
 	{ErrExists, codes.AlreadyExists, "ALREADY_EXISTS"},
 	{ErrDeleting, codes.FailedPrecondition, "DELETING"},
 	{ErrNodeInUse, codes.FailedPrecondition, "NODE_IN_USE"},
+	{ErrNotCordoned, codes.FailedPrecondition, "NOT_CORDONED"},
 	{ErrNotFrozen, codes.FailedPrecondition, "NOT_FROZEN"},
 	{ErrNotDeferred, codes.FailedPrecondition, "NOT_DEFERRED"},
 	{ErrWatchTooSlow, codes.ResourceExhausted, "WATCH_TOO_SLOW"},

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
@@ -32,6 +33,9 @@ func (s *nodeService) toProto(n *fleet.Node, pods int32) *musterv1.Node {
 	pb.Meta.Revision = n.Revision
 	if n.User != nil {
 		pb.Unschedulable, pb.Taints = n.User.Unschedulable, wire.TaintsToProto(n.User.Taints)
+		if end := n.User.DrainEndTime; !end.IsZero() {
+			pb.DrainEndTime = timestamppb.New(end)
+		}
 	}
 	if n.Info != nil {
 		pb.Info = wire.NodeInfoToProto(n.Info)
@@ -182,6 +186,7 @@ func (s *nodeService) UpdateNode(ctx context.Context, req *musterv1.UpdateNodeRe
 	if err := checkRevision(key, meta.Revision, revision); err != nil {
 		return nil, err
 	}
+	node.DrainEndTime = s.drainEndOfUpdate(old, node)
 	writes := []store.Write{{Key: key, Value: node}}
 	switch {
 	case n.Outpost() && !maps.Equal(node.Labels, n.Meta().Labels):

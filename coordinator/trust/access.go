@@ -96,6 +96,8 @@ var methods = map[string]class{
 
 	"/muster.v1.PodService/PortForwardPod": write,
 
+	"/muster.v1.NodeService/SetDrainEnd": write,
+
 	"/muster.v1.PlacementService/ExplainPod":                 read,
 	"/muster.v1.DeploymentService/ListDeploymentRevisions":   read,
 	"/muster.v1.StatefulSetService/ListStatefulSetRevisions": read,

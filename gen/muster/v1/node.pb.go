@@ -633,7 +633,11 @@ type Node struct {
 	// The node's pod subnet, such as 10.77.3.0/24. It is empty if none is allocated. Ignored in writes.
 	PodCidr string `protobuf:"bytes,8,opt,name=pod_cidr,json=podCidr,proto3" json:"pod_cidr,omitempty"`
 	// Up to 64 taints. A taint keeps pods off the node unless they tolerate it.
-	Taints        []*Taint `protobuf:"bytes,20,rep,name=taints,proto3" json:"taints,omitempty"`
+	Taints []*Taint `protobuf:"bytes,20,rep,name=taints,proto3" json:"taints,omitempty"`
+	// Until this time, neither the node nor a coordinator at its address raises an alert. SetDrainEnd sets it. So does the leader, to 30
+	// minutes from now, when a cordoned node without this time is empty. It stays after it has passed, and is removed when the node
+	// becomes schedulable. Ignored in writes.
+	DrainEndTime  *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=drain_end_time,json=drainEndTime,proto3" json:"drain_end_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -727,6 +731,13 @@ func (x *Node) GetPodCidr() string {
 func (x *Node) GetTaints() []*Taint {
 	if x != nil {
 		return x.Taints
+	}
+	return nil
+}
+
+func (x *Node) GetDrainEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DrainEndTime
 	}
 	return nil
 }
@@ -2088,6 +2099,107 @@ func (x *UpdateNodeResponse) GetResult() WriteResult {
 	return WriteResult_WRITE_RESULT_UNSPECIFIED
 }
 
+// SetDrainEndRequest is the request of SetDrainEnd.
+type SetDrainEndRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name of the node or outpost. Required.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// How long the drain lasts from now, on the leader's clock. From 1s to 30 days; the default is 30 minutes.
+	Duration      *durationpb.Duration `protobuf:"bytes,2,opt,name=duration,proto3" json:"duration,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDrainEndRequest) Reset() {
+	*x = SetDrainEndRequest{}
+	mi := &file_muster_v1_node_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDrainEndRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDrainEndRequest) ProtoMessage() {}
+
+func (x *SetDrainEndRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDrainEndRequest.ProtoReflect.Descriptor instead.
+func (*SetDrainEndRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *SetDrainEndRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetDrainEndRequest) GetDuration() *durationpb.Duration {
+	if x != nil {
+		return x.Duration
+	}
+	return nil
+}
+
+// SetDrainEndResponse is the response of SetDrainEnd.
+type SetDrainEndResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's new drain_end_time.
+	DrainEndTime  *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=drain_end_time,json=drainEndTime,proto3" json:"drain_end_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDrainEndResponse) Reset() {
+	*x = SetDrainEndResponse{}
+	mi := &file_muster_v1_node_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDrainEndResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDrainEndResponse) ProtoMessage() {}
+
+func (x *SetDrainEndResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_node_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDrainEndResponse.ProtoReflect.Descriptor instead.
+func (*SetDrainEndResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *SetDrainEndResponse) GetDrainEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.DrainEndTime
+	}
+	return nil
+}
+
 // DeleteNodeRequest identifies the node to delete. Deletion revokes its certificate, so its agent needs a new token to rejoin.
 type DeleteNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2103,7 +2215,7 @@ type DeleteNodeRequest struct {
 
 func (x *DeleteNodeRequest) Reset() {
 	*x = DeleteNodeRequest{}
-	mi := &file_muster_v1_node_proto_msgTypes[17]
+	mi := &file_muster_v1_node_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2115,7 +2227,7 @@ func (x *DeleteNodeRequest) String() string {
 func (*DeleteNodeRequest) ProtoMessage() {}
 
 func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[17]
+	mi := &file_muster_v1_node_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2128,7 +2240,7 @@ func (x *DeleteNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{17}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DeleteNodeRequest) GetName() string {
@@ -2154,7 +2266,7 @@ type DeleteNodeResponse struct {
 
 func (x *DeleteNodeResponse) Reset() {
 	*x = DeleteNodeResponse{}
-	mi := &file_muster_v1_node_proto_msgTypes[18]
+	mi := &file_muster_v1_node_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2166,7 +2278,7 @@ func (x *DeleteNodeResponse) String() string {
 func (*DeleteNodeResponse) ProtoMessage() {}
 
 func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[18]
+	mi := &file_muster_v1_node_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2179,7 +2291,7 @@ func (x *DeleteNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{18}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{20}
 }
 
 // NodeLease is the stored state of a node's lease. It is written when a session opens and during sealing, but not on renewals.
@@ -2217,7 +2329,7 @@ type NodeLease struct {
 
 func (x *NodeLease) Reset() {
 	*x = NodeLease{}
-	mi := &file_muster_v1_node_proto_msgTypes[19]
+	mi := &file_muster_v1_node_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2341,7 @@ func (x *NodeLease) String() string {
 func (*NodeLease) ProtoMessage() {}
 
 func (x *NodeLease) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_node_proto_msgTypes[19]
+	mi := &file_muster_v1_node_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2354,7 @@ func (x *NodeLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLease.ProtoReflect.Descriptor instead.
 func (*NodeLease) Descriptor() ([]byte, []int) {
-	return file_muster_v1_node_proto_rawDescGZIP(), []int{19}
+	return file_muster_v1_node_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *NodeLease) GetState() LeaseState {
@@ -2326,7 +2438,7 @@ var File_muster_v1_node_proto protoreflect.FileDescriptor
 
 const file_muster_v1_node_proto_rawDesc = "" +
 	"\n" +
-	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\xd3\x02\n" +
+	"\x14muster/v1/node.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x15muster/v1/check.proto\x1a\x14muster/v1/meta.proto\x1a\x19muster/v1/placement.proto\x1a\x13muster/v1/pod.proto\"\x95\x03\n" +
 	"\x04Node\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12$\n" +
 	"\runschedulable\x18\x02 \x01(\bR\runschedulable\x12'\n" +
@@ -2337,7 +2449,8 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"session_up\x18\x06 \x01(\bR\tsessionUp\x12\x12\n" +
 	"\x04pods\x18\a \x01(\x05R\x04pods\x12\x19\n" +
 	"\bpod_cidr\x18\b \x01(\tR\apodCidr\x12(\n" +
-	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\"\xf5\f\n" +
+	"\x06taints\x18\x14 \x03(\v2\x10.muster.v1.TaintR\x06taints\x12@\n" +
+	"\x0edrain_end_time\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"\xf5\f\n" +
 	"\bNodeInfo\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
 	"\rguard_address\x18\x02 \x01(\tR\fguardAddress\x12%\n" +
@@ -2453,7 +2566,12 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\v2\x0f.muster.v1.NodeR\x04node\"i\n" +
 	"\x12UpdateNodeResponse\x12#\n" +
 	"\x04node\x18\x01 \x01(\v2\x0f.muster.v1.NodeR\x04node\x12.\n" +
-	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\"=\n" +
+	"\x06result\x18\x02 \x01(\x0e2\x16.muster.v1.WriteResultR\x06result\"_\n" +
+	"\x12SetDrainEndRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
+	"\bduration\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\bduration\"W\n" +
+	"\x13SetDrainEndResponse\x12@\n" +
+	"\x0edrain_end_time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\fdrainEndTime\"=\n" +
 	"\x11DeleteNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +
@@ -2531,14 +2649,15 @@ const file_muster_v1_node_proto_rawDesc = "" +
 	"\x17LEASE_STATE_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10LEASE_STATE_OPEN\x10\x01\x12\x17\n" +
 	"\x13LEASE_STATE_SEALING\x10\x02\x12\x16\n" +
-	"\x12LEASE_STATE_SEALED\x10\x032\xfa\x02\n" +
+	"\x12LEASE_STATE_SEALED\x10\x032\xc8\x03\n" +
 	"\vNodeService\x12@\n" +
 	"\aGetNode\x12\x19.muster.v1.GetNodeRequest\x1a\x1a.muster.v1.GetNodeResponse\x12F\n" +
 	"\tListNodes\x12\x1b.muster.v1.ListNodesRequest\x1a\x1c.muster.v1.ListNodesResponse\x12K\n" +
 	"\n" +
 	"WatchNodes\x12\x1c.muster.v1.WatchNodesRequest\x1a\x1d.muster.v1.WatchNodesResponse0\x01\x12I\n" +
 	"\n" +
-	"UpdateNode\x12\x1c.muster.v1.UpdateNodeRequest\x1a\x1d.muster.v1.UpdateNodeResponse\x12I\n" +
+	"UpdateNode\x12\x1c.muster.v1.UpdateNodeRequest\x1a\x1d.muster.v1.UpdateNodeResponse\x12L\n" +
+	"\vSetDrainEnd\x12\x1d.muster.v1.SetDrainEndRequest\x1a\x1e.muster.v1.SetDrainEndResponse\x12I\n" +
 	"\n" +
 	"DeleteNode\x12\x1c.muster.v1.DeleteNodeRequest\x1a\x1d.muster.v1.DeleteNodeResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
@@ -2555,7 +2674,7 @@ func file_muster_v1_node_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_node_proto_enumTypes = make([]protoimpl.EnumInfo, 10)
-var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_muster_v1_node_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
 var file_muster_v1_node_proto_goTypes = []any{
 	(Isolation)(0),                // 0: muster.v1.Isolation
 	(ImageMode)(0),                // 1: muster.v1.ImageMode
@@ -2584,74 +2703,81 @@ var file_muster_v1_node_proto_goTypes = []any{
 	(*WatchNodesResponse)(nil),    // 24: muster.v1.WatchNodesResponse
 	(*UpdateNodeRequest)(nil),     // 25: muster.v1.UpdateNodeRequest
 	(*UpdateNodeResponse)(nil),    // 26: muster.v1.UpdateNodeResponse
-	(*DeleteNodeRequest)(nil),     // 27: muster.v1.DeleteNodeRequest
-	(*DeleteNodeResponse)(nil),    // 28: muster.v1.DeleteNodeResponse
-	(*NodeLease)(nil),             // 29: muster.v1.NodeLease
-	nil,                           // 30: muster.v1.NodeInfo.LabelsEntry
-	nil,                           // 31: muster.v1.NodeInfo.VolumesEntry
-	(*ObjectMeta)(nil),            // 32: muster.v1.ObjectMeta
-	(*Taint)(nil),                 // 33: muster.v1.Taint
-	(*ResourceList)(nil),          // 34: muster.v1.ResourceList
-	(CheckHandler)(0),             // 35: muster.v1.CheckHandler
+	(*SetDrainEndRequest)(nil),    // 27: muster.v1.SetDrainEndRequest
+	(*SetDrainEndResponse)(nil),   // 28: muster.v1.SetDrainEndResponse
+	(*DeleteNodeRequest)(nil),     // 29: muster.v1.DeleteNodeRequest
+	(*DeleteNodeResponse)(nil),    // 30: muster.v1.DeleteNodeResponse
+	(*NodeLease)(nil),             // 31: muster.v1.NodeLease
+	nil,                           // 32: muster.v1.NodeInfo.LabelsEntry
+	nil,                           // 33: muster.v1.NodeInfo.VolumesEntry
+	(*ObjectMeta)(nil),            // 34: muster.v1.ObjectMeta
+	(*Taint)(nil),                 // 35: muster.v1.Taint
 	(*timestamppb.Timestamp)(nil), // 36: google.protobuf.Timestamp
-	(ChangeType)(0),               // 37: muster.v1.ChangeType
-	(WriteResult)(0),              // 38: muster.v1.WriteResult
-	(*durationpb.Duration)(nil),   // 39: google.protobuf.Duration
+	(*ResourceList)(nil),          // 37: muster.v1.ResourceList
+	(CheckHandler)(0),             // 38: muster.v1.CheckHandler
+	(ChangeType)(0),               // 39: muster.v1.ChangeType
+	(WriteResult)(0),              // 40: muster.v1.WriteResult
+	(*durationpb.Duration)(nil),   // 41: google.protobuf.Duration
 }
 var file_muster_v1_node_proto_depIdxs = []int32{
-	32, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
+	34, // 0: muster.v1.Node.meta:type_name -> muster.v1.ObjectMeta
 	11, // 1: muster.v1.Node.info:type_name -> muster.v1.NodeInfo
 	16, // 2: muster.v1.Node.status:type_name -> muster.v1.NodeStatus
-	29, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
-	33, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
-	30, // 5: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
-	34, // 6: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
-	34, // 7: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
-	0,  // 8: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
-	1,  // 9: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
-	2,  // 10: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
-	15, // 11: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
-	13, // 12: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
-	14, // 13: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
-	35, // 14: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
-	31, // 15: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
-	12, // 16: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
-	3,  // 17: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
-	36, // 18: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
-	5,  // 19: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
-	4,  // 20: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
-	18, // 21: muster.v1.NodeStatus.paths:type_name -> muster.v1.NodePaths
-	36, // 22: muster.v1.NodeStatus.partition_time:type_name -> google.protobuf.Timestamp
-	6,  // 23: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
-	8,  // 24: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
-	7,  // 25: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
-	17, // 26: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
-	10, // 27: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
-	10, // 28: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
-	37, // 29: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
-	10, // 30: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
-	10, // 31: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
-	10, // 32: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
-	38, // 33: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
-	9,  // 34: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
-	39, // 35: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
-	39, // 36: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
-	39, // 37: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
-	19, // 38: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
-	21, // 39: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
-	23, // 40: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
-	25, // 41: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
-	27, // 42: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
-	20, // 43: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
-	22, // 44: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
-	24, // 45: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
-	26, // 46: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
-	28, // 47: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
-	43, // [43:48] is the sub-list for method output_type
-	38, // [38:43] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	31, // 3: muster.v1.Node.lease:type_name -> muster.v1.NodeLease
+	35, // 4: muster.v1.Node.taints:type_name -> muster.v1.Taint
+	36, // 5: muster.v1.Node.drain_end_time:type_name -> google.protobuf.Timestamp
+	32, // 6: muster.v1.NodeInfo.labels:type_name -> muster.v1.NodeInfo.LabelsEntry
+	37, // 7: muster.v1.NodeInfo.allocatable:type_name -> muster.v1.ResourceList
+	37, // 8: muster.v1.NodeInfo.capacity:type_name -> muster.v1.ResourceList
+	0,  // 9: muster.v1.NodeInfo.isolation:type_name -> muster.v1.Isolation
+	1,  // 10: muster.v1.NodeInfo.images:type_name -> muster.v1.ImageMode
+	2,  // 11: muster.v1.NodeInfo.network:type_name -> muster.v1.NetworkMode
+	15, // 12: muster.v1.NodeInfo.stored_images:type_name -> muster.v1.NodeImage
+	13, // 13: muster.v1.NodeInfo.reserved_ports:type_name -> muster.v1.ReservedPorts
+	14, // 14: muster.v1.NodeInfo.host_policy:type_name -> muster.v1.HostPolicy
+	38, // 15: muster.v1.NodeInfo.check_handlers:type_name -> muster.v1.CheckHandler
+	33, // 16: muster.v1.NodeInfo.volumes:type_name -> muster.v1.NodeInfo.VolumesEntry
+	12, // 17: muster.v1.NodeInfo.shared:type_name -> muster.v1.SharedStorage
+	3,  // 18: muster.v1.NodeStatus.verdict:type_name -> muster.v1.NodeVerdict
+	36, // 19: muster.v1.NodeStatus.since:type_name -> google.protobuf.Timestamp
+	5,  // 20: muster.v1.NodeStatus.unreachable_reason:type_name -> muster.v1.UnreachableReason
+	4,  // 21: muster.v1.NodeStatus.member:type_name -> muster.v1.MemberState
+	18, // 22: muster.v1.NodeStatus.paths:type_name -> muster.v1.NodePaths
+	36, // 23: muster.v1.NodeStatus.partition_time:type_name -> google.protobuf.Timestamp
+	6,  // 24: muster.v1.BlockedPath.path:type_name -> muster.v1.NodePath
+	8,  // 25: muster.v1.BlockedPath.direction:type_name -> muster.v1.PathDirection
+	7,  // 26: muster.v1.BlockedPath.outcome:type_name -> muster.v1.PathOutcome
+	17, // 27: muster.v1.NodePaths.blocked:type_name -> muster.v1.BlockedPath
+	10, // 28: muster.v1.GetNodeResponse.node:type_name -> muster.v1.Node
+	10, // 29: muster.v1.ListNodesResponse.nodes:type_name -> muster.v1.Node
+	39, // 30: muster.v1.WatchNodesResponse.type:type_name -> muster.v1.ChangeType
+	10, // 31: muster.v1.WatchNodesResponse.node:type_name -> muster.v1.Node
+	10, // 32: muster.v1.UpdateNodeRequest.node:type_name -> muster.v1.Node
+	10, // 33: muster.v1.UpdateNodeResponse.node:type_name -> muster.v1.Node
+	40, // 34: muster.v1.UpdateNodeResponse.result:type_name -> muster.v1.WriteResult
+	41, // 35: muster.v1.SetDrainEndRequest.duration:type_name -> google.protobuf.Duration
+	36, // 36: muster.v1.SetDrainEndResponse.drain_end_time:type_name -> google.protobuf.Timestamp
+	9,  // 37: muster.v1.NodeLease.state:type_name -> muster.v1.LeaseState
+	41, // 38: muster.v1.NodeLease.ttl:type_name -> google.protobuf.Duration
+	41, // 39: muster.v1.NodeLease.certainty:type_name -> google.protobuf.Duration
+	41, // 40: muster.v1.NodeLease.remaining:type_name -> google.protobuf.Duration
+	19, // 41: muster.v1.NodeService.GetNode:input_type -> muster.v1.GetNodeRequest
+	21, // 42: muster.v1.NodeService.ListNodes:input_type -> muster.v1.ListNodesRequest
+	23, // 43: muster.v1.NodeService.WatchNodes:input_type -> muster.v1.WatchNodesRequest
+	25, // 44: muster.v1.NodeService.UpdateNode:input_type -> muster.v1.UpdateNodeRequest
+	27, // 45: muster.v1.NodeService.SetDrainEnd:input_type -> muster.v1.SetDrainEndRequest
+	29, // 46: muster.v1.NodeService.DeleteNode:input_type -> muster.v1.DeleteNodeRequest
+	20, // 47: muster.v1.NodeService.GetNode:output_type -> muster.v1.GetNodeResponse
+	22, // 48: muster.v1.NodeService.ListNodes:output_type -> muster.v1.ListNodesResponse
+	24, // 49: muster.v1.NodeService.WatchNodes:output_type -> muster.v1.WatchNodesResponse
+	26, // 50: muster.v1.NodeService.UpdateNode:output_type -> muster.v1.UpdateNodeResponse
+	28, // 51: muster.v1.NodeService.SetDrainEnd:output_type -> muster.v1.SetDrainEndResponse
+	30, // 52: muster.v1.NodeService.DeleteNode:output_type -> muster.v1.DeleteNodeResponse
+	47, // [47:53] is the sub-list for method output_type
+	41, // [41:47] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_node_proto_init() }
@@ -2669,7 +2795,7 @@ func file_muster_v1_node_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_node_proto_rawDesc), len(file_muster_v1_node_proto_rawDesc)),
 			NumEnums:      10,
-			NumMessages:   22,
+			NumMessages:   24,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,11 +19,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	NodeService_GetNode_FullMethodName    = "/muster.v1.NodeService/GetNode"
-	NodeService_ListNodes_FullMethodName  = "/muster.v1.NodeService/ListNodes"
-	NodeService_WatchNodes_FullMethodName = "/muster.v1.NodeService/WatchNodes"
-	NodeService_UpdateNode_FullMethodName = "/muster.v1.NodeService/UpdateNode"
-	NodeService_DeleteNode_FullMethodName = "/muster.v1.NodeService/DeleteNode"
+	NodeService_GetNode_FullMethodName     = "/muster.v1.NodeService/GetNode"
+	NodeService_ListNodes_FullMethodName   = "/muster.v1.NodeService/ListNodes"
+	NodeService_WatchNodes_FullMethodName  = "/muster.v1.NodeService/WatchNodes"
+	NodeService_UpdateNode_FullMethodName  = "/muster.v1.NodeService/UpdateNode"
+	NodeService_SetDrainEnd_FullMethodName = "/muster.v1.NodeService/SetDrainEnd"
+	NodeService_DeleteNode_FullMethodName  = "/muster.v1.NodeService/DeleteNode"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -40,6 +41,9 @@ type NodeServiceClient interface {
 	WatchNodes(ctx context.Context, in *WatchNodesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchNodesResponse], error)
 	// Replaces a node's labels, annotations, taints and "unschedulable" flag.
 	UpdateNode(ctx context.Context, in *UpdateNodeRequest, opts ...grpc.CallOption) (*UpdateNodeResponse, error)
+	// Sets the drain_end_time of a cordoned node, and replaces an earlier one. It evicts no pod: "muster drain" calls it after the
+	// evictions. Fails with NotFound (NOT_FOUND), or with FailedPrecondition (NOT_CORDONED).
+	SetDrainEnd(ctx context.Context, in *SetDrainEndRequest, opts ...grpc.CallOption) (*SetDrainEndResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error)
 }
@@ -101,6 +105,16 @@ func (c *nodeServiceClient) UpdateNode(ctx context.Context, in *UpdateNodeReques
 	return out, nil
 }
 
+func (c *nodeServiceClient) SetDrainEnd(ctx context.Context, in *SetDrainEndRequest, opts ...grpc.CallOption) (*SetDrainEndResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetDrainEndResponse)
+	err := c.cc.Invoke(ctx, NodeService_SetDrainEnd_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *nodeServiceClient) DeleteNode(ctx context.Context, in *DeleteNodeRequest, opts ...grpc.CallOption) (*DeleteNodeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteNodeResponse)
@@ -125,6 +139,9 @@ type NodeServiceServer interface {
 	WatchNodes(*WatchNodesRequest, grpc.ServerStreamingServer[WatchNodesResponse]) error
 	// Replaces a node's labels, annotations, taints and "unschedulable" flag.
 	UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error)
+	// Sets the drain_end_time of a cordoned node, and replaces an earlier one. It evicts no pod: "muster drain" calls it after the
+	// evictions. Fails with NotFound (NOT_FOUND), or with FailedPrecondition (NOT_CORDONED).
+	SetDrainEnd(context.Context, *SetDrainEndRequest) (*SetDrainEndResponse, error)
 	// Deletes a node. Fails with FailedPrecondition (NODE_IN_USE) if the node has a session or pods.
 	DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
@@ -148,6 +165,9 @@ func (UnimplementedNodeServiceServer) WatchNodes(*WatchNodesRequest, grpc.Server
 }
 func (UnimplementedNodeServiceServer) UpdateNode(context.Context, *UpdateNodeRequest) (*UpdateNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateNode not implemented")
+}
+func (UnimplementedNodeServiceServer) SetDrainEnd(context.Context, *SetDrainEndRequest) (*SetDrainEndResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetDrainEnd not implemented")
 }
 func (UnimplementedNodeServiceServer) DeleteNode(context.Context, *DeleteNodeRequest) (*DeleteNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteNode not implemented")
@@ -238,6 +258,24 @@ func _NodeService_UpdateNode_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_SetDrainEnd_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetDrainEndRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).SetDrainEnd(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_SetDrainEnd_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).SetDrainEnd(ctx, req.(*SetDrainEndRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _NodeService_DeleteNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteNodeRequest)
 	if err := dec(in); err != nil {
@@ -274,6 +312,10 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateNode",
 			Handler:    _NodeService_UpdateNode_Handler,
+		},
+		{
+			MethodName: "SetDrainEnd",
+			Handler:    _NodeService_SetDrainEnd_Handler,
 		},
 		{
 			MethodName: "DeleteNode",

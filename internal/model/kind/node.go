@@ -31,6 +31,7 @@ var Node = declare(declaration[*spec.Node, *musterv1.Node]{
 		{"PODS", always, func(n *musterv1.Node) string { return fmt.Sprint(n.GetPods()) }},
 		{"ISOLATION", always, func(n *musterv1.Node) string { return display.OrNone(wire.Text(n.GetInfo().GetIsolation())) }},
 		ageColumn[*musterv1.Node](),
+		{"DRAIN-END", always, display.DrainEnd},
 		{"ADDRESS", wide, func(n *musterv1.Node) string { return display.OrNone(n.GetInfo().GetAddress()) }},
 		{"MEMBER", wide, func(n *musterv1.Node) string { return display.OrNone(wire.Text(n.GetStatus().GetMember())) }},
 		{"SINCE", wide, func(n *musterv1.Node) string { return display.Age(n.GetStatus().GetSince()) }},

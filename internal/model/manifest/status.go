@@ -2,6 +2,7 @@ package manifest
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -128,7 +129,7 @@ func EncodeNode(n *spec.Node, state *NodeState) JSON {
 			"conditions": each(state.conditions(), encodeCondition), "addresses": addresses, "allocatable": allocatable, "capacity": capacity,
 			"images":   each(info.StoredImages, func(i *spec.NodeImage) JSON { return JSON{"names": i.Names, "sizeBytes": i.SizeBytes} }),
 			"nodeInfo": nonEmpty(JSON{"architecture": info.Arch, "operatingSystem": info.OS, "kernelVersion": info.Kernel, "bootID": info.BootID}),
-			"muster":   state.musterStatus(),
+			"muster":   state.musterStatus(n.DrainEndTime),
 		}),
 	}
 }
@@ -164,7 +165,7 @@ func (n *NodeState) conditions() []spec.Condition {
 	return all
 }
 
-func (n *NodeState) musterStatus() JSON {
+func (n *NodeState) musterStatus(drainEnd time.Time) JSON {
 	info := &n.Info
 	session := "down"
 	if n.SessionUp {
@@ -177,6 +178,7 @@ func (n *NodeState) musterStatus() JSON {
 		"since": timestamp(n.Status.Since), "cause": n.Status.Cause, "lease_ttl_ms": n.Lease.TTL.Milliseconds(),
 		"images": info.Images, "no_images": info.NoImages, "no_space_for": info.NoSpaceFor,
 		"network": info.Network, "version": info.Version, "guard": info.GuardAddress, "gossip": info.GossipAddress, "http": info.HTTPAddress,
+		"drain_end": timestamp(drainEnd),
 	})
 }
 

@@ -2,6 +2,7 @@ package spec
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -15,6 +16,24 @@ type Node struct {
 	Unschedulable bool
 	// Taints repel pods that do not tolerate them. A node has at most 64.
 	Taints []Taint
+	// DrainEndTime is when the planned work on the node's machine ends. Until then, neither the node nor a coordinator at its address
+	// raises an alert. It is zero unless the node is Unschedulable. It stays after it has passed, so that a drain never renews itself.
+	DrainEndTime time.Time `json:",omitzero"`
+}
+
+const (
+	// DefaultDrainTime is how long a machine may be away after its drain. It is enough for an upgrade of the system and a slow reboot.
+	DefaultDrainTime = 30 * time.Minute
+	// MaxDrainTime limits a drain, so that a mistyped duration can't hide a machine for good.
+	MaxDrainTime = 30 * 24 * time.Hour
+)
+
+// ValidateDrainTime returns an error unless a drain may last for d.
+func ValidateDrainTime(d time.Duration) error {
+	if d < time.Second || d > MaxDrainTime {
+		return errors.New("must be from 1s to 720h (30 days)")
+	}
+	return nil
 }
 
 // NodeInfo is the information that an agent reports about its node.
@@ -300,6 +319,14 @@ type Failover struct {
 	Time     time.Time
 	Epoch    int64
 	Phases   FailoverPhases
+}
+
+// FollowsLoss reports whether the pod has moved because its node stopped being Ready at the given time. A node that shuts down moves its
+// pods shortly before its verdict changes, so the moves from the minute before that time count too.
+func (f *Failover) FollowsLoss(lost time.Time) bool {
+	planned := f.Cause == "drain" || f.Cause == "move"
+	judged := f.Time.Add(f.Phases.Detect + f.Phases.Confirm)
+	return !planned && lost.Sub(judged) < time.Minute
 }
 
 // FailoverPhases contains the duration of each phase of a failover. The duration is negative if the failover did not reach that phase.

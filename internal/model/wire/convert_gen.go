@@ -564,6 +564,7 @@ func (c *decoding) node(context *parser, source *v11.Node) *spec.Node {
 				specNode.Taints[i] = c.pMusterv1TaintToSpecTaint((*source).Taints[i], context)
 			}
 		}
+		specNode.DrainEndTime = decodeTime(context, (*source).DrainEndTime)
 		pSpecNode = &specNode
 	}
 	return pSpecNode
@@ -3222,6 +3223,7 @@ func (c *encoding) node(source *spec.Node) *v11.Node {
 		musterv1Node.Meta = c.meta((*source).Meta)
 		musterv1Node.Unschedulable = (*source).Unschedulable
 		musterv1Node.Taints = c.taints((*source).Taints)
+		musterv1Node.DrainEndTime = encodeTime((*source).DrainEndTime)
 		pMusterv1Node = &musterv1Node
 	}
 	return pMusterv1Node

@@ -46,6 +46,20 @@ func NodeStatus(n *musterv1.Node) string {
 	return text
 }
 
+// DrainEnd returns the end of a node's drain in the local time zone, without a space, or "<none>".
+func DrainEnd(n *musterv1.Node) string {
+	if n.GetDrainEndTime() == nil {
+		return OrNone("")
+	}
+	return n.GetDrainEndTime().AsTime().Local().Format(time.RFC3339)
+}
+
+// DrainNote returns a sentence about the end of a node's drain, in the time zone of end. It does not say whether the end has passed,
+// because only the leader's clock decides that.
+func DrainNote(node string, end time.Time) string {
+	return fmt.Sprintf("node/%s raises no alert until %s, the end of its drain", node, end.Format(time.RFC3339))
+}
+
 // NetworkBlocked returns the message of the node condition NetworkBlocked, or "" if the node does not have that condition. A node has the
 // condition if the tests of one of its network ports keep failing.
 func NetworkBlocked(n *musterv1.Node) string { return n.GetStatus().GetPaths().GetMessage() }
