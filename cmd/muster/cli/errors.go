@@ -81,6 +81,7 @@ var hints = map[string]string{
 	"NODE_IN_USE": "stop its agent, let its pods move if it has any, and delete it again. " +
 		`"muster describe node NAME" lists the pods, and "muster why POD" says how to free one`,
 	"NOT_BOUND":            `"muster describe pod NAME" shows why it is not scheduled`,
+	"NOT_CORDONED":         `the node was uncordoned during the drain: run "muster drain" again`,
 	"NOT_FROZEN":           `there is nothing to resume: "muster status" shows the state of the cluster`,
 	"NOT_DEFERRED":         `there is nothing to resume: "muster get deployments -o wide" shows "deferring" while restarts are deferred`,
 	"NODE_UNREACHABLE":     `"muster get nodes" shows its status; try again once it is Ready`,

@@ -88,13 +88,14 @@ func (n *node) copyTo(outpost *musterv1.Node) bool {
 		meta.Labels[zoneLabel] = zone
 	}
 	// An annotation turns off the outpost's alerts. The operator must remove this annotation only if the operator has set it, and not if
-	// an admin has. To remember that it has set the annotation, the operator also sets outpost.Unschedulable. That field has no other
-	// effect, because an outpost runs no pods.
+	// an admin has. To remember that it has set the annotation, the operator also sets outpost.Unschedulable. "muster drain" sets only
+	// that field, and the operator must not end such a drain.
+	mutedByOperator := outpost.Unschedulable && meta.Annotations[spec.AnnotationAlert] == "false"
 	switch {
 	case n.Spec.Unschedulable && meta.Annotations[spec.AnnotationAlert] == "":
 		outpost.Unschedulable = true
 		proto.Merge(meta, &musterv1.ObjectMeta{Annotations: map[string]string{spec.AnnotationAlert: "false"}})
-	case !n.Spec.Unschedulable && outpost.Unschedulable:
+	case !n.Spec.Unschedulable && mutedByOperator:
 		outpost.Unschedulable = false
 		delete(meta.Annotations, spec.AnnotationAlert)
 	}

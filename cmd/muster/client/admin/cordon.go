@@ -16,11 +16,14 @@ import (
 // cordonCommand returns "muster cordon" or, if unschedulable is false, "muster uncordon".
 func cordonCommand(o *command.Options, unschedulable bool) *cobra.Command {
 	verb, short := "uncordon", "Mark nodes as schedulable"
+	long := short + ", and end their drains."
 	if unschedulable {
 		verb, short = "cordon", "Mark nodes as unschedulable"
+		long = short + `. The cordon of an empty node counts as a drain: the machine may be away for 30 minutes
+without an alert. See "muster drain".`
 	}
 	cmd := &cobra.Command{
-		Use: verb + " NODE…", Short: short, Args: cobra.MinimumNArgs(1),
+		Use: verb + " NODE…", Short: short, Long: long, Args: cobra.MinimumNArgs(1),
 		Example: "  muster " + verb + " node-1",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
 			for _, arg := range args {

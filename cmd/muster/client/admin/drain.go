@@ -20,6 +20,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/reason"
@@ -31,6 +32,7 @@ const drainInterval = time.Second
 
 type drainFlags struct {
 	dryRun   string
+	duration time.Duration
 	emptyDir bool
 	force    bool
 	grace    int64
@@ -45,17 +47,24 @@ func drainCommand(o *command.Options) *cobra.Command {
 another node and keep their name and UID. Finished pods and the pods of DaemonSets stay. "muster uncordon" makes
 the node schedulable again.
 
+After the evictions, the machine may be away for 30 minutes, or as long as --for says. Until then, or until
+"muster uncordon", neither the node nor a coordinator at its address raises an alert. Run the command again to set
+a new end. It also works for an outpost.
+
 If a pod would lose its data, the command names it and evicts nothing. See --delete-emptydir-data and --force.
 
 Evictions that a disruption budget blocks are retried until --timeout. If pods remain, the command prints the reasons
 and exits with status 1.`,
-		Example: "  muster drain node-1\n  muster drain node-1 --timeout 5m",
+		Example: "  muster drain node-1\n  muster drain node-1 --timeout 5m\n  muster drain node-1 --for 4h",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.grace < -1 {
 				return cli.Usagef("--grace-period %d: must be at least 0, or -1 for each pod's grace period", f.grace)
 			}
 			if f.dryRun != "none" && f.dryRun != "server" {
 				return cli.Usagef("--dry-run=%s: want server", f.dryRun)
+			}
+			if err := spec.ValidateDrainTime(f.duration); err != nil {
+				return cli.Usagef("--for %v: %v", f.duration, err)
 			}
 			return runDrain(cmd.Context(), o, f, args)
 		},
@@ -64,6 +73,7 @@ and exits with status 1.`,
 	fl.StringVar(&f.dryRun, "dry-run", "none", "none, or server to show which pods would be evicted without changing anything")
 	fl.Lookup("dry-run").NoOptDefVal = "server"
 	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
+	fl.DurationVar(&f.duration, "for", spec.DefaultDrainTime, "how long the machine may be away without an alert, from 1s to 720h")
 	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
 	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
 	fl.BoolVar(&f.force, "force", false, "also evict pods with the failover class stay whose hostPath or emptyDir data would stay behind")
@@ -163,16 +173,44 @@ func (d *drain) run(ctx context.Context) error {
 			}
 			fmt.Fprintf(d.o.Env.Stdout, "node/%s drained (server dry run)\n", d.node)
 			return nil
-		case err == nil && len(last.all()) == 0:
-			fmt.Fprintf(d.o.Env.Stdout, "node/%s drained\n", d.node)
-			return nil
 		case err == nil && len(last.leaving)+len(last.refused) == 0:
-			return d.report(last, "and cannot be evicted")
+			err := d.setEnd(ctx)
+			if err == nil {
+				return d.reportEnd(last)
+			}
+			if status.Code(err) != codes.Unavailable {
+				return d.timedOut(ctx, last, err)
+			}
 		}
 		if !wake.Sleep(ctx, drainInterval) {
 			return d.timedOut(ctx, last, ctx.Err())
 		}
 	}
+}
+
+// setEnd stores and prints until when the machine may be away. It is called after the evictions, even if some pods can't be evicted:
+// the user may reboot the machine with them.
+func (d *drain) setEnd(ctx context.Context) error {
+	r, err := d.c.Nodes.SetDrainEnd(ctx, &musterv1.SetDrainEndRequest{Name: d.node, Duration: durationpb.New(d.flags.duration)})
+	// A drain is often the first step of an upgrade, so it must also succeed with an older coordinator.
+	if status.Code(err) == codes.Unimplemented {
+		fmt.Fprintln(d.o.Env.Stderr, "Warning: the coordinator is too old to store the end of a drain, so the machine may raise an alert")
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(d.o.Env.Stdout, display.DrainNote(d.node, r.GetDrainEndTime().AsTime().Local()))
+	return nil
+}
+
+// reportEnd prints the result of a drain that has evicted all the pods that it can.
+func (d *drain) reportEnd(l remaining) error {
+	if len(l.stuck) > 0 {
+		return d.report(l, "and cannot be evicted")
+	}
+	fmt.Fprintf(d.o.Env.Stdout, "node/%s drained\n", d.node)
+	return nil
 }
 
 // timedOut prints the remaining pods if --timeout has expired. Otherwise it returns err. A DeadlineExceeded error from the server

@@ -48,7 +48,8 @@ func Why(ctx context.Context, o *command.Options, c *object.Client, name string)
 			fmt.Fprintln(o.Env.Stdout)
 		}
 		history := r.GetHistory()
-		explainTarget(o.Env.Stdout, t, append(targetNotes(t, history.GetOutages()), deliveryNotes(ctx, c, t, history.GetTransitions())...))
+		notes := slices.Concat(targetNotes(t, history.GetOutages()), drainNotes(ctx, c, t), deliveryNotes(ctx, c, t, history.GetTransitions()))
+		explainTarget(o.Env.Stdout, t, notes)
 	}
 	// Ignore an error here. If the alert service fails, deliveryNotes has already reported that.
 	if r, err := c.Alerts.ListReceivers(ctx, &musterv1.ListReceiversRequest{}); err == nil && display.ReceiverNames(r.GetReceivers()) == nil {
@@ -113,6 +114,21 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 		if was.GetEndTime() != nil && was.GetStartTime().AsTime().Before(t.GetSince().AsTime()) {
 			return append(notes, fmt.Sprintf("The last outage began at %s and lasted %s. %s", clockTime(was.GetStartTime()),
 				display.Duration(was.GetDuration().AsDuration()), display.OutageReason(was)))
+		}
+	}
+	return notes
+}
+
+// drainNotes returns a sentence for each drained node that has no vote on a target.
+func drainNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget) (notes []string) {
+	for _, v := range t.GetVotes() {
+		if v.GetVote() != musterv1.Vote_VOTE_MISSING {
+			continue
+		}
+		// The note is only an addition to the vote, so a node that can't be read gets none.
+		r, _ := c.Nodes.GetNode(ctx, &musterv1.GetNodeRequest{Name: v.GetNode()})
+		if end := r.GetNode().GetDrainEndTime(); end != nil {
+			notes = append(notes, display.DrainNote(v.GetNode(), end.AsTime().Local())+".")
 		}
 	}
 	return notes

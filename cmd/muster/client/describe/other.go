@@ -25,6 +25,7 @@ func (d *description) node(n *musterv1.Node, pods []*musterv1.Pod, late *musterv
 	d.meta(n.GetMeta())
 	d.line(0, "Verdict", fmt.Sprintf("%s since %s", display.NodeVerdict(s.GetVerdict()), timeAndAge(s.GetSince())))
 	d.optional(0, "Cause", s.GetCause())
+	d.optional(0, "Drain End", display.LocalTime(n.GetDrainEndTime()))
 	handlers := output.Map(f.GetCheckHandlers(), func(h musterv1.CheckHandler) string { return wire.Text(h) })
 	d.optional(0, "Check Handlers", strings.Join(handlers, ", "))
 	if f.GetOutpost() {
