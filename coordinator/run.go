@@ -426,6 +426,7 @@ func (r *run) awaitShutdown(ctx context.Context) error {
 			t.checks.Save(r.work)
 		}
 		if t != nil && !t.handOverForShutdown() {
+			r.announceTermEnd(r.work)
 			extending, cancel := context.WithTimeout(r.work, extendTimeout)
 			extended = t.leases.ExtendForShutdown(extending)
 			cancel()

@@ -101,6 +101,9 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	g.Go(func() error {
 		cause := awaitChange(ctx)
 		t.checks.Save(ctx)
+		if cause != nil {
+			r.announceTermEnd(ctx)
+		}
 		elected.End(cause)
 		return nil
 	})
@@ -126,7 +129,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	if len(r.peers.Addresses()) > 1 {
 		t.recorder.Record(spec.ObjectRef{Kind: "Coordinator", Name: r.cfg.Name}, spec.EventNormal, "LeaderElection", r.cfg.Name+" became leader")
 	}
-	spawn(ctx, g, t.leader.Run, t.leader.MeasureLag, t.facts.Run, t.api.LogMissingReceiver)
+	spawn(ctx, g, t.leader.Run, t.leader.MeasureLag, t.facts.Run, t.api.LogMissingReceiver, t.api.BeginDrains)
 	r.term.Store(t)
 	wake.Notify(r.firstTerm)
 	close(indexed)
@@ -172,7 +175,7 @@ func (t *term) buildFollowers() {
 		return slices.ContainsFunc(t.peers.Members(), func(m peers.Member) bool { return m.Name == name })
 	})
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
-		Admit: t.admit, Nodes: func() (int, bool) {
+		Admit: t.admit, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
 			queued := time.Now()
 			// If this coordinator is busy, lease renewals wait in the queue for reads from agents (t.gate). Wait in the same queue, so that those
 			// renewals pass first. Then add the waiting time to the allowed age of a renewal, so that the nodes do not count as late.
@@ -180,6 +183,13 @@ func (t *term) buildFollowers() {
 			return t.leases.Renewing(failover.MaxRenewalAge + time.Since(queued))
 		},
 	})
+}
+
+// announceTermEnd tells the next leader that this one ends its term on purpose. It does nothing unless this coordinator leads.
+func (r *run) announceTermEnd(ctx context.Context) {
+	if t := r.term.Load(); t != nil {
+		t.facts.EndInOrder(ctx)
+	}
 }
 
 // handOverForShutdown hands the leadership to another coordinator, if the cluster can keep serving without this one. It reports
@@ -240,6 +250,7 @@ func (t *term) buildAlerter() {
 	}
 	t.facts = facts.New(facts.Deps{
 		Off: !t.settings.Alerts.ClusterAlerts, PlannedStart: t.cfg.PlannedStart, Store: t.store, Cache: t.cache, Log: t.log,
+		Self:    rules.Coordinator{Name: t.cfg.Name, Host: t.host, IPs: t.names.Known(t.host)},
 		Control: t.controlFacts, ReportGaps: t.checks.ReportGaps,
 		Why: func(ctx context.Context, pod spec.ObjectName) string { return t.api.Why(ctx, pod) },
 	})
@@ -255,6 +266,9 @@ func (t *term) buildAlerter() {
 
 func (t *term) controlFacts(ctx context.Context) rules.Control {
 	control := t.followers.Facts()
+	for i, coordinator := range control.Coordinators {
+		control.Coordinators[i].IPs = t.names.Known(coordinator.Host)
+	}
 	control.Frozen = t.leader.Frozen()
 	control.SplitGroups, control.SplitNodes = t.leader.Split()
 	control.CAExpiry = t.authority.CA().NotAfter
@@ -346,7 +360,7 @@ func (t *term) buildAPI() *api.API {
 
 // warnings returns the problems that "muster status" shows in addition to those in the store and those of the alerter.
 func (t *term) warnings() []string {
-	warnings := t.followers.ClockWarnings()
+	warnings := append(t.followers.ClockWarnings(), t.facts.Warnings()...)
 	if notice := t.restoreNotice(); notice != "" {
 		warnings = append(warnings, notice)
 	}

@@ -68,6 +68,8 @@ type Alerter struct {
 	loaded map[rules.Key][]byte
 	// evaluated is when the rules last finished.
 	evaluated time.Time
+	// leaderFlaps is a copy of rules.Evaluation.LeaderFlaps.
+	leaderFlaps bool
 }
 
 // New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a failing receiver.
@@ -136,6 +138,7 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.evaluated = time.Now()
+	a.leaderFlaps = e.LeaderFlaps
 	a.failingReceiversLocked(e, first)
 	for key, state := range e.Changed {
 		a.queueLocked(key, state)

@@ -22,6 +22,9 @@ const (
 	// The heartbeat (a periodic call to an outside watchdog) must stop if alerts would not reach a person. maxWait is how long a notification
 	// may stay undelivered before the heartbeat stops. maxStuck is how long the rules may go without finishing a run before it stops.
 	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
+	// minSteadyTerm is how long a term must last before it sends a heartbeat, if the leader changes too often. A shorter term may end
+	// before the nodes have voted, so it does not show that muster watches the targets.
+	minSteadyTerm = time.Minute
 	// stoppedPause is the time between two tests of whether a stopped heartbeat can continue.
 	stoppedPause = 10 * time.Second
 )
@@ -133,6 +136,9 @@ func (a *Alerter) heartbeatProblem() string {
 	defer a.mu.Unlock()
 	if time.Since(a.evaluated) > maxStuck {
 		return stopped + "the rules for alerts are stuck"
+	}
+	if a.leaderFlaps && time.Since(a.started) < minSteadyTerm {
+		return stopped + "the leader changes too often, and this term is less than a minute old"
 	}
 	for key, r := range a.records {
 		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no person. The

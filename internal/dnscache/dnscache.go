@@ -146,6 +146,18 @@ func (c *Cache) Refresh(ctx context.Context, host string) {
 	}
 }
 
+// Known returns the last IP addresses of a host, as text. It never asks DNS, and returns nil for a host that the cache does not keep.
+func (c *Cache) Known(host string) (ips []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.names[host]; e != nil {
+		for _, address := range e.addresses {
+			ips = append(ips, address.Unmap().String())
+		}
+	}
+	return ips
+}
+
 // hostOf returns the cached host that a DNS question asks for, or "" if there is none. It ignores hosts that have no addresses yet.
 func (c *Cache) hostOf(question string) string {
 	c.mu.Lock()

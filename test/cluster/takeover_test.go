@@ -481,7 +481,8 @@ func (m *machines) mustRepeatAlertsUnchanged() {
 		m.noError(json.Unmarshal([]byte(body), &message))
 		for _, a := range message.Alerts {
 			check, text := a.Labels["check"], fmt.Sprint(a)
-			if a.Labels["node"]+a.Labels["coordinator"] != "" { // the machines of a long run do flap
+			// The machines and the leader do flap in this test.
+			if a.Labels["node"]+a.Labels["coordinator"] != "" || a.Labels["alertname"] == "LeaderFlapping" {
 				continue
 			}
 			first[check] = cmp.Or(first[check], text)

@@ -13,6 +13,10 @@ var clusterAlertMutants = []mutant{
 	{"cluster-alerts", "coordinator/alert/facts/objects.go", `if maps.Equal(before, `, `if before != nil || maps.Equal(before, `},
 	// Several rollouts count as flapping.
 	{"cluster-alerts", "coordinator/alert/facts/objects.go", `meta.UID, meta.Generation`, `meta.UID`},
-	// A drained node counts as lost.
-	{"cluster-alerts", "coordinator/alert/facts/objects.go", `move.Cause == "drain"`, `false`},
+	// A drain never ends.
+	{"cluster-alerts", "coordinator/alert/facts/drains.go", `!now.Before(node.DrainEndTime)`, `false`},
+	// A series of takeovers loses the progress of the waits.
+	{"cluster-alerts", "coordinator/alert/facts/facts.go", `interval = quickSaveInterval`, ``},
+	// An orderly hand-over counts for LeaderFlapping.
+	{"cluster-alerts", "coordinator/alert/facts/terms.go", `terms.EndsInOrder = written != nil`, ``},
 }

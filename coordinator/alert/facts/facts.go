@@ -2,7 +2,8 @@
 // next leader.
 //
 // An evaluation reads only the store's cache and the results of background work, so neither the store nor an agent can block it.
-// objects.go finds the nodes and workloads with problems, and network.go the nodes with blocked paths.
+// objects.go finds the nodes and workloads with problems, network.go the nodes with blocked paths, and drains.go the planned work.
+// terms.go keeps the history of the leadership.
 package facts
 
 import (
@@ -25,8 +26,9 @@ import (
 
 const (
 	// saveInterval is the time between two writes of the rules' timers (rules.Wait), which track how long each problem has
-	// lasted. After a change of the leader, the timers lose at most this much time.
-	saveInterval = 10 * time.Second
+	// lasted. After a change of the leader, the timers lose at most this much time. quickSaveInterval replaces it while terms are
+	// frequent, because each of them would lose that time again.
+	saveInterval, quickSaveInterval = 10 * time.Second, 2 * time.Second
 	// whyTimeout limits how long an alert waits for Deps.Why to explain a pod's state. keepTime is how long the Collector remembers such an
 	// explanation. It is also how long the Collector remembers a failed Job, which may have been deleted since.
 	whyTimeout, keepTime = 7 * time.Second, 15 * time.Second
@@ -48,8 +50,10 @@ type Deps struct {
 	// PlannedStart is when a user started the whole cluster, or zero. The cluster was off on purpose before that time, so a monitoring
 	// gap that began earlier gets no alert.
 	PlannedStart time.Time
-	Store        store.Store
-	Cache        *store.Cache
+	// Self has the addresses of this coordinator. With them, the next leader can tell whether this one ran on a drained machine.
+	Self  rules.Coordinator
+	Store store.Store
+	Cache *store.Cache
 	// Control and Why are called in the background, and may take some seconds. Why returns the cause of a pod's state.
 	Control func(context.Context) rules.Control
 	Why     func(context.Context, spec.ObjectName) string
@@ -64,6 +68,9 @@ type Collector struct {
 	deps      Deps
 	questions chan spec.ObjectName
 	unsaved   chan []rules.Wait
+	// terms includes the current term, and never changes. ending passes the calls of EndInOrder to keepTerms.
+	terms  rules.Terms
+	ending chan chan struct{}
 
 	// Only Rule uses these fields.
 	rules            *rules.Cluster
@@ -87,7 +94,7 @@ type cause struct {
 // New returns a Collector. It loads the rules' timers (rules.Wait) that the previous leader has stored. The cache must be ready.
 func New(deps Deps) *Collector {
 	var waits []rules.Wait
-	if err := json.Unmarshal(storedWaits(deps.Cache), &waits); err != nil {
+	if err := json.Unmarshal(storedJSON(deps.Cache, waitsKey), &waits); err != nil {
 		deps.Log.Warn("cannot read the stored waits of alerts: they begin again", "err", err)
 	}
 	// If a user has just started the cluster, drop the stored timers of the rules. With the old timers, the problems during several
@@ -97,14 +104,15 @@ func New(deps Deps) *Collector {
 	}
 	return &Collector{
 		deps: deps, questions: make(chan spec.ObjectName, maxQuestions), unsaved: make(chan []rules.Wait, 1),
+		terms: beginTerm(deps), ending: make(chan chan struct{}),
 		rules: rules.NewCluster(waits), firedGaps: map[rules.Key]bool{}, saved: time.Now(),
 		objects: objects{view: &store.View{}, suspects: map[spec.ObjectName]bool{}},
 		causes:  map[spec.ObjectName]cause{}, failures: map[*spec.Job]time.Time{},
 	}
 }
 
-func storedWaits(cache *store.Cache) []byte {
-	if blob, _, ok := store.Get[*spec.Blob](cache.View(), waitsKey); ok {
+func storedJSON(cache *store.Cache, key store.Key) []byte {
+	if blob, _, ok := store.Get[*spec.Blob](cache.View(), key); ok {
 		return blob.Data
 	}
 	return []byte("null")
@@ -112,11 +120,12 @@ func storedWaits(cache *store.Cache) []byte {
 
 // Run does the background work until ctx ends.
 func (c *Collector) Run(ctx context.Context) error {
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	workers.Go(func() { c.keepTerms(ctx) })
 	if c.deps.Off {
 		return nil
 	}
-	var workers sync.WaitGroup
-	defer workers.Wait()
 	workers.Go(func() { c.followJobs(ctx) })
 	workers.Go(func() { serve(ctx, c.unsaved, c.save) })
 	for range whyWorkers {
@@ -152,11 +161,18 @@ func offer[T any](queue chan<- T, item T) {
 }
 
 func (c *Collector) save(ctx context.Context, waits []rules.Wait) {
-	data, _ := json.Marshal(waits) // never fails
-	if !bytes.Equal(data, storedWaits(c.deps.Cache)) {
-		// The error is ignored, because the next call writes again. If the store fails for longer, the alert StoreAlmostFull reports that.
-		_, _ = c.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: waitsKey, Value: &spec.Blob{Data: data}}}})
+	// The error is ignored, because the next call writes again. If the store fails for longer, the alert StoreAlmostFull reports that.
+	_ = c.storeJSON(ctx, waitsKey, waits)
+}
+
+// storeJSON writes a value, unless the store already has it.
+func (c *Collector) storeJSON(ctx context.Context, key store.Key, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil || bytes.Equal(data, storedJSON(c.deps.Cache, key)) {
+		return err
 	}
+	_, err = c.deps.Store.Commit(ctx, store.Txn{Then: []store.Write{{Key: key, Value: &spec.Blob{Data: data}}}})
+	return err
 }
 
 func (c *Collector) explain(ctx context.Context, pod spec.ObjectName) {
@@ -216,8 +232,10 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 		}
 		return done
 	})
+	drains := drainsAt(c.deps.Cache.View(), e.Now)
+	e.LeaderFlaps = c.terms.Flaps(e.Now)
 	if c.deps.Off {
-		c.rules.Evaluate(e, rules.ClusterFacts{Resolution: func(rules.Key, *rules.Alert) string { return rules.TurnedOff }})
+		c.rules.Evaluate(e, rules.ClusterFacts{Drains: drains, Resolution: func(rules.Key, *rules.Alert) string { return rules.TurnedOff }})
 		return
 	}
 	c.mu.Lock()
@@ -230,6 +248,7 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 	facts := rules.ClusterFacts{
 		Control: c.control, Nodes: o.nodes, Workloads: o.workloads, Blocked: o.blocked, Resolution: o.resolution, Why: c.whyLocked,
+		Drains: drains, Terms: c.terms,
 	}
 	if !slices.ContainsFunc(facts.SplitNodes, o.getsAlerts) {
 		facts.SplitGroups = ""
@@ -239,7 +258,11 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	}
 	c.rules.Evaluate(e, facts)
 	maps.DeleteFunc(c.causes, func(_ spec.ObjectName, known cause) bool { return e.Now.Sub(known.asked) > keepTime })
-	if len(e.Changed) > 0 || e.Now.Sub(c.saved) >= saveInterval {
+	interval := saveInterval
+	if c.terms.Frequent(e.Now) {
+		interval = quickSaveInterval
+	}
+	if len(e.Changed) > 0 || e.Now.Sub(c.saved) >= interval {
 		c.saved = e.Now
 		offer(c.unsaved, c.rules.Waits())
 	}

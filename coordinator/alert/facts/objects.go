@@ -112,9 +112,7 @@ func (o *objects) collectNodes() {
 		o.unready[node.Name] = status
 		if node.Info != nil && !isObjectMuted(new(node.Meta())) {
 			o.nodes[node.Name] = &rules.Node{
-				Host: node.Info.Address, Cause: fmt.Sprintf("Node %s is %s: %s", node.Name, status.Verdict, status.Cause),
-				Outpost: node.Outpost(), Cordoned: node.User != nil && node.User.Unschedulable,
-				Partitioned: status.Verdict == spec.VerdictPartitioned,
+				Host: node.Info.Address, Cause: causeOf(&node), Outpost: node.Outpost(), Partitioned: status.Verdict == spec.VerdictPartitioned,
 			}
 		}
 	}
@@ -128,13 +126,19 @@ func (o *objects) collectNodes() {
 	}
 }
 
-// collectMoves lists, for each node that is not Ready, the pods that have moved since it was lost. A node that shuts down moves its pods
-// shortly before its verdict changes, so the list also includes the moves from the minute before the change.
+// causeOf returns why a node is not Ready, for the text of an alert. No alert begins during a drain, so the drain of the node is over.
+func causeOf(node *fleet.Node) string {
+	cause := fmt.Sprintf("Node %s is %s: %s", node.Name, node.Status.Verdict, node.Status.Cause)
+	if node.User != nil && !node.User.DrainEndTime.IsZero() {
+		cause += ". Its drain ended at " + node.User.DrainEndTime.UTC().Format(time.DateTime) + " UTC"
+	}
+	return cause
+}
+
+// collectMoves lists, for each node that is not Ready, the pods that have moved since it was lost.
 func (o *objects) collectMoves() {
 	for move := range store.AllOf[*spec.Failover](o.view, store.Failovers) {
-		planned := move.Cause == "drain" || move.Cause == "move"
-		judged := move.Time.Add(move.Phases.Detect + move.Phases.Confirm)
-		if node := o.nodes[move.From]; node != nil && !planned && o.unready[move.From].Since.Sub(judged) < time.Minute {
+		if node := o.nodes[move.From]; node != nil && move.FollowsLoss(o.unready[move.From].Since) {
 			node.Moves = append(node.Moves, fmt.Sprintf("Pod %s moved to %s", move.Pod, move.To))
 		}
 	}
@@ -300,7 +304,7 @@ func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
 	switch {
 	case key == rules.SplitKey:
 		return ""
-	case key.Name == rules.NodeLost, key.Name == rules.NodePartitioned:
+	case key.Name == rules.NodeLost, key.Name == rules.NodeFlapping, key.Name == rules.NodePartitioned:
 		return o.nodeResolution(key.Subject)
 	case key.Name == rules.NodeNetworkBlocked:
 		return o.unblocked[key.Subject]

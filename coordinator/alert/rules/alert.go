@@ -22,9 +22,12 @@ const (
 	ChecksUnconfirmed      = "ChecksUnconfirmed"
 	ChecksUnknown          = "ChecksUnknown"
 	NodeLost               = "NodeLost"
+	NodeFlapping           = "NodeFlapping"
 	NodePartitioned        = "NodePartitioned"
 	NodeNetworkBlocked     = "NodeNetworkBlocked"
 	CoordinatorUnreachable = "CoordinatorUnreachable"
+	CoordinatorFlapping    = "CoordinatorFlapping"
+	LeaderFlapping         = "LeaderFlapping"
 	NoLeader               = "NoLeader"
 	StoreAlmostFull        = "StoreAlmostFull"
 	NotificationsFailing   = "NotificationsFailing"
@@ -126,6 +129,11 @@ type Evaluation struct {
 	Route func(receivers []string) []string
 	// Unsent reports whether a receiver that is not failing still waits for the latest state of an alert. It may be nil.
 	Unsent func(Key) bool
+	// Drained has the nodes whose missing votes are planned. A node that was away during its drain stays in it for a while after the drain:
+	// until an alert names the node, or until it has been back for steadyTime. [Cluster.Evaluate] sets it.
+	Drained map[string]bool
+	// LeaderFlaps is true while the leader changes too often, even if the alert about that is turned off. Package facts sets it.
+	LeaderFlaps bool
 	// Firing has the firing alerts, including those of earlier leaders. Only Fire and End change it.
 	Firing map[Key]*Alert
 	// Changed has the alerts that have begun, changed or ended in this evaluation. They are sent to the receivers.

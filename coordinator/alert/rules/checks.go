@@ -349,7 +349,7 @@ func (c *checkEvaluation) updateSuspects() {
 		}
 	}
 	for node, since := range c.table.Suspects() {
-		if key := (Key{Name: CheckNodeSuspect, Subject: node}); c.Firing[key] == nil {
+		if key := (Key{Name: CheckNodeSuspect, Subject: node}); c.Firing[key] == nil && !c.Drained[node] {
 			alert := New(CheckNodeSuspect, Warning, since, "Suspect: "+node,
 				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
 			alert.Labels["node"] = node

@@ -33,6 +33,7 @@ const (
 const TurnedOff = "turned off"
 
 var clusterAlerts = []string{
+	NodeFlapping, CoordinatorFlapping, LeaderFlapping,
 	NodeLost, NodePartitioned, NodeNetworkBlocked, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
 	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed,
 }
@@ -56,6 +57,8 @@ type Control struct {
 // Coordinator is a coordinator as the leader sees it.
 type Coordinator struct {
 	Name, Host string
+	// IPs has the addresses of Host, if that is a DNS name.
+	IPs []string
 	// Absence explains why the coordinator does not count for the quorum. It is "" for a healthy coordinator.
 	Absence  string
 	DiskFull bool
@@ -63,10 +66,15 @@ type Coordinator struct {
 	Expiry time.Time
 }
 
+// runsAt reports whether the coordinator runs on the machine of a node with this address.
+func (c Coordinator) runsAt(address string) bool {
+	return c.Host == address || slices.Contains(c.IPs, address)
+}
+
 // Node is a node that is not Ready. It may be an outpost (an agent that only probes checks).
 type Node struct {
-	Host, Cause       string
-	Outpost, Cordoned bool
+	Host, Cause string
+	Outpost     bool
 	// Partitioned is true if the node renews its lease, but the other nodes can't reach it. Staying is set only in
 	// that case. It has the unfinished pods that keep running on the node.
 	Partitioned bool
@@ -76,13 +84,11 @@ type Node struct {
 	Moves []string
 }
 
-// drained reports whether a user has taken the node out of service: the node is cordoned, and no pod was affected by its
-// loss. An outpost runs no pods, so a cordon does not take it out of service.
-func (n *Node) drained() bool { return n.Cordoned && !n.Outpost && len(n.Pods)+len(n.Moves) == 0 }
-
 // ClusterFacts describes what is wrong with the cluster. It leaves out the objects whose alerts are turned off.
 type ClusterFacts struct {
 	Control
+	Drains Drains
+	Terms  Terms
 	// The keys of Nodes and Workloads are the subjects of their alerts.
 	Nodes     map[string]*Node
 	Workloads map[string]*Workload
@@ -142,13 +148,16 @@ func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 		c.judgeBlocked(cause, nodes)
 	}
 	c.judgeControl()
+	c.judgeTerms()
 	for _, coordinator := range facts.Coordinators {
 		c.judgeCoordinator(coordinator)
 	}
 	for subject, workload := range facts.Workloads {
 		c.judgeWorkload(subject, workload)
 	}
+	c.judgeAbsences()
 	c.countRecoveries()
+	e.Drained = c.drainedNodes()
 }
 
 func (c *Cluster) fires(name, subject string) bool { return c.Firing[keyOf(name, subject)] != nil }
@@ -162,8 +171,8 @@ func (e *Evaluation) reportsNode(name string) bool {
 
 // lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready. That is the case if a user
 // has drained the node, or if the node gets the alert NodePartitioned instead.
-func (c *Cluster) lossIsCovered(name string, node *Node) bool {
-	return node.drained() || c.isPartitioned(name)
+func (c *Cluster) lossIsCovered(name string) bool {
+	return c.facts.Drains.hasNode(name) || c.isPartitioned(name)
 }
 
 // explainPods returns a sentence for each of the first maxNamedPods pods, such as "Pod web waits: …". explained is false while the cause
@@ -179,13 +188,17 @@ func (c *Cluster) explainPods(pods []Pod, verb string) (sentences []string, expl
 }
 
 func (c *Cluster) judgeNode(name string, node *Node) {
-	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: c.lossIsCovered(name, node)}
+	lost := problem{key: keyOf(NodeLost, name), wait: clusterWait, covered: c.lossIsCovered(name)}
 	kind := "Node"
 	if node.Outpost {
 		kind = "Outpost"
 		lost.wait = outpostWait
 	}
-	if !c.due(lost) {
+	due := c.isLost(lost)
+	if c.facts.Drains.hasNode(name) {
+		c.waits[lost.key].Drained = true
+	}
+	if !due {
 		return
 	}
 	sentences, explained := c.explainPods(node.Pods, "waits")
@@ -201,7 +214,7 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 	var coordinators []string
 	labels := map[string]string{"node": name}
 	for _, coordinator := range c.facts.Coordinators {
-		if w := c.waits[keyOf(CoordinatorUnreachable, coordinator.Name)]; w != nil && w.Good == 0 && coordinator.Host == node.Host {
+		if w := c.waits[keyOf(CoordinatorUnreachable, coordinator.Name)]; w != nil && w.Good == 0 && coordinator.runsAt(node.Host) {
 			w.NamedBy = name
 			labels["coordinator"] = coordinator.Name
 			coordinators = append(coordinators, coordinator.Name)
@@ -211,7 +224,7 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 		summary += ", with coordinator " + strings.Join(coordinators, " and ")
 		sentences = slices.Insert(sentences, 0, c.quorumText())
 	}
-	alert := c.begin(lost.key, Critical, kind+" lost: "+name, summary, strings.Join(sentences, ". "))
+	alert := c.beginLoss(lost.key, kind+" lost: "+name, summary, strings.Join(sentences, ". "))
 	alert.Page = "/node?name=" + name
 	maps.Copy(alert.Labels, labels)
 }
@@ -225,8 +238,9 @@ func (c *Cluster) quorumText() string {
 
 func (c *Cluster) judgeControl() {
 	f := c.facts
-	if key := keyOf(FailoverFrozen, ""); f.Frozen != "" && c.due(problem{key: key, wait: clusterWait}) {
-		c.begin(key, Critical, "Failover frozen", "Failover is frozen, so pods stay on lost nodes",
+	frozen := problem{key: keyOf(FailoverFrozen, ""), wait: clusterWait, covered: c.onlyDrainedNodesAreAway()}
+	if f.Frozen != "" && c.due(frozen) {
+		c.begin(frozen.key, Critical, "Failover frozen", "Failover is frozen, so pods stay on lost nodes",
 			f.Frozen+`. Run "muster resume" only if the nodes are really down.`).Page = "/nodes"
 	}
 	if key := keyOf(StoreAlmostFull, "/writes"); f.StoreError != nil && c.due(problem{key: key, wait: clusterWait}) {
@@ -248,8 +262,9 @@ func (c *Cluster) expires(expiry time.Time, notice time.Duration) bool {
 
 func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 	name := coordinator.Name
+	drained := c.facts.Drains.hasCoordinator(coordinator)
 	report := func(alertName string, covered bool, severity, state, description string) {
-		if key := keyOf(alertName, name); c.due(problem{key: key, wait: effectWait, covered: covered}) {
+		if key := keyOf(alertName, name); c.due(problem{key: key, wait: effectWait, covered: covered || drained}) {
 			summary := "Coordinator " + name + " " + state
 			c.begin(key, severity, summary, summary, description).Labels["coordinator"] = name
 		}
@@ -258,10 +273,13 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 		w := c.waits[keyOf(CoordinatorUnreachable, name)]
 		named := w != nil && c.fires(NodeLost, w.NamedBy)
 		for nodeName, node := range c.facts.Nodes {
-			willBeNamed := node.Host == coordinator.Host && !c.lossIsCovered(nodeName, node) && !c.fires(NodeLost, nodeName)
+			willBeNamed := coordinator.runsAt(node.Host) && !c.lossIsCovered(nodeName) && !c.fires(NodeLost, nodeName)
 			named = named || willBeNamed
 		}
-		report(CoordinatorUnreachable, named, Critical, "is unreachable", coordinator.Absence+". "+c.quorumText())
+		if key := keyOf(CoordinatorUnreachable, name); c.isLost(problem{key: key, wait: effectWait, covered: named || drained}) {
+			summary := "Coordinator " + name + " is unreachable"
+			c.beginLoss(key, summary, summary, coordinator.Absence+". "+c.quorumText()).Labels["coordinator"] = name
+		}
 	}
 	if coordinator.DiskFull {
 		report(StoreAlmostFull, c.fires(StoreAlmostFull, "/writes"), Critical, "has a full disk", "Free some space for its data directory.")

@@ -38,7 +38,7 @@ func (c *Cluster) isPartitioned(name string) bool {
 // the node is Ready again, even if the verdict changes in between.
 func (c *Cluster) judgePartition(name string, node *Node) {
 	key := keyOf(NodePartitioned, name)
-	if !c.isPartitioned(name) || !c.due(problem{key: key, wait: partitionWait, covered: node.drained()}) {
+	if !c.isPartitioned(name) || !c.due(problem{key: key, wait: partitionWait, covered: c.facts.Drains.hasNode(name)}) {
 		return
 	}
 	sentences, explained := c.explainPods(node.Staying, "stays")
@@ -88,8 +88,8 @@ func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	key := keyOf(NodeNetworkBlocked, cause)
 	nodes = c.withoutPartitioned(nodes)
 	// If a node is not Ready, its condition NetworkBlocked may be out of date. So a new alert needs at least
-	// one Ready node. An alert that already fires continues without one.
-	anyReady := slices.ContainsFunc(nodes, func(n BlockedNode) bool { return c.facts.Nodes[n.Name] == nil })
+	// one Ready node that is not drained. An alert that already fires continues without one.
+	anyReady := slices.ContainsFunc(nodes, func(n BlockedNode) bool { return c.facts.Nodes[n.Name] == nil && !c.facts.Drains.hasNode(n.Name) })
 	due := c.due(problem{key: key, wait: effectWait, covered: !anyReady})
 	if !anyReady {
 		return

@@ -109,7 +109,7 @@ func ruleOf(key Key, alert *Alert) *targetRule {
 }
 
 // decision says whether an alert about a target begins now, and if not, why. docs/alerts.md promises an alert for every
-// bad target. Only the decisions muted, alreadyNamed and covered are exceptions to that promise. Each "awaits" decision
+// bad target. Only the decisions muted, alreadyNamed, covered and drained are exceptions to that promise. Each "awaits" decision
 // only delays the alert for a limited time.
 type decision string
 
@@ -117,6 +117,7 @@ const (
 	muted        decision = "the check is paused, or its alerts are off"
 	alreadyNamed decision = "this alert or a worse one names the target"
 	covered      decision = "the same receivers have an alert about its dependency"
+	drained      decision = "only drained nodes probe the target, and they have no vote"
 
 	awaitsEvidence   decision = "no current vote supports the verdict"
 	awaitsTime       decision = "it has not been bad for long enough"
@@ -170,6 +171,8 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 		return alreadyNamed
 	case slices.ContainsFunc(mayCover, func(dependency *check.Check) bool { return c.failingChecks[dependency.Key()] }):
 		return covered
+	case rule == unknownRule && c.table.AwaitsOnly(target.ID, c.Drained):
+		return drained
 	case !c.hasEvidence(rule, target):
 		return awaitsEvidence
 	// All nodes that probe this target are lost, and the alert NodeLost already fires for them. Begin this alert at once, so that one message

@@ -35,7 +35,7 @@ const (
 //
 //	(no Wait)  → pending     the problem appears
 //	pending    → firing      Bad reaches the problem's wait
-//	pending    ⇄ dormant     the problem disappears, or returns; Bad is kept, unless a new version was rolled out
+//	pending    ⇄ dormant     the problem disappears, or returns; Bad is kept, unless a new version was rolled out, or a machine was back
 //	firing     ⇄ recovering  the problem disappears, or returns
 //	recovering → dormant     Good reaches the larger of Hold and recoveryTime, and the alert ends
 //	dormant    → (no Wait)   Good reaches the larger of Hold and steadyTime
@@ -52,7 +52,7 @@ type Wait struct {
 	Key Key
 	// Bad is the total time for which the problem was present. Each return of the problem adds an extra 1/maxRelapses of
 	// problem.wait. Bad does not grow while another alert already reports the cause. When the alert ends, Bad is set to notableTime,
-	// so that a quick return counts as flapping.
+	// so that a quick return counts as flapping. For a node or a coordinator that is away, Bad is only the time of the current absence.
 	Bad time.Duration
 	// Good is the time since the problem was last present.
 	Good time.Duration
@@ -63,6 +63,10 @@ type Wait struct {
 	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node whose alert NodeLost
 	// already mentions the unreachable coordinator.
 	NamedBy string
+	// Absences is used only for the alerts NodeLost and CoordinatorUnreachable.
+	Absences Absences `json:",omitzero"`
+	// Drained is used only for the alert NodeLost. It is true if the node was drained during its latest absence.
+	Drained bool `json:",omitzero"`
 
 	// start becomes the StartsAt of the alert. It is zero until the problem is present, and again after the alert has ended.
 	start time.Time
@@ -108,6 +112,8 @@ type problem struct {
 	covered bool
 	// version changes with each rollout of a workload. New pods are unready while they start, and that must not count as a relapse.
 	version string
+	// restarts means that the wait begins again with each relapse. isLost sets it, and adds up the earlier times itself.
+	restarts bool
 }
 
 // due records that a problem is present in this evaluation. It reports whether the problem's alert must begin.
@@ -120,9 +126,15 @@ func (c *Cluster) due(p problem) bool {
 	}
 	step := c.step
 	if relapse := w.Good >= minBreak; relapse {
-		step += p.wait / maxRelapses
 		if w.Bad >= notableTime {
 			p.hold = max(p.hold, steadyTime)
+		}
+		if p.restarts {
+			w.Bad = 0
+			w.Drained = false
+			w.start = time.Time{}
+		} else {
+			step += p.wait / maxRelapses
 		}
 	}
 	if w.start.IsZero() {
@@ -172,11 +184,15 @@ func (c *Cluster) countRecoveries() {
 
 // Waits returns the waits that must be stored, so that the next leader can pass them to NewCluster. The result stays the same while no
 // problem appears or disappears, even if alerts are firing. So it rarely causes a write to the store.
+//
+// To save writes, it normally leaves out brief problems, and the time since a problem has gone. One takeover loses little by that. A series
+// of takeovers would lose it again and again, so the result is complete while terms are frequent.
 func (c *Cluster) Waits() (waits []Wait) {
+	complete := c.facts.Terms.Frequent(c.Now)
 	for _, w := range c.waits {
-		if saved := *w; c.stateOf(w).hasAlert() {
+		if saved := *w; complete || c.stateOf(w).hasAlert() || w.Absences.Count > 1 {
 			waits = append(waits, saved)
-		} else if saved.Bad >= notableTime || saved.NamedBy != "" {
+		} else if saved.Bad >= notableTime || saved.NamedBy != "" || saved.Drained {
 			saved.Good = min(saved.Good, minBreak)
 			waits = append(waits, saved)
 		}

@@ -79,7 +79,7 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: reported}, "is crash-looping", backsOff)
 	}
 
-	waitsUnreported := func(p Pod) bool { return p.Waits && !c.reportsNode(p.Node) }
+	waitsUnreported := func(p Pod) bool { return p.Waits && !c.explainsPodsOn(p.Node) }
 	if slices.ContainsFunc(w.Pods, func(p Pod) bool { return p.Waits }) {
 		covered := reported || !slices.ContainsFunc(w.Pods, waitsUnreported)
 		report(FailoverWaiting, problem{wait: 2 * effectWait, covered: covered}, "waits for a failover", waitsUnreported)
@@ -93,7 +93,7 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	unreported := func(p Pod) bool {
 		loops := p.Restarted && critical(PodCrashLooping)
 		waits := p.Waits && critical(FailoverWaiting)
-		return !loops && !waits && !c.reportsNode(p.Node)
+		return !loops && !waits && !c.explainsPodsOn(p.Node)
 	}
 	allMuted := w.HasMutedPod && len(w.Pods) == 0
 	if w.Unavailable && !allMuted {

@@ -68,6 +68,17 @@ func (t *Table) Facts(id TargetID) *Facts {
 	return nil
 }
 
+// AwaitsOnly reports whether a target has nodes, all of them are in the given set, and none has a result. An error counts as a result.
+func (t *Table) AwaitsOnly(id TargetID, nodes map[string]bool) bool {
+	target := t.target(id)
+	if target == nil || len(target.votes) == 0 {
+		return false
+	}
+	return !target.has(func(vote *voteState) bool {
+		return !nodes[vote.node.Name] || vote.passes() || vote.fails() || vote.errored()
+	})
+}
+
 func (t *Table) factsOf(target *targetState) *Facts {
 	facts := &Facts{
 		ID: target.id(), Check: target.check.Check, State: target.current(), Rewound: target.rewound, Undecided: target.undecided.total,

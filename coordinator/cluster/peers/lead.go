@@ -75,6 +75,8 @@ type TermDeps struct {
 	Admit func(ctx context.Context, req *peerv1.JoinRequest, check func() error) (*peerv1.JoinResponse, error)
 	// Nodes returns the number of nodes that renew their leases on time, and reports whether more are arriving.
 	Nodes func() (onTime int, arriving bool)
+	// HandingOver is called before each attempt to hand over, while the term can still write. It may be nil.
+	HandingOver func(context.Context)
 }
 
 // Followers returns the leader's view of the other coordinators, for a new term (period of
@@ -426,11 +428,15 @@ func successor(all []status) (status, bool) {
 	}), true
 }
 
-// HandOver ends the term so that another coordinator takes over, and reports whether one will. It takes at most 1 s.
+// HandOver ends the term so that another coordinator takes over, and reports whether one will. It takes at most 1 s, after the call of
+// TermDeps.HandingOver.
 func (f *Followers) HandOver(ctx context.Context, why string) bool {
 	next, ok := successor(f.statuses())
 	if !ok {
 		return false
+	}
+	if announce := f.termDeps.HandingOver; announce != nil {
+		announce(ctx)
 	}
 	f.handingOver.Store(true)
 	if raft := f.deps.Raft; raft != nil {

@@ -1,0 +1,25 @@
+package facts
+
+import (
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// drainsAt returns the drains that have not ended at the given time. It includes the nodes whose alerts are turned off, because their
+// drains still cover their coordinators.
+func drainsAt(view *store.View, now time.Time) rules.Drains {
+	drains := rules.Drains{}
+	for record := range view.All(store.Nodes) {
+		if node := record.Value.(*spec.Node); !node.Unschedulable || !now.Before(node.DrainEndTime) {
+			continue
+		}
+		name := record.Key.Name
+		if info, _, ok := store.Get[*spec.NodeInfo](view, store.Key{Family: store.NodeInfo, Name: name}); ok {
+			drains[name] = info.Address
+		}
+	}
+	return drains
+}
