@@ -6,10 +6,11 @@ import (
 )
 
 // Absences is a series of times in which a node or a coordinator was away. It is part of the [Wait] for NodeLost or
-// CoordinatorUnreachable, and so it is forgotten after a break of steadyTime. It is empty while an alert or a drain accounts for the
-// machine.
+// CoordinatorUnreachable, and so it is forgotten after a break of steadyTime. It is empty while a critical alert or a drain
+// accounts for the machine.
 //
-// A series ends in one of two alerts. A machine that is away for most of the time is lost. Any other machine only flaps.
+// A long series ends in one of two ways. A machine that is away for most of the time is lost. Any other machine only flaps. A new series
+// then begins, so a machine that gets worse is still found to be lost.
 type Absences struct {
 	Count int
 	// Away is the sum of the absences. Back is the sum of the breaks between them.
@@ -34,13 +35,15 @@ func (c *Cluster) isLost(p problem) bool {
 	p.restarts = true
 	longAway := c.due(p)
 
-	flapping := flappingKey(p.key)
-	warned := c.Firing[flapping] != nil
-	if warned {
+	// A machine that is away for about half of the time must not get both alerts by chance. So after the warning, its absences must be
+	// longer than its breaks by a margin.
+	var margin time.Duration
+	if flapping := flappingKey(p.key); c.Firing[flapping] != nil {
 		c.due(problem{key: flapping, hold: steadyTime}) // the warning continues
+		margin = p.wait
 	}
 	series := &c.waits[p.key].Absences
-	if p.covered || warned || c.Firing[p.key] != nil {
+	if p.covered || c.Firing[p.key] != nil {
 		*series = Absences{}
 		return longAway
 	}
@@ -51,7 +54,7 @@ func (c *Cluster) isLost(p problem) bool {
 		series.Back += lastBreak
 	}
 	series.Away += c.step
-	mostlyAway := series.Away >= p.wait && series.Away >= series.Back
+	mostlyAway := series.Away >= p.wait && series.Away >= series.Back+margin
 	return longAway || mostlyAway
 }
 
@@ -80,7 +83,7 @@ func (c *Cluster) judgeAbsences() {
 		alert := describeAbsences(key, series, c.Now.Add(-w.Good))
 		// Each leader that dies is away for a moment. LeaderFlapping already reports that.
 		explained := key.Name == CoordinatorFlapping && c.fires(LeaderFlapping, "")
-		if explained || c.facts.Resolution(key, alert) != "" {
+		if explained || c.Firing[key] != nil || c.facts.Resolution(key, alert) != "" {
 			continue
 		}
 		if c.due(problem{key: key, hold: steadyTime}) {

@@ -169,6 +169,18 @@ func (e *Evaluation) reportsNode(name string) bool {
 	return e.Firing[keyOf(NodeLost, name)] != nil || e.Firing[keyOf(NodePartitioned, name)] != nil
 }
 
+// explainsPodsOn reports whether the pods on a node need no alert of their own, because the node is the cause. That is so while an alert
+// says that the node is not Ready. It is also so while a drained or flapping node is away.
+func (c *Cluster) explainsPodsOn(node string) bool {
+	if c.facts.Nodes[node] == nil {
+		return c.reportsNode(node)
+	}
+	// A series of absences counts before its alert begins, because it either stays short or leads to such an alert.
+	w := c.waits[keyOf(NodeLost, node)]
+	awayAgain := w != nil && w.Absences.Count > 1
+	return awayAgain || c.fires(NodeFlapping, node) || c.facts.Drains.hasNode(node) || c.reportsNode(node)
+}
+
 // lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready. That is the case if a user
 // has drained the node, or if the node gets the alert NodePartitioned instead.
 func (c *Cluster) lossIsCovered(name string) bool {

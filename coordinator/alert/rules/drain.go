@@ -18,13 +18,6 @@ func (d Drains) hasCoordinator(coordinator Coordinator) bool {
 	return false
 }
 
-// explainsPodsOn reports whether the pods on a node need no alert of their own, because the node is not Ready, and either a firing alert or
-// a drain accounts for that.
-func (c *Cluster) explainsPodsOn(node string) bool {
-	awayByPlan := c.facts.Nodes[node] != nil && c.facts.Drains.hasNode(node)
-	return awayByPlan || c.reportsNode(node)
-}
-
 // onlyDrainedNodesAreAway reports whether some nodes are not Ready, and all of them are drained.
 func (c *Cluster) onlyDrainedNodesAreAway() bool {
 	for name := range c.facts.Nodes {

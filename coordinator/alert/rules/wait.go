@@ -190,7 +190,9 @@ func (c *Cluster) countRecoveries() {
 func (c *Cluster) Waits() (waits []Wait) {
 	complete := c.facts.Terms.Frequent(c.Now)
 	for _, w := range c.waits {
-		if saved := *w; complete || c.stateOf(w).hasAlert() || w.Absences.Count > 1 {
+		// The length of a break decides whether a machine is lost or only flaps.
+		breakMatters := w.Absences.Count > 1 || w.Absences.Away >= notableTime
+		if saved := *w; complete || breakMatters || c.stateOf(w).hasAlert() {
 			waits = append(waits, saved)
 		} else if saved.Bad >= notableTime || saved.NamedBy != "" || saved.Drained {
 			saved.Good = min(saved.Good, minBreak)
