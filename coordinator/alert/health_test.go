@@ -86,6 +86,19 @@ func TestHeartbeatStopsWhileAlertsCannotReachAPerson(t *testing.T) {
 	}
 }
 
+func TestAFlappingLeaderSendsHeartbeatsOnlyFromATermThatLasts(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.take("watchdog")
+		for range 5 {
+			f.restart()
+			f.steps <- func(e *rules.Evaluation) { e.LeaderFlaps = true }
+			f.wantMessages(40*time.Second, "watchdog", 0)
+		}
+		f.wantWarning("the leader changes too often")
+		f.wantMessages(40*time.Second, "watchdog", 1)
+	})
+}
+
 func TestFailingHeartbeatIsAnAlertThatEndsWithoutAReceiver(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.cfg = Config{Heartbeats: f.cfg.Heartbeats, ClusterAlerts: true}

@@ -55,7 +55,7 @@ func inCluster(t *testing.T, name string, test func(*fixture)) {
 			}
 			f.put(store.Deployments, "web", web())
 			f.setPod("web-1", "n1", ready)
-			f.takeOver(0)
+			f.replaceLeader(0)
 			defer func() { f.stop() }()
 			f.run(time.Second)
 			test(f)
@@ -69,8 +69,14 @@ func web() *spec.Deployment {
 	return &spec.Deployment{Meta: meta("web"), Spec: spec.DeploymentSpec{Replicas: 1}}
 }
 
-// takeOver starts a new leader after a time without one.
+// takeOver ends the term in order, and starts a new leader after a time without one.
 func (f *fixture) takeOver(gap time.Duration) {
+	f.collector.EndInOrder(f.Context())
+	f.replaceLeader(gap)
+}
+
+// replaceLeader is like takeOver, but the old leader dies.
+func (f *fixture) replaceLeader(gap time.Duration) {
 	f.stop()
 	time.Sleep(gap)
 	synctest.Wait()
@@ -109,6 +115,15 @@ func (f *fixture) setLost(node string, lost bool) {
 		status.Verdict = spec.VerdictLost
 	}
 	f.put(store.NodeStatus, node, status)
+}
+
+// drain cordons a node, and lets its drain end after a time.
+func (f *fixture) drain(node string, d time.Duration) {
+	f.put(store.Nodes, node, &spec.Node{Meta: spec.Meta{Name: node}, Unschedulable: true, DrainEndTime: time.Now().Add(d)})
+}
+
+func (f *fixture) uncordon(node string) {
+	f.put(store.Nodes, node, &spec.Node{Meta: spec.Meta{Name: node}})
 }
 
 var (

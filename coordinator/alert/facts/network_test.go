@@ -75,7 +75,7 @@ func TestPartitionedNodeIsOneAlertUntilItIsReady(t *testing.T) {
 		f.expect(someMinutes, "+CoordinatorUnreachable +NodePartitioned")
 	})
 	inCluster(t, "drained", func(f *fixture) {
-		f.put(store.Nodes, "n2", &spec.Node{Meta: spec.Meta{Name: "n2"}, Unschedulable: true})
+		f.drain("n2", time.Hour)
 		f.setPartitioned("n2", true)
 		f.expect(someMinutes, "")
 	})
