@@ -57,7 +57,8 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	sameWords(t, "get deploy", s.ok("get", "deploy", "-owide"),
 		"NAME READY UP-TO-DATE AVAILABLE AGE CONTAINERS SELECTOR LIMITER", "site 2/3 3 2 60m main app=web on")
 	sameWords(t, "get nodes", s.ok("get", "nodes"),
-		"NAME STATUS LEASE PODS ISOLATION AGE", "n1 Ready open 2 full 60m", "n2 Lost,SchedulingDisabled sealed 1 <none> 60m")
+		"NAME STATUS LEASE PODS ISOLATION AGE DRAIN-END", "n1 Ready open 2 full 60m <none>",
+		"n2 Lost,SchedulingDisabled sealed 1 <none> 60m <none>")
 	sameWords(t, "get events", s.ok("get", "events"),
 		"LAST SEEN TYPE REASON OBJECT MESSAGE", "11m Warning Unhealthy pod/web Liveness probe failed: no", "11m Normal Lost node/n2 lost")
 	sameWords(t, "get events --for", s.ok("get", "events", "--for", "node/n2"),
@@ -83,7 +84,7 @@ func TestTablesShowWhatKubectlShows(t *testing.T) {
 	}
 	sameWords(t, "get pods,nodes", s.ok("get", "pod/web", "node/n1"),
 		"NAME READY STATUS RESTARTS AGE", "pod/web 1/1 Running 2 (12m ago) 15m", "",
-		"NAME STATUS LEASE PODS ISOLATION AGE", "node/n1 Ready open 2 full 60m")
+		"NAME STATUS LEASE PODS ISOLATION AGE DRAIN-END", "node/n1 Ready open 2 full 60m <none>")
 	if got := s.ok("get", "pods", "-A", "-o", "name"); got != "pod/db\npod/web\npod/web2\n" {
 		t.Errorf("-o name: %q", got)
 	}

@@ -197,9 +197,36 @@ func TestADrainCordonsEvictsAndWaitsUntilThePodsHaveGone(t *testing.T) {
 		g[len(g)-1].GetNode() != "n1" || g[len(g)-1].GetUid() == "" {
 		t.Errorf("unexpected request %v", g[len(g)-1])
 	}
-	if got := s.ok("drain", "n1"); got != "node/n1 already cordoned\nnode/n1 drained\n" {
-		t.Errorf("again: %q", got)
+	s.shows("drain n1", `^node/n1 already cordoned\nnode/n1 raises no alert until .*\nnode/n1 drained\nexit 0`)
+}
+
+func TestADrainStoresItsEndAfterTheEvictionsThatArePossible(t *testing.T) {
+	t.Parallel()
+	f := aCluster(t)
+	s := newShell(t, f)
+	wantLeft := func(want time.Duration) time.Time {
+		t.Helper()
+		end := f.node("n1").User.DrainEndTime
+		if left := time.Until(end); (left - want).Abs() > time.Minute {
+			t.Errorf("the drain ends in %v, want %v", left, want)
+		}
+		return end.Local()
 	}
+	s.ok("drain", "n1", "--pod-selector", "app=none")
+	wantLeft(30 * time.Minute)
+
+	fail[*musterv1.EvictPodRequest](f, withReason(codes.FailedPrecondition, "it fits on no other node", "NO_OTHER_NODE"))
+	s.shows("drain n1 --for 4h", `(?s)raises no alert until.*cannot be evicted.*exit 1`)
+	end := wantLeft(4 * time.Hour)
+	s.shows("get nodes", regexp.QuoteMeta(end.Format(time.RFC3339)))
+	s.shows("describe node n1", "Drain End: +"+end.Format(time.DateTime))
+	s.shows("get node n1 -o json", `"drain_end": "`+end.UTC().Format(time.RFC3339))
+	s.shows("drain n1 --for 0s", `(?s)--for 0s: must be from 1s.*exit 2`)
+
+	s.ok("uncordon", "n1")
+	s.shows("get node n1", `<none>\nexit 0`)
+	fail[*musterv1.SetDrainEndRequest](f, status.Error(codes.Unimplemented, "unknown method"))
+	s.shows("drain n1 --pod-selector app=none", `(?s)node/n1 drained.*coordinator is too old.*exit 0`)
 }
 
 func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
@@ -222,7 +249,7 @@ func TestDrainRetriesBudgetRefusalsAndReportsRemainingPods(t *testing.T) {
 	})
 	a := s.run("drain", "n1")
 	if a.status != 0 || strings.Count(a.stderr, `the disruption budget "b"`) != 1 ||
-		!strings.Contains(a.stdout, "pod/web moved\nnode/n1 drained\n") {
+		!strings.Contains(a.stdout, "pod/web moved\nnode/n1 raises no alert") {
 		t.Errorf("%d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	f.setPod(webPod("web", "n1", true))
@@ -251,7 +278,7 @@ func TestDrainSkipsPodThatFinishesDuringEviction(t *testing.T) {
 	f := aCluster(t)
 	s := newShell(t, f)
 	fail[*musterv1.EvictPodRequest](f, withReason(codes.FailedPrecondition, "it has finished: there is nothing to move", "FINISHED"))
-	if a := s.run("drain", "n1"); a.status != 0 || a.stderr != "" || a.stdout != "node/n1 cordoned\nnode/n1 drained\n" {
+	if a := s.run("drain", "n1"); a.status != 0 || a.stderr != "" || strings.Contains(a.stdout, "pod") {
 		t.Errorf("before the eviction: %d\n%s\n%s", a.status, a.stdout, a.stderr)
 	}
 	// The eviction is accepted, but the pod finishes before it has moved.

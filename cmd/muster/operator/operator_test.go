@@ -175,7 +175,16 @@ func TestAnOutpostRaisesNoAlertWhileItsNodeIsCordoned(t *testing.T) {
 	follow(true, "false")
 	outpost := follow(false, "")
 
+	t.Log("an admin's drain stays")
+	outpost.Unschedulable = true
+	must(op.muster.Nodes.UpdateNode(t.Context(), &musterv1.UpdateNodeRequest{Node: outpost}))
+	outpost = follow(false, "")
+	if outpost.GetDrainEndTime() == nil {
+		t.Error("the operator has ended the drain")
+	}
+
 	t.Log("an admin's annotation stays")
+	outpost.Unschedulable = false
 	outpost.Meta.Annotations = map[string]string{spec.AnnotationAlert: "false"}
 	must(op.muster.Nodes.UpdateNode(t.Context(), &musterv1.UpdateNodeRequest{Node: outpost}))
 	follow(false, "false")
