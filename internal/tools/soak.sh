@@ -13,7 +13,7 @@ oldest_supported=9872dbbf
 failover_files='failover|hosts|outage|agentpause|address|namereuse'
 partition_files='partition|blockedports|firewall|coordinatornames'
 takeover_files='takeover'
-coordinators_files='followers|grow|noleader|etcd|snapshot|fullstore'
+coordinators_files='drain|followers|grow|noleader|etcd|snapshot|fullstore'
 upgrade_files='upgrade|oldest'
 checks_files='check[a-z]*|outposts|routers|push|notices|receivers|discover[a-z]*'
 load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks'
@@ -107,7 +107,7 @@ step_takeover() { # as root: each fault of three coordinators, three times
 	soak_cluster -run "$takeover_files"
 }
 
-step_coordinators() { # as root: growth, restores and the loss of the leader (MUSTER_FULL_STORE=1 adds full stores; 20 GiB of memory)
+step_coordinators() { # as root: growth, restores, drains and the loss of the leader (MUSTER_FULL_STORE=1 adds full stores; 20 GiB of memory)
 	use_oldest_build
 	soak_cluster -run "$coordinators_files"
 }
