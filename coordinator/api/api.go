@@ -104,6 +104,8 @@ type Leader interface {
 	Evict(ctx context.Context, pod *fleet.Pod, txn store.Txn) error
 	// Explain returns the reason why a pod fits on no node, or "" if it fits.
 	Explain(pod *spec.Pod) string
+	// ExplainWait returns the reason why a pod is not bound, moved or started although it may fit, or "" if there is none.
+	ExplainWait(pod *fleet.Pod) string
 	// DryRun returns the node on which a new pod would be placed now. If no node fits, it returns the reason.
 	DryRun(pod *spec.Pod) (node, why string)
 	// ExplainNodes returns one entry per node. If the pod does not fit on a node, the entry contains the reason.

@@ -75,6 +75,7 @@ type fixture struct {
 	onAsk       func(ctx context.Context, receive func(*agentv1.AnswerRequest) error) error
 	onExec      func(ctx context.Context, input <-chan *agentv1.InteractResponse, receive func(*agentv1.InteractRequest) error) error
 	explain     string
+	wait        string
 	explainMove string
 	moveErr     error
 	forgotten   []spec.ObjectName
@@ -146,7 +147,9 @@ func (w *fixture) Evict(ctx context.Context, p *fleet.Pod, txn store.Txn) error 
 	return w.cache.Wait(ctx, rev)
 }
 
-func (w *fixture) Explain(*spec.Pod) string { return w.explain }
+func (w *fixture) Explain(*spec.Pod) string      { return w.explain }
+func (w *fixture) ExplainWait(*fleet.Pod) string { return w.wait }
+
 func (w *fixture) ExplainNodes(p *spec.Pod) []placement.Refusal {
 	return []placement.Refusal{{Node: "n1", Why: w.explain + " of " + p.Name}, {Node: "n2"}}
 }

@@ -51,7 +51,7 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 		}
 	}
 	if p.Binding == nil {
-		f.Refusal = s.deps.Leader.Explain(p.Pod)
+		f.Refusal = cmp.Or(s.deps.Leader.Explain(p.Pod), s.deps.Leader.ExplainWait(&p))
 	} else {
 		if p.Deleting() {
 			f.Refusal = fleet.Stuck(v, &p)
@@ -59,6 +59,8 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 			f.Refusal = s.whyNotMoved(&p)
 		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictPartitioned {
 			f.Refusal = s.whyStaysPartitioned(&p)
+		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictReady && !p.Phase().Final() {
+			f.Withheld = s.deps.Leader.ExplainWait(&p)
 		}
 		if fleet.Withheld(v, &p) {
 			f.Withheld = p.WithheldReason()
@@ -165,7 +167,7 @@ func (a *API) whyNotMoved(p *fleet.Pod) string {
 	if why := a.deps.Leader.Explain(p.Pod); why != "" {
 		return "the pod fits on no other node: " + why
 	}
-	return ""
+	return a.deps.Leader.ExplainWait(p)
 }
 
 // whyStaysPartitioned explains why a pod keeps running on a Partitioned node (one that the other nodes

@@ -206,3 +206,23 @@ func TestDiagnosisNamesTheRemedyForAPodThatItsNodesNewAgentDoesNotGet(t *testing
 		}
 	}
 }
+
+func TestDiagnosisNamesTheLeadersWaitWhereverThePodIs(t *testing.T) {
+	w := serve(t)
+	w.wait = "the safety wait"
+	pod := w.create("a")
+	expect := func(where string) {
+		t.Helper()
+		r, err := w.pods.GetPodDiagnosis(t.Context(), &musterv1.GetPodDiagnosisRequest{Name: "a"})
+		if err != nil || !strings.Contains(r.String(), w.wait) {
+			t.Errorf("%s: got %v, %v", where, r, err)
+		}
+	}
+	expect("without a node")
+	binding := &spec.Binding{UID: pod.GetMeta().GetUid(), Node: "n1", Class: spec.Fenced}
+	w.put(store.BindingKey(spec.ObjectName{Namespace: "default", Name: "a"}), binding)
+	for _, verdict := range []spec.Verdict{spec.VerdictReady, spec.VerdictLost} {
+		w.put(store.Key{Family: store.NodeStatus, Name: "n1"}, &spec.NodeStatus{Verdict: verdict})
+		expect("on a node that is " + string(verdict))
+	}
+}

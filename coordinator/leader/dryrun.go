@@ -56,7 +56,7 @@ func (o *dryRunner) fits(p *placement.Pod) bool {
 	return feasibility.Fits(p)
 }
 
-// Explain returns why a pod cannot be bound now, or "" if it can.
+// Explain returns why a pod fits on no node now, or "" if it fits. See also [Leader.ExplainWait].
 func (l *Leader) Explain(p *spec.Pod) string {
 	if why := l.waitReason(p); why != "" {
 		return why
@@ -99,8 +99,11 @@ func (l *Leader) DryRun(p *spec.Pod) (node, why string) {
 }
 
 // ExplainMove checks whether a pod fits on a node other than its current node. It returns "" if so, and the reason if not.
-func (l *Leader) ExplainMove(p *fleet.Pod) string {
-	request, _ := l.request(p.Pod)
-	request.ExcludeNode = p.Node()
+func (l *Leader) ExplainMove(p *fleet.Pod) string { return l.explainWithout(p.Pod, p.Node()) }
+
+// explainWithout returns why a pod fits on no node other than the given one, or "" if it fits.
+func (l *Leader) explainWithout(p *spec.Pod, node string) string {
+	request, _ := l.request(p)
+	request.ExcludeNode = node
 	return placement.Place(l.dryRun.nodes(p.Key()), []placement.Pod{request})[0].Why
 }

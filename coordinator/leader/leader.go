@@ -10,7 +10,7 @@
 //
 // loop.go contains the loop and the steps of a pass. nodes.go collects the signals of nodes and seals the leases of lost nodes (refuses
 // further renewals). polls.go polls silent nodes, and paths.go tests healthy ones. pods.go decides which pods need a node, and bind.go
-// writes the bindings. commands.go and dryrun.go serve API requests. lag.go measures the coordinator's own delay.
+// writes the bindings. commands.go, dryrun.go and waits.go serve API requests. lag.go measures the coordinator's own delay.
 //
 // # Old bindings
 //
@@ -214,6 +214,8 @@ type Leader struct {
 	// splitGroups describes the groups into which a network fault has divided the nodes, or is "". See Split.
 	splitGroups string
 	splitNodes  []string
+	// writeError is the error of a write that has failed in the last call of reconcile, or nil. Conflicts don't count.
+	writeError error
 }
 
 type avoided struct {
@@ -302,6 +304,7 @@ func (t *loop) writeFailed(err error, what string) bool {
 	t.failed = true
 	if !errors.Is(err, store.ErrConflict) && t.ctx.Err() == nil {
 		t.deps.Log.Warn("store write failed", "what", what, "err", err)
+		t.failure = err
 	}
 	return true
 }

@@ -60,6 +60,8 @@ type loop struct {
 	restoring bool
 	// failed is true if a write has failed in the current call of reconcile.
 	failed bool
+	// failure becomes Leader.writeError at the end of the current call of reconcile.
+	failure error
 	// taintedSince tracks the pods that a NoExecute taint will evict. It maps each pod's epoch to the time at which the pod was
 	// first seen on the tainted node.
 	taintedSince map[int64]time.Duration
@@ -139,7 +141,11 @@ func (t *loop) pass(notified bool) time.Duration {
 		return now + minPause
 	}
 	t.failed = false
+	t.failure = nil
 	t.reconcile(now, v)
+	t.mu.Lock()
+	t.writeError = t.failure
+	t.mu.Unlock()
 	t.reconciled = nil
 	if idle && !t.failed {
 		t.reconciled = v

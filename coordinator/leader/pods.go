@@ -72,7 +72,9 @@ func (t *loop) reconcilePods(now time.Duration, v *store.View) time.Duration {
 				t.failLost(p, extraTxn)
 			}
 		default:
-			if t.restoring && (p.FailoverClass() != spec.Fast || len(p.Spec.Claims()) > 0) {
+			if t.restoring && waitsForRecovery(p) {
+				t.deps.Events.Record(podRef(p.Pod), spec.EventNormal, "WaitingAfterRestore",
+					`The pod gets a node when the safety wait after the restore ends: "muster why" shows the remaining time`)
 				continue
 			}
 			set, leaving := t.claimsOf(&t.index, p.Pod, func(user *fleet.Pod) bool {

@@ -231,9 +231,10 @@ func (t *loop) runsOnReadyNode(p *fleet.Pod) bool {
 func (t *loop) reconcileWorkload(now time.Duration, v *store.View, w *storedWorkload) time.Duration {
 	in := t.workloadInput(v, w)
 	pods := t.index.ByOwner[w.ObjectMeta().UID]
+	in.Unreported = t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) })
 	out := workload.Decide(w.Workload, in)
 	w.held = out.Hold
-	if t.restoring && slices.ContainsFunc(pods, func(p *fleet.Pod) bool { return restore.Unreported(p) && !onLostNode(v, p) }) {
+	if in.Unreported {
 		// The store was restored from a snapshot, and the health of some pods is still unknown. Update only the status, and do
 		// not create or delete pods.
 		out = workload.Decision{Status: out.Status, Events: out.Events}

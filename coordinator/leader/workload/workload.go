@@ -105,6 +105,9 @@ type Input struct {
 	// Restoring is true during the waiting time after the store was restored from a snapshot. Pods that must never run
 	// twice (fenced pods) don't start in that time.
 	Restoring bool
+	// Unreported is true during that time if one of the pods has not been reported since the restore. The caller then creates and deletes
+	// nothing for the workload.
+	Unreported bool
 	// Owned has the workloads that this workload has created, such as the Jobs of a CronJob. They include their status, and are not sorted.
 	Owned []spec.Workload
 	// JobRuns is true if a Job in Owned has a running pod, and the node of that pod still renews its lease.
@@ -190,6 +193,13 @@ func (c *controller) waitFor(eventType, reason, message string) {
 
 // updateWaiting sets the field Waiting of a status, and records an event for a new wait. Call it at the end of a decision.
 func (c *controller) updateWaiting(waiting *string) {
+	if c.Unreported && len(c.out.Create)+len(c.out.Delete) > 0 {
+		c.obstacle = spec.Event{
+			Type: spec.EventNormal, Reason: "WaitingAfterRestore",
+			Message: `no pod is created or deleted until the nodes have reported the pods, or the safety wait after the restore ends: ` +
+				`"muster status" shows the remaining time`,
+		}
+	}
 	if message := c.obstacle.Message; message != "" && message != *waiting {
 		c.out.Events = append(c.out.Events, c.obstacle)
 	}
