@@ -857,6 +857,21 @@ func TestTransitionTimeMovesWithTheStatusOnly(t *testing.T) {
 	}
 }
 
+// Rule 3.2.4 of docs/probes.md.
+func TestProbeErroredSaysWhetherTheProbeKeepsThePodFromBeingReady(t *testing.T) {
+	for kind, want := range map[spec.ProbeKind]string{
+		spec.Liveness: "ProbeErrored", spec.Readiness: spec.ReasonProbeBlocksReadiness, spec.Startup: spec.ReasonProbeBlocksReadiness,
+	} {
+		w := newWorld(t, onePod(withProbes(kind, spec.Readiness)))
+		w.step()
+		w.report("web", kind, spec.OutcomeErrored, spec.ResultUnknown, "no such file")
+		w.step()
+		if c := condition(w.plan.Status, spec.ConditionProbeErrored); c.Reason != want {
+			t.Errorf("%s probe: got %+v, want the reason %s", kind, c, want)
+		}
+	}
+}
+
 // Rules 4.2 and 12.1 of docs/probes.md, with the event messages of section 12.
 func TestProbeEvents(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness)))

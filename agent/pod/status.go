@@ -229,8 +229,8 @@ func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.Po
 	}
 
 	own := len(st.Conditions)
-	if errored := m.probeErrors(w); errored != "" {
-		set(spec.ConditionProbeErrored, spec.ConditionTrue, "ProbeErrored", errored)
+	if reason, errored := m.probeErrors(w, st); errored != "" {
+		set(spec.ConditionProbeErrored, spec.ConditionTrue, reason, errored)
 	} else if m.status.Condition(spec.ConditionProbeErrored) != nil {
 		set(spec.ConditionProbeErrored, spec.ConditionFalse, "", "")
 	}
@@ -265,18 +265,25 @@ func (m *Machine) unmetGates(w *Desired) []string {
 	return blocked
 }
 
-// probeErrors describes the probes of running containers that currently cannot be executed.
-func (m *Machine) probeErrors(w *Desired) string {
+// probeErrors returns the reason and the message of the condition ProbeErrored. The message describes the probes of running containers
+// that currently cannot be executed. It is empty if there are none.
+func (m *Machine) probeErrors(w *Desired, st *spec.PodStatus) (reason, message string) {
+	reason = "ProbeErrored"
 	var all []string
 	for sc, c := range m.inOrder(w) {
 		if !c.running() {
 			continue
 		}
 		for _, kind := range spec.ProbeKinds {
-			if e := c.verdicts[kind].errored; e != "" {
-				all = append(all, fmt.Sprintf("%s probe of container %s: %s", kind.Title(), sc.Name, e))
+			e := c.verdicts[kind].errored
+			if e == "" {
+				continue
+			}
+			all = append(all, fmt.Sprintf("%s probe of container %s: %s", kind.Title(), sc.Name, e))
+			if kind != spec.Liveness && !st.Container(sc.Name).Ready {
+				reason = spec.ReasonProbeBlocksReadiness
 			}
 		}
 	}
-	return excerpt.Truncate(strings.Join(all, "; "), maxText)
+	return reason, excerpt.Truncate(strings.Join(all, "; "), maxText)
 }

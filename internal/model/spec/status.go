@@ -87,6 +87,10 @@ const (
 	ConditionUnknown         ConditionStatus = "Unknown"
 )
 
+// ReasonProbeBlocksReadiness is the reason of the condition ProbeErrored if a container is not ready, and its startup probe or its
+// readiness probe can't run. In all other cases, and with older agents, the reason is "ProbeErrored".
+const ReasonProbeBlocksReadiness = "ProbeBlocksReadiness"
+
 // ConditionStatus is True, False or Unknown.
 type ConditionStatus string
 
