@@ -173,9 +173,6 @@ func (t *builder) explainUnready(sc *spec.Container, st *spec.ContainerStatus) {
 	why := "no reason was reported"
 	if p := t.probe(sc.Name, spec.Readiness); p != nil {
 		since = p.Since
-		if p.ErroredReason != "" {
-			t.note("the readiness probe could not run: %s", p.ErroredReason)
-		}
 	}
 	if c := t.Status.Condition(spec.ConditionReady); since.IsZero() && c != nil {
 		since = c.TransitionTime

@@ -134,6 +134,7 @@ func Diagnose(f *Input) Diagnosis {
 	t.build()
 	t.addChanges()
 	t.addWarnings()
+	t.addProbeErrors()
 	if n := len(t.out.Steps); n > MaxSteps {
 		t.out.Steps = t.out.Steps[n-MaxSteps:]
 		t.note("%d earlier steps are omitted", n-MaxSteps)
@@ -206,6 +207,29 @@ func (t *builder) addWarnings() {
 			t.conclude(Healthy, e.LastTime, "the pod is ready, but it has hit a limit ("+e.Reason+")")
 		}
 	}
+}
+
+// addProbeErrors adds the probes that can't run to the summary. Such a probe causes no restart, and does not change the readiness. So the
+// rest of the diagnosis does not show it.
+func (t *builder) addProbeErrors() {
+	c := t.Status.Condition(spec.ConditionProbeErrored)
+	if c == nil || c.Status != spec.ConditionTrue {
+		return
+	}
+	outOfDate := slices.Contains([]Kind{Pending, Node, Deleting, Finished}, t.out.Kind)
+	inContainer := func(p spec.ProbeState) bool { return p.ID.Container == t.Container && p.ErroredReason != "" }
+	otherContainer := t.Container != "" && !slices.ContainsFunc(t.Probes, inContainer)
+	if outOfDate || otherContainer {
+		return
+	}
+	what := "a probe can't run: " + c.Message
+	if t.out.Kind == Healthy {
+		t.conclude(Healthy, c.TransitionTime, "the pod is ready, but "+what)
+	} else {
+		t.out.Summary += "; " + what
+	}
+	t.insert(Step{Time: c.TransitionTime, Kind: State, Text: what})
+	t.note(`a probe that can't run neither passes nor fails: correct it in the manifest, and run "muster apply -f FILE"`)
 }
 
 // insert adds a step to the timeline, before the first later step.

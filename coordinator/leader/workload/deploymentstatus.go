@@ -16,7 +16,6 @@ const (
 
 	reasonUpdated  = "ReplicaSetUpdated"
 	reasonComplete = "NewReplicaSetAvailable"
-	reasonDeadline = "ProgressDeadlineExceeded"
 	reasonPaused   = "DeploymentPaused"
 	reasonResumed  = "DeploymentResumed"
 )
@@ -121,7 +120,7 @@ func (r *rollout) progress(st *spec.DeploymentStatus) spec.Condition {
 		return on
 	}
 	return spec.Condition{
-		Type: progressing, Status: spec.ConditionFalse, Reason: reasonDeadline,
+		Type: progressing, Status: spec.ConditionFalse, Reason: spec.ReasonProgressDeadlineExceeded,
 		Message: fmt.Sprintf("Deployment %q has timed out progressing.", r.Name),
 	}
 }

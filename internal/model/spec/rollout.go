@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,6 +20,14 @@ const (
 	DefaultRevisionHistoryLimit = 10
 	DefaultProgressDeadline     = 10 * time.Minute
 )
+
+// ReasonProgressDeadlineExceeded is the reason of a Deployment's condition Progressing while its rollout is stuck, as in Kubernetes.
+const ReasonProgressDeadlineExceeded = "ProgressDeadlineExceeded"
+
+// DeadlineExceeded reports whether the rollout has made no progress for progressDeadlineSeconds.
+func (s *DeploymentStatus) DeadlineExceeded() bool {
+	return slices.ContainsFunc(s.Conditions, func(c Condition) bool { return c.Reason == ReasonProgressDeadlineExceeded })
+}
 
 // DefaultSurge and DefaultUnavailable are 25%, as in Kubernetes.
 var DefaultSurge, DefaultUnavailable = IntOrPercent{25, true}, IntOrPercent{25, true}

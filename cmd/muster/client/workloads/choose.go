@@ -3,12 +3,14 @@ package workloads
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // podRank rates a pod. If the user names a workload, a command that needs one pod takes the pod with the highest rank. It never takes
@@ -34,12 +36,25 @@ func podWithLogs(p *musterv1.Pod) int {
 	return 2 + runningPod(p)
 }
 
-// troubledPod is a podRank that prefers a pod that is not ready and has not succeeded.
+// troubledPod is a podRank that prefers a pod that is not ready and has not succeeded. Among those, it prefers a pod whose node works,
+// because "muster get nodes" already shows the cause for the others. After them comes a ready pod with a probe that can't run.
 func troubledPod(p *musterv1.Pod) int {
-	if isReady(p) || p.GetStatus().GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED {
-		return 1
+	conditions := p.GetStatus().GetConditions()
+	nodeIsAway := func(c *musterv1.Condition) bool { return c.GetReason() == "NodeUnreachable" }
+	probeErrored := func(c *musterv1.Condition) bool {
+		return c.GetType() == spec.ConditionProbeErrored && c.GetStatus() == musterv1.ConditionStatus_CONDITION_STATUS_TRUE
 	}
-	return 2
+	switch {
+	case p.GetStatus().GetPhase() == musterv1.PodPhase_POD_PHASE_SUCCEEDED:
+		return 1
+	case slices.ContainsFunc(conditions, nodeIsAway):
+		return 3
+	case !isReady(p):
+		return 4
+	case slices.ContainsFunc(conditions, probeErrored):
+		return 2
+	}
+	return 1
 }
 
 // bestPod returns the newest of the pods with the highest rank.

@@ -182,6 +182,12 @@ func statefulSetProgress(set *musterv1.StatefulSet) (text string, done bool, err
 	return fmt.Sprintf("statefulset rolling update complete %d pods at revision %s...", want, s.GetCurrentRevision()), true, nil
 }
 
+// deadlineExceeded reports whether a Deployment's rollout has made no progress for progressDeadlineSeconds.
+func deadlineExceeded(d *musterv1.Deployment) bool {
+	exceeded := func(c *musterv1.Condition) bool { return c.GetReason() == spec.ReasonProgressDeadlineExceeded }
+	return slices.ContainsFunc(d.GetStatus().GetConditions(), exceeded)
+}
+
 func deploymentProgress(d *musterv1.Deployment) (text string, done bool, err error) {
 	name := d.GetMeta().GetName()
 	s := d.GetStatus()
@@ -189,11 +195,9 @@ func deploymentProgress(d *musterv1.Deployment) (text string, done bool, err err
 	if d.GetMeta().GetGeneration() > s.GetObservedGeneration() {
 		return "Waiting for deployment spec update to be observed...", false, nil
 	}
-	for _, c := range s.GetConditions() {
-		if c.GetType() == "Progressing" && c.GetReason() == "ProgressDeadlineExceeded" {
-			return "", false, fmt.Errorf(`deployment %q exceeded its progress deadline: see "muster describe deployment %s" and its pods`,
-				name, name)
-		}
+	if deadlineExceeded(d) {
+		return "", false, fmt.Errorf(`deployment %q exceeded its progress deadline: see "muster describe deployment %s" and its pods`,
+			name, name)
 	}
 	const waiting = "Waiting for deployment %q rollout to finish: "
 	switch {

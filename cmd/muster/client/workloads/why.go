@@ -30,7 +30,8 @@ func whyCommand(o *command.Options) *cobra.Command {
 		Long: `Show the timeline that led to a pod's state: probe attempts, kills, container exits, restarts and moves. For a pending
 pod, show why it fits no node. If the node's agent is unreachable, show the last state known to the coordinator.
 
-For a workload, such as job/NAME, explain its newest pod that is not ready. For a check, show the vote of each node with its evidence.`,
+For a workload, such as job/NAME, explain its newest pod that is not ready, or that has a probe that can't run.
+For a check, show the vote of each node with its evidence.`,
 		Example: "  muster why web\n  muster why web -c main -o json\n  muster why check/shop",
 		RunE: runOnPodOrWorkload(o, choosePodToExplain, func(ctx context.Context, c *object.Client, name string) error {
 			r, err := c.Pods.GetPodDiagnosis(ctx, &musterv1.GetPodDiagnosisRequest{Namespace: o.Namespace, Name: name, Container: container})
@@ -54,6 +55,9 @@ For a workload, such as job/NAME, explain its newest pod that is not ready. For 
 // it first prints the workload's own state.
 func choosePodToExplain(o *command.Options, t object.Name, workload object.Item, pods []*musterv1.Pod) (*musterv1.Pod, error) {
 	state := object.WorkloadState(workload.Object)
+	if d, ok := workload.Object.(*musterv1.Deployment); ok && deadlineExceeded(d) {
+		state = strings.TrimSuffix("the rollout has exceeded its progress deadline; "+state, "; ")
+	}
 	if state == "" || o.Output == "json" || o.Output == "yaml" {
 		return chooseBest(troubledPod)(o, t, workload, pods)
 	}
