@@ -32,6 +32,19 @@ func (p *Pod) WithoutSandbox() bool {
 	return c != nil && c.Status == spec.ConditionFalse
 }
 
+// ProbeError returns the condition ProbeErrored if it is true, and otherwise nil. It also returns nil for a pod that has finished or is
+// being deleted, because the probes of such a pod no longer matter.
+func (p *Pod) ProbeError() *spec.Condition {
+	reported := p.Current()
+	if reported == nil || reported.Status.Phase.Final() || p.Deleting() {
+		return nil
+	}
+	if c := reported.Status.Condition(spec.ConditionProbeErrored); c != nil && c.Status == spec.ConditionTrue {
+		return c
+	}
+	return nil
+}
+
 // LastStatus returns the status that the agent reported for the current binding, or a Pending status if there is none.
 // It ignores the health of the pod's node.
 func (p *Pod) LastStatus() spec.PodStatus { return p.statusOn(nil) }

@@ -37,9 +37,11 @@ var help = telemetry.Help{
 	"muster_pods":                           "Pods by phase.",
 	"muster_pods_by_state":                  "Pods by state, as in muster status.",
 	"muster_pod_unhealthy":                  "1 for each pod that is neither ready nor finished. The number of series per state is limited.",
+	"muster_pod_probe_errored":              "1 for each pod with a probe that can't run. The number of series is limited.",
 	"muster_pod_restarts_total":             "Container restarts of the most recently restarted pods.",
 	"muster_deployment_replicas_desired":    "Replicas in the Deployment's spec.",
 	"muster_deployment_replicas_available":  "Available replicas of the Deployment.",
+	"muster_deployment_rollout_stuck":       "1 for each Deployment whose rollout has exceeded its progress deadline.",
 	"muster_statefulset_replicas_desired":   "Replicas in the StatefulSet's spec.",
 	"muster_statefulset_replicas_available": "Available replicas of the StatefulSet.",
 	"muster_daemonset_replicas_desired":     "Nodes that should have a pod of the DaemonSet.",
@@ -72,6 +74,7 @@ func Register(m *telemetry.Metrics, index *fleet.SharedIndex, leads func() bool)
 		reportNodes(report, nodes)
 		reportCapacity(report, nodes, pods)
 		reportPods(report, v, pods)
+		reportProbeErrors(report, pods)
 		reportRestarts(report, pods)
 		reportWorkloads(report, v)
 	})
@@ -168,6 +171,17 @@ func reportPods(report telemetry.Report, v *store.View, pods []fleet.Pod) {
 	}
 }
 
+func reportProbeErrors(report telemetry.Report, pods []fleet.Pod) {
+	reported := 0
+	for i := range pods {
+		p := &pods[i]
+		if reported < maxUnhealthyPerState && p.ProbeError() != nil {
+			reported++
+			report("muster_pod_probe_errored", 1, "namespace", p.Namespace, "pod", p.Name)
+		}
+	}
+}
+
 // failoverStage returns "waiting" for a pod on a lost node, "starting" for a moved pod that has not been ready yet, and "" otherwise.
 func failoverStage(v *store.View, p *fleet.Pod) string {
 	if p.Binding == nil || p.Deleting() {
@@ -232,6 +246,9 @@ func reportWorkloads(report telemetry.Report, v *store.View) {
 			switch w, _ := kind.WithStatus(v, stored); w := w.(type) {
 			case *spec.Deployment:
 				replicas(w.Spec.Replicas, w.Status.Available)
+				if w.Status.DeadlineExceeded() {
+					one("_rollout_stuck", 1)
+				}
 			case *spec.StatefulSet:
 				replicas(w.Spec.Replicas, w.Status.AvailableReplicas)
 			case *spec.DaemonSet:

@@ -145,6 +145,22 @@ func TestAJobCountsAsFailedBeforeItsPodsHaveStopped(t *testing.T) {
 	c.expect(map[string]int{`muster_job_failed{job_name="backup",namespace="shop"} 1`: 1})
 }
 
+func TestMetricsShowErroredProbesAndStuckRollouts(t *testing.T) {
+	c := newCluster(t)
+	c.addNode("n1", spec.VerdictReady)
+	for name, status := range map[string]spec.ConditionStatus{"broken": spec.ConditionTrue, "repaired": spec.ConditionFalse} {
+		conditions := []spec.Condition{ready.Conditions[0], {Type: spec.ConditionProbeErrored, Status: status}}
+		c.addPod(name, "n1", &spec.PodStatus{Phase: spec.PhaseRunning, Conditions: conditions})
+	}
+	c.addDeployment("cart", 3, 3)
+	c.addDeployment("web", 3, 3)
+	c.put(store.DeployState, "shop", "web", &spec.DeploymentStatus{Conditions: []spec.Condition{{Reason: "ProgressDeadlineExceeded"}}})
+	c.expect(map[string]int{
+		"muster_pod_probe_errored{": 1, `muster_pod_probe_errored{namespace="shop",pod="broken"} 1`: 1,
+		"muster_deployment_rollout_stuck{": 1, `muster_deployment_rollout_stuck{deployment="web",namespace="shop"} 1`: 1,
+	})
+}
+
 func TestOnlyPerPodSeriesAreLimited(t *testing.T) {
 	c := newCluster(t)
 	for i := range 1100 {

@@ -46,6 +46,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="MusterNodePartitioned"}', value: 1}
           - {labels: '{alertname="MusterNodeNetworkBlocked"}', value: 1}
+  - name: a lasting probe error and a stuck rollout have an alert, but a short probe error has none
+    interval: 15s
+    input_series:
+      - {series: 'up{job="muster-coordinator"}', values: 1x20}
+      - {series: 'muster_pod_probe_errored{pod="broken"}', values: 1x20}
+      - {series: 'muster_pod_probe_errored{pod="short"}', values: _x17 1x3}
+      - {series: 'muster_deployment_rollout_stuck{deployment="web"}', values: 1x20}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="MusterProbeErrored"}', value: 1}
+          - {labels: '{alertname="MusterRolloutStuck"}', value: 1}
   - name: checks
     interval: 1m
     input_series:

@@ -62,6 +62,20 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	c.Apply(sleepers("web", 2))
 	c.Eventually(30*time.Second, "the pods are ready", func() bool { return c.running("app=web", 2) })
 	c.Apply(podOn("node-1", "crashing", `command: ["false"]`))
+	c.Apply(`apiVersion: apps/v1
+kind: Deployment
+metadata: {name: stuck}
+spec:
+  progressDeadlineSeconds: 1
+  selector: {matchLabels: {app: stuck}}
+  template:
+    metadata: {labels: {app: stuck}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: node-1}
+      terminationGracePeriodSeconds: 1
+      containers:
+      - {name: main, command: [sleep, "3600"], readinessProbe: {periodSeconds: 1, exec: {command: [no-such-command]}}}
+`)
 	c.Apply(strings.Replace(ledger, "\nspec:\n", "\nspec:\n  replicas: 0\n", 1))
 	noNodes := strings.Replace(daemonSetOf("logs"), "      containers:", "      nodeName: none\n      containers:", 1)
 	c.Apply(noNodes + cronJobOf("yearly", `schedule: "@yearly",`) +
@@ -102,7 +116,7 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	}
 	for server, lines := range map[string][]string{
 		"coordinator": {
-			"muster_failover_frozen 0", `muster_nodes{verdict="Ready"} 1`, `muster_nodes{verdict="Lost"} 1`, `muster_pods{phase="Running"} 3`,
+			"muster_failover_frozen 0", `muster_nodes{verdict="Ready"} 1`, `muster_nodes{verdict="Lost"} 1`, `muster_pods{phase="Running"} 4`,
 		},
 		"node-1": {"muster_session_up 1"},
 	} {

@@ -263,6 +263,17 @@ groups:
           description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} fits on no node."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodunschedulable
 
+      - alert: MusterProbeErrored
+        expr: max without (instance) (muster_pod_probe_errored)
+        for: 1m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A probe cannot run.
+          description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} has a probe that neither passes nor fails."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterprobeerrored
+
       - alert: MusterDeploymentReplicasMissing
         expr: max without (instance) (muster_deployment_replicas_desired - muster_deployment_replicas_available) > 0
         for: 10m
@@ -284,6 +295,17 @@ groups:
           summary: A Deployment has no available replica.
           description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} is down."
           runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentunavailable
+
+      - alert: MusterRolloutStuck
+        expr: max without (instance) (muster_deployment_rollout_stuck)
+        for: 1m
+        keep_firing_for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: A rollout is stuck.
+          description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} has exceeded its progress deadline."
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterrolloutstuck
 
       - alert: MusterStatefulSetReplicasMissing
         expr: max without (instance) (muster_statefulset_replicas_desired - muster_statefulset_replicas_available) > 0
