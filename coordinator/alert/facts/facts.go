@@ -3,7 +3,8 @@
 //
 // An evaluation reads only the store's cache and the results of background work, so neither the store nor an agent can block it.
 // objects.go finds the nodes and workloads with problems, network.go the nodes with blocked paths, and drains.go the planned work.
-// terms.go keeps the history of the leadership.
+// daemons.go finds the nodes that lack the pod of a DaemonSet, and rollouts.go the rollouts that may be stuck. terms.go keeps the history
+// of the leadership.
 package facts
 
 import (

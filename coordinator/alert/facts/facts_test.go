@@ -41,6 +41,11 @@ var faults = []struct {
 	{rules.NodeNetworkBlocked, func(f *fixture, bad bool) { f.setBlocked("n1", spec.VerdictReady, bad) }},
 	{rules.PodCrashLooping, podFault(crashing)},
 	{rules.WorkloadUnavailable, podFault(unready)},
+	{rules.ProbeErrored, podFault(badLiveness)},
+	{rules.ProbeErrored, podFault(badReadiness)},
+	{rules.DaemonSetPodNotReady, func(f *fixture, bad bool) {
+		f.setDaemons(map[string]*spec.PodStatus{"n1": &ready, "n2": map[bool]*spec.PodStatus{true: &unready, false: &ready}[bad]})
+	}},
 	{rules.FailoverWaiting, func(f *fixture, bad bool) {
 		f.put(store.Nodes, "n1", &spec.Node{Meta: spec.Meta{Name: "n1", Annotations: off}})
 		f.setLost("n1", bad)

@@ -38,6 +38,7 @@ type objects struct {
 	// were all deleted or had their alerts turned off. Each value of unblocked is the reason with which the alert about that cause ends.
 	blocked   map[string][]rules.BlockedNode
 	unblocked map[string]string
+	daemons   daemonIndex
 }
 
 func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.Seq[*spec.Job]) {
@@ -50,6 +51,7 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	o.view = view
 	if nodesChanged(view, earlier) {
 		o.collectBlocked()
+		o.daemons.setNodes(view)
 	}
 	o.workloads = map[string]*rules.Workload{}
 	o.collectNodes()
@@ -59,11 +61,19 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	// o.suspects contains all pods of the cluster during the first collection.
 	unwell := map[spec.ObjectName]bool{}
 	for name := range o.suspects {
-		if pod, ok := fleet.LookupPod(view, name); ok && o.addPod(&pod, e.Now) {
+		o.daemons.removePod(name)
+		pod, ok := fleet.LookupPod(view, name)
+		if !ok {
+			continue
+		}
+		o.daemons.addPod(view, &pod)
+		if o.addPod(&pod, e.Now) {
 			unwell[name] = true
 		}
 	}
 	o.suspects = unwell
+	o.collectUnservedNodes()
+	o.collectRollouts()
 	byName := func(a, b rules.Pod) int { return cmp.Compare(a.Name.Name, b.Name.Name) }
 	for _, node := range o.nodes {
 		slices.SortFunc(node.Pods, byName)
@@ -71,6 +81,7 @@ func (o *objects) collect(view *store.View, e *rules.Evaluation, failures iter.S
 	}
 	for _, w := range o.workloads {
 		slices.SortFunc(w.Pods, byName)
+		slices.SortFunc(w.ErroredPods, byName)
 	}
 	for job := range failures {
 		o.addFailure(job)
@@ -214,7 +225,9 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	if state == fleet.Succeeded || p.Labels[loadTestLabel] != "" {
 		return false
 	}
-	pod := rules.Pod{Name: p.Key(), Node: p.Node(), Failed: state == fleet.Failed}
+	pod := rules.Pod{Name: p.Key(), Node: p.Node(), Created: p.CreateTime, Failed: state == fleet.Failed}
+	pod.NodeIsAway = o.unready[pod.Node] != nil
+	probeError := p.ProbeError()
 	needsNode := !pod.Failed && !p.OwnerRules().PerNode
 	if node := o.nodes[pod.Node]; node != nil && !p.Deleting() {
 		if needsNode {
@@ -225,8 +238,16 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 		}
 	}
 	if state == fleet.Ready {
-		return o.unready[pod.Node] != nil
+		if probeError != nil {
+			w := o.workload(kindPod, p.Pod)
+			w.ErroredPods = append(w.ErroredPods, pod)
+		}
+		return pod.NodeIsAway || probeError != nil
 	}
+	if p.OwnerRules().PerNode {
+		pod.Node = p.Spec.NodeName
+	}
+	pod.BlockedByProbe = probeError != nil && probeError.Reason == spec.ReasonProbeBlocksReadiness
 	displaced := state == fleet.Unschedulable && p.Reported != nil
 	stranded := state == fleet.Unreachable || displaced
 	pod.Waits = needsNode && stranded
@@ -248,6 +269,9 @@ func (o *objects) addPod(p *fleet.Pod, now time.Time) bool {
 	}
 	w := o.workload(kindPod, p.Pod)
 	w.Pods = append(w.Pods, pod)
+	if probeError != nil {
+		w.ErroredPods = append(w.ErroredPods, pod)
+	}
 	if p.Spec.RestartPolicy != spec.RestartAlways {
 		stuck := status.Phase == spec.PhasePending && !p.Started() && now.Sub(p.CreateTime).Abs() > jobStartTime && !o.jobRuns(p)
 		w.Unavailable = w.Unavailable || stuck
@@ -319,6 +343,8 @@ func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
 		return "deleted"
 	case isObjectMuted(object):
 		return rules.TurnedOff
+	case key.Name == rules.RolloutStuck && isPaused(object):
+		return "paused"
 	case key.Name == rules.JobFailed && o.succeededSince(kind, workloadName(alert), alert.StartsAt):
 		return "resolved"
 	}

@@ -39,6 +39,9 @@ const (
 	CertificateExpiring    = "CertificateExpiring"
 	JobFailed              = "JobFailed"
 	CronJobMissed          = "CronJobMissed"
+	ProbeErrored           = "ProbeErrored"
+	DaemonSetPodNotReady   = "DaemonSetPodNotReady"
+	RolloutStuck           = "RolloutStuck"
 )
 
 // LastHop is the name of the annotation with the last router that answers on the path to a failing target; see Alert.Annotations.

@@ -35,7 +35,7 @@ const TurnedOff = "turned off"
 var clusterAlerts = []string{
 	NodeFlapping, CoordinatorFlapping, LeaderFlapping,
 	NodeLost, NodePartitioned, NodeNetworkBlocked, CoordinatorUnreachable, StoreAlmostFull, FailoverFrozen, CertificateExpiring,
-	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed,
+	PodCrashLooping, WorkloadUnavailable, FailoverWaiting, JobFailed, CronJobMissed, ProbeErrored, DaemonSetPodNotReady, RolloutStuck,
 }
 
 // Control has the facts about the coordinators and their store. The zero value is healthy.

@@ -60,6 +60,8 @@ type Wait struct {
 	Hold time.Duration
 	// Version is the value of problem.version when the problem was last present. It changes with each rollout of a workload.
 	Version string
+	// Updated is used only for the alert RolloutStuck. It is the highest value of Rollout.Updated that the rollout has reached.
+	Updated int32 `json:",omitempty"`
 	// NamedBy is used only for the alert CoordinatorUnreachable. It is the name of a lost node whose alert NodeLost
 	// already mentions the unreachable coordinator.
 	NamedBy string

@@ -37,16 +37,28 @@ type Workload struct {
 	HasMutedPod bool
 	// Failure is the condition of a failed Job. It is nil if no Job has failed, or if the CronJob has succeeded since then.
 	Failure *spec.Condition
-	// MissedSince and Waiting are copied from the status of a CronJob whose due run has not started. MissedSince is when the first
-	// missed run was due. Waiting is the reason why the run has not started.
+	// MissedSince is set for a CronJob whose due run has not started. It is when the first missed run was due.
 	MissedSince time.Time
-	Waiting     string
+	// Waiting is copied from the workload's status if MissedSince, Rollout or UnservedNodes is set. It says what blocks the workload.
+	Waiting string
+	// ErroredPods has the pods with a probe that can't run, sorted by name. They may be ready.
+	ErroredPods []Pod
+	// UnservedNodes is set only for a DaemonSet. It has the Ready nodes that should have a ready pod, and have none. It is sorted.
+	UnservedNodes []string
+	// Rollout is nil unless a rollout may be stuck.
+	Rollout *Rollout
 }
 
-// Pod is a pod that is not ready.
+// Pod is a pod with a problem.
 type Pod struct {
 	Name spec.ObjectName
-	Node string
+	// Node is the node to which the pod is bound. The pod of a DaemonSet has its node even before it is bound.
+	Node    string
+	Created time.Time
+	// NodeIsAway is true if the pod's node is not Ready. The pod's status may then be out of date.
+	NodeIsAway bool
+	// BlockedByProbe is true if the pod is not ready because one of its probes can't run.
+	BlockedByProbe bool
 	// Waits is true if the pod waits for a failover to another node. BacksOff is true if a container is in CrashLoopBackOff. Restarted is true
 	// if a container has terminated and is not ready again. Failed is true if the pod has failed.
 	Waits, BacksOff, Restarted, Failed bool
@@ -76,7 +88,8 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		// A container that crashed after running for some time may do so again. It counts as recovered only when
 		// it has run for more than twice that time.
 		hold := min(recoveryTime+2*w.Pods[i].LastRun, maxCrashHold)
-		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: reported}, "is crash-looping", backsOff)
+		covered := reported || c.warnsAboutPod(subject, w, func(p Pod) bool { return p.Restarted })
+		report(PodCrashLooping, problem{wait: effectWait, hold: hold, covered: covered}, "is crash-looping", backsOff)
 	}
 
 	waitsUnreported := func(p Pod) bool { return p.Waits && !c.explainsPodsOn(p.Node) }
@@ -84,6 +97,10 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 		covered := reported || !slices.ContainsFunc(w.Pods, waitsUnreported)
 		report(FailoverWaiting, problem{wait: 2 * effectWait, covered: covered}, "waits for a failover", waitsUnreported)
 	}
+
+	c.judgeProbes(subject, w)
+	c.judgeDaemonPods(subject, w)
+	c.judgeRollout(subject, w)
 
 	// The alert WorkloadUnavailable is left out if another alert already reports the cause, but only if that alert is critical. A warning
 	// about some pods must not hide the loss of all pods.
@@ -93,12 +110,13 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	unreported := func(p Pod) bool {
 		loops := p.Restarted && critical(PodCrashLooping)
 		waits := p.Waits && critical(FailoverWaiting)
-		return !loops && !waits && !c.explainsPodsOn(p.Node)
+		blocked := p.BlockedByProbe && critical(ProbeErrored)
+		return !loops && !waits && !blocked && !c.explainsPodsOn(p.Node)
 	}
 	allMuted := w.HasMutedPod && len(w.Pods) == 0
 	if w.Unavailable && !allMuted {
 		allReported := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
-		covered := allReported || c.fires(JobFailed, subject)
+		covered := allReported || c.fires(JobFailed, subject) || critical(RolloutStuck)
 		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered}, "has no ready pod", unreported)
 	}
 }
@@ -106,14 +124,6 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 // beginWorkload fires an alert about a workload. The alert's description explains why the pod w.Pods[index] is not ready. A negative index
 // means that there is no pod to explain. If the explanation is still being looked up, the alert does not begin yet.
 func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
-	description := cmp.Or(w.Waiting, "There is no pod to examine")
-	if index >= 0 {
-		why := c.facts.Why(w.Pods[index])
-		if why == "" {
-			return
-		}
-		description = w.Pods[index].Name.Name + ": " + why
-	}
 	severity := Warning
 	// A crashing pod can be ready for a moment. So the alert is also critical if the workload was unavailable a short time ago.
 	outage := c.waits[keyOf(WorkloadUnavailable, key.Subject)]
@@ -121,22 +131,44 @@ func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 	if w.Unavailable || recentOutage {
 		severity = Critical
 	}
+	alert := c.beginWithCause(key, w, severity, state, podAt(w.Pods, index))
+	if alert != nil && key.Name == JobFailed {
+		alert.StartsAt = w.Failure.TransitionTime
+		alert.Annotations["description"] = w.Failure.Reason + ": " + w.Failure.Message + ". " + alert.Annotations["description"]
+		for _, earlier := range []string{PodCrashLooping, WorkloadUnavailable} {
+			c.End(keyOf(earlier, key.Subject), "now failed", c.Now)
+		}
+	}
+}
+
+// podAt returns a pointer to pods[index], or nil if the index is negative.
+func podAt(pods []Pod, index int) *Pod {
+	if index < 0 {
+		return nil
+	}
+	return &pods[index]
+}
+
+// beginWithCause fires an alert about a workload, and returns it. The description explains the state of the pod, which may be nil. While
+// that explanation is being looked up, beginWithCause does nothing and returns nil.
+func (c *Cluster) beginWithCause(key Key, w *Workload, severity, state string, pod *Pod) *Alert {
+	description := cmp.Or(w.Waiting, "There is no pod to examine")
+	if pod != nil {
+		why := c.facts.Why(*pod)
+		if why == "" {
+			return nil
+		}
+		description = pod.Name.Name + ": " + why
+	}
 	name := strings.ToLower(w.Kind) + "/" + w.Name
 	alert := c.begin(key, severity, name+" "+state, fmt.Sprintf("%s in namespace %s %s", name, w.Namespace, state), description)
 	alert.Page = "/pods?q=" + w.Name
 	alert.Labels["namespace"] = w.Namespace
 	alert.Labels["kind"] = w.Kind
 	alert.Labels["workload"] = w.Name
-	if index >= 0 {
-		pod := w.Pods[index].Name.Name
-		alert.Labels["pod"] = pod
-		alert.Page = "/pod?namespace=" + w.Namespace + "&name=" + pod
+	if pod != nil {
+		alert.Labels["pod"] = pod.Name.Name
+		alert.Page = "/pod?namespace=" + w.Namespace + "&name=" + pod.Name.Name
 	}
-	if key.Name == JobFailed {
-		alert.StartsAt = w.Failure.TransitionTime
-		alert.Annotations["description"] = w.Failure.Reason + ": " + w.Failure.Message + ". " + description
-		for _, earlier := range []string{PodCrashLooping, WorkloadUnavailable} {
-			c.End(keyOf(earlier, key.Subject), "now failed", c.Now)
-		}
-	}
+	return alert
 }

@@ -97,6 +97,12 @@ type daemonNode struct {
 	pods []Pod
 }
 
+// ShouldRun reports whether a node should have a pod of the DaemonSet. Only the node's name, labels and taints matter.
+func ShouldRun(d *spec.DaemonSet, n *Node) bool {
+	start, _ := selects(&d.Spec.Template.Spec, n)
+	return start
+}
+
 // selects reports whether a node may get a new pod (start), and whether the node may keep an existing pod (stay).
 func selects(s *spec.PodSpec, n *Node) (start, stay bool) {
 	affinity := s.Affinity.Node.Required
