@@ -24,6 +24,9 @@ import (
 
 const hookURL = "http://hook/s3cr3t-token"
 
+// onlyNode keeps the fixture's cluster from being empty.
+var onlyNode = store.Key{Family: store.NodeInfo, Name: "n1"}
+
 // fixture is an Alerter with a scripted rule, and with receivers on the hosts hook, chat, manager and watchdog.
 type fixture struct {
 	*Alerter
@@ -89,6 +92,7 @@ func run(t *testing.T, test func(*fixture)) {
 				(<-f.steps)(e)
 			}
 		})
+		f.write(store.Write{Key: onlyNode, Value: &spec.NodeInfo{}})
 		go f.deps.Cache.Run(t.Context())
 		<-f.deps.Cache.Ready()
 		transport := http.DefaultTransport
@@ -255,7 +259,10 @@ func (f *fixture) wantStored(want int) {
 
 func (f *fixture) put(key rules.Key, text string) {
 	name := receiver.ShortHash(fmt.Sprintf("%q", key))
-	write := store.Write{Key: store.Key{Family: store.Alerts, Name: name}, Value: &spec.Blob{Data: []byte(text)}}
+	f.write(store.Write{Key: store.Key{Family: store.Alerts, Name: name}, Value: &spec.Blob{Data: []byte(text)}})
+}
+
+func (f *fixture) write(write store.Write) {
 	if _, err := f.kept.Commit(f.t.Context(), store.Txn{Then: []store.Write{write}}); err != nil {
 		f.t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -129,29 +130,46 @@ func (a *Alerter) beat(ctx context.Context, q *queue) {
 	}
 }
 
+// stopReason is why the heartbeat is stopped. It is empty while the heartbeat runs.
+type stopReason string
+
+const (
+	rulesStuck        stopReason = "the rules for alerts are stuck"
+	termTooShort      stopReason = "the leader changes too often, and this term is less than a minute old"
+	noReceiver        stopReason = "alerts fire and there is no receiver"
+	notificationsWait stopReason = "notifications have waited for more than 3 minutes"
+	clusterEmpty      stopReason = "the cluster has no node and no check, so it watches nothing"
+)
+
+func (r stopReason) text() string { return "the heartbeat is stopped, because " + string(r) }
+
 // heartbeatProblem returns why the heartbeat must stop, or "".
-func (a *Alerter) heartbeatProblem() string {
-	const stopped = "the heartbeat is stopped, because "
+func (a *Alerter) heartbeatProblem() stopReason {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if time.Since(a.evaluated) > maxStuck {
-		return stopped + "the rules for alerts are stuck"
+		return rulesStuck
 	}
 	if a.leaderFlaps && time.Since(a.started) < minSteadyTerm {
-		return stopped + "the leader changes too often, and this term is less than a minute old"
+		return termTooShort
 	}
 	for key, r := range a.records {
 		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no person. The
 		// exception is NotificationsFailing, which can then only be about a failed heartbeat. Only a successful
 		// heartbeat ends that alert, so stopping the heartbeat would keep it firing forever.
 		if len(a.names) == 0 && key.Name != rules.NotificationsFailing {
-			return stopped + "alerts fire and there is no receiver"
+			return noReceiver
 		}
 		for _, d := range r.Deliveries {
 			if d.Waiting && time.Since(d.Since) >= maxWait {
-				return stopped + "notifications have waited for more than 3 minutes"
+				return notificationsWait
 			}
 		}
+	}
+	// A coordinator that has lost its data starts a new, empty cluster with the old flags. Its heartbeat would hide the loss of the real
+	// cluster from the watchdog.
+	if view := a.deps.Cache.View(); view.Len(store.Nodes)+view.Len(store.NodeInfo)+view.Len(store.Checks) == 0 {
+		return clusterEmpty
 	}
 	return ""
 }
@@ -189,12 +207,14 @@ type Warning struct {
 	Text string
 	// ReceiverFails means that a receiver fails or has missed alerts. It is false for a heartbeat that muster has stopped.
 	ReceiverFails bool
+	// ClusterIsEmpty means that the first node or check ends the problem.
+	ClusterIsEmpty bool
 }
 
 // Warnings returns the problems with delivery.
 func (a *Alerter) Warnings() (warnings []Warning) {
 	if problem := a.heartbeatProblem(); problem != "" && len(a.cfg.Heartbeats) > 0 {
-		warnings = append(warnings, Warning{Text: problem})
+		warnings = append(warnings, Warning{Text: problem.text(), ClusterIsEmpty: problem == clusterEmpty})
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -235,7 +255,7 @@ func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 		alert.EndsAt = alert.StartsAt.Add(briefLifetime)
 	}
 	if problem := a.heartbeatProblem(); problem != "" && q.Kind == receiver.Heartbeat {
-		return problem
+		return problem.text()
 	}
 	failure := a.send(ctx, q, receiver.Message{Alerts: []*rules.Alert{alert}})
 	// If the user has interrupted the command, the failure is not the receiver's fault.

@@ -11,6 +11,9 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 func TestFailingReceiverIsReportedOnceToAllOthers(t *testing.T) {
@@ -97,6 +100,28 @@ func TestAFlappingLeaderSendsHeartbeatsOnlyFromATermThatLasts(t *testing.T) {
 		f.wantWarning("the leader changes too often")
 		f.wantMessages(40*time.Second, "watchdog", 1)
 	})
+}
+
+func TestHeartbeatNeedsANodeOrACheck(t *testing.T) {
+	for _, first := range []store.Write{
+		{Key: onlyNode, Value: &spec.NodeInfo{}},
+		{Key: onlyNode, Value: &spec.NodeInfo{Outpost: true}},
+		{Key: store.Key{Family: store.Checks, Namespace: "default", Name: "backup"}, Value: &check.Check{}},
+	} {
+		run(t, func(f *fixture) {
+			f.write(store.Write{Key: onlyNode})
+			f.restart()
+			f.wantMessages(10*time.Minute, "watchdog", 0)
+			f.wantWarning("no node and no check")
+			f.Test(f.t.Context(), "")
+			f.wantMessages(0, "watchdog", 0)
+			f.write(first)
+			f.wantMessages(time.Minute, "watchdog", 1)
+			f.wantWarning("")
+			f.write(store.Write{Key: first.Key})
+			f.wantMessages(10*time.Minute, "watchdog", 0)
+		})
+	}
 }
 
 func TestFailingHeartbeatIsAnAlertThatEndsWithoutAReceiver(t *testing.T) {

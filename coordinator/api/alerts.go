@@ -116,7 +116,9 @@ func (a *API) receiverWarnings(c *check.Check) (warnings []string) {
 		}
 	}
 	for _, w := range a.deps.Alerter.Warnings() {
-		warnings = append(warnings, w.Text)
+		if !w.ClusterIsEmpty {
+			warnings = append(warnings, w.Text)
+		}
 	}
 	return warnings
 }
