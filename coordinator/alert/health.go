@@ -30,14 +30,20 @@ const (
 	stoppedPause = 10 * time.Second
 )
 
-// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, the result of a retry, a reminder
-// or a heartbeat is stored only if the receiver changes between success and failure.
+// health is the result of the latest attempts to reach a receiver. It is stored as JSON. To save writes, the result of a retry or a
+// heartbeat is stored only if the receiver changes between success and failure, or if the next leader needs it (takeover.go).
 type health struct {
 	LastSuccess, FailingSince time.Time
 	Error                     string
 	// Retried is true if the failure was seen in a real delivery, which is retried. It is false if only test messages have failed. A test
 	// is not repeated, so the receiver may have recovered since then.
 	Retried bool
+	// Unanswered is when the running request began. It is zero unless that request has taken slowAfter.
+	Unanswered time.Time `json:",omitzero"`
+	// NotBefore is the end of the latest pause that the receiver has asked for.
+	NotBefore time.Time `json:",omitzero"`
+	// Reminded is when a chat or a webhook last accepted a reminder.
+	Reminded time.Time `json:",omitzero"`
 }
 
 // ReceiverStatus describes a receiver or a heartbeat.
@@ -58,7 +64,7 @@ func (a *Alerter) noteResult(q *queue, failure *receiver.Error) {
 		if q.Error != "" || q.LastSuccess.IsZero() {
 			a.backlog.MarkLocked(healthKey)
 		}
-		q.health = health{LastSuccess: time.Now()}
+		q.health = health{LastSuccess: time.Now(), Reminded: q.Reminded}
 		return
 	}
 	if q.Error == "" {
@@ -94,7 +100,7 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 	}
 	for _, q := range a.queues {
 		key := rules.Key{Name: rules.NotificationsFailing, Subject: q.id}
-		confirmed := q.retrying || q.invalid != nil
+		confirmed := q.retrying || !q.Unanswered.IsZero() || q.invalid != nil
 		switch {
 		case !a.cfg.ClusterAlerts:
 			e.End(key, "turned off", e.Now)
@@ -122,7 +128,7 @@ func (a *Alerter) beat(ctx context.Context, q *queue) {
 			continue
 		}
 		next := time.Now().Add(heartbeatInterval)
-		if failure := a.send(ctx, q, receiver.Message{}); ctx.Err() == nil {
+		if failure := a.sendWatched(ctx, q, receiver.Message{}); ctx.Err() == nil {
 			a.noteResult(q, failure)
 			a.setRetrying(q, failure != nil)
 		}

@@ -41,6 +41,8 @@ type queue struct {
 
 	// Only the queue's goroutine uses these fields.
 	schedule delivery.Schedule
+	// firstPause is the rest of a pause that the receiver has asked an earlier leader for. It is not positive if there is none.
+	firstPause time.Duration
 	// backoff is delivery.Pause.Backoff of the last attempt, or 0 if it has succeeded.
 	backoff time.Duration
 	// refusals counts, for each alert, how often the receiver has refused a message that contained only that alert.
@@ -48,7 +50,7 @@ type queue struct {
 
 	// Alerter.mu guards these fields.
 	health
-	// retrying is true if a delivery by this leader has failed, and will be retried.
+	// retrying is true if a delivery by this leader has failed and will be retried, and during firstPause.
 	retrying bool
 	// dropped counts the ended alerts whose notification was given up, because the receiver kept failing.
 	dropped int
@@ -90,7 +92,7 @@ func (n notification) alertFor(q *queue) *rules.Alert {
 // deliver sends a receiver's notifications until ctx ends. It is the receiver's only sender, which keeps them in order.
 func (a *Alerter) deliver(ctx context.Context, q *queue) {
 	q.refusals = map[*rules.Alert]int{}
-	wake.Sleep(ctx, a.startDelay)
+	wake.Sleep(ctx, max(a.startDelay, q.firstPause))
 	for ctx.Err() == nil {
 		wake.Clear(q.woken)
 		changes, reminders, next := a.due(q)
@@ -112,13 +114,13 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 		if ctx.Err() == nil {
 			a.noteResult(q, failure)
 			a.setRetrying(q, failure != nil)
-			q.pauseAfter(ctx, failure)
+			a.pauseAfter(ctx, q, failure)
 		}
 	}
 }
 
 // pauseAfter waits until the next attempt may begin. After a success, it returns at once.
-func (q *queue) pauseAfter(ctx context.Context, failure *receiver.Error) {
+func (a *Alerter) pauseAfter(ctx context.Context, q *queue, failure *receiver.Error) {
 	if failure == nil {
 		q.backoff = 0
 		clear(q.refusals)
@@ -126,6 +128,9 @@ func (q *queue) pauseAfter(ctx context.Context, failure *receiver.Error) {
 	}
 	pause := delivery.Retry(failureOf(failure), q.backoff)
 	q.backoff = pause.Backoff
+	if failure.RetryAfter > 0 {
+		a.setHealthTime(&q.NotBefore, time.Now().Add(failure.RetryAfter))
+	}
 	wake.Sleep(ctx, pause.Sleep)
 	if pause.UnlessChanged > 0 {
 		wake.WaitAtMost(ctx, q.woken, pause.UnlessChanged)
@@ -139,7 +144,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 	defer a.mu.Unlock()
 	now := time.Now()
 	to := delivery.Receiver{
-		Alertmanager: q.Kind == receiver.Alertmanager, Collects: q.Collects, RepeatInterval: a.cfg.RepeatInterval, TermStart: a.started,
+		Alertmanager: q.Kind == receiver.Alertmanager, Collects: q.Collects, RepeatInterval: a.cfg.RepeatInterval,
 		Failing: q.Error != "", Retrying: q.retrying,
 	}
 	var records []*record

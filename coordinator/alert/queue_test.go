@@ -201,9 +201,7 @@ func TestRefusedAlertsBlockNoOthersAndAreKept(t *testing.T) {
 
 func TestBrokenReceiverGetsFewRequestsDelaysNoOtherAndThenGetsOneMessage(t *testing.T) {
 	pairs := map[string]string{"chat": "hook", "hook": "chat"}
-	busy := func(request) (*http.Response, error) {
-		return &http.Response{StatusCode: http.StatusTooManyRequests, Header: http.Header{"Retry-After": {"600"}}, Body: http.NoBody}, nil
-	}
+	busy := retryAfter("600")
 	tests := []struct {
 		handle handler
 		limit  int

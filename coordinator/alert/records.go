@@ -29,7 +29,7 @@ type record struct {
 	Alert *rules.Alert
 	// Deliveries has the receivers that get the alert's changes and its end, by queue.id.
 	Deliveries map[string]delivery.State
-	// changed is when the alert last changed, or was loaded.
+	// changed is when the alert last changed. For a loaded record it is an estimate.
 	changed time.Time
 }
 
@@ -201,14 +201,26 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 			// Write the record again, to drop the entries of removed receivers.
 			a.backlog.MarkLocked(healthKey)
 			for _, q := range a.queues {
-				q.health = s.Health[q.id]
-				q.FailingSince = notAfterNow(q.FailingSince)
+				q.resume(s.Health[q.id])
 			}
 		case err != nil || s.Alert == nil || s.Alert.Annotations == nil || s.Deliveries == nil:
 			a.deps.Log.Warn("cannot read a stored alert: it may be sent again", "err", err)
 		default:
 			a.loadAlert(&s)
 		}
+	}
+	// The times of changes are not stored, but a chat must not start its wait for further changes again. All records get the same time.
+	// Their order in a message is then random, so that successive leaders don't all begin with an alert that the receiver refuses.
+	var lastChange time.Time
+	for _, r := range a.records {
+		for _, d := range r.Deliveries {
+			if d.Waiting {
+				lastChange = spec.Later(lastChange, d.Since)
+			}
+		}
+	}
+	for _, r := range a.records {
+		r.changed = lastChange
 	}
 }
 
@@ -221,7 +233,6 @@ func (a *Alerter) loadAlert(s *stored) {
 			a.startDelay = restoreDelay
 		}
 	}
-	s.changed = time.Now()
 	a.markLocked(&s.record)
 }
 

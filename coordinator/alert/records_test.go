@@ -239,7 +239,7 @@ func TestStoredTimeInTheFutureDelaysNothing(t *testing.T) {
 
 func TestSteadyStateWritesNothing(t *testing.T) {
 	run(t, func(f *fixture) {
-		f.cfg.RepeatInterval = time.Minute
+		f.cfg.RepeatInterval = DefaultRepeatInterval
 		f.restart()
 		f.on("watchdog", status(500))
 		f.fire("a")

@@ -79,11 +79,15 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 		states[n.Key] = n.Alert
 	}
 	slices.SortFunc(message.Alerts, compare)
-	if err := a.send(ctx, q, message); err != nil {
+	if err := a.sendWatched(ctx, q, message); err != nil {
 		return err
 	}
 	if reminder {
 		q.schedule.Reminded = time.Now()
+		// No person reads the requests to Alertmanager, so a new leader may repeat them early.
+		if q.Kind != receiver.Alertmanager {
+			a.setHealthTime(&q.Reminded, q.schedule.Reminded)
+		}
 		return nil
 	}
 	if a.deps.Delivered != nil {

@@ -63,8 +63,6 @@ type Receiver struct {
 	Collects bool
 	// RepeatInterval is the time between two reminders. 0 turns them off.
 	RepeatInterval time.Duration
-	// TermStart is when this leader began to send.
-	TermStart time.Time
 	// Failing means that the last request has failed. That may have been a test, or a request of an earlier leader.
 	Failing bool
 	// Retrying means that a delivery of this leader has failed, and will be retried.

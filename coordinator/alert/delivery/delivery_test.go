@@ -80,11 +80,10 @@ func (s single) plan() Plan { return Due(s.Receiver, s.Schedule, []Notification{
 func TestRemindersAreDueAfterTheirInterval(t *testing.T) {
 	const interval = 20 * time.Minute
 	due := single{
-		Receiver:     Receiver{RepeatInterval: interval, TermStart: ago(5 * time.Hour)},
+		Receiver:     Receiver{RepeatInterval: interval},
 		Notification: Notification{State: State{Since: ago(interval)}, Firing: true, WantsReminders: true},
 	}
 	overdue := with(due, func(s *single) { s.Since = ago(2*interval + 5*time.Minute) })
-	takeover := with(overdue, func(s *single) { s.TermStart = ago(time.Second) })
 	mild := with(due, func(s *single) { s.WantsReminders = false })
 	manager := with(mild, func(s *single) { s.Alertmanager = true })
 	fresh := with(manager, func(s *single) { s.Since = ago(10 * time.Second) })
@@ -94,26 +93,21 @@ func TestRemindersAreDueAfterTheirInterval(t *testing.T) {
 		want Reason
 		next time.Duration
 	}{
-		"due":                      {due, SendReminder, 0},
-		"accepted later":           {with(due, func(s *single) { s.Since = s.Since.Add(1) }), UpToDate, 1},
-		"reminded later":           {with(due, func(s *single) { s.Reminded = s.Since.Add(1) }), UpToDate, 1},
-		"reminders are off":        {with(due, func(s *single) { s.RepeatInterval = 0 }), UpToDate, time.Hour},
-		"not critical":             {mild, UpToDate, time.Hour},
-		"changed":                  {with(due, func(s *single) { s.Waiting = true }), SendChange, 0},
-		"overdue in this term":     {overdue, SendReminder, -25 * time.Minute},
-		"overdue before this term": {takeover, UpToDate, 15 * time.Minute},
-		"takeover at Alertmanager": {with(takeover, func(s *single) { s.Alertmanager = true }), SendReminder, -44 * time.Minute},
-		"Alertmanager":             {manager, SendReminder, -19 * time.Minute},
-		"just accepted":            {fresh, UpToDate, 50 * time.Second},
-		"end just accepted":        {ended, SendReminder, 0},
-		"end already repeated":     {with(ended, func(s *single) { s.Reminded = now }), UpToDate, time.Minute},
+		"due":                  {due, SendReminder, 0},
+		"accepted later":       {with(due, func(s *single) { s.Since = s.Since.Add(1) }), UpToDate, 1},
+		"reminded later":       {with(due, func(s *single) { s.Reminded = s.Since.Add(1) }), UpToDate, 1},
+		"reminders are off":    {with(due, func(s *single) { s.RepeatInterval = 0 }), UpToDate, time.Hour},
+		"not critical":         {mild, UpToDate, time.Hour},
+		"changed":              {with(due, func(s *single) { s.Waiting = true }), SendChange, 0},
+		"overdue":              {overdue, SendReminder, -25 * time.Minute},
+		"Alertmanager":         {manager, SendReminder, -19 * time.Minute},
+		"just accepted":        {fresh, UpToDate, 50 * time.Second},
+		"end just accepted":    {ended, SendReminder, 0},
+		"end already repeated": {with(ended, func(s *single) { s.Reminded = now }), UpToDate, time.Minute},
 	} {
 		if got := c.plan(); got.Reasons[0] != c.want || got.Next.Sub(now) != c.next {
 			t.Errorf("%s: got %q and next in %v, want %q and %v", name, got.Reasons[0], got.Next.Sub(now), c.want, c.next)
 		}
-	}
-	if got := takeover.plan().Schedule.Reminded; !got.Equal(ago(5 * time.Minute)) {
-		t.Errorf("after a takeover, the last reminder is assumed at %v", got)
 	}
 }
 
@@ -155,7 +149,7 @@ func TestChatCollectsUntilItIsQuietOrTheLimitIsReached(t *testing.T) {
 }
 
 func TestChangesAndRemindersEachShareOneMessage(t *testing.T) {
-	chat := Receiver{Collects: true, RepeatInterval: time.Minute, TermStart: ago(time.Hour)}
+	chat := Receiver{Collects: true, RepeatInterval: time.Minute}
 	accepted := func(age time.Duration, critical bool) Notification {
 		return Notification{State: State{Since: ago(age)}, Firing: true, WantsReminders: critical}
 	}

@@ -25,7 +25,7 @@ const (
 	maxIdle = time.Hour
 )
 
-// Schedule is what [Due] needs to know about a receiver's earlier messages. The zero value is the schedule with which a new leader starts.
+// Schedule is what [Due] needs to know about a receiver's earlier messages. A new leader knows only Reminded.
 type Schedule struct {
 	// Reminded is when the receiver last accepted a reminder.
 	Reminded time.Time
@@ -75,14 +75,6 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 		} else if interval := reminderInterval(r, s, n); interval > 0 {
 			remindAt = spec.Earlier(remindAt, spec.Later(n.Since, s.Reminded).Add(interval))
 		}
-	}
-
-	// The times of reminders are not stored. If a reminder was due before this leader started, assume that the previous
-	// leader has sent it. Continue at the same intervals, so that a change of the leader causes no extra message.
-	// Alertmanager gets its alerts again at once, because no person reads its requests.
-	if remindAt.Before(r.TermStart) && !r.Alertmanager {
-		s.Reminded = now.Add(-(now.Sub(remindAt) % r.RepeatInterval))
-		remindAt = s.Reminded.Add(r.RepeatInterval)
 	}
 
 	sendAt := idleUntil

@@ -16,8 +16,8 @@ const (
 	minUncertainRetry, maxUncertainRetry = time.Minute, 4 * time.Minute
 	// permanentRetry is added to the usual pause after a refusal that a quick retry will not fix, such as a wrong password.
 	permanentRetry = 10 * time.Minute
-	// maxRetryAfter limits the pause that a receiver can ask for.
-	maxRetryAfter = time.Hour
+	// MaxRetryAfter limits the pause that a receiver can ask for.
+	MaxRetryAfter = time.Hour
 	// maxPauseInAttempt is the longest Retry-After that the sender waits for between two requests of one delivery
 	// attempt. If a receiver asks for a longer pause, the attempt ends.
 	maxPauseInAttempt = time.Minute
@@ -53,7 +53,7 @@ func Retry(f Failure, backoff time.Duration) (p Pause) {
 	} else {
 		p.Backoff = min(max(2*backoff, minRetry), MaxRetry)
 	}
-	p.Sleep = min(max(p.Backoff, f.RetryAfter), maxRetryAfter)
+	p.Sleep = min(max(p.Backoff, f.RetryAfter), MaxRetryAfter)
 	if f.Permanent {
 		p.UnlessChanged = permanentRetry
 	}
