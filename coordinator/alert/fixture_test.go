@@ -43,6 +43,8 @@ type fixture struct {
 	handlers map[string]handler
 	accepted map[string][]request
 	attempts map[string]int
+	// manager answers the GET requests to the host manager. If it is nil, they get the status 405.
+	manager *managerModel
 }
 
 type request struct {
@@ -128,6 +130,9 @@ func (f *fixture) RoundTrip(req *http.Request) (*http.Response, error) {
 		r.body = string(body)
 	}
 	host := req.URL.Host
+	if host == "manager" && req.Method == http.MethodGet {
+		return f.queryManager(req)
+	}
 	f.mu.Lock()
 	f.attempts[host]++
 	handle := f.handlers[host]

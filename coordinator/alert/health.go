@@ -257,8 +257,11 @@ func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
 func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
 		`"muster notify test" has sent it to the receiver `+q.Name+". No action is needed.")
-	if q.Kind == receiver.Alertmanager {
-		alert.EndsAt = alert.StartsAt.Add(briefLifetime)
+	if q.Manager != nil {
+		// The alert ends by itself. Its label is unique, or Alertmanager would take a second test for a repeat of the first.
+		hold := q.readHold(ctx)
+		alert.EndsAt = time.Now().Add(hold)
+		alert.Labels["sent"] = alert.StartsAt.UTC().Format(time.RFC3339)
 	}
 	if problem := a.heartbeatProblem(); problem != "" && q.Kind == receiver.Heartbeat {
 		return problem.text()

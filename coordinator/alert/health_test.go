@@ -38,7 +38,7 @@ func TestAlertmanagerThatFailsAfterTheLastEndCanRecover(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.fire("a")
 		f.end("a")
-		f.sleep(time.Minute)
+		f.sleep(6 * time.Minute)
 		f.on("manager", status(503))
 		f.sleep(time.Hour)
 		f.wantWarning("503")
@@ -145,7 +145,7 @@ func TestResultOfATestShowsAndSurvivesATakeover(t *testing.T) {
 		f.on("chat", hang)
 		began := time.Now()
 		results := f.Test(f.t.Context(), "")
-		if got := f.take("manager")[0]; !got.time.Equal(began) || got.Alerts[0].EndsAt.Sub(began) != briefLifetime {
+		if got := f.take("manager")[0]; !got.time.Equal(began) || got.Alerts[0].EndsAt.Sub(began) != 315*time.Second {
 			t.Errorf("Alertmanager got %+v", got)
 		}
 		f.want(10*time.Minute, "hook", "Test")

@@ -3,6 +3,7 @@ package alert
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -17,9 +18,6 @@ import (
 const (
 	// maxFlush limits how long a notification waits for its alert to be written to the store. After that time, it is sent anyway.
 	maxFlush = 2 * time.Second
-	// briefLifetime is how long Alertmanager treats a test alert, or an alert that has already ended, as firing. Such an alert must fire for a
-	// while, because Alertmanager passes an alert on only after its group_wait, which is usually 30 s.
-	briefLifetime = 2 * time.Minute
 	// maxRecords limits the number of stored alerts. Above this limit, an ended alert no longer waits for a
 	// failing receiver: its notification to that receiver is dropped.
 	maxRecords = 3 * check.MaxClusterTargets
@@ -69,24 +67,27 @@ type notification struct {
 	delivery.State
 	// source is the original record. It may change while the copy is being sent.
 	source *record
+	// sendsFiring is the result of delivery.SendsFiring.
+	sendsFiring bool
 }
 
 // alertFor returns the alert as a receiver gets it.
-//
-// An alert may end before Alertmanager has received it as firing. If alertFor returned the real end time,
-// Alertmanager would not pass the alert on, and no person would learn of the outage. So such an alert gets an
-// end time in the future, and fires in Alertmanager for briefLifetime.
 func (n notification) alertFor(q *queue) *rules.Alert {
-	if q.Kind != receiver.Alertmanager || n.Begun || n.Alert.Firing() {
+	if q.Kind == receiver.Alertmanager {
+		return n.alertForAlertmanager()
+	}
+	if n.Alert.Firing() || n.Begun {
 		return n.Alert
 	}
-	firstSent := n.Since
-	if n.Waiting {
-		firstSent = time.Now()
+	unseen := *n.Alert
+	if n.sendsFiring {
+		unseen.EndsAt = time.Time{}
+		unseen.Annotations = maps.Clone(n.Alert.Annotations)
+		delete(unseen.Annotations, "resolution")
+	} else {
+		unseen.Unseen = true
 	}
-	brief := *n.Alert
-	brief.EndsAt = firstSent.Add(briefLifetime)
-	return &brief
+	return &unseen
 }
 
 // deliver sends a receiver's notifications until ctx ends. It is the receiver's only sender, which keeps them in order.
@@ -105,9 +106,9 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 		a.backlog.Flush(flushing)
 		cancel()
 
-		failure := a.sendAll(ctx, q, changes, false)
+		failure := a.attempt(ctx, q, changes, false)
 		if failure == nil || delivery.BlamesContent(failureOf(failure), q.backoff) {
-			if err := a.sendAll(ctx, q, reminders, true); err != nil {
+			if err := a.attempt(ctx, q, reminders, true); err != nil {
 				failure = err
 			}
 		}
@@ -155,6 +156,11 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 			continue
 		}
 		n := delivery.Notification{State: state, Firing: r.Alert.Firing(), Changed: r.changed}
+		if n.HoldIsOver(now) {
+			r.await(q.id)
+			a.markLocked(r)
+			n.State = r.Deliveries[q.id]
+		}
 		if expiry := delivery.Expire(to, n, len(a.records) > maxRecords, now); expiry.Finished() {
 			a.finishLocked(q, r, expiry)
 			continue
@@ -175,9 +181,9 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 			continue
 		case delivery.Collecting:
 		case delivery.SendChange:
-			changes = append(changes, notification{*r, open[i].State, r})
+			changes = append(changes, notification{*r, open[i].State, r, delivery.SendsFiring(to, open[i], now)})
 		case delivery.SendReminder:
-			reminders = append(reminders, notification{*r, open[i].State, r})
+			reminders = append(reminders, notification{*r, open[i].State, r, delivery.SendsFiring(to, open[i], now)})
 		}
 		idle = false
 	}

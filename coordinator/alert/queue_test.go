@@ -117,7 +117,7 @@ func TestChatCollectsChangesForALimitedTime(t *testing.T) {
 func TestAlertmanagerGetsAlertsEachMinuteAndEndsForSomeMinutes(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.fire("a")
-		f.want(150*time.Second, "manager", "a", "a", "a")
+		f.want(390*time.Second, "manager", slices.Repeat([]string{"a"}, 7)...)
 		f.end("a")
 		f.want(15*time.Second, "manager", "a ended", "a ended")
 		f.restart()
@@ -131,28 +131,24 @@ func TestAlertmanagerGetsAlertsEachMinuteAndEndsForSomeMinutes(t *testing.T) {
 	})
 }
 
-// Alertmanager 0.35 passes on nothing about an alert that has already ended when it arrives.
-func TestOutageThatAlertmanagerHasMissedFiresThereBriefly(t *testing.T) {
-	run(t, func(f *fixture) {
-		f.fire("known")
-		f.want(time.Second, "manager", "known")
-		f.on("manager", status(503))
-		f.fire("missed")
-		f.sleep(time.Minute)
-		f.end("known")
-		f.end("missed")
-		f.sleep(5 * time.Minute)
-		f.on("manager", nil)
-		f.restart()
-		f.sleep(5 * time.Minute)
-		requests := f.take("manager")
-		for _, r := range requests {
-			if r.Alerts[0].EndsAt.After(requests[0].time) || r.Alerts[1].EndsAt.Sub(requests[0].time) != briefLifetime {
-				t.Errorf("at %v: %+v", r.time, r.Alerts)
+func TestAlertThatEndsAtOnceReachesWebhooksAsFiringAndChatsAsAProblem(t *testing.T) {
+	for _, pause := range []time.Duration{0, 3 * time.Second} {
+		run(t, func(f *fixture) {
+			f.fireWith("a", func(a *rules.Alert) {
+				a.Labels = map[string]string{"alertname": rules.CheckDown, "check": "backup", "instance": "job"}
+			})
+			f.sleep(pause)
+			f.end("a")
+			f.sleep(time.Minute)
+			hook := f.take("hook")
+			if len(hook) != 2 || !hook[0].Alerts[0].Firing() || hook[1].Alerts[0].Firing() {
+				t.Errorf("the webhook got %+v", hook)
 			}
-		}
-		f.wantWarning("")
-	})
+			if chat := f.take("chat"); len(chat) != 1 || !strings.Contains(chat[0].body, "job was Down for") {
+				t.Errorf("the chat got %+v", chat)
+			}
+		})
+	}
 }
 
 func TestBatchThatIsTooLargeIsSplit(t *testing.T) {
@@ -240,9 +236,10 @@ func TestOnlyEndedAlertsExpireAndWithAWarning(t *testing.T) {
 		f.sleep(delivery.MaxEndWait)
 		f.on("hook", nil)
 		f.restart()
-		f.want(time.Minute, "hook", "a", "b ended")
+		f.want(time.Minute, "hook", "a", "b", "b ended")
 		f.wantWarning("has missed ended alerts")
 		f.wantWarning("waiting: 1")
+		f.sleep(15 * time.Minute) // Alertmanager gets the end again
 		f.wantStored(1)
 	})
 }

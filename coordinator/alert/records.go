@@ -70,7 +70,7 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	}
 	for id, d := range r.Deliveries {
 		switch {
-		case begins && !d.Waiting:
+		case begins && !d.LacksEnd():
 			delete(r.Deliveries, id)
 		case differs(old, state):
 			r.await(id)
@@ -226,6 +226,10 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 
 func (a *Alerter) loadAlert(s *stored) {
 	for id, d := range s.Deliveries {
+		// The previous leader's clock may have been ahead. The hold must not become longer for that.
+		if ahead := time.Until(d.Since); ahead > 0 && !d.HoldUntil.IsZero() {
+			d.HoldUntil = d.HoldUntil.Add(-ahead)
+		}
 		d.Since = notAfterNow(d.Since)
 		s.Deliveries[id] = d
 		if s.Generation != a.deps.Generation && s.Alert.Firing() {

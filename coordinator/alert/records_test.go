@@ -49,7 +49,7 @@ func TestReceiverEndsUpWithExactlyTheFiringAlerts(t *testing.T) {
 				f.sleep(time.Duration(random.IntN(4)) * time.Second)
 			}
 			f.on("hook", nil)
-			f.sleep(20 * time.Minute)
+			f.sleep(25 * time.Minute)
 			got, want := map[string]string{}, map[string]string{}
 			for _, r := range f.take("hook") {
 				for _, a := range r.Alerts {
@@ -83,7 +83,7 @@ func TestTakeoverRepeatsOnlyUndeliveredNotifications(t *testing.T) {
 		f.wantMessages(time.Minute, "chat", 1)
 		f.on("hook", nil)
 		f.restart()
-		f.want(time.Minute, "hook", "a", "b ended")
+		f.want(time.Minute, "hook", "a", "b", "b ended")
 		f.restart()
 		f.want(time.Minute, "hook")
 		f.wantMessages(0, "chat", 0)
@@ -95,7 +95,7 @@ func TestAlertThatBeginsAndEndsInOneEvaluationIsDeliveredOnce(t *testing.T) {
 		for range 2 {
 			f.fire("gap")
 			f.end("gap")
-			f.want(time.Minute, "hook", "gap ended")
+			f.want(time.Minute, "hook", "gap", "gap ended")
 			f.restart()
 			f.wantMessages(time.Minute, "chat", 1)
 		}
@@ -169,7 +169,7 @@ func TestNewReceiverGetsFiringAlertsAndWhatARemovedOneHasMissed(t *testing.T) {
 		f.want(5*time.Minute, "hook", "b ended", "NotificationsFailing")
 		f.cfg.Webhooks = []string{hookURL, "http://right"}
 		f.restart()
-		f.want(time.Minute, "right", "a", "b ended")
+		f.want(time.Minute, "right", "a", "b", "b ended")
 		f.want(0, "hook", "NotificationsFailing removed")
 		f.wantWarning("")
 		f.wantStored(1)

@@ -13,11 +13,29 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// sendAll makes one attempt to send notifications, in as few messages as the receiver accepts. It returns nil if all were accepted.
+// attempt makes one attempt to send notifications, and records those that are accepted. It returns nil if all were accepted.
+func (a *Alerter) attempt(ctx context.Context, q *queue, all []notification, reminder bool) *receiver.Error {
+	if q.Manager != nil {
+		return a.attemptAlertmanager(ctx, q, all, reminder)
+	}
+	return a.sendAll(ctx, q, all, reminder, func(batch []notification) {
+		if reminder {
+			q.schedule.Reminded = time.Now()
+			a.setHealthTime(&q.Reminded, q.schedule.Reminded)
+		} else {
+			a.recordAcceptance(q, batch, 0)
+		}
+	})
+}
+
+// sendAll sends notifications in as few messages as the receiver accepts, and calls accepted for each of these. It returns nil if all
+// were accepted.
 //
 // The receiver may refuse a message because it is too large, or because of one alert in it. That must not block the other alerts, so
 // the message is split; see delivery.Split. Alerts that were refused before come last, so each attempt begins with a different one.
-func (a *Alerter) sendAll(ctx context.Context, q *queue, all []notification, reminder bool) (failure *receiver.Error) {
+func (a *Alerter) sendAll(
+	ctx context.Context, q *queue, all []notification, reminder bool, accepted func(batch []notification),
+) (failure *receiver.Error) {
 	slices.SortFunc(all, func(a, b notification) int {
 		return cmp.Or(q.refusals[a.Alert]-q.refusals[b.Alert], b.changed.Compare(a.changed))
 	})
@@ -33,6 +51,7 @@ func (a *Alerter) sendAll(ctx context.Context, q *queue, all []notification, rem
 			}
 		}
 		if err == nil {
+			accepted(batch)
 			progress = delivery.Progress{Accepted: true}
 			continue
 		}
@@ -70,40 +89,36 @@ func failureOf(err *receiver.Error) delivery.Failure {
 	}
 }
 
-// sendBatch sends one message, and records its acceptance.
+// sendBatch sends notifications in one message.
 func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification, reminder bool) *receiver.Error {
 	message := receiver.Message{Reminder: reminder}
-	states := map[rules.Key]*rules.Alert{}
 	for _, n := range batch {
 		message.Alerts = append(message.Alerts, n.alertFor(q))
-		states[n.Key] = n.Alert
 	}
 	slices.SortFunc(message.Alerts, compare)
-	if err := a.sendWatched(ctx, q, message); err != nil {
-		return err
-	}
-	if reminder {
-		q.schedule.Reminded = time.Now()
-		// No person reads the requests to Alertmanager, so a new leader may repeat them early.
-		if q.Kind != receiver.Alertmanager {
-			a.setHealthTime(&q.Reminded, q.schedule.Reminded)
-		}
-		return nil
-	}
+	return a.sendWatched(ctx, q, message)
+}
+
+// recordAcceptance records that a receiver has accepted changes of alerts. hold is 0 unless the receiver is an Alertmanager.
+func (a *Alerter) recordAcceptance(q *queue, accepted []notification, hold time.Duration) {
 	if a.deps.Delivered != nil {
+		states := map[rules.Key]*rules.Alert{}
+		for _, n := range accepted {
+			states[n.Key] = n.Alert
+		}
 		a.deps.Delivered(states)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	q.LastSuccess = time.Now()
+	now := time.Now()
+	q.LastSuccess = now
 	a.backlog.MarkLocked(healthKey)
-	for _, n := range batch {
-		// If the alert has changed during the request, the receiver still lacks its latest state.
-		outdated := differs(n.source.Alert, n.Alert)
-		n.source.Deliveries[q.id] = delivery.State{Waiting: outdated, Begun: n.Begun || n.Alert.Firing(), Since: time.Now()}
+	for _, n := range accepted {
+		n.source.Deliveries[q.id] = n.Accept(delivery.Acceptance{
+			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: differs(n.source.Alert, n.Alert), Started: n.Started, Hold: hold,
+		}, now)
 		a.markLocked(n.source)
 	}
-	return nil
 }
 
 // send sends one message. If the leader can't connect to the receiver, it sends the message through another coordinator. Later

@@ -112,7 +112,8 @@ type strictReceiver struct{ t *testing.T }
 
 func (s strictReceiver) RoundTrip(r *http.Request) (*http.Response, error) {
 	body, _ := io.ReadAll(r.Body)
-	sound := json.Valid(body)
+	// muster also reads Alertmanager's status and its alerts.
+	sound := json.Valid(body) || r.Method == http.MethodGet
 	if r.URL.Hostname() == "chat.test" {
 		sound = !regexp.MustCompile(`@everyone|https://bait\.test`).Match(body)
 	}

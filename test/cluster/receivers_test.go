@@ -16,9 +16,6 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/musterhq/muster/coordinator/alert/receiver"
-	"github.com/musterhq/muster/coordinator/alert/rules"
 )
 
 // Postfix refuses one of the three addresses. That must neither silence the others nor repeat their mails.
@@ -32,13 +29,6 @@ func TestRealReceiversGetOneMessageForAnOutageAndOneForItsEnd(t *testing.T) {
 		return strings.Contains(status, "gone@example.test") && strings.Contains(status, "550")
 	})
 	r.recoverAndCompare()
-
-	// Alertmanager 0.25 accepts an alert that has already ended, and passes on nothing.
-	gap := rules.New(rules.MonitoringGap, rules.Warning, time.Now().Add(-time.Hour), "Gap", "No target was checked", "")
-	manager, err := receiver.Parse(receiver.Alertmanager, r.expand("http://HOST:9093"))
-	r.noError(err)
-	r.noError(manager[0].Send(t.Context(), receiver.Message{Alerts: []*rules.Alert{gap.Ended("resolved", time.Now().Add(-time.Minute))}}))
-	r.await("Alertmanager passes on a gap", func() bool { return strings.Contains(fmt.Sprint(r.inbox.bodies("")), rules.MonitoringGap) })
 }
 
 func TestRealReceiversMissNothingWhileTheyAreAwayAndTheLeaderIsKilled(t *testing.T) {

@@ -14,7 +14,7 @@ var receiverMutants = []mutant{
 	// Many alerts of one kind push out the others.
 	{"receivers", "coordinator/alert/receiver/text.go", `turns[kind]++`, `turns[kind] = 0`},
 	// Alertmanager's clock is ignored.
-	{"receivers", "coordinator/alert/receiver/webhook.go", `end.Add(skew)`, `end`},
+	{"receivers", "coordinator/alert/receiver/alertmanager.go", `end.Add(skew)`, `end`},
 	// A mail counts as delivered before the server's reply.
 	{"receivers", "coordinator/alert/receiver/mail.go", `classify(content.Close(), true)`, `nil`},
 	// The library decides whether a message was delivered.

@@ -5,6 +5,7 @@
 //
 //   - [Expire] decides whether a receiver still needs anything about an alert.
 //   - [Due] decides which notifications a receiver gets now (due.go).
+//   - [SendsFiring] decides whether a receiver still gets an ended alert as firing, so that a person learns of it (hold.go).
 //   - [Split] decides how a refused message is divided, and [Retry] when the next attempt follows (retry.go).
 package delivery
 
@@ -25,15 +26,20 @@ const (
 //	accepted  Waiting and Finished are false. The receiver is up to date, and may get reminders.
 //	finished  Finished is true, and all other fields are zero. The alert has ended, and the receiver needs nothing more.
 //
-// Each change of the alert leads to waiting. An acceptance leads to accepted, unless the alert has changed during the request. [Expire]
-// decides when the state becomes finished.
+// Each change of the alert leads to waiting, and so does the end of a hold. An acceptance leads to accepted, unless the receiver has not
+// got the latest state. [Expire] decides when the state becomes finished.
 type State struct {
 	Waiting bool
 	// Since is when the state began: when the first unsent change was made, or when the receiver accepted.
 	Since time.Time
-	// Begun means that the receiver has accepted the alert while it was firing.
+	// Begun means that the receiver has accepted the alert as firing.
 	Begun    bool
 	Finished bool
+
+	// Started is the start time that Alertmanager has got. It is zero for other receivers.
+	Started time.Time `json:",omitzero"`
+	// HoldUntil is the earliest time at which Alertmanager may get the end. It is zero for other receivers, and after the end is accepted.
+	HoldUntil time.Time `json:",omitzero"`
 }
 
 // Await returns the state after a change of the alert. If an earlier change already waits, its time is kept.
@@ -41,7 +47,10 @@ func (s State) Await(now time.Time) State {
 	if s.Waiting {
 		return s
 	}
-	return State{Waiting: true, Begun: s.Begun, Since: now}
+	s.Waiting = true
+	s.Finished = false
+	s.Since = now
+	return s
 }
 
 // Notification has the facts about one alert at one receiver.
@@ -100,6 +109,9 @@ func Expire(r Receiver, n Notification, tooManyAlerts bool, now time.Time) Expir
 		if overLimit && r.Retrying {
 			return EndDropped
 		}
+		return EndWaits
+	}
+	if n.LacksEnd() {
 		return EndWaits
 	}
 	// A receiver is marked as failing until it accepts a request. So keep sending the ended alert to a failing Alertmanager,

@@ -64,10 +64,14 @@ type Plan struct {
 func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Plan {
 	idleUntil := now.Add(maxIdle)
 	remindAt := idleUntil
+	releaseAt := idleUntil
 	anyChange := false
 	firstChange := now
 	var lastChange time.Time
 	for _, n := range notifications {
+		if n.isHeld() {
+			releaseAt = spec.Earlier(releaseAt, n.HoldUntil)
+		}
 		if n.Waiting {
 			anyChange = true
 			firstChange = spec.Earlier(firstChange, n.Since)
@@ -82,7 +86,8 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 		sendAt, s = collect(r, s, firstChange, lastChange, now)
 	}
 
-	plan := Plan{Reasons: make([]Reason, len(notifications)), Next: spec.Earlier(sendAt, remindAt), Schedule: s}
+	next := spec.Earlier(releaseAt, spec.Earlier(sendAt, remindAt))
+	plan := Plan{Reasons: make([]Reason, len(notifications)), Next: next, Schedule: s}
 	for i, n := range notifications {
 		switch {
 		case n.Waiting && sendAt.After(now):
@@ -103,7 +108,7 @@ func Due(r Receiver, s Schedule, notifications []Notification, now time.Time) Pl
 func reminderInterval(r Receiver, s Schedule, n Notification) time.Duration {
 	if r.Alertmanager {
 		repeated := n.Since.Before(s.Reminded)
-		if !n.Firing && !repeated {
+		if !n.Firing && !n.isHeld() && !repeated {
 			return firstEndRefresh
 		}
 		return refreshInterval

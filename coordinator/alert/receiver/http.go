@@ -31,6 +31,8 @@ type request struct {
 	successPattern string
 	// insecure is true if the server's TLS certificate is not verified.
 	insecure bool
+	// maxBody limits what is read of the response, in bytes. 0 means maxResponseBytes.
+	maxBody int64
 }
 
 // object is a JSON object.
@@ -87,7 +89,7 @@ func (r request) exchange(ctx context.Context) (answer response, _ error) {
 	}
 	defer resp.Body.Close()
 	// A read error is ignored, because the status and a part of the body may be enough to judge the response.
-	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, cmp.Or(r.maxBody, maxResponseBytes)))
 	answer = response{resp.StatusCode, resp.Header, bytes.TrimSpace(body)}
 	if answer.status/100 != 2 || !regexp.MustCompile(r.successPattern).Match(answer.body) {
 		if ctx.Err() != nil {

@@ -59,6 +59,8 @@ type Receiver struct {
 	Collects bool
 	// MaxBatch limits the alerts of one message.
 	MaxBatch int
+	// Manager is set if the receiver is an Alertmanager.
+	Manager *Manager
 
 	url  *url.URL
 	send func(context.Context, Message) error
@@ -135,7 +137,8 @@ func Parse(kind Kind, setting string) ([]*Receiver, error) {
 	r.Destination = r.url.Host
 	switch kind {
 	case Alertmanager:
-		r.send = alertmanagerSender(*r.url)
+		r.Manager = newManager(*r.url)
+		r.send = r.Manager.send
 	case Webhook:
 		r.send = r.sendWebhook
 	default:

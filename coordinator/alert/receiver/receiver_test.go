@@ -110,6 +110,8 @@ func TestPriorityFollowsTheSeverity(t *testing.T) {
 			for i := range alerts {
 				mustContain(t, n.deliver(n.receiver(Notify, setting), alerts[i:]...), want[i])
 			}
+			alerts[2].Unseen = true
+			mustContain(t, n.deliver(n.receiver(Notify, setting), alerts[2]), want[0], "Down: shop (ended)", "and is now Up")
 		})
 	}
 }
@@ -174,12 +176,11 @@ func TestAlertmanagerSeesTheRightStateOnItsOwnClock(t *testing.T) {
 		now := time.Now()
 		alerts := outages(2)
 		alerts[1].StartsAt = now.Add(3 * time.Hour) // from another leader
-		gap := rules.New(rules.MonitoringGap, rules.Warning, now.Add(-3*time.Hour), "", "", "").Ended("resolved", now.Add(-2*time.Hour))
-		for _, skew := range []time.Duration{0, 5 * time.Minute, -20 * time.Minute, 48 * time.Hour, -48 * time.Hour, 0} {
+		for _, skew := range []time.Duration{0, 20 * time.Second, 5 * time.Minute, -20 * time.Minute, 48 * time.Hour, -48 * time.Hour, 0} {
 			clock := now.Add(skew)
 			n.answer(200, "", "Date", clock.UTC().Format(http.TimeFormat))
 			for alert, want := range map[*rules.Alert]time.Duration{
-				alerts[0]: expireAfter, alerts[1]: expireAfter, gap: reportFor, alerts[0].Ended("", now): 0, alerts[1].Ended("", now): 0,
+				alerts[0]: expireAfter, alerts[1]: expireAfter, alerts[0].Ended("", now): 0, alerts[1].Ended("", now): 0,
 			} {
 				got := n.deliver(r, alert)
 				start, _ := time.Parse(time.RFC3339, got["body.0.startsAt"])
@@ -190,4 +191,22 @@ func TestAlertmanagerSeesTheRightStateOnItsOwnClock(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestGroupTimeIsTheLongestOfAllRoutes(t *testing.T) {
+	for config, want := range map[string]time.Duration{
+		`route: {receiver: a}`:                        5 * time.Minute,
+		`route: {group_interval: 1s}`:                 30 * time.Second,
+		`route: {group_wait: 0s, group_interval: 1s}`: time.Second,
+		`route: {group_wait: 1d}`:                     24 * time.Hour,
+		`route: {group_wait: 0s, group_interval: 1s, routes: [{receiver: a}, {routes: [{group_interval: 1m30s}]}]}`: 90 * time.Second,
+		`route: [`: 5 * time.Minute,
+	} {
+		onNetwork(t, fmt.Sprintf(`{"config": {"original": %q}}`, config), func(t *testing.T, n *network) {
+			got := mustParse(t, Alertmanager, "http://a/sub/api/v2/alerts")[0].Manager.GroupTime(t.Context())
+			if got != want || n.take()[0]["url"] != "a/sub/api/v2/status" {
+				t.Errorf("%s: got %v, want %v", config, got, want)
+			}
+		})
+	}
 }

@@ -41,7 +41,9 @@ func urgencyOf(alert *rules.Alert) int {
 }
 
 // isReport reports whether an alert is about a past event. Such an alert has already ended when it is first sent.
-func isReport(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
+func isReport(alert *rules.Alert) bool { return alert.Unseen || isGap(alert) }
+
+func isGap(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
 
 // note is a message for people.
 type note struct {
@@ -201,6 +203,8 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	switch {
 	case reminder:
 		title = "Reminder: " + title
+	case alert.Unseen && !isGap(alert):
+		title += " (ended)"
 	case urgencyOf(alert) != ended:
 	case alert.Annotations["resolution"] == rules.NowUp && alert.Labels["check"] != "":
 		title = "Up: " + alert.Labels["check"]
@@ -236,6 +240,8 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 		case target == "": // joinByLastHop has merged several alerts, so there is no single target
 		case reminder:
 			return safeName(fmt.Sprintf("%s is still %s, for %s (check/%s)", target, verdict, length, check))
+		case alert.Unseen:
+			return safeName(fmt.Sprintf("%s was %s for %s (check/%s), and is %s", target, verdict, length, check, resolution))
 		case !alert.Firing():
 			return safeName(fmt.Sprintf("%s is %s (check/%s), after %s %s", target, resolution, check, length, verdict))
 		}
@@ -244,6 +250,8 @@ func headlineOf(alert *rules.Alert, reminder bool) string {
 	switch {
 	case reminder:
 		return fmt.Sprintf("%s (%s, still firing, for %s)", summary, name, length)
+	case alert.Unseen && !isGap(alert):
+		return fmt.Sprintf("%s (%s, %s after %s)", summary, name, resolution, length)
 	case urgencyOf(alert) == ended:
 		return fmt.Sprintf("Resolved: %s (%s, %s after %s)", summary, name, resolution, length)
 	}

@@ -93,6 +93,8 @@ type Alert struct {
 	Paused bool `json:"paused,omitempty"`
 	// Agreed is used by CheckNodeSuspect. It is the result of verdict.Table.Agreement, which the next leader continues.
 	Agreed time.Duration `json:"agreed,omitempty"`
+	// Unseen is set only in a message to a chat. It means that the alert has ended before the chat was told of it.
+	Unseen bool `json:"unseen,omitempty"`
 }
 
 // New returns a firing alert.
