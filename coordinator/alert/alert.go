@@ -203,7 +203,8 @@ func (a *Alerter) unsent(key rules.Key) bool {
 type Status struct {
 	*rules.Alert
 	Key rules.Key
-	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those that still have to get it.
+	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those that still have to get it, and
+	// each Alertmanager that has never passed it on because of a silence or an inhibition.
 	Delivered, Waiting []string
 }
 
@@ -217,9 +218,12 @@ func (a *Alerter) Alerts() (all []Status) {
 		}
 		status := Status{Alert: r.Alert, Key: r.Key}
 		for _, q := range a.queues {
-			if d, ok := r.Deliveries[q.id]; d.Waiting {
+			switch d, ok := r.Deliveries[q.id]; {
+			case d.Waiting:
 				status.Waiting = append(status.Waiting, q.String())
-			} else if ok {
+			case d.Suppressed:
+				status.Waiting = append(status.Waiting, q.String()+", which has silenced or inhibited it")
+			case ok:
 				status.Delivered = append(status.Delivered, q.String())
 			}
 		}

@@ -3,10 +3,10 @@ package alert
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"time"
 
-	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -32,52 +32,113 @@ func (n notification) alertForAlertmanager() *rules.Alert {
 
 // attemptAlertmanager implements attempt for an Alertmanager.
 func (a *Alerter) attemptAlertmanager(ctx context.Context, q *queue, all []notification, reminder bool) *receiver.Error {
-	var hold time.Duration
 	for i, n := range all {
-		if n.Begun || !n.sendsFiring {
-			continue
-		}
-		if hold == 0 {
-			hold = q.readHold(ctx)
-		}
 		// Alertmanager counts its group_wait from an alert's start. With an earlier start, it would pass on the first of many alerts at
 		// once, and the others only after its group_interval. So the start is now, also for an alert that has waited.
-		all[i].Started = time.Now()
+		if n.sendsFiring && !n.Begun {
+			all[i].Started = time.Now()
+		}
 	}
 	var accepted []notification
 	failure := a.sendAll(ctx, q, all, reminder, func(batch []notification) { accepted = append(accepted, batch...) })
+	standings := a.readStandings(ctx, q, accepted)
+	if ctx.Err() != nil {
+		// The term has ended before the alerts were verified. The next leader sends them again, which causes no second message.
+		return failure
+	}
+	kept := a.applyStandings(q, accepted, standings)
 	switch {
-	case len(accepted) == 0:
-	case reminder:
+	case reminder && len(accepted) > 0:
 		// No person reads these requests, so a new leader may repeat them early. Their time is not stored.
 		q.schedule.Reminded = time.Now()
-	default:
-		a.recordAcceptance(q, accepted, hold)
+	case len(kept) > 0:
+		a.recordAcceptance(q, kept)
 	}
-	if failure != nil && !failure.Refused && ctx.Err() == nil {
-		a.restartHolds(q)
+	if failure != nil && !failure.Refused {
+		a.restartHolds(q, time.Now())
+	}
+	if dropped := len(accepted) - len(kept); failure == nil && dropped > 0 {
+		text := fmt.Sprintf("Alertmanager has dropped %d alerts: raise its limit, such as --alerts.per-alertname-limit", dropped)
+		return &receiver.Error{Text: text, Refused: true}
 	}
 	return failure
 }
 
-// readHold returns how long a new alert must fire in an Alertmanager.
-func (q *queue) readHold(ctx context.Context) time.Duration {
-	if q.relayed.Load() {
-		return delivery.Hold(receiver.DefaultGroupInterval)
-	}
-	return delivery.Hold(q.Manager.GroupTime(ctx))
-}
-
-// restartHolds is called after a failed request. It queues the alerts again that Alertmanager may have lost before it passed them on.
-// If Alertmanager has passed them on, its own log prevents a second message.
-func (a *Alerter) restartHolds(q *queue) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	now := time.Now()
-	for _, r := range a.records {
-		if state := r.Deliveries[q.id]; state.MayBeLost(now) {
-			r.Deliveries[q.id] = state.Forget(now)
-			a.markLocked(r)
+// readStandings returns what Alertmanager has done with the notifications that it has accepted as firing. The result is empty if the
+// leader can't find that out.
+func (a *Alerter) readStandings(ctx context.Context, q *queue, accepted []notification) map[*record]receiver.Standing {
+	var sources []*record
+	var alerts []*rules.Alert
+	for _, n := range accepted {
+		if n.sendsFiring {
+			sources = append(sources, n.source)
+			alerts = append(alerts, n.Alert)
 		}
 	}
+	if len(alerts) == 0 || q.relayed.Load() {
+		return nil
+	}
+	list, ok := q.Manager.Standings(ctx, alerts)
+	if !ok && !q.unlisted && ctx.Err() == nil {
+		a.deps.Log.Warn("cannot list the alerts of an Alertmanager: dropped and silenced alerts count as delivered", "receiver", q.String())
+	}
+	q.unlisted = !ok
+	standings := map[*record]receiver.Standing{}
+	for i, standing := range list {
+		standings[sources[i]] = standing
+	}
+	return standings
+}
+
+// applyStandings queues the dropped alerts again, and notes which alerts are suppressed. It returns the notifications that were not
+// dropped.
+func (a *Alerter) applyStandings(q *queue, accepted []notification, standings map[*record]receiver.Standing) (kept []notification) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, n := range accepted {
+		standing, known := standings[n.source]
+		if !known {
+			kept = append(kept, n)
+			continue
+		}
+		before, open := n.source.Deliveries[q.id]
+		state := before
+		if standing == receiver.Dropped {
+			state = state.Forget(time.Now())
+		} else {
+			// A person often silences an alert after its message. That alert stays delivered.
+			neverActive := !n.Begun || n.Suppressed
+			n.Suppressed = neverActive && standing == receiver.Suppressed
+			state.Suppressed = n.Suppressed
+			kept = append(kept, n)
+		}
+		if open && state != before {
+			n.source.Deliveries[q.id] = state
+			a.markLocked(n.source)
+		}
+	}
+	return kept
+}
+
+// managerStatus returns the status of an Alertmanager. It returns the defaults if the leader can't connect to it.
+func (q *queue) managerStatus(ctx context.Context) receiver.ManagerStatus {
+	if q.relayed.Load() {
+		return receiver.ManagerStatus{GroupTime: receiver.DefaultGroupInterval}
+	}
+	return q.Manager.Status(ctx)
+}
+
+// restartHolds queues the alerts again that Alertmanager may have lost before it passed them on, and reports whether there are any.
+// broken is the argument of delivery.State.MayBeLost. If Alertmanager has passed an alert on, its own log prevents a second message.
+func (a *Alerter) restartHolds(q *queue, broken time.Time) (found bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, r := range a.records {
+		if state := r.Deliveries[q.id]; state.MayBeLost(broken) {
+			r.Deliveries[q.id] = state.Forget(time.Now())
+			a.markLocked(r)
+			found = true
+		}
+	}
+	return found
 }

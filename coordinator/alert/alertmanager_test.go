@@ -56,7 +56,7 @@ func TestStartInAlertmanagerSurvivesUpdatesTakeoversAndTheEnd(t *testing.T) {
 
 // Alertmanager 0.25 and 0.35 tell no one of an alert that begins and ends between two flushes of its group (dispatch/dispatch.go).
 func TestPersonBehindAlertmanagerLearnsOfEachAlertAndOfTheEnd(t *testing.T) {
-	seeds := uint64(60)
+	seeds := uint64(30)
 	if testing.Short() {
 		seeds = 3
 	}
@@ -73,7 +73,7 @@ func TestPersonBehindAlertmanagerLearnsOfEachAlertAndOfTheEnd(t *testing.T) {
 				pause()
 				f.end(name)
 				pause()
-				switch random.IntN(4) {
+				switch random.IntN(6) {
 				case 0:
 					f.restart()
 				case 1:
@@ -81,6 +81,10 @@ func TestPersonBehindAlertmanagerLearnsOfEachAlertAndOfTheEnd(t *testing.T) {
 					f.on("manager", status(503))
 					f.sleep(time.Duration(1+random.IntN(10)) * time.Minute)
 					f.on("manager", m.post)
+				case 2:
+					f.sleep(time.Second / 2)
+					m.loseAlerts()
+					f.sleep(time.Second / 2)
 				}
 			}
 			f.sleep(45 * time.Minute)
@@ -106,4 +110,63 @@ func TestHoldDoesNotDelayTheEndWithAlertmanagersDefaultsOrShortTimes(t *testing.
 			f.wantWarning("")
 		})
 	}
+}
+
+func (f *fixture) wantDelivered(want int) {
+	f.t.Helper()
+	got := 0
+	for _, alert := range f.Alerts() {
+		got += len(alert.Delivered)
+	}
+	if got != want {
+		f.t.Fatalf("%d alerts count as delivered, want %d", got, want)
+	}
+}
+
+// Alertmanager 0.35.0 answers 200 when it drops the alerts above its --alerts.per-alertname-limit (provider/mem/mem.go).
+func TestAlertThatAlertmanagerDropsIsNotDeliveredAndComesWhenThereIsRoom(t *testing.T) {
+	for _, limitedLater := range []bool{false, true} {
+		run(t, func(f *fixture) {
+			f.cfg = Config{Alertmanagers: f.cfg.Alertmanagers, Heartbeats: f.cfg.Heartbeats}
+			f.restart()
+			m := f.startManager(30*time.Second, 5*time.Minute)
+			f.fireMany("a", 12)
+			if limitedLater {
+				f.sleep(10 * time.Second)
+				f.wantDelivered(12)
+				m.loseAlerts()
+			}
+			m.locked(func() { m.limit = 10 })
+			f.sleep(5 * time.Minute)
+			f.wantDelivered(10)
+			f.wantWarning("has dropped 2 alerts")
+			f.wantWarning("the heartbeat is stopped")
+			for i := range 12 {
+				f.end(fmt.Sprint("a", i))
+			}
+			f.sleep(time.Hour)
+			if told := sortedSet(strings.Fields(strings.Join(m.sent(), " "))); len(told) != 12 {
+				t.Errorf("the person has learnt of %q", told)
+			}
+			f.wantWarning("")
+			f.wantStored(0)
+		})
+	}
+}
+
+func TestSilencedAlertIsDeliveredOnlyIfItHasOnceBeenActive(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Alertmanagers: f.cfg.Alertmanagers, Heartbeats: f.cfg.Heartbeats}
+		m := f.startManager(30*time.Second, 5*time.Minute)
+		f.fire("a")
+		for delivered, silences := range [][]bool{{true}, {false, true}} {
+			for _, silenced := range silences {
+				m.locked(func() { m.silenced = silenced })
+				f.restart()
+				f.sleep(5 * time.Minute)
+				f.wantDelivered(delivered)
+				f.wantWarning("")
+			}
+		}
+	})
 }

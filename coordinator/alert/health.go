@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
@@ -259,7 +260,7 @@ func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 		`"muster notify test" has sent it to the receiver `+q.Name+". No action is needed.")
 	if q.Manager != nil {
 		// The alert ends by itself. Its label is unique, or Alertmanager would take a second test for a repeat of the first.
-		hold := q.readHold(ctx)
+		hold := delivery.Hold(q.managerStatus(ctx).GroupTime)
 		alert.EndsAt = time.Now().Add(hold)
 		alert.Labels["sent"] = alert.StartsAt.UTC().Format(time.RFC3339)
 	}

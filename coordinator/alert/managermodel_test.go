@@ -22,12 +22,16 @@ type managerModel struct {
 
 	mu sync.Mutex
 	// alerts and told are by the label "alertname". told has the firing alerts of the last message, and survives a restart.
-	alerts map[string]rules.Alert
-	told   []string
+	alerts  map[string]rules.Alert
+	told    []string
+	started time.Time
 	// flushAt is zero while there is no group.
 	flushAt time.Time
 	// messages has what the person has got: the names of the firing alerts, for each message.
 	messages []string
+	// limit is the highest number of firing alerts, or 0. Further ones are dropped. If silenced is true, all alerts are listed as suppressed.
+	limit    int
+	silenced bool
 }
 
 func (f *fixture) startManager(groupWait, groupInterval time.Duration) *managerModel {
@@ -47,7 +51,13 @@ func (f *fixture) queryManager(req *http.Request) (*http.Response, error) {
 		return status(http.StatusMethodNotAllowed)(request{})
 	}
 	config := fmt.Sprintf("route: {group_wait: %.0fs, group_interval: %.0fs}", m.groupWait.Seconds(), m.groupInterval.Seconds())
-	var answer any = map[string]any{"config": map[string]string{"original": config}}
+	var answer any
+	m.locked(func() {
+		answer = map[string]any{"config": map[string]string{"original": config}, "uptime": m.started}
+		if strings.HasSuffix(req.URL.Path, "/alerts") {
+			answer = m.listLocked()
+		}
+	})
 	body, err := json.Marshal(answer)
 	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(body))}, err
 }
@@ -68,6 +78,9 @@ func (m *managerModel) post(r request) (*http.Response, error) {
 		if old := m.alerts[name]; alert.EndsAt.After(r.time) && old.EndsAt.After(alert.EndsAt) {
 			alert.EndsAt = old.EndsAt
 		}
+		if _, known := m.alerts[name]; !known && m.limit > 0 && len(m.listLocked()) >= m.limit {
+			continue
+		}
 		m.alerts[name] = alert
 		if m.flushAt.IsZero() {
 			m.flushAt = r.time.Add(m.groupWait)
@@ -77,6 +90,26 @@ func (m *managerModel) post(r request) (*http.Response, error) {
 		}
 	}
 	return status(http.StatusOK)(r)
+}
+
+func (m *managerModel) locked(do func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	do()
+}
+
+func (m *managerModel) listLocked() []any {
+	state := "active"
+	if m.silenced {
+		state = "suppressed"
+	}
+	list := []any{}
+	for _, alert := range m.alerts {
+		if alert.EndsAt.After(time.Now()) {
+			list = append(list, map[string]any{"labels": alert.Labels, "status": map[string]string{"state": state}})
+		}
+	}
+	return list
 }
 
 // flushLocked makes up for the flushes that were due until now.
@@ -100,6 +133,7 @@ func (m *managerModel) loseAlerts() {
 	defer m.mu.Unlock()
 	m.flushLocked()
 	clear(m.alerts)
+	m.started = time.Now()
 	m.flushAt = time.Time{}
 }
 

@@ -45,6 +45,10 @@ type queue struct {
 	backoff time.Duration
 	// refusals counts, for each alert, how often the receiver has refused a message that contained only that alert.
 	refusals map[*rules.Alert]int
+	// hold is how long a new alert must fire in an Alertmanager. It is 0 for other receivers.
+	hold time.Duration
+	// unlisted is true if the last attempt to list the alerts of an Alertmanager has failed.
+	unlisted bool
 
 	// Alerter.mu guards these fields.
 	health
@@ -100,6 +104,13 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 		if len(changes)+len(reminders) == 0 {
 			wake.WaitAtMost(ctx, q.woken, time.Until(next))
 			continue
+		}
+		if q.Manager != nil {
+			status := q.managerStatus(ctx)
+			q.hold = delivery.Hold(status.GroupTime)
+			if a.restartHolds(q, status.Started) {
+				continue
+			}
 		}
 		// Store the alerts first, so that the next leader knows them. If the store fails, they are still sent.
 		flushing, cancel := context.WithTimeout(ctx, maxFlush)

@@ -23,7 +23,7 @@ func (a *Alerter) attempt(ctx context.Context, q *queue, all []notification, rem
 			q.schedule.Reminded = time.Now()
 			a.setHealthTime(&q.Reminded, q.schedule.Reminded)
 		} else {
-			a.recordAcceptance(q, batch, 0)
+			a.recordAcceptance(q, batch)
 		}
 	})
 }
@@ -99,8 +99,8 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 	return a.sendWatched(ctx, q, message)
 }
 
-// recordAcceptance records that a receiver has accepted changes of alerts. hold is 0 unless the receiver is an Alertmanager.
-func (a *Alerter) recordAcceptance(q *queue, accepted []notification, hold time.Duration) {
+// recordAcceptance records that a receiver has accepted changes of alerts.
+func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	if a.deps.Delivered != nil {
 		states := map[rules.Key]*rules.Alert{}
 		for _, n := range accepted {
@@ -115,7 +115,7 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification, hold time.
 	a.backlog.MarkLocked(healthKey)
 	for _, n := range accepted {
 		n.source.Deliveries[q.id] = n.Accept(delivery.Acceptance{
-			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: differs(n.source.Alert, n.Alert), Started: n.Started, Hold: hold,
+			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: differs(n.source.Alert, n.Alert), Started: n.Started, Hold: q.hold,
 		}, now)
 		a.markLocked(n.source)
 	}

@@ -40,6 +40,8 @@ type State struct {
 	Started time.Time `json:",omitzero"`
 	// HoldUntil is the earliest time at which Alertmanager may get the end. It is zero for other receivers, and after the end is accepted.
 	HoldUntil time.Time `json:",omitzero"`
+	// Suppressed means that Alertmanager has silenced or inhibited the alert ever since it has got it.
+	Suppressed bool `json:",omitempty"`
 }
 
 // Await returns the state after a change of the alert. If an earlier change already waits, its time is kept.

@@ -9,7 +9,7 @@ const (
 	// maxGroupTime limits the group_wait or group_interval that a hold covers. One route for daily summaries must not delay the ends of all
 	// alerts for a day.
 	maxGroupTime = 15 * time.Minute
-	// doubtTime is how long before a failed request Alertmanager may have stopped: refreshInterval and the timeout of a request.
+	// doubtTime is how long Alertmanager can be away without a failed request: refreshInterval and the timeout of a request.
 	doubtTime = refreshInterval + 30*time.Second
 )
 
@@ -39,9 +39,11 @@ func (n Notification) HoldIsOver(now time.Time) bool { return n.isHeld() && !now
 // isHeld reports whether an ended alert waits for nothing but the end of its hold.
 func (n Notification) isHeld() bool { return !n.Firing && !n.Waiting && !n.HoldUntil.IsZero() }
 
-// MayBeLost reports whether a failed request raises the doubt that Alertmanager has passed the alert on. Alertmanager keeps its alerts
-// only in memory, so it may have lost them during their hold.
-func (s State) MayBeLost(failed time.Time) bool { return s.HoldUntil.After(failed.Add(-doubtTime)) }
+// MayBeLost reports whether Alertmanager may have lost the alert during its hold. Alertmanager keeps its alerts only in memory. broken is
+// a time at which it has failed a request, or has started.
+func (s State) MayBeLost(broken time.Time) bool {
+	return s.Started.Before(broken) && s.HoldUntil.After(broken.Add(-doubtTime))
+}
 
 // Forget returns the state for a receiver that has lost the alert. The alert then begins again there, with a new hold.
 func (s State) Forget(now time.Time) State { return State{Waiting: true, Since: s.Await(now).Since} }

@@ -3,13 +3,18 @@ package receiver
 import (
 	"context"
 	"encoding/json"
+	"fmt"
+	"maps"
 	"net/url"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/common/model"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
 )
 
 const (
@@ -24,6 +29,8 @@ const (
 	maxSkew = 10 * time.Second
 	// statusTimeout limits the request for Alertmanager's configuration, which delays new alerts. maxStatusBytes limits the response.
 	statusTimeout, maxStatusBytes = 5 * time.Second, 4 << 20
+	// listTimeout limits the request for Alertmanager's alerts. maxListBytes limits the response, and is enough for about 30,000 alerts.
+	listTimeout, maxListBytes = 10 * time.Second, 32 << 20
 )
 
 // Manager is a client of Alertmanager's API, version 2. It is safe for concurrent use.
@@ -107,20 +114,93 @@ func (r route) longestTime(wait, interval time.Duration) time.Duration {
 	return longest
 }
 
-// GroupTime returns the longest group_wait or group_interval of Alertmanager's routes. It returns [DefaultGroupInterval] if the
-// configuration can't be read, for example behind a proxy that allows only POST. It blocks for at most 5 s.
-func (m *Manager) GroupTime(ctx context.Context) time.Duration {
+// ManagerStatus describes a running Alertmanager.
+type ManagerStatus struct {
+	// GroupTime is the longest group_wait or group_interval of its routes.
+	GroupTime time.Duration
+	// Started is when its process started, on the local clock. It is zero if that is unknown.
+	Started time.Time
+}
+
+// Status reads Alertmanager's status, and blocks for at most 5 s. If the configuration can't be read, for example behind a proxy that
+// allows only POST, GroupTime is [DefaultGroupInterval].
+func (m *Manager) Status(ctx context.Context) ManagerStatus {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
+	status := ManagerStatus{GroupTime: DefaultGroupInterval}
 	answer, err := request{method: "GET", url: m.endpoint("status").String(), maxBody: maxStatusBytes}.exchange(ctx)
-	var status struct{ Config struct{ Original string } }
-	if err != nil || json.Unmarshal(answer.body, &status) != nil {
-		return DefaultGroupInterval
+	var body struct {
+		Config struct{ Original string }
+		Uptime time.Time // the time of the start, despite its name
+	}
+	if err != nil || json.Unmarshal(answer.body, &body) != nil {
+		return status
 	}
 	m.correctSkew(answer)
-	var config struct{ Route route }
-	if yaml.Unmarshal([]byte(status.Config.Original), &config) != nil {
-		return DefaultGroupInterval
+	if !body.Uptime.IsZero() {
+		status.Started = time.Now().Add(body.Uptime.Sub(answer.date()))
 	}
-	return config.Route.longestTime(defaultGroupWait, DefaultGroupInterval)
+	var config struct{ Route route }
+	if yaml.Unmarshal([]byte(body.Config.Original), &config) == nil {
+		status.GroupTime = config.Route.longestTime(defaultGroupWait, DefaultGroupInterval)
+	}
+	return status
+}
+
+// Standing is what Alertmanager has done with a firing alert that it has accepted.
+type Standing int
+
+// The results of [Manager.Standings].
+const (
+	// Dropped means that Alertmanager does not have the alert.
+	Dropped Standing = iota
+	// Active means that Alertmanager passes the alert on, as its routes say.
+	Active
+	// Suppressed means that a silence or an inhibition covers the alert.
+	Suppressed
+)
+
+// Standings returns the standing of each firing alert, in the same order. It blocks for at most 10 s. ok is false if Alertmanager's
+// alerts can't be listed.
+//
+// The status 200 does not prove that Alertmanager has an alert. Version 0.35.0 also answers so when it drops the alerts above its
+// --alerts.per-alertname-limit (Put in provider/mem/mem.go).
+func (m *Manager) Standings(ctx context.Context, alerts []*rules.Alert) (standings []Standing, ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	names := map[string]bool{}
+	for _, alert := range alerts {
+		names[alert.Labels["alertname"]] = true
+	}
+	address := m.endpoint("alerts")
+	query := address.Query()
+	query.Set("filter", fmt.Sprintf("alertname=~%q", strings.Join(slices.Sorted(maps.Keys(names)), "|")))
+	address.RawQuery = query.Encode()
+	answer, err := request{method: "GET", url: address.String(), maxBody: maxListBytes}.exchange(ctx)
+	var listed []struct {
+		Labels map[string]string
+		Status struct{ State string }
+	}
+	if err != nil || json.Unmarshal(answer.body, &listed) != nil {
+		return nil, false
+	}
+	byLabels := map[string]Standing{}
+	for _, alert := range listed {
+		standing := Active
+		if alert.Status.State == "suppressed" {
+			standing = Suppressed
+		}
+		byLabels[identityOf(alert.Labels)] = standing
+	}
+	for _, alert := range alerts {
+		standings = append(standings, byLabels[identityOf(alert.Labels)])
+	}
+	return standings, true
+}
+
+// identityOf returns a text that is equal for two sets of labels if Alertmanager takes them for one alert. It ignores empty labels.
+func identityOf(labels map[string]string) string {
+	labels = maps.Clone(labels)
+	maps.DeleteFunc(labels, func(_, value string) bool { return value == "" })
+	return fmt.Sprintf("%q", labels)
 }

@@ -203,7 +203,7 @@ func TestGroupTimeIsTheLongestOfAllRoutes(t *testing.T) {
 		`route: [`: 5 * time.Minute,
 	} {
 		onNetwork(t, fmt.Sprintf(`{"config": {"original": %q}}`, config), func(t *testing.T, n *network) {
-			got := mustParse(t, Alertmanager, "http://a/sub/api/v2/alerts")[0].Manager.GroupTime(t.Context())
+			got := mustParse(t, Alertmanager, "http://a/sub/api/v2/alerts")[0].Manager.Status(t.Context()).GroupTime
 			if got != want || n.take()[0]["url"] != "a/sub/api/v2/status" {
 				t.Errorf("%s: got %v, want %v", config, got, want)
 			}
