@@ -34,15 +34,20 @@ func (m *Metrics) Observe(help Help, collect func(Report)) error {
 	}
 	_, err := meter.RegisterCallback(func(_ context.Context, o metric.Observer) error {
 		collect(func(name string, value float64, labels ...string) {
-			attrs := make([]attribute.KeyValue, len(labels)/2)
-			for i := range attrs {
-				attrs[i] = attribute.String(labels[2*i], labels[2*i+1])
-			}
-			o.ObserveFloat64(byName[name], value, metric.WithAttributeSet(attribute.NewSet(attrs...)))
+			o.ObserveFloat64(byName[name], value, metric.WithAttributeSet(attributesOf(labels)))
 		})
 		return nil
 	}, all...)
 	return err
+}
+
+// attributesOf converts the labels of a Report.
+func attributesOf(labels []string) attribute.Set {
+	attrs := make([]attribute.KeyValue, len(labels)/2)
+	for i := range attrs {
+		attrs[i] = attribute.String(labels[2*i], labels[2*i+1])
+	}
+	return attribute.NewSet(attrs...)
 }
 
 // newInstrument creates an OpenTelemetry instrument for a Prometheus metric name. It removes a suffix such as _total or _seconds
@@ -51,12 +56,18 @@ func newInstrument(meter metric.Meter, name string, help metric.InstrumentOption
 	if base, ok := strings.CutSuffix(name, "_total"); ok {
 		return meter.Float64ObservableCounter(base, help)
 	}
+	base, unit := cutUnit(name)
+	return meter.Float64ObservableGauge(base, help, metric.WithUnit(unit))
+}
+
+// cutUnit splits the Prometheus name of a gauge into its OpenTelemetry name and unit. The unit may be empty.
+func cutUnit(name string) (base, unit string) {
 	for suffix, unit := range map[string]string{"_seconds": "s", "_bytes": "By"} {
 		if base, ok := strings.CutSuffix(name, suffix); ok {
-			return meter.Float64ObservableGauge(base, help, metric.WithUnit(unit))
+			return base, unit
 		}
 	}
-	return meter.Float64ObservableGauge(name, help)
+	return name, ""
 }
 
 // Gauge registers a single gauge without labels.

@@ -37,6 +37,8 @@ const (
 	// defaultQueue is the number of spans that may wait for export if OTEL_BSP_MAX_QUEUE_SIZE is unset.
 	// maxQueue is the highest value that this variable may have.
 	defaultQueue, maxQueue = 2048, 65536
+	// maxRequestPoints limits the data points of one request. With the longest names of objects, that is less than 1 MiB.
+	maxRequestPoints = 1000
 )
 
 // The supported OTLP protocols.
@@ -154,11 +156,11 @@ func newResource(service, instance, version string) (*resource.Resource, error) 
 	return r, nil
 }
 
-// exportedMetrics returns a reader that sends metrics to the collector every OTEL_METRIC_EXPORT_INTERVAL, or nil if export is off.
-func exportedMetrics(log *slog.Logger) (sdk.Reader, *exportStatus, error) {
+// newMetricExporter returns the exporter that sends metrics to the collector, or nil if export is off.
+func newMetricExporter(log *slog.Logger) (*metricExporter, error) {
 	protocol, err := exportProtocol("METRICS")
 	if err != nil || protocol == "" {
-		return nil, nil, err
+		return nil, err
 	}
 	var exporter sdk.Exporter
 	if protocol == protocolGRPC {
@@ -167,11 +169,10 @@ func exportedMetrics(log *slog.Logger) (sdk.Reader, *exportStatus, error) {
 		exporter, err = otlpmetrichttp.New(context.Background())
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("export of metrics by OTLP: %w", err)
+		return nil, fmt.Errorf("export of metrics by OTLP: %w", err)
 	}
 	log.Info("metrics are exported by OTLP", "protocol", protocol)
-	c := &exportStatus{signal: "metrics", log: log}
-	return sdk.NewPeriodicReader(&metricExporter{exporter, c}), c, nil
+	return &metricExporter{exporter, &exportStatus{signal: "metrics", log: log}}, nil
 }
 
 // Traces provides a server's tracers. They do nothing if export is off.

@@ -2,7 +2,7 @@
 //
 // Components define their metrics with [Metrics.Observe] or [Metrics.Meter]. [HTTPS] serves the metrics and the checks of
 // [Health]. If the standard OpenTelemetry environment variables are set, logs, metrics and traces are also exported by OTLP
-// (otlp.go, logs.go).
+// (otlp.go, stream.go, logs.go).
 //
 // # Export by OTLP
 //
@@ -42,6 +42,7 @@ import (
 	otelprom "go.opentelemetry.io/otel/exporters/prometheus"
 	"go.opentelemetry.io/otel/metric"
 	sdk "go.opentelemetry.io/otel/sdk/metric"
+	"go.opentelemetry.io/otel/sdk/resource"
 )
 
 // LogConfig configures a server's log.
@@ -85,6 +86,10 @@ type Metrics struct {
 	registry *prometheus.Registry
 	version  string
 	text     Text
+	resource *resource.Resource
+	// otlp is nil if the export is off. streams has a provider for each call of Stream.
+	otlp    *metricExporter
+	streams []*sdk.MeterProvider
 }
 
 // NewMetrics returns the metrics of a server. The argument service is "coordinator" or "agent", and instance is the server's name.
@@ -98,22 +103,20 @@ func NewMetrics(service, instance, version string, log *slog.Logger) (*Metrics, 
 	if err != nil {
 		return nil, fmt.Errorf("metrics: %w", err)
 	}
-	res, err := newResource(service, instance, version)
-	if err != nil {
+	if m.resource, err = newResource(service, instance, version); err != nil {
 		return nil, err
 	}
-	exported, status, err := exportedMetrics(log)
-	if err != nil {
+	if m.otlp, err = newMetricExporter(log); err != nil {
 		return nil, err
 	}
 	// The SDK's default limit of 2,000 series per metric is too low for per-node metrics.
-	options := []sdk.Option{sdk.WithCardinalityLimit(0), sdk.WithReader(exporter), sdk.WithResource(res)}
-	if exported != nil {
-		options = append(options, sdk.WithReader(exported))
+	options := []sdk.Option{sdk.WithCardinalityLimit(0), sdk.WithReader(exporter), sdk.WithResource(m.resource)}
+	if m.otlp != nil {
+		options = append(options, sdk.WithReader(sdk.NewPeriodicReader(m.otlp, sdk.WithMaxExportBatchSize(maxRequestPoints))))
 	}
 	m.provider = sdk.NewMeterProvider(options...)
-	if status != nil {
-		err = status.registerMetric(m)
+	if m.otlp != nil {
+		err = m.otlp.status.registerMetric(m)
 	}
 	return m, err
 }
@@ -129,9 +132,13 @@ func (m *Metrics) Handler() http.Handler { return scrapeHandler(m.registry, m.te
 
 // Shutdown exports the metrics one last time if OTLP is on. Later measurements are lost.
 func (m *Metrics) Shutdown(ctx context.Context) error {
-	// A second call of Shutdown gets ErrReaderShutdown, which is harmless.
-	if err := m.provider.Shutdown(ctx); err != nil && !errors.Is(err, sdk.ErrReaderShutdown) {
-		return fmt.Errorf("metrics: %w", err)
+	var failure error
+	// The streams come first, because m.provider closes the connection that they use.
+	for _, provider := range append(m.streams, m.provider) {
+		// A second call of Shutdown gets ErrReaderShutdown, which is harmless.
+		if err := provider.Shutdown(ctx); err != nil && !errors.Is(err, sdk.ErrReaderShutdown) {
+			failure = fmt.Errorf("metrics: %w", err)
+		}
 	}
-	return nil
+	return failure
 }

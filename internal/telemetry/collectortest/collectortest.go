@@ -24,8 +24,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// maxBody limits the size of an HTTP request, in bytes.
-const maxBody = 8 << 20
+// maxBody limits the size of a request, in bytes. It is the default of nginx, which is the lowest among the usual servers and proxies.
+const maxBody = 1 << 20
 
 // Span is a received span with the attributes of its resource.
 type Span struct {
@@ -44,6 +44,7 @@ type Collector struct {
 	mu      sync.Mutex
 	spans   []Span
 	metrics map[string]map[string]string
+	points  map[string]int
 	logs    map[string]map[string]string
 	header  string
 }
@@ -51,11 +52,11 @@ type Collector struct {
 // New starts a collector and stops it when the test ends.
 func New(t testing.TB) *Collector {
 	t.Helper()
-	c := &Collector{metrics: map[string]map[string]string{}, logs: map[string]map[string]string{}}
+	c := &Collector{metrics: map[string]map[string]string{}, points: map[string]int{}, logs: map[string]map[string]string{}}
 	g, h := listen(t), listen(t)
 	c.GRPC, c.HTTP = "http://"+g.Addr().String(), "http://"+h.Addr().String()
 
-	rpc := grpc.NewServer()
+	rpc := grpc.NewServer(grpc.MaxRecvMsgSize(maxBody))
 	tracecollector.RegisterTraceServiceServer(rpc, traces{c: c})
 	metricscollector.RegisterMetricsServiceServer(rpc, metrics{c: c})
 	logscollector.RegisterLogsServiceServer(rpc, logs{c: c})
@@ -94,6 +95,13 @@ func (c *Collector) Metric(name string) map[string]string {
 	return c.metrics[name]
 }
 
+// Points returns how many data points of the named gauge were received.
+func (c *Collector) Points(name string) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.points[name]
+}
+
 // Log finds the log record with the given message. It returns the string attributes of the record and of the record's resource.
 // It returns nil if no such record was received.
 func (c *Collector) Log(message string) map[string]string {
@@ -130,6 +138,7 @@ func (c *Collector) takeMetrics(all []*metricspb.ResourceMetrics, header string)
 		for _, scope := range r.GetScopeMetrics() {
 			for _, m := range scope.GetMetrics() {
 				c.metrics[m.GetName()] = named(r.GetResource())
+				c.points[m.GetName()] += len(m.GetGauge().GetDataPoints())
 			}
 		}
 	}
@@ -142,7 +151,7 @@ func (c *Collector) handler() http.Handler {
 	mux := http.NewServeMux()
 	take := func(path string, request func() proto.Message, took func(proto.Message, string)) {
 		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
-			body, err := io.ReadAll(io.LimitReader(r.Body, maxBody))
+			body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 			m := request()
 			if err == nil {
 				err = proto.Unmarshal(body, m)
