@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/metric"
 
+	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/monitor"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -30,6 +31,11 @@ func (r *run) buildTelemetry() (err error) {
 	if r.metrics, err = newMetrics(r.meters); err != nil {
 		return err
 	}
+	r.meters.Stream(checks.MetricHelp(), func(ctx context.Context, report telemetry.Report) {
+		if t := r.term.Load(); t != nil {
+			t.checks.ReportMetrics(ctx, report)
+		}
+	})
 	r.health.Check("store", r.db.Writable)
 	r.health.Check("leader", func(context.Context) error {
 		if state, _ := r.peers.State(); state.GetTerm() == "" {

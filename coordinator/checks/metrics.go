@@ -42,7 +42,7 @@ func ofLast(handler spec.CheckHandler, values func(*check.Attempt, sample)) func
 	}
 }
 
-// families has the metrics of /metrics/checks. Those that begin with "probe_" are blackbox_exporter's.
+// families has the metrics of /metrics/checks and of their export by OTLP. Those that begin with "probe_" are blackbox_exporter's.
 var families = []family{
 	{"probe_success", "1 if the target is Up or Warning, 0 if it is Down. Absent while it is Unknown or paused.",
 		func(target *check.TargetStatus, report sample) {
@@ -115,12 +115,15 @@ var labelValue = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 // "exported_job" would get "exported_job" twice.
 var reservedLabel = regexp.MustCompile(`^(exported_)*(check|instance|namespace|node|phase|reason|verdict|job|le|quantile|__.*)$`)
 
-// formatLabels returns the labels of a check, each after a comma. As in Prometheus, a reserved name gets the prefix "exported_".
+// exportedName returns the name that a check's label has in metrics. As in Prometheus, a reserved name gets the prefix "exported_".
+func exportedName(name string) string { return reservedLabel.ReplaceAllString(name, "exported_$0") }
+
+// formatLabels returns the labels of a check, each after a comma.
 func formatLabels(check *check.Check) string {
 	var text strings.Builder
 	labels := check.RoutingLabels()
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
-		fmt.Fprintf(&text, ",%s=%q", reservedLabel.ReplaceAllString(name, "exported_$0"), labels[name])
+		fmt.Fprintf(&text, ",%s=%q", exportedName(name), labels[name])
 	}
 	return text.String()
 }

@@ -26,9 +26,14 @@ var (
 // scrape returns a server's metrics. The server must run with --metrics-auth=none.
 func (c *Cluster) scrape(name string) string {
 	c.t.Helper()
+	return c.scrapePath(name, "/metrics")
+}
+
+func (c *Cluster) scrapePath(name, path string) string {
+	c.t.Helper()
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // on loopback
 	defer transport.CloseIdleConnections()
-	resp, err := (&http.Client{Transport: transport, Timeout: 5 * time.Second}).Get("https://" + c.Address(name, "http") + "/metrics")
+	resp, err := (&http.Client{Transport: transport, Timeout: 5 * time.Second}).Get("https://" + c.Address(name, "http") + path)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -56,8 +61,8 @@ func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 
 	collector := collectortest.New(t)
 	c := Start(t, 2, WithCoordinator("--snapshot-every=1h"), WithEnv(
-		"MUSTER_COORDINATOR_METRICS_AUTH=none", "MUSTER_AGENT_METRICS_AUTH=none",
-		"OTEL_EXPORTER_OTLP_PROTOCOL=grpc", "OTEL_EXPORTER_OTLP_ENDPOINT="+collector.GRPC,
+		"MUSTER_COORDINATOR_METRICS_AUTH=none", "MUSTER_AGENT_METRICS_AUTH=none", "MUSTER_AGENT_CHECK_ALLOW=127.0.0.1",
+		"OTEL_EXPORTER_OTLP_PROTOCOL=grpc", "OTEL_EXPORTER_OTLP_ENDPOINT="+collector.GRPC, "OTEL_METRIC_EXPORT_INTERVAL=500",
 	))
 	c.Apply(sleepers("web", 2))
 	c.Eventually(30*time.Second, "the pods are ready", func() bool { return c.running("app=web", 2) })
@@ -109,6 +114,7 @@ spec:
 		return collector.Log("snapshot saved")["service.name"] == "muster-coordinator" &&
 			collector.Log("joined")["service.name"] == "muster-agent"
 	})
+	c.requireTableOfExporters(collector, "coordinator", "node-1")
 	for name := range served {
 		if (strings.HasPrefix(name, "muster_") || strings.HasPrefix(name, "prober_")) && !named[name] {
 			t.Errorf("%s is served, and docs/monitoring.md does not say what it is for", name)

@@ -1,0 +1,49 @@
+package checks
+
+import (
+	"context"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/telemetry"
+)
+
+// MetricHelp returns the names and help texts of the metrics of checks.
+func MetricHelp() telemetry.Help {
+	help := telemetry.Help{}
+	for _, family := range families {
+		help[family.name] = family.help
+	}
+	return help
+}
+
+// ReportMetrics reports the series of /metrics/checks for telemetry.Metrics.Stream, one target at a time. It stops when ctx ends. It holds
+// no lock while it calls report, which may wait for the network.
+func (c *Checks) ReportMetrics(ctx context.Context, report telemetry.Report) {
+	var ids []verdict.TargetID
+	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })
+	checkLabels := map[spec.ObjectName][]string{} // the targets of a check share these
+	var labels []string
+	for _, id := range ids {
+		if ctx.Err() != nil {
+			return
+		}
+		target, check := c.Target(id)
+		if target == nil {
+			continue
+		}
+		if checkLabels[id.Check] == nil {
+			pairs := []string{"check", id.Check.Name, "namespace", id.Check.Namespace}
+			for name, value := range check.RoutingLabels() {
+				pairs = append(pairs, exportedName(name), value)
+			}
+			checkLabels[id.Check] = pairs
+		}
+		labels = append(labels[:0], "instance", id.URL)
+		labels = append(labels, checkLabels[id.Check]...)
+		for _, family := range families {
+			family.values(target, func(value float64, more ...string) { report(family.name, value, append(labels, more...)...) })
+		}
+	}
+}
