@@ -15,7 +15,7 @@ partition_files='partition|blockedports|firewall|coordinatornames'
 takeover_files='takeover'
 coordinators_files='drain|followers|grow|noleader|etcd|snapshot|fullstore'
 upgrade_files='upgrade|oldest'
-checks_files='check[a-z]*|outposts|routers|push|notices|receivers|discover[a-z]*'
+checks_files='check[a-z]*|outposts|routers|push|notices|receivers|alertmanager|discover[a-z]*'
 load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks'
 divided_files="$failover_files|$partition_files|$takeover_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
 
