@@ -21,6 +21,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -42,6 +43,8 @@ type Deps struct {
 	Flush func(context.Context)
 	Store Committer
 	Cache *store.Cache
+	// Clock is the clock of the term, which the sources of the rules must share. If it is nil, the Alerter uses [clock.Runtime].
+	Clock *clock.Clock
 	// Generation changes when the store is restored from a snapshot.
 	Generation int64
 	// Relay sends a message through another coordinator, which calls [Config.Send]. If no coordinator can connect to the receiver, the
@@ -79,6 +82,9 @@ func New(cfg Config, deps Deps) *Alerter {
 }
 
 func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
+	if deps.Clock == nil {
+		deps.Clock = clock.New(clock.Runtime(), 0)
+	}
 	a := &Alerter{
 		cfg: cfg, deps: deps, queues: cfg.queues(), started: time.Now(),
 		records: map[rules.Key]*record{}, loaded: map[rules.Key][]byte{}, evaluated: time.Now(),
@@ -103,7 +109,7 @@ func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 // Run evaluates the rules, and sends notifications and heartbeats, until ctx ends.
 func (a *Alerter) Run(ctx context.Context) error {
 	e := &rules.Evaluation{
-		TermStart: a.started, Route: a.route, Firing: map[rules.Key]*rules.Alert{}, Changed: map[rules.Key]*rules.Alert{},
+		TermStart: a.deps.Clock.Read().Wall, Route: a.route, Firing: map[rules.Key]*rules.Alert{}, Changed: map[rules.Key]*rules.Alert{},
 	}
 	e.Unsent = a.unsent
 	for key, r := range a.records {
@@ -131,8 +137,8 @@ func (a *Alerter) Run(ctx context.Context) error {
 
 // evaluate runs the rules once, and queues their changes.
 func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
-	e.Now = time.Now()
-	e.Restored = e.Now.Sub(a.started) < a.startDelay
+	e.Now = a.deps.Clock.Read().Wall
+	e.Restored = e.Now.Sub(e.TermStart) < a.startDelay
 	for _, rule := range a.deps.Rules {
 		rule(e)
 	}

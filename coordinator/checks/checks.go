@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
@@ -52,8 +53,10 @@ type Deps struct {
 	// Returning reports whether a node is about to reconnect. Such a node still renews its lease, but must wait for its turn to
 	// open a new session. Returning may be nil.
 	Returning func(node string) bool
-	// LastRun is when the cluster last had a leader. The time since then is recorded as a gap in the monitoring. If
-	// LastRun is zero, no such gap is recorded.
+	// Clock is the clock of the term, which the Alerter must share. If it is nil, Checks uses [clock.Runtime].
+	Clock *clock.Clock
+	// LastRun is when the cluster last had a leader, in the steady time of Clock. The time since then is recorded as a gap in the
+	// monitoring. If LastRun is zero, no such gap is recorded.
 	LastRun time.Time
 	// History configures the series of latencies. With the zero value, no series are kept and the stored ones are deleted.
 	History series.Config
@@ -109,6 +112,9 @@ type Checks struct {
 func New(deps Deps) *Checks {
 	if deps.Returning == nil {
 		deps.Returning = func(string) bool { return false }
+	}
+	if deps.Clock == nil {
+		deps.Clock = clock.New(clock.Runtime(), 0)
 	}
 	c := &Checks{
 		deps:         deps,
@@ -180,7 +186,7 @@ func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) { c.doFor(nil, 
 func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := time.Now()
+	now := c.deps.Clock.Read().Wall
 	c.noteGapLocked(now)
 	// A maintenance window may open between two ticks of Run. Sync in that case too, so that the check is
 	// already paused when the next vote is applied.

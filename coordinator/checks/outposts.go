@@ -98,7 +98,7 @@ func (c *Checks) judgeOutposts(ctx context.Context) {
 		if !wake.Sleep(ctx, 250*time.Millisecond) {
 			return
 		}
-		if txns := c.outpostChanges(c.deps.Cache.View(), time.Now()); len(txns) > 0 {
+		if txns := c.outpostChanges(c.deps.Cache.View(), c.deps.Clock.Read().Wall); len(txns) > 0 {
 			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
 		}
 	}

@@ -82,7 +82,7 @@ func pingOf(req *musterv1.PingCheckRequest, now time.Time) push.Ping {
 // success, because such a record is written only once a minute. It fails with store.ErrNotFound for an unknown token, or with
 // ErrMethodNotAllowed.
 func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
-	ping := pingOf(req, time.Now())
+	ping := pingOf(req, c.deps.Clock.Read().Wall)
 	c.Do(func(table *verdict.Table, now time.Time) {
 		switch id, found := table.PushTarget(check.HashToken(req.GetToken())); {
 		case req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_GAP:

@@ -96,7 +96,7 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	if record.LastPing != nil {
 		isBusy = verdict.JobAlternates
 	}
-	if isBusy(record, time.Now()) {
+	if isBusy(record, c.deps.Clock.Read().Wall) {
 		rest = flapPause
 	}
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest

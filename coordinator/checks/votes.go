@@ -57,7 +57,7 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 		}
 	}
 	stream := &stream{
-		node: caller.Name, opened: time.Now(), woken: make(chan struct{}, 1),
+		node: caller.Name, opened: c.deps.Clock.Read().Wall, woken: make(chan struct{}, 1),
 		checks: map[string]spec.ObjectName{}, triggers: map[uint64]bool{},
 	}
 	stream.ctx, stream.cancel = context.WithCancelCause(call.Context())
@@ -201,7 +201,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if err != nil {
 			return err
 		}
-		reports, trials, err := wire.VoteRequestFromProto(message, time.Now())
+		reports, trials, err := wire.VoteRequestFromProto(message, c.deps.Clock.Read().Wall)
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "%v", err)
 		}
