@@ -130,7 +130,10 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 			// The reports and the trial results in one message share one limit. With a separate limit for each list, the message could exceed the
 			// size that the coordinator accepts from an outpost (an agent that only runs checks).
 			reportCount := min(len(reports), wire.MaxVoteReports-trialCount)
-			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], time.Now())
+			now := time.Now()
+			followClock(reports[:reportCount], now)
+			followClock(trials[:trialCount], now)
+			request := wire.VoteRequestToProto(reports[:reportCount], trials[:trialCount], now)
 			if err := stream.Send(request); err != nil {
 				// The stream has failed. The goroutine that calls Recv gets the cause and reports it.
 				return
