@@ -7,6 +7,8 @@
 //
 // The offset is wall time minus steady time. It is 0 in a cluster whose clocks have always been right. A step of the wall clock changes
 // the offset by the same amount. A component that keeps wall times must then move all of them by that amount, so that no duration changes.
+//
+// [Clock] gives both times during one term. [Memory] carries the steady time from one term to the next.
 package clock
 
 import (
@@ -50,6 +52,10 @@ type Clock struct {
 	// booted is the wall time at which the boot clock was 0. Only a step changes it.
 	booted time.Time
 	offset time.Duration
+	// A machine without a battery for its clock boots with an old time, and steps ahead when it reaches a time server. That step is time in
+	// which the machine was off. So if only its wall clock connects this term to the previous one, the offset stays at most maxOffset until
+	// the boot clock reaches settled. Otherwise settled is 0.
+	settled, maxOffset time.Duration
 }
 
 // New returns a Clock whose wall time is ahead of the steady time by the given offset.
@@ -66,6 +72,9 @@ func (c *Clock) Read() Reading {
 	if step := booted.Sub(c.booted); step.Abs() >= minStep {
 		c.booted = booted
 		c.offset += step
+		if boot < c.settled {
+			c.offset = min(c.offset, c.maxOffset)
+		}
 	}
 	return Reading{Wall: c.booted.Add(boot), Offset: c.offset}
 }
