@@ -57,6 +57,8 @@ type Recorder struct {
 	free int
 	// start is the start of the current step.
 	start time.Time
+	// offset is the last argument of SetClockOffset.
+	offset time.Duration
 }
 
 type slot struct {
@@ -81,6 +83,12 @@ func New(cfg Config, stored func(index int) []byte, changed func(index int)) *Re
 	}
 	return r
 }
+
+// SetClockOffset sets how far the wall clock is ahead of the steady time. The Recorder's methods get and return wall times. The frames and
+// SlotTime are in steady time, so a step of the wall clock neither leaves a hole nor overwrites a frame.
+func (r *Recorder) SetClockOffset(offset time.Duration) { r.offset = offset }
+
+func (r *Recorder) steady(wall time.Time) time.Time { return wall.Round(0).Add(-r.offset) }
 
 // Frame returns the bytes to store for an index, or nil if there are none. They must not be modified.
 func (r *Recorder) Frame(index int) []byte { return r.frames[index] }
@@ -120,6 +128,7 @@ func (r *Recorder) owns(target *check.TargetRecord) bool {
 // Otherwise Add may give their slots to other targets.
 func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now time.Time) (changed bool) {
 	r.Tick(now)
+	now = r.steady(now)
 	if !r.owns(target) {
 		for r.free < len(r.slots) && r.slots[r.free].owner != nil {
 			r.free++
@@ -127,11 +136,11 @@ func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now t
 		if r.free == r.cfg.Targets {
 			return false
 		}
-		target.Slot, target.SlotTime = int32(r.free+1), now.Round(0)
+		target.Slot, target.SlotTime = int32(r.free+1), now
 		r.Claim(target)
 		changed = true
 	} else if target.SlotTime.After(now) { // the clock was ahead
-		target.SlotTime = now.Round(0)
+		target.SlotTime = now
 		changed = true
 	}
 	one := sum{attempts: 1, failed: 1}
@@ -145,10 +154,11 @@ func (r *Recorder) Add(target *check.TargetRecord, attempt *check.Attempt, now t
 
 // Tick creates the frames of the intervals that have ended. That includes the hours that an earlier leader did not finish.
 func (r *Recorder) Tick(now time.Time) {
-	if elapsed := now.Round(0).Sub(r.start); elapsed >= 0 && elapsed < r.cfg.Step {
+	now = r.steady(now)
+	if elapsed := now.Sub(r.start); elapsed >= 0 && elapsed < r.cfg.Step {
 		return
 	}
-	r.Flush(r.start.Add(r.cfg.Step))
+	r.flush(r.start.Add(r.cfg.Step))
 	r.start = now.Truncate(r.cfg.Step)
 	for _, f := range r.frames[:keptSteps] {
 		hour := f.start().Truncate(r.hour())
@@ -170,7 +180,9 @@ func (r *Recorder) Tick(now time.Time) {
 }
 
 // Flush puts the attempts of the unfinished step into a frame, so that the next leader can continue it.
-func (r *Recorder) Flush(now time.Time) {
+func (r *Recorder) Flush(now time.Time) { r.flush(r.steady(now)) }
+
+func (r *Recorder) flush(now time.Time) {
 	if !slices.ContainsFunc(r.slots, func(s slot) bool { return s.sum.attempts > 0 }) {
 		return
 	}
@@ -231,6 +243,7 @@ func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step 
 	if !r.owns(target) {
 		return nil
 	}
+	from, now = r.steady(from), r.steady(now)
 	var total sum
 	add := func(start time.Time, length time.Duration, part sum) {
 		if part.attempts == 0 || !start.Add(length).After(from) {
@@ -257,6 +270,9 @@ func (r *Recorder) Points(target *check.TargetRecord, from, now time.Time, step 
 		for start := hour; start.Before(hour.Add(r.hour())) && !start.After(now); start = start.Add(r.cfg.Step) {
 			add(start, r.cfg.Step, r.stepSum(start, target))
 		}
+	}
+	for i := range points {
+		points[i].Time = points[i].Time.Add(r.offset)
 	}
 	return points
 }

@@ -169,36 +169,6 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	}
 }
 
-// rewind corrects a record whose last transition is in the future. Such times come from a clock that was ahead, and would delay alerts. It
-// moves all future times back by the same amount, so that the last transition is now.
-func (t *Table) rewind(target *targetState, now time.Time) {
-	record := &target.record
-	offset := now.Sub(target.current().Time)
-	if record.CreateTime.After(now) {
-		record.CreateTime = record.CreateTime.Add(offset)
-	}
-	record.Transitions = slices.Clone(record.Transitions)
-	previous := record.CreateTime
-	for i := range record.Transitions {
-		transition := &record.Transitions[i]
-		if transition.Time.After(now) {
-			transition.Time = spec.Later(previous, transition.Time.Add(offset))
-		}
-		previous = transition.Time
-	}
-	record.TransitionsSince = spec.Earlier(record.TransitionsSince, now)
-	record.OutagesSince = spec.Earlier(record.OutagesSince, now)
-	record.Outages = slices.Clone(record.Outages)
-	for i := range record.Outages {
-		if outage := &record.Outages[i]; outage.EndTime.After(now) {
-			outage.EndTime = outage.EndTime.Add(offset)
-			outage.StartTime = outage.StartTime.Add(offset)
-		}
-	}
-	target.rewound = now
-	t.publishRecord(target)
-}
-
 // undoTransition removes the last transition, as if it had never been made.
 func (t *Table) undoTransition(target *targetState) {
 	undone := target.current()
@@ -232,12 +202,20 @@ func (t *targetState) outageStart(now time.Time) time.Time {
 }
 
 // countDays returns a copy of the daily counters of downtime and unmeasured time. It counts the interval from state.Time to end, which the
-// target has spent in that state. With sign 1 the interval is added, and with sign -1 it is subtracted.
+// target has spent in that state. With sign 1 the interval is added, and with sign -1 it is subtracted. The days are those of steady time.
 func (t *Table) countDays(days []check.DaySummary, state check.Transition, end time.Time, sign time.Duration) []check.DaySummary {
-	first := dayOf(end) - check.KeptDays + 1
+	return t.countDaysAt(t.offset, days, state, end, sign)
+}
+
+// countDaysAt is like countDays, for days that begin at the given offset from the wall clock's midnight.
+func (t *Table) countDaysAt(offset time.Duration, days []check.DaySummary, state check.Transition, end time.Time,
+	sign time.Duration) []check.DaySummary {
+	last := dayOf(end.Add(-offset))
+	first := last - check.KeptDays + 1
 	days = slices.Clone(days)
-	for date := max(first, dayOf(state.Time)); date <= dayOf(end); date++ {
-		down, notMeasured := measure(t.gaps, state, spec.Later(state.Time, startOf(date)), spec.Earlier(end, startOf(date+1)))
+	for date := max(first, dayOf(state.Time.Add(-offset))); date <= last; date++ {
+		midnight := startOf(date).Add(offset)
+		down, notMeasured := measure(t.gaps, state, spec.Later(state.Time, midnight), spec.Earlier(end, midnight.Add(spec.Day)))
 		if down == 0 && notMeasured == 0 {
 			continue
 		}

@@ -43,6 +43,7 @@ func (t *Table) addPush(target *targetState, previous *pushTarget, now time.Time
 	default:
 		target.push = &pushTarget{job: push.New(probe, now)}
 	}
+	target.push.job.AllowFor(t.recentStep)
 	token := target.check.secrets
 	target.push.token = token
 	t.pushChecks++

@@ -55,8 +55,9 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 		return nil
 	}
 	state := target.current()
-	counted := check.TargetRecord{CreateTime: target.record.CreateTime, Days: t.countDays(target.record.Days, state, now, 1)}
-	uptime, _ := counted.Uptime(startOf(dayOf(now)-uptimeDays+1), now)
+	steadyNow := now.Add(-t.offset)
+	counted := check.TargetRecord{CreateTime: target.record.CreateTime.Add(-t.offset), Days: t.countDays(target.record.Days, state, now, 1)}
+	uptime, _ := counted.Uptime(startOf(dayOf(steadyNow)-uptimeDays+1), steadyNow)
 	result := &check.TargetStatus{
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.verdictSince(), Paused: state.Paused,
@@ -109,26 +110,28 @@ func (t *Table) Targets(name spec.ObjectName, now time.Time) (targets []*check.T
 	return targets
 }
 
-// Record returns what must be stored about a target, or nil if it does not exist. Its slices must not be modified.
+// Record returns what must be stored about a target, in steady time, or nil if it does not exist. Its slices must not be modified.
 func (t *Table) Record(id TargetID) *check.TargetRecord {
 	if target := t.target(id); target != nil {
-		return new(target.record)
+		return shiftedRecord(new(target.record), -t.offset)
 	}
 	return nil
 }
 
-// History is like Record, but for users. Its counters and outages include the time since the last transition, and each gap appears as a
-// transition to Unknown. It lacks the fields that only the next leader needs.
+// History is like Record, but for users. It is in wall time, its counters and outages include the time since the last transition, and each
+// gap appears as a transition to Unknown. It lacks the fields that only the next leader needs.
 func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
-	record := t.Record(id)
-	if record != nil {
-		record.Days = t.countDays(record.Days, t.target(id).current(), now, 1)
-		record.Outages, record.OutagesSince = t.Outages(id, now)
-		record.Transitions = withGaps(record.Transitions, t.gaps)
-		record.Earlier = nil
-		record.Waits = check.VerdictWaits{}
+	target := t.target(id)
+	if target == nil {
+		return nil
 	}
-	return record
+	record := target.record
+	record.Days = t.wallDays(target, now)
+	record.Outages, record.OutagesSince = t.Outages(id, now)
+	record.Transitions = withGaps(record.Transitions, t.gaps)
+	record.Earlier = nil
+	record.Waits = check.VerdictWaits{}
+	return &record
 }
 
 // Outages returns the fields Outages and OutagesSince of History. The slice must not be modified.

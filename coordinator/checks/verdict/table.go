@@ -35,7 +35,8 @@ type Node struct {
 	UnreadySince time.Time
 }
 
-// Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease.
+// Table is the state of all checks. It is not safe for concurrent use. The times that its methods get must never decrease,
+// except after SetClock.
 type Table struct {
 	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing. To keep
 	// latencies, replace it before the first SetCheck.
@@ -61,6 +62,9 @@ type Table struct {
 
 	// active has the targets that each Tick evaluates. The other targets are idle: they are steadily Up. See updateActive.
 	active map[*targetState]bool
+	// offset and recentStep are the last arguments of SetClock.
+	offset     time.Duration
+	recentStep push.ClockStep
 	// ticked is the time of the last Tick. It has no monotonic reading, because it is compared with pauses and stored times.
 	ticked time.Time
 
@@ -101,7 +105,7 @@ type checkState struct {
 	idleUntil time.Time
 }
 
-// New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first.
+// New returns an empty Table. gaps are the intervals in which no coordinator ran, oldest first and in steady time.
 func New(gaps []Gap) *Table {
 	return &Table{
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
@@ -111,8 +115,8 @@ func New(gaps []Gap) *Table {
 	}
 }
 
-// SetGaps replaces the intervals in which no coordinator ran.
-func (t *Table) SetGaps(gaps []Gap) { t.gaps = gaps }
+// SetGaps replaces the intervals in which no coordinator ran. They are in steady time.
+func (t *Table) SetGaps(gaps []Gap) { t.gaps = moveGaps(gaps, check.MoveBy(t.offset)) }
 
 // SetNode adds or updates a node. A new node that is not Ready has the time replaceAfter to connect before other nodes get its targets.
 func (t *Table) SetNode(update Node, now time.Time) {
@@ -148,7 +152,7 @@ func (t *Table) RemoveNode(name string) {
 // another, the new target keeps the history of the old one.
 //
 // secrets is a text that changes whenever a Secret of the check changes. For a push check, it is check.HashToken of the token. The function
-// stored returns the stored record of a target that is new to the Table, or nil.
+// stored returns the stored record of a target that is new to the Table, in steady time, or nil.
 func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url string) *check.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
@@ -175,7 +179,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(url st
 	for _, url := range slices.Sorted(slices.Values(update.Spec.Targets)) {
 		target := removed[url]
 		if target == nil {
-			target = newTarget(check, url, stored(url), now)
+			target = newTarget(check, url, shiftedRecord(stored(url), t.offset), now)
 			added = append(added, target)
 		}
 		delete(removed, url)

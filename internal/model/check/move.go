@@ -1,6 +1,9 @@
 package check
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Move converts a time from one clock to another. It must leave the zero time unchanged.
 type Move func(time.Time) time.Time
@@ -54,7 +57,16 @@ func (move Move) Reports(reports []VoteReport) {
 
 // PingRecord returns a copy of a job's record with all its times moved.
 func (move Move) PingRecord(record PingRecord) PingRecord {
-	move.Each(&record.Since, &record.StartTime, &record.GapTime)
+	move.Each(&record.Since, &record.StartTime, &record.GapTime, &record.PauseLimit)
+	record.OpenRuns = slices.Clone(record.OpenRuns)
+	for i := range record.OpenRuns {
+		move.Each(&record.OpenRuns[i].StartTime)
+	}
+	record.Failures = slices.Clone(record.Failures)
+	for i := range record.Failures {
+		failure := &record.Failures[i]
+		move.Each(&failure.Time, &failure.StartTime, &failure.EndTime)
+	}
 	record.Attempt = move.Attempt(record.Attempt)
 	return record
 }
