@@ -3,7 +3,7 @@
 //
 // votes.go serves the agents' streams, outposts.go registers outposts, and trials.go runs single attempts on request. notices.go turns
 // maintenance windows into pauses, and pings.go applies the pings of push checks. watch.go informs watchers, and metrics.go serves
-// Prometheus.
+// Prometheus. clock.go follows the steps of the wall clock.
 //
 // Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go stores the latencies. While no verdict
 // changes, only the latencies are written.
@@ -84,7 +84,10 @@ type Checks struct {
 	mu       sync.Mutex
 	table    *verdict.Table
 	calendar calendar
+	// clock has the offset at which the table's wall times are.
+	clock clockRecord
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a coordinator ran, or zero if that is unknown.
+	// Both are in steady time.
 	gaps    []verdict.Gap
 	lastRun time.Time
 	// synced has, for each family (type of store record), the view that syncLocked last read. Each view contains only its own family, so it
@@ -97,7 +100,7 @@ type Checks struct {
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
 	// outposts has the last time at which each outpost (an agent that only probes checks) was connected. If an outpost has not connected yet,
-	// the value is the time at which this coordinator first saw it in the store.
+	// the value is the time at which this coordinator first saw it in the store. The times are in steady time.
 	outposts map[string]time.Time
 	// streamRates limits how often each outpost may open a new stream.
 	streamRates map[string]*rate.Limiter
@@ -121,7 +124,6 @@ func New(deps Deps) *Checks {
 		woken:        make(chan struct{}, 1),
 		transitioned: make(chan struct{}, 1),
 		scraping:     make(chan struct{}, 1),
-		lastRun:      deps.LastRun.Round(0),
 		synced:       map[store.Family]*store.View{},
 		streams:      map[string]*stream{},
 		staleNodes:   map[string]bool{},
@@ -134,10 +136,12 @@ func New(deps Deps) *Checks {
 	c.backlog = backlog.New(backlog.Owner[verdict.TargetID]{
 		Mutex: &c.mu, Record: c.recordLocked, Commit: deps.Store.Commit, Log: deps.Log.With("records", "verdicts of checks"),
 	})
-	c.loadGaps()
 	c.recordedURLs = recordedURLs(deps.Cache.View())
-	c.table = verdict.New(c.gaps)
+	c.table = verdict.New(nil)
 	c.loadFrames()
+	now := c.loadClock().Steady()
+	c.loadGaps(now)
+	c.lastRun = spec.Earlier(deps.LastRun.Round(0), now)
 	return c
 }
 
@@ -186,8 +190,9 @@ func (c *Checks) Do(f func(table *verdict.Table, now time.Time)) { c.doFor(nil, 
 func (c *Checks) doFor(stream *stream, f func(table *verdict.Table, now time.Time)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := c.deps.Clock.Read().Wall
-	c.noteGapLocked(now)
+	reading := c.readClockLocked()
+	c.noteGapLocked(reading.Steady())
+	now := reading.Wall
 	// A maintenance window may open between two ticks of Run. Sync in that case too, so that the check is
 	// already paused when the next vote is applied.
 	if stream == nil || c.staleNodes[stream.node] || c.calendar.due(now) {
@@ -297,7 +302,7 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 		delete(c.outposts, name)
 		delete(c.streamRates, name)
 	} else if c.outposts[name].IsZero() {
-		c.outposts[name] = now
+		c.outposts[name] = now.Add(-c.clock.Offset)
 	}
 	if node.Info == nil {
 		c.table.RemoveNode(name)
@@ -309,10 +314,10 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	}
 	healthy := node.Status == nil || node.Verdict().Renews()
 	if !healthy {
-		update.UnreadySince = node.Status.Since
+		update.UnreadySince = c.wallLocked(c.clock.lostAt(name, node.Status.Since))
 	}
 	if stream != nil {
-		update.Connected = stream.opened
+		update.Connected = c.wallLocked(stream.opened)
 		// An outpost (an agent that only probes checks) is ready as soon as its stream is open. Its stored status is ignored,
 		// because that status is updated only later.
 		update.Ready = healthy || node.Outpost()

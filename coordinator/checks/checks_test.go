@@ -24,6 +24,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	"github.com/musterhq/muster/coordinator/store/storetest"
@@ -44,6 +45,7 @@ type fixture struct {
 	cache      *store.Cache
 	quota      *frameQuota
 	lastLeader time.Time
+	termClock  *clock.Clock
 	conn       *grpc.ClientConn
 	stop       func()
 	agents     map[string]*agent
@@ -93,7 +95,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
 		Store: f.quota, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
-		History: series.Defaults,
+		History: series.Defaults, Clock: f.termClock,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
 			return nil

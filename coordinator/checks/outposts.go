@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -98,22 +99,22 @@ func (c *Checks) judgeOutposts(ctx context.Context) {
 		if !wake.Sleep(ctx, 250*time.Millisecond) {
 			return
 		}
-		if txns := c.outpostChanges(c.deps.Cache.View(), c.deps.Clock.Read().Wall); len(txns) > 0 {
+		if txns := c.outpostChanges(c.deps.Cache.View(), c.deps.Clock.Read()); len(txns) > 0 {
 			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
 		}
 	}
 }
 
 // outpostChanges notes which outposts are connected, and returns a transaction for each whose stored verdict is out of date.
-func (c *Checks) outpostChanges(view *store.View, now time.Time) (txns []store.Txn) {
+func (c *Checks) outpostChanges(view *store.View, now clock.Reading) (txns []store.Txn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, seen := range c.outposts {
-		want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now}
+		want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now.Wall}
 		switch {
 		case c.streams[name] != nil:
-			c.outposts[name] = now
-		case now.Sub(seen) < outpostGrace:
+			c.outposts[name] = now.Steady()
+		case now.Steady().Sub(seen) < outpostGrace:
 			continue
 		default:
 			want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"

@@ -82,11 +82,14 @@ func pingOf(req *musterv1.PingCheckRequest, now time.Time) push.Ping {
 // success, because such a record is written only once a minute. It fails with store.ErrNotFound for an unknown token, or with
 // ErrMethodNotAllowed.
 func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err error) {
-	ping := pingOf(req, c.deps.Clock.Read().Wall)
+	ping := pingOf(req, c.deps.Clock.Read().Steady())
 	c.Do(func(table *verdict.Table, now time.Time) {
+		// The clock may step before the lock is free, so the ping's times are converted only now.
+		ping.Time = c.wallLocked(ping.Time)
+		ping.DroppedSince = c.wallLocked(ping.DroppedSince)
 		switch id, found := table.PushTarget(check.HashToken(req.GetToken())); {
 		case req.GetSignal() == musterv1.PingSignal_PING_SIGNAL_GAP:
-			table.NotePingGap(push.Gap{From: ping.Time, To: now.Round(0)})
+			table.NotePingGap(push.Gap{From: ping.Time, To: now})
 		case !found:
 			err = fmt.Errorf("the token of a push check: %w", store.ErrNotFound)
 		case req.GetMethod() != "" && !table.Check(id.Check).Spec.Probe.Push.Allows(req.GetMethod()):
@@ -110,7 +113,7 @@ func (c *Checks) Ping(ctx context.Context, req *musterv1.PingCheckRequest) (err 
 
 func (c *Checks) observePingLocked(id verdict.TargetID, ping push.Ping, now time.Time) {
 	// A failure after a quiet time may begin an alert, and must survive a takeover. So its write does not wait for the end of a pause.
-	isRecent := func(failure check.RunFailure) bool { return now.Sub(failure.Time) < flapPause }
+	isRecent := func(failure check.RunFailure) bool { return now.Sub(c.wallLocked(failure.Time)) < flapPause }
 	if ping.Failed && !slices.ContainsFunc(c.table.Record(id).LastPing.Failures, isRecent) {
 		c.backlog.EndRestLocked(id)
 	}

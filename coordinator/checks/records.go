@@ -30,6 +30,8 @@ const (
 	// minPingGap is how long the leader must have been frozen or suspended before it assumes that pings of push checks may have been lost. The
 	// ping client runitor waits that long for a response.
 	minPingGap = 5 * time.Second
+	// maxGapLead is how far a stored gap may end in the future. The clocks of two leaders may differ a little without being corrected.
+	maxGapLead = 2 * time.Second
 	// maxGaps limits the stored gaps.
 	maxGaps = 1000
 )
@@ -88,6 +90,10 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 		data, _ := json.Marshal(c.gaps) // never fails
 		return &store.Write{Key: gapsKey, Value: &spec.Blob{Data: data}}, 0
 	}
+	if id == clockID {
+		data, _ := json.Marshal(c.clock) // never fails
+		return &store.Write{Key: clockKey, Value: &spec.Blob{Data: data}}, 0
+	}
 	record := c.table.Record(id)
 	if record == nil {
 		return &store.Write{Key: recordKey(id)}, 0
@@ -96,7 +102,7 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	if record.LastPing != nil {
 		isBusy = verdict.JobAlternates
 	}
-	if isBusy(record, c.deps.Clock.Read().Wall) {
+	if isBusy(record, c.deps.Clock.Read().Steady()) {
 		rest = flapPause
 	}
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest
@@ -153,24 +159,34 @@ func fit(record *check.TargetRecord) *check.TargetRecord {
 	return record
 }
 
-// loadGaps reads the stored gaps.
-func (c *Checks) loadGaps() {
+// loadGaps reads the stored gaps. now is in steady time.
+func (c *Checks) loadGaps(now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if blob, _, ok := store.Get[*spec.Blob](c.deps.Cache.View(), gapsKey); ok {
 		if err := json.Unmarshal(blob.Data, &c.gaps); err != nil {
 			c.deps.Log.Warn("cannot read the downtimes of the coordinator: uptime counts them as measured", "err", err)
 		}
 	}
+	// An older build took a step of its clock for a gap. If the clock was set back later, that gap would hide the outages that follow.
+	stored := len(c.gaps)
+	c.gaps = slices.DeleteFunc(c.gaps, func(gap verdict.Gap) bool { return gap.To.Sub(now) > maxGapLead })
+	if len(c.gaps) < stored {
+		c.deps.Log.Warn("dropped monitoring gaps that end in the future", "gaps", stored-len(c.gaps))
+		c.backlog.MarkLocked(gapsID)
+	}
+	c.table.SetGaps(c.gaps)
 }
 
-// noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended.
+// noteGapLocked records a gap if the coordinator has not run for minGap, because it was stopped, frozen or suspended. now is in steady
+// time, which counts all of these, and no step of the wall clock.
 func (c *Checks) noteGapLocked(now time.Time) {
-	// Use the wall clock, because the monotonic clock stands still while the machine is suspended.
-	gap := verdict.Gap{From: c.lastRun, To: now.Round(0), Unreported: true}
+	gap := verdict.Gap{From: c.lastRun, To: now, Unreported: true}
 	c.lastRun = gap.To
 	// A ping may be lost in any change of the leader, however short. So a new leader always notes a gap for pings. It does so in its first
 	// call, which is the only call in which c.synced is empty.
 	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 {
-		c.table.NotePingGap(push.Gap{From: gap.From, To: gap.To})
+		c.table.NotePingGap(push.Gap{From: c.wallLocked(gap.From), To: c.wallLocked(gap.To)})
 	}
 	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
 		return
@@ -192,7 +208,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 }
 
 // ReportGaps calls report for each gap that has not been reported yet. If report returns true, the gap is stored as reported, so later
-// leaders skip it too. report must be quick.
+// leaders skip it too. The gaps are in steady time. report must be quick.
 func (c *Checks) ReportGaps(report func(verdict.Gap) (done bool)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -35,7 +35,7 @@ var (
 // a slow agent gets only the latest state.
 type stream struct {
 	node   string
-	opened time.Time
+	opened time.Time // in steady time
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	woken  chan struct{}
@@ -57,7 +57,7 @@ func (c *Checks) Vote(call agentv1.VoterService_VoteServer) error {
 		}
 	}
 	stream := &stream{
-		node: caller.Name, opened: c.deps.Clock.Read().Wall, woken: make(chan struct{}, 1),
+		node: caller.Name, opened: c.deps.Clock.Read().Steady(), woken: make(chan struct{}, 1),
 		checks: map[string]spec.ObjectName{}, triggers: map[uint64]bool{},
 	}
 	stream.ctx, stream.cancel = context.WithCancelCause(call.Context())
@@ -201,7 +201,8 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		if err != nil {
 			return err
 		}
-		reports, trials, err := wire.VoteRequestFromProto(message, c.deps.Clock.Read().Wall)
+		received := c.deps.Clock.Read()
+		reports, trials, err := wire.VoteRequestFromProto(message, received.Wall)
 		if err != nil {
 			return status.Errorf(codes.InvalidArgument, "%v", err)
 		}
@@ -213,6 +214,10 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		c.doFor(stream, func(table *verdict.Table, now time.Time) {
 			if c.streams[stream.node] != stream {
 				return
+			}
+			if step := table.ClockOffset() - received.Offset; step != 0 {
+				check.MoveBy(step).Reports(reports)
+				check.MoveBy(step).Reports(trials)
 			}
 			for _, report := range trials {
 				if report.Path != nil {
