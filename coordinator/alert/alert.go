@@ -54,6 +54,9 @@ type Deps struct {
 }
 
 // Alerter runs the rules and notifies the receivers while this coordinator is the leader. It is safe for concurrent use.
+//
+// Its records, deliveries and health are in steady time, so a step of the clock or a takeover changes no wait. Only the rules, the
+// receivers and the API get wall times.
 type Alerter struct {
 	cfg    Config
 	deps   Deps
@@ -86,7 +89,7 @@ func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 		deps.Clock = clock.New(clock.Runtime(), 0)
 	}
 	a := &Alerter{
-		cfg: cfg, deps: deps, queues: cfg.queues(), started: time.Now(),
+		cfg: cfg, deps: deps, queues: cfg.queues(), started: deps.Clock.Read().Steady(),
 		records: map[rules.Key]*record{}, loaded: map[rules.Key][]byte{}, evaluated: time.Now(),
 	}
 	a.backlog = backlog.New(backlog.Owner[rules.Key]{
@@ -108,13 +111,15 @@ func newAlerter(cfg Config, deps Deps, records iter.Seq[*spec.Blob]) *Alerter {
 
 // Run evaluates the rules, and sends notifications and heartbeats, until ctx ends.
 func (a *Alerter) Run(ctx context.Context) error {
+	offset := a.clockOffset()
 	e := &rules.Evaluation{
-		TermStart: a.deps.Clock.Read().Wall, Route: a.route, Firing: map[rules.Key]*rules.Alert{}, Changed: map[rules.Key]*rules.Alert{},
+		TermStart: a.started.Add(offset), ClockOffset: offset, Route: a.route,
+		Firing: map[rules.Key]*rules.Alert{}, Changed: map[rules.Key]*rules.Alert{},
 	}
 	e.Unsent = a.unsent
 	for key, r := range a.records {
 		if r.Alert.Firing() {
-			e.Firing[key] = r.Alert
+			e.Firing[key] = r.Alert.Shifted(offset)
 		}
 	}
 	var workers sync.WaitGroup
@@ -135,9 +140,16 @@ func (a *Alerter) Run(ctx context.Context) error {
 	}
 }
 
+// now returns the steady time.
+func (a *Alerter) now() time.Time { return a.deps.Clock.Read().Steady() }
+
+// clockOffset returns what must be added to a steady time to get the wall time.
+func (a *Alerter) clockOffset() time.Duration { return a.deps.Clock.Read().Offset }
+
 // evaluate runs the rules once, and queues their changes.
 func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
-	e.Now = a.deps.Clock.Read().Wall
+	now := a.deps.Clock.Read()
+	e.SetTime(now.Wall, now.Offset)
 	e.Restored = e.Now.Sub(e.TermStart) < a.startDelay
 	for _, rule := range a.deps.Rules {
 		rule(e)
@@ -148,7 +160,7 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	a.leaderFlaps = e.LeaderFlaps
 	a.failingReceiversLocked(e, first)
 	for key, state := range e.Changed {
-		a.queueLocked(key, state)
+		a.queueLocked(key, state.Shifted(-e.ClockOffset))
 	}
 	// The receivers may have changed since the previous leader ran. Queue the firing alerts for the new receivers only now, after the first
 	// run of the rules. The change of the settings that added a receiver may also have ended some of these alerts.
@@ -216,13 +228,14 @@ type Status struct {
 
 // Alerts returns the firing alerts, sorted by name and summary.
 func (a *Alerter) Alerts() (all []Status) {
+	offset := a.clockOffset()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, r := range a.records {
 		if !r.Alert.Firing() {
 			continue
 		}
-		status := Status{Alert: r.Alert, Key: r.Key}
+		status := Status{Alert: r.Alert.Shifted(offset), Key: r.Key}
 		for _, q := range a.queues {
 			switch d, ok := r.Deliveries[q.id]; {
 			case d.Waiting:

@@ -36,7 +36,7 @@ func (a *Alerter) attemptAlertmanager(ctx context.Context, q *queue, all []notif
 		// Alertmanager counts its group_wait from an alert's start. With an earlier start, it would pass on the first of many alerts at
 		// once, and the others only after its group_interval. So the start is now, also for an alert that has waited.
 		if n.sendsFiring && !n.Begun {
-			all[i].Started = time.Now()
+			all[i].Started = a.now()
 		}
 	}
 	var accepted []notification
@@ -50,12 +50,12 @@ func (a *Alerter) attemptAlertmanager(ctx context.Context, q *queue, all []notif
 	switch {
 	case reminder && len(accepted) > 0:
 		// No person reads these requests, so a new leader may repeat them early. Their time is not stored.
-		q.schedule.Reminded = time.Now()
+		q.schedule.Reminded = a.now()
 	case len(kept) > 0:
 		a.recordAcceptance(q, kept)
 	}
 	if failure != nil && !failure.Refused {
-		a.restartHolds(q, time.Now())
+		a.restartHolds(q, a.now())
 	}
 	if dropped := len(accepted) - len(kept); failure == nil && dropped > 0 {
 		text := fmt.Sprintf("Alertmanager has dropped %d alerts: raise its limit, such as --alerts.per-alertname-limit", dropped)
@@ -104,7 +104,7 @@ func (a *Alerter) applyStandings(q *queue, accepted []notification, standings ma
 		before, open := n.source.Deliveries[q.id]
 		state := before
 		if standing == receiver.Dropped {
-			state = state.Forget(time.Now())
+			state = state.Forget(a.now())
 		} else {
 			// A person often silences an alert after its message. That alert stays delivered.
 			neverActive := !n.Begun || n.Suppressed
@@ -135,7 +135,7 @@ func (a *Alerter) restartHolds(q *queue, broken time.Time) (found bool) {
 	defer a.mu.Unlock()
 	for _, r := range a.records {
 		if state := r.Deliveries[q.id]; state.MayBeLost(broken) {
-			r.Deliveries[q.id] = state.Forget(time.Now())
+			r.Deliveries[q.id] = state.Forget(a.now())
 			a.markLocked(r)
 			found = true
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -65,11 +66,11 @@ func (a *Alerter) noteResult(q *queue, failure *receiver.Error) {
 		if q.Error != "" || q.LastSuccess.IsZero() {
 			a.backlog.MarkLocked(healthKey)
 		}
-		q.health = health{LastSuccess: time.Now(), Reminded: q.Reminded}
+		q.health = health{LastSuccess: a.now(), Reminded: q.Reminded}
 		return
 	}
 	if q.Error == "" {
-		q.FailingSince = time.Now()
+		q.FailingSince = a.now()
 		a.backlog.MarkLocked(healthKey)
 	}
 	if !q.retrying {
@@ -84,7 +85,7 @@ func (a *Alerter) setRetrying(q *queue, retrying bool) {
 	q.retrying = retrying
 	if retrying && !q.Retried {
 		q.Retried = true
-		q.FailingSince = time.Now()
+		q.FailingSince = a.now()
 		a.backlog.MarkLocked(healthKey)
 	}
 }
@@ -102,13 +103,14 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 	for _, q := range a.queues {
 		key := rules.Key{Name: rules.NotificationsFailing, Subject: q.id}
 		confirmed := q.retrying || !q.Unanswered.IsZero() || q.invalid != nil
+		failingSince := q.FailingSince.Add(e.ClockOffset)
 		switch {
 		case !a.cfg.ClusterAlerts:
 			e.End(key, "turned off", e.Now)
 		case q.Error == "":
 			e.End(key, "resolved", e.Now)
-		case confirmed && e.Firing[key] == nil && e.Now.Sub(q.FailingSince) > failingAfter:
-			alert := rules.New(key.Name, rules.Critical, q.FailingSince, "Notifications fail: "+q.Name,
+		case confirmed && e.Firing[key] == nil && e.Now.Sub(failingSince) > failingAfter:
+			alert := rules.New(key.Name, rules.Critical, failingSince, "Notifications fail: "+q.Name,
 				"Notifications do not reach the receiver "+q.String(), q.Error)
 			alert.Labels["receiver"] = q.Name
 			// The URL is a secret. The hash is cut so short that it can't be used to confirm a guess of the URL.
@@ -157,9 +159,10 @@ func (a *Alerter) heartbeatProblem() stopReason {
 	if time.Since(a.evaluated) > maxStuck {
 		return rulesStuck
 	}
-	if a.leaderFlaps && time.Since(a.started) < minSteadyTerm {
+	if a.leaderFlaps && a.now().Sub(a.started) < minSteadyTerm {
 		return termTooShort
 	}
+	now := a.now()
 	for key, r := range a.records {
 		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no person. The
 		// exception is NotificationsFailing, which can then only be about a failed heartbeat. Only a successful
@@ -168,7 +171,7 @@ func (a *Alerter) heartbeatProblem() stopReason {
 			return noReceiver
 		}
 		for _, d := range r.Deliveries {
-			if d.Waiting && time.Since(d.Since) >= maxWait {
+			if d.Waiting && now.Sub(d.Since) >= maxWait {
 				return notificationsWait
 			}
 		}
@@ -196,7 +199,8 @@ func (a *Alerter) status(q *queue, name string) ReceiverStatus {
 	defer a.mu.Unlock()
 	named := *q.Receiver
 	named.Name = name
-	return ReceiverStatus{&named, a.pendingLocked(q), q.LastSuccess, q.FailingSince, q.Error}
+	toWall := check.MoveBy(a.clockOffset())
+	return ReceiverStatus{&named, a.pendingLocked(q), toWall(q.LastSuccess), toWall(q.FailingSince), q.Error}
 }
 
 func (a *Alerter) pendingLocked(q *queue) (count int) {

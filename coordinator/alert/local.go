@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
@@ -40,6 +41,7 @@ func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *
 			}
 		}
 	})
+	localClock := clock.New(clock.Runtime(), 0)
 	for ctx.Err() == nil {
 		cfg := config()
 		running, restart := context.WithCancel(ctx)
@@ -59,7 +61,7 @@ func RunLocal(ctx context.Context, rule func(*rules.Evaluation), config func() *
 		own.Heartbeats = nil
 		// Turn off the alert NotificationsFailing for this local Alerter. Only the leader reports failing receivers.
 		own.ClusterAlerts = false
-		deps := Deps{Rules: []func(*rules.Evaluation){evaluate}, Store: file, Log: log}
+		deps := Deps{Rules: []func(*rules.Evaluation){evaluate}, Store: file, Clock: localClock, Log: log}
 		_ = newAlerter(own, deps, maps.Values(file.records)).Run(running) // it never fails
 		restart()
 	}

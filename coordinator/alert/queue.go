@@ -75,8 +75,10 @@ type notification struct {
 	sendsFiring bool
 }
 
-// alertFor returns the alert as a receiver gets it.
-func (n notification) alertFor(q *queue) *rules.Alert {
+// alertFor returns the alert as a receiver gets it. The parameter offset turns a steady time into the wall time.
+func (n notification) alertFor(q *queue, offset time.Duration) *rules.Alert {
+	n.Alert = n.Alert.Shifted(offset)
+	n.Started = check.MoveBy(offset)(n.Started)
 	if q.Kind == receiver.Alertmanager {
 		return n.alertForAlertmanager()
 	}
@@ -102,13 +104,13 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 		wake.Clear(q.woken)
 		changes, reminders, next := a.due(q)
 		if len(changes)+len(reminders) == 0 {
-			wake.WaitAtMost(ctx, q.woken, time.Until(next))
+			wake.WaitAtMost(ctx, q.woken, next.Sub(a.now()))
 			continue
 		}
 		if q.Manager != nil {
 			status := q.managerStatus(ctx)
 			q.hold = delivery.Hold(status.GroupTime)
-			if a.restartHolds(q, status.Started) {
+			if a.restartHolds(q, check.MoveBy(-a.clockOffset())(status.Started)) {
 				continue
 			}
 		}
@@ -141,7 +143,7 @@ func (a *Alerter) pauseAfter(ctx context.Context, q *queue, failure *receiver.Er
 	pause := delivery.Retry(failureOf(failure), q.backoff)
 	q.backoff = pause.Backoff
 	if failure.RetryAfter > 0 {
-		a.setHealthTime(&q.NotBefore, time.Now().Add(failure.RetryAfter))
+		a.setHealthTime(&q.NotBefore, a.now().Add(failure.RetryAfter))
 	}
 	wake.Sleep(ctx, pause.Sleep)
 	if pause.UnlessChanged > 0 {
@@ -154,7 +156,7 @@ func (a *Alerter) pauseAfter(ctx context.Context, q *queue, failure *receiver.Er
 func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	now := time.Now()
+	now := a.now()
 	to := delivery.Receiver{
 		Alertmanager: q.Kind == receiver.Alertmanager, Collects: q.Collects, RepeatInterval: a.cfg.RepeatInterval,
 		Failing: q.Error != "", Retrying: q.retrying,
@@ -168,7 +170,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		}
 		n := delivery.Notification{State: state, Firing: r.Alert.Firing(), Changed: r.changed}
 		if n.HoldIsOver(now) {
-			r.await(q.id)
+			r.await(q.id, now)
 			a.markLocked(r)
 			n.State = r.Deliveries[q.id]
 		}

@@ -49,8 +49,8 @@ type stored struct {
 var healthKey = rules.Key{Name: "receivers"}
 
 // await records that the receiver with this id has yet to get the latest state of the alert.
-func (r *record) await(id string) {
-	r.Deliveries[id] = r.Deliveries[id].Await(time.Now())
+func (r *record) await(id string, now time.Time) {
+	r.Deliveries[id] = r.Deliveries[id].Await(now)
 }
 
 // queueLocked records a new state of an alert.
@@ -66,14 +66,14 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	// Update r.changed only for a change that receivers get. They get no message if only the annotation last_hop (the last router that
 	// answers) has changed. A message to a chat waits for a quiet time after r.changed, so such a change would only delay the message.
 	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) {
-		r.changed = time.Now()
+		r.changed = a.now()
 	}
 	for id, d := range r.Deliveries {
 		switch {
 		case begins && !d.LacksEnd():
 			delete(r.Deliveries, id)
 		case differs(old, state):
-			r.await(id)
+			r.await(id, a.now())
 		}
 	}
 	if begins || state.Firing() {
@@ -117,7 +117,7 @@ func (a *Alerter) recordLocked(key rules.Key, state *rules.Alert) *record {
 			return r
 		}
 		if r.Alert.Firing() {
-			a.queueLocked(key, r.Alert.Ended("replaced", time.Now()))
+			a.queueLocked(key, r.Alert.Ended("replaced", a.now()))
 		}
 		r.Key = replacedKey(key, r.Alert)
 		a.markLocked(r)
@@ -141,7 +141,7 @@ func replacedKey(key rules.Key, state *rules.Alert) rules.Key {
 func (a *Alerter) addReceivers(r *record) {
 	for _, q := range a.queues {
 		if _, known := r.Deliveries[q.id]; !known && a.routed(r, q) {
-			r.await(q.id)
+			r.await(q.id, a.now())
 		}
 	}
 }
@@ -201,7 +201,7 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 			// Write the record again, to drop the entries of removed receivers.
 			a.backlog.MarkLocked(healthKey)
 			for _, q := range a.queues {
-				q.resume(s.Health[q.id])
+				q.resume(s.Health[q.id], a.now())
 			}
 		case err != nil || s.Alert == nil || s.Alert.Annotations == nil || s.Deliveries == nil:
 			a.deps.Log.Warn("cannot read a stored alert: it may be sent again", "err", err)
@@ -226,22 +226,19 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 
 func (a *Alerter) loadAlert(s *stored) {
 	for id, d := range s.Deliveries {
-		// The previous leader's clock may have been ahead. The hold must not become longer for that.
-		if ahead := time.Until(d.Since); ahead > 0 && !d.HoldUntil.IsZero() {
+		// Under an older build or before a restore, a clock may have been ahead by an unknown amount. No wait must become longer for that.
+		if ahead := d.Since.Sub(a.now()); ahead > 0 && !d.HoldUntil.IsZero() {
 			d.HoldUntil = d.HoldUntil.Add(-ahead)
 		}
-		d.Since = notAfterNow(d.Since)
+		d.Since = spec.Earlier(d.Since, a.now())
 		s.Deliveries[id] = d
 		if s.Generation != a.deps.Generation && s.Alert.Firing() {
-			s.await(id)
+			s.await(id, a.now())
 			a.startDelay = restoreDelay
 		}
 	}
 	a.markLocked(&s.record)
 }
-
-// notAfterNow replaces a time in the future by the current time. Such a time comes from a leader whose clock was ahead.
-func notAfterNow(t time.Time) time.Time { return spec.Earlier(t, time.Now()) }
 
 // writeLocked implements backlog.Owner.Record.
 func (a *Alerter) writeLocked(key rules.Key) (write *store.Write, rest time.Duration) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
@@ -20,7 +19,7 @@ func (a *Alerter) attempt(ctx context.Context, q *queue, all []notification, rem
 	}
 	return a.sendAll(ctx, q, all, reminder, func(batch []notification) {
 		if reminder {
-			q.schedule.Reminded = time.Now()
+			q.schedule.Reminded = a.now()
 			a.setHealthTime(&q.Reminded, q.schedule.Reminded)
 		} else {
 			a.recordAcceptance(q, batch)
@@ -92,8 +91,9 @@ func failureOf(err *receiver.Error) delivery.Failure {
 // sendBatch sends notifications in one message.
 func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification, reminder bool) *receiver.Error {
 	message := receiver.Message{Reminder: reminder}
+	offset := a.clockOffset()
 	for _, n := range batch {
-		message.Alerts = append(message.Alerts, n.alertFor(q))
+		message.Alerts = append(message.Alerts, n.alertFor(q, offset))
 	}
 	slices.SortFunc(message.Alerts, compare)
 	return a.sendWatched(ctx, q, message)
@@ -110,7 +110,7 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	now := time.Now()
+	now := a.now()
 	q.LastSuccess = now
 	a.backlog.MarkLocked(healthKey)
 	for _, n := range accepted {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -16,7 +17,7 @@ const slowAfter = 5 * time.Second
 
 // resume continues the waits of the previous leader for one receiver. Terms may be shorter than any of these waits, so a wait that
 // started again with each leader would never end.
-func (q *queue) resume(previous health) {
+func (q *queue) resume(previous health, now time.Time) {
 	q.health = previous
 	if !q.Unanswered.IsZero() && !q.Retried {
 		q.Error = "no response before the leader changed"
@@ -24,20 +25,20 @@ func (q *queue) resume(previous health) {
 		q.Retried = true
 	}
 	q.Unanswered = time.Time{}
-	q.FailingSince = notAfterNow(q.FailingSince)
-	q.schedule.Reminded = notAfterNow(q.Reminded)
+	q.FailingSince = spec.Earlier(q.FailingSince, now)
+	q.schedule.Reminded = spec.Earlier(q.Reminded, now)
 	if q.Retried {
 		// The backoff doubles with each attempt, so it is about as long as the receiver has failed.
-		q.backoff = min(time.Since(q.FailingSince), delivery.MaxRetry)
+		q.backoff = min(now.Sub(q.FailingSince), delivery.MaxRetry)
 	}
-	q.firstPause = min(time.Until(q.NotBefore), delivery.MaxRetryAfter)
+	q.firstPause = min(q.NotBefore.Sub(now), delivery.MaxRetryAfter)
 	q.retrying = q.firstPause > 0
 }
 
 // sendWatched is like send. If the receiver is slow, it also records the running request. The term may end before the request times out,
 // and the next leader must then know that the receiver does not answer.
 func (a *Alerter) sendWatched(ctx context.Context, q *queue, message receiver.Message) *receiver.Error {
-	began := time.Now()
+	began := a.now()
 	waiting, stop := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() {

@@ -44,7 +44,7 @@ var checkMutants = []mutant{
 	// An alert with new labels overwrites the end of the old one.
 	{"alerts", "coordinator/alert/records.go", `maps.Equal(r.Alert.Labels, state.Labels)`, `true`},
 	// A stored time in the future delays the heartbeat's stop.
-	{"alerts", "coordinator/alert/records.go", `return spec.Earlier(t, a.now())`, `return t`},
+	{"alerts", "coordinator/alert/records.go", `d.Since = spec.Earlier(d.Since, a.now())`, ``},
 	// The same refused alert is tried first each time.
 	{"alerts", "coordinator/alert/send.go", `q.refusals[batch[0].Alert]++`, ``},
 	// A receiver that refuses everything gets a storm of requests.
@@ -52,7 +52,7 @@ var checkMutants = []mutant{
 	// Retry-After is ignored.
 	{"alerts", "coordinator/alert/delivery/retry.go", `max(p.Backoff, f.RetryAfter)`, `p.Backoff`},
 	// The heartbeat continues while notifications wait.
-	{"alerts", "coordinator/alert/health.go", `d.Waiting && now.Sub(d.Since) >= maxWait`, `d.Waiting && false`},
+	{"alerts", "coordinator/alert/health.go", `d.Waiting && now.Sub(d.Since) >= maxWait`, `d.Waiting && now.Sub(d.Since) >= 1000*maxWait`},
 
 	// Each connection of an outpost has a budget of its own.
 	{"outposts", "coordinator/dispatch/accounts.go", `= owner.budget`, `= rate.NewLimiter(outpostRate, outpostRate)`},

@@ -19,6 +19,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -49,10 +50,12 @@ type Deps struct {
 	// Off is true if the alerts about the cluster are turned off. Firing alerts then end, and no new ones begin.
 	Off bool
 	// PlannedStart is when a user started the whole cluster, or zero. The cluster was off on purpose before that time, so a monitoring
-	// gap that began earlier gets no alert.
+	// gap that began earlier gets no alert. The time is in the steady time of Clock.
 	PlannedStart time.Time
 	// Self has the addresses of this coordinator. With them, the next leader can tell whether this one ran on a drained machine.
-	Self  rules.Coordinator
+	Self rules.Coordinator
+	// Clock is the clock of the term. If it is nil, the Collector uses [clock.Runtime].
+	Clock *clock.Clock
 	Store store.Store
 	Cache *store.Cache
 	// Control and Why are called in the background, and may take some seconds. Why returns the cause of a pod's state.
@@ -94,13 +97,16 @@ type cause struct {
 
 // New returns a Collector. It loads the rules' timers (rules.Wait) that the previous leader has stored. The cache must be ready.
 func New(deps Deps) *Collector {
+	if deps.Clock == nil {
+		deps.Clock = clock.New(clock.Runtime(), 0)
+	}
 	var waits []rules.Wait
 	if err := json.Unmarshal(storedJSON(deps.Cache, waitsKey), &waits); err != nil {
 		deps.Log.Warn("cannot read the stored waits of alerts: they begin again", "err", err)
 	}
 	// If a user has just started the cluster, drop the stored timers of the rules. With the old timers, the problems during several
 	// planned restarts would add up, and look like one problem that keeps coming back.
-	if time.Since(deps.PlannedStart) < time.Minute {
+	if deps.Clock.Read().Steady().Sub(deps.PlannedStart) < time.Minute {
 		waits = nil
 	}
 	return &Collector{
@@ -234,7 +240,7 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 		return done
 	})
 	drains := drainsAt(c.deps.Cache.View(), e.Now)
-	e.LeaderFlaps = c.terms.Flaps(e.Now)
+	e.LeaderFlaps = c.terms.Flaps(e.SteadyNow())
 	if c.deps.Off {
 		c.rules.Evaluate(e, rules.ClusterFacts{Drains: drains, Resolution: func(rules.Key, *rules.Alert) string { return rules.TurnedOff }})
 		return
@@ -242,10 +248,10 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := &c.objects
-	if e.Now.Sub(c.collected) >= time.Duration(len(o.suspects))*pausePerPod {
-		c.collected = e.Now
+	if time.Since(c.collected) >= time.Duration(len(o.suspects))*pausePerPod {
+		c.collected = time.Now()
 		o.collect(c.deps.Cache.View(), e, maps.Keys(c.failures))
-		maps.DeleteFunc(c.failures, func(_ *spec.Job, seen time.Time) bool { return e.Now.Sub(seen) > keepTime })
+		maps.DeleteFunc(c.failures, func(_ *spec.Job, seen time.Time) bool { return time.Since(seen) > keepTime })
 	}
 	facts := rules.ClusterFacts{
 		Control: c.control, Nodes: o.nodes, Workloads: o.workloads, Blocked: o.blocked, Resolution: o.resolution, Why: c.whyLocked,
@@ -258,13 +264,13 @@ func (c *Collector) Rule(e *rules.Evaluation) {
 		facts.Frozen = ""
 	}
 	c.rules.Evaluate(e, facts)
-	maps.DeleteFunc(c.causes, func(_ spec.ObjectName, known cause) bool { return e.Now.Sub(known.asked) > keepTime })
+	maps.DeleteFunc(c.causes, func(_ spec.ObjectName, known cause) bool { return time.Since(known.asked) > keepTime })
 	interval := saveInterval
-	if c.terms.Frequent(e.Now) {
+	if c.terms.Frequent(e.SteadyNow()) {
 		interval = quickSaveInterval
 	}
-	if len(e.Changed) > 0 || e.Now.Sub(c.saved) >= interval {
-		c.saved = e.Now
+	if len(e.Changed) > 0 || time.Since(c.saved) >= interval {
+		c.saved = time.Now()
 		offer(c.unsaved, c.rules.Waits())
 	}
 }

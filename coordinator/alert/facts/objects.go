@@ -345,7 +345,7 @@ func (o *objects) resolution(key rules.Key, alert *rules.Alert) string {
 		return rules.TurnedOff
 	case key.Name == rules.RolloutStuck && isPaused(object):
 		return "paused"
-	case key.Name == rules.JobFailed && o.succeededSince(kind, workloadName(alert), alert.StartsAt):
+	case key.Name == rules.JobFailed && o.succeededSince(kind, workloadName(alert), cmp.Or(alert.FailedAt, alert.StartsAt)):
 		return "resolved"
 	}
 	return ""

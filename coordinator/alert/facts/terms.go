@@ -31,8 +31,8 @@ func beginTerm(deps Deps) rules.Terms {
 	if n := len(terms.Recent); n > 0 && terms.Recent[n-1].Start.Before(deps.PlannedStart) {
 		terms = rules.Terms{}
 	}
-	now := time.Now()
-	return terms.Begin(deps.Self, drainsAt(deps.Cache.View(), now), now)
+	now := deps.Clock.Read()
+	return terms.Begin(deps.Self, drainsAt(deps.Cache.View(), now.Wall), now.Steady())
 }
 
 // keepTerms stores the history of the leadership at the start of the term, and for each call of EndInOrder, until ctx ends.
@@ -74,7 +74,7 @@ func (c *Collector) EndInOrder(ctx context.Context) {
 
 // Warnings returns a warning for "muster status" while the leader changes too often. It is safe for concurrent use.
 func (c *Collector) Warnings() []string {
-	if !c.terms.Flaps(time.Now()) {
+	if !c.terms.Flaps(c.deps.Clock.Read().Steady()) {
 		return nil
 	}
 	return []string{c.terms.Summary() + "; the coordinators' logs have the causes"}

@@ -83,6 +83,8 @@ type Alert struct {
 	StartsAt    time.Time         `json:"startsAt"`
 	// EndsAt is zero while the alert fires.
 	EndsAt time.Time `json:"endsAt"`
+	// FailedAt is set only for JobFailed. It is the time in the Job's condition, and does not move when the clock steps.
+	FailedAt time.Time `json:"failedAt,omitzero"`
 	// Page is the path and query of the page about the alert's subject. It begins with a slash, or is empty for the overview.
 	Page string `json:"page,omitempty"`
 	// Receivers has the names of the receivers that the alert's check lists. If it is empty, the alert goes to the default receiver.
@@ -124,7 +126,10 @@ func (a *Alert) Ended(resolution string, end time.Time) *Alert {
 
 // Evaluation is one run of all rules. A rule sees the changes of the rules before it.
 type Evaluation struct {
-	Now time.Time
+	// Now is the wall time, like all times that a rule reads or writes. ClockOffset is Now minus the steady time; see package clock.
+	// ClockStep is how far the wall clock has stepped since the previous evaluation. A rule must move the times that it keeps by that much.
+	Now                    time.Time
+	ClockOffset, ClockStep time.Duration
 	// TermStart is when this coordinator became the leader and began to evaluate the rules.
 	TermStart time.Time
 	// Restored is true if the firing alerts come from a restored snapshot, and will soon be sent again. If the problem of such an alert is

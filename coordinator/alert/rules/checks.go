@@ -36,6 +36,10 @@ type checkEvaluation struct {
 // Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many targets
 // which other nodes reach). Checks must run after the rule for NodeLost.
 func Checks(e *Evaluation, table *verdict.Table) {
+	// The clock has stepped since the evaluation began, so the table's times can't be compared with e.Now. The next evaluation can do that.
+	if table.ClockOffset() != e.ClockOffset {
+		return
+	}
 	c := &checkEvaluation{e, table, map[verdict.TargetID][]*targetRule{}, map[spec.ObjectName]bool{}}
 	for key, alert := range e.Firing {
 		c.index(key, alert)

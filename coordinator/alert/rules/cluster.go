@@ -126,6 +126,10 @@ func NewCluster(waits []Wait) *Cluster {
 func (c *Cluster) Evaluate(e *Evaluation, facts ClusterFacts) {
 	c.Evaluation = e
 	c.facts = facts
+	e.followStep(&c.evaluated)
+	for _, w := range c.waits {
+		e.followStep(&w.start, &w.seen)
+	}
 	c.step = min(e.Now.Sub(c.evaluated), e.Now.Sub(e.TermStart), maxStep)
 	c.evaluated = e.Now
 	for key, alert := range e.Firing {
@@ -305,13 +309,15 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 // GapKey returns the key of the alert about a monitoring gap, which is a time in which no leader has watched the targets.
 func GapKey(gap verdict.Gap) Key { return keyOf(MonitoringGap, gap.To.UTC().Format(time.RFC3339)) }
 
-// ReportGap reports a past time in which no leader has watched the targets. The alert begins and ends in the same evaluation.
+// ReportGap reports a past time in which no leader has watched the targets. The alert begins and ends in the same evaluation. The gap is
+// in steady time, so its key stays the same when the clock steps.
 func ReportGap(e *Evaluation, gap verdict.Gap) {
 	key := GapKey(gap)
 	summary := fmt.Sprint("muster could not watch for ", gap.To.Sub(gap.From).Round(time.Second))
-	alert := New(MonitoringGap, Warning, gap.From, "Monitoring gap", summary,
+	from, to := gap.From.Add(e.ClockOffset), gap.To.Add(e.ClockOffset)
+	alert := New(MonitoringGap, Warning, from, "Monitoring gap", summary,
 		"The cluster had no leader. Outages in that time got no alert, and uptime does not count it.")
-	alert.Labels["until"] = key.Subject
+	alert.Labels["until"] = to.UTC().Format(time.RFC3339)
 	e.Fire(key, alert)
-	e.End(key, "resolved", gap.To)
+	e.End(key, "resolved", to)
 }

@@ -19,6 +19,7 @@ func Leaderless(coordinator string, reachesLeader func() bool) func(*Evaluation)
 	var absent, present float64
 	var lost, found time.Time
 	return func(e *Evaluation) {
+		e.followStep(&lost, &found)
 		if absent == 0 {
 			lost = e.Now
 		}

@@ -18,6 +18,7 @@ const (
 )
 
 // Terms is the recent history of the leadership. Each leader stores it as JSON. The zero value belongs to a new cluster.
+// All its times, and those that its methods get, are in steady time.
 type Terms struct {
 	// Recent has the terms that began within termWindow before the current one, oldest first. The current term is the last.
 	Recent []Term
@@ -91,7 +92,7 @@ func (t Terms) Summary() string {
 // judgeTerms is the rule for LeaderFlapping. It has no wait, because the term may end at any moment.
 func (c *Cluster) judgeTerms() {
 	terms := c.facts.Terms
-	if key := keyOf(LeaderFlapping, ""); terms.Flaps(c.Now) && c.due(problem{key: key}) {
+	if key := keyOf(LeaderFlapping, ""); terms.Flaps(c.SteadyNow()) && c.due(problem{key: key}) {
 		c.begin(key, Critical, "Leader flapping", "In this cluster, "+terms.Summary(),
 			"Alerts and failovers can be late. Look in the coordinators' logs for crashes, and for a slow disk, CPU or network.")
 	}

@@ -190,7 +190,7 @@ func (c *Cluster) countRecoveries() {
 // To save writes, it normally leaves out brief problems, and the time since a problem has gone. One takeover loses little by that. A series
 // of takeovers would lose it again and again, so the result is complete while terms are frequent.
 func (c *Cluster) Waits() (waits []Wait) {
-	complete := c.facts.Terms.Frequent(c.Now)
+	complete := c.facts.Terms.Frequent(c.SteadyNow())
 	for _, w := range c.waits {
 		// The length of a break decides whether a machine is lost or only flaps.
 		breakMatters := w.Absences.Count > 1 || w.Absences.Away >= notableTime

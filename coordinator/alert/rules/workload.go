@@ -134,6 +134,7 @@ func (c *Cluster) beginWorkload(key Key, w *Workload, state string, index int) {
 	alert := c.beginWithCause(key, w, severity, state, podAt(w.Pods, index))
 	if alert != nil && key.Name == JobFailed {
 		alert.StartsAt = w.Failure.TransitionTime
+		alert.FailedAt = w.Failure.TransitionTime
 		alert.Annotations["description"] = w.Failure.Reason + ": " + w.Failure.Message + ". " + alert.Annotations["description"]
 		for _, earlier := range []string{PodCrashLooping, WorkloadUnavailable} {
 			c.End(keyOf(earlier, key.Subject), "now failed", c.Now)
