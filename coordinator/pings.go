@@ -5,14 +5,12 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
-	"os"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/checks/ping"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/sys/localaddr"
 )
@@ -45,8 +43,8 @@ func (r *run) servePings() error {
 	deps := ping.Deps{Cache: r.cache, Send: r.sendPing, Contact: r.leaderContact, Log: r.log}
 	// If there are several coordinators, tell the ping server when this coordinator stopped. Pings that jobs sent to it after that time may
 	// have been lost. A lone coordinator does not need this, because it records its downtime when it becomes the leader again.
-	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil && r.several {
-		deps.Stopped = file.ModTime()
+	if r.several {
+		deps.Stopped = r.lastAlive
 	}
 	l := (&connlimit.Limit{Total: ping.MaxConnections, PerConn: 1}).Listener(r.pingListener)
 	if r.cfg.PingTLS != nil {

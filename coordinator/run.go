@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/coordinator/alert"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"
@@ -41,8 +41,6 @@ const (
 	extendTimeout = 3 * time.Second
 	// reconnectTime is how long most agents of a large cluster need to reconnect after the coordinator has started.
 	reconnectTime = time.Minute
-	// touchInterval is how often a coordinator records in datadir.AliveFile that the cluster has a leader.
-	touchInterval = 15 * time.Second
 )
 
 // run contains the components that live as long as the coordinator, whether it leads or not. Start-up consists of steps, and each
@@ -117,6 +115,10 @@ type run struct {
 
 	// lastAlive is when this coordinator last saw a leader before the current start. It comes from datadir.AliveFile.
 	lastAlive time.Time
+	// leaderMemory carries the steady time from one leader to the next.
+	leaderMemory *clock.Memory
+	// plannedStart is Config.PlannedStart in steady time. The first term sets it.
+	plannedStart time.Time
 	// term has the leader's components. It is nil unless this coordinator is the leader and is
 	// ready to serve. firstTerm is notified when term is set.
 	term      atomic.Pointer[term]
@@ -131,8 +133,8 @@ type run struct {
 func (r *run) startAndServe(ctx context.Context) error {
 	defer r.cleanUp()
 	r.spawn(r.gate.Run)
-	err := runSteps(r.loadCluster, r.listen, r.chooseAddresses, r.listenForPings, r.loadCredentials, r.joinAndOpenStore, r.buildPeers,
-		r.servePings)
+	err := runSteps(r.loadCluster, r.loadAliveFile, r.listen, r.chooseAddresses, r.listenForPings, r.loadCredentials, r.joinAndOpenStore,
+		r.buildPeers, r.servePings)
 	if err == nil && r.several {
 		err = runSteps(r.serve, r.loadAuthority, r.buildGossip, r.buildTelemetry, r.startWorkers, r.announce, r.register, r.campaign)
 	} else if err == nil {
@@ -200,7 +202,7 @@ func (r *run) buildPeers() error {
 	r.fleet = fleet.NewSharedIndex(r.cache)
 	r.users = trust.NewUsers(r.cache.View)
 	r.several = r.known.several()
-	deps := peers.Deps{Cache: r.cache, Relay: r.serveRelay, Log: r.log}
+	deps := peers.Deps{Cache: r.cache, Memory: r.leaderMemory, Relay: r.serveRelay, Log: r.log}
 	if raft := r.db.Member(); raft != nil {
 		deps.Raft = raft
 		r.id = peers.RaftID(raft.ID())
@@ -272,30 +274,10 @@ func (r *run) startWorkers() error {
 	if raft := r.db.Member(); raft != nil {
 		r.spawn(raft.Maintain, func(ctx context.Context) error { return watchDisk(ctx, r.dir.Free, r.log) })
 	}
-	if file, err := os.Stat(r.path(datadir.AliveFile)); err == nil {
-		r.lastAlive = file.ModTime()
-	}
 	r.spawn(r.cache.Run, r.peers.Run, r.keepAliveFile, r.followRotation, func(ctx context.Context) error {
 		return rotateCertificate(ctx, &r.certificate, r.log, r.renewCredentials)
 	})
 	return nil
-}
-
-// keepAliveFile touches datadir.AliveFile while the cluster has a leader. After the next start, the file's time shows since when
-// no leader has evaluated the checks.
-func (r *run) keepAliveFile(ctx context.Context) error {
-	warned := false
-	for {
-		if !r.peers.AwaitLeader(ctx) {
-			return nil
-		}
-		// The file stays empty. Truncating it updates its modification time.
-		if err := os.WriteFile(r.path(datadir.AliveFile), nil, 0o600); err != nil && !warned {
-			warned = true
-			r.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
-		}
-		wake.Sleep(ctx, touchInterval)
-	}
 }
 
 // register waits for a quorum, and stores this coordinator's addresses and its changes of the settings.

@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/coordinator/backup/restore"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/cluster/router"
@@ -56,6 +57,9 @@ type term struct {
 	settings Settings
 	// lastLeader is when the cluster last had a leader before this election, or zero.
 	lastLeader time.Time
+	clock      *clock.Clock
+	// lastRun is like lastLeader, but in steady time. It is also known after a restart of all coordinators.
+	lastRun    time.Time
 	followers  *peers.Followers
 	generation int64
 	restore    *restore.Recovery
@@ -93,6 +97,7 @@ func (r *run) lead(ctx context.Context, elected *election.Term) (err error) {
 	}
 	// A network partition may have caused this election. Contact the gossip members that were out of reach.
 	t.gossip.Rejoin()
+	t.buildClock()
 	t.buildFollowers()
 	g, ctx := errgroup.WithContext(ctx)
 	spawn(ctx, g, t.followers.Run)
@@ -175,7 +180,8 @@ func (t *term) buildFollowers() {
 		return slices.ContainsFunc(t.peers.Members(), func(m peers.Member) bool { return m.Name == name })
 	})
 	t.followers = t.peers.Followers(t.elected, peers.TermDeps{
-		Admit: t.admit, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
+		SteadyTime: func() time.Time { return t.clock.Read().Steady() },
+		Admit:      t.admit, HandingOver: t.announceTermEnd, Nodes: func() (int, bool) {
 			queued := time.Now()
 			// If this coordinator is busy, lease renewals wait in the queue for reads from agents (t.gate). Wait in the same queue, so that those
 			// renewals pass first. Then add the waiting time to the allowed age of a renewal, so that the nodes do not count as late.
@@ -223,6 +229,7 @@ func (t *term) forwardEvents(ctx context.Context) error {
 func (t *term) buildChecks() {
 	deps := checks.Deps{
 		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, History: t.settings.CheckHistory, Log: t.log,
+		Clock: t.clock, LastRun: t.lastRun,
 		Returning: func(node string) bool {
 			activity := t.leases.Activity(node)
 			return activity.Resumed && activity.Connected && !activity.Expired
@@ -235,10 +242,6 @@ func (t *term) buildChecks() {
 			return trust.Principal(ctx), err
 		},
 	}
-	deps.LastRun = t.lastLeader
-	if t.lastAlive.After(t.lastLeader) {
-		deps.LastRun = t.lastAlive
-	}
 	t.checks = checks.New(deps)
 	t.endpoints.Serving = t.checks.Serving
 }
@@ -249,7 +252,7 @@ func (t *term) buildAlerter() {
 		t.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
 	}
 	t.facts = facts.New(facts.Deps{
-		Off: !t.settings.Alerts.ClusterAlerts, PlannedStart: t.cfg.PlannedStart, Store: t.store, Cache: t.cache, Log: t.log,
+		Off: !t.settings.Alerts.ClusterAlerts, PlannedStart: t.plannedStart, Clock: t.clock, Store: t.store, Cache: t.cache, Log: t.log,
 		Self:    rules.Coordinator{Name: t.cfg.Name, Host: t.host, IPs: t.names.Known(t.host)},
 		Control: t.controlFacts, ReportGaps: t.checks.ReportGaps,
 		Why: func(ctx context.Context, pod spec.ObjectName) string { return t.api.Why(ctx, pod) },
@@ -260,7 +263,7 @@ func (t *term) buildAlerter() {
 			t.facts.Delivered(alerts)
 			t.checks.Do(func(table *verdict.Table, now time.Time) { rules.MarkNotified(table, alerts, now) })
 		},
-		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Generation: t.generation, Relay: t.relay, Log: t.log,
+		Flush: t.checks.Flush, Store: t.store, Cache: t.cache, Clock: t.clock, Generation: t.generation, Relay: t.relay, Log: t.log,
 	})
 }
 

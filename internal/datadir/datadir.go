@@ -70,7 +70,7 @@ const Format = 2
 // markerFile is the file that marks a directory as a data directory, and names the server that owns it.
 const markerFile = "muster.json"
 
-// AliveFile is an empty file of a coordinator. Its modification time shows when the coordinator last had contact with a leader.
+// AliveFile shows when a coordinator last had contact with a leader. If the file is empty, its modification time counts.
 const AliveFile = "alive"
 
 // ErrInUse means that a running process has locked the directory.

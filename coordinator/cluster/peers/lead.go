@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
@@ -77,6 +79,8 @@ type TermDeps struct {
 	Nodes func() (onTime int, arriving bool)
 	// HandingOver is called before each attempt to hand over, while the term can still write. It may be nil.
 	HandingOver func(context.Context)
+	// SteadyTime returns the steady time of the term's clock.
+	SteadyTime func() time.Time
 }
 
 // Followers returns the leader's view of the other coordinators, for a new term (period of
@@ -86,10 +90,11 @@ func (p *Peers) Followers(t *election.Term, deps TermDeps) *Followers {
 }
 
 // LastLeader returns when the cluster last had a leader, or zero if that is unknown. If this coordinator has had no contact for some
-// time, it asks the others, which takes up to 250 ms. Call it before Followers.Run.
+// time, it asks the others, which takes up to 250 ms. Deps.Memory then gets their answers too. Call it before Followers.Run.
 func (p *Peers) LastLeader(ctx context.Context) time.Time {
 	last, _ := p.Contact()
-	if time.Since(last) < maxSilence+electionTime {
+	// The contact also looks recent after a suspend or a freeze. Only the Memory knows better.
+	if max(time.Since(last), p.deps.Memory.Last().Age) < maxSilence+electionTime {
 		return last
 	}
 	ctx, cancel := context.WithTimeout(ctx, heartbeatInterval)
@@ -101,6 +106,9 @@ func (p *Peers) LastLeader(ctx context.Context) time.Time {
 		defer mu.Unlock()
 		if at := time.Now().Add(-resp.GetSinceLeader().AsDuration()); resp.GetSinceLeader() != nil && at.After(last) {
 			last = at
+		}
+		if steady := resp.GetLeaderSteadyTime(); steady != nil {
+			p.deps.Memory.Learn(steady.AsTime(), resp.GetLeaderSteadyAge().AsDuration())
 		}
 	})
 	asking.Wait()
@@ -170,6 +178,7 @@ func (p *Peers) ask(ctx context.Context, asking *sync.WaitGroup, req *peerv1.Hea
 func (f *Followers) Run(ctx context.Context) error {
 	self := &Leader{Self: true, Address: f.cfg.Address, term: f.term.ID, revision: f.term.Revision}
 	f.handingOver.Store(false)
+	f.deps.Memory.Hear(self.term, f.termDeps.SteadyTime())
 	f.mu.Lock()
 	f.followLocked(self)
 	f.mu.Unlock()
@@ -179,13 +188,15 @@ func (f *Followers) Run(ctx context.Context) error {
 	// End the term when a later leader sends a heartbeat. If this coordinator's disk hangs, it can't learn that from the store.
 	defer context.AfterFunc(self.Context, func() { f.term.End(errLaterTerm) })()
 	working.Go(func() { f.supervise(ctx) })
-	req := &peerv1.HeartbeatRequest{Term: self.term, Revision: self.revision, Address: self.Address}
 	for ctx.Err() == nil {
 		// If the store has not confirmed the leadership recently, this leader may be cut off. It then sends no heartbeats, so
 		// that followers stop passing calls to it.
 		if f.term.Certain() {
+			req := &peerv1.HeartbeatRequest{
+				Term: self.term, Revision: self.revision, Address: self.Address, SteadyTime: timestamppb.New(f.termDeps.SteadyTime()),
+			}
 			f.mu.Lock()
-			f.contact = time.Now()
+			f.hearLocked(req)
 			f.mu.Unlock()
 			revision := f.deps.Cache.View().Revision()
 			f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision) })

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
@@ -55,7 +57,9 @@ func TestFollowerWithAnEmptyOrDistantCopyIsNotReady(t *testing.T) {
 func TestALeaderAnnouncesItsTermOnlyWhileItIsCertain(t *testing.T) {
 	inCluster(t, "ok ok", func(w *world) {
 		term := w.lead().term
-		w.equal("heartbeat", w.announced.Load(), &peerv1.HeartbeatRequest{Term: term.ID, Revision: term.Revision, Address: "host1:1"})
+		sent := w.announced.Load()
+		w.equal("heartbeat", sent,
+			&peerv1.HeartbeatRequest{Term: term.ID, Revision: term.Revision, Address: "host1:1", SteadyTime: sent.GetSteadyTime()})
 		w.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: errBroken} })
 		sleep(fence.Certainty)
 		w.announced.Store(nil)
@@ -312,5 +316,23 @@ func TestASilentFollowerOfAnotherVersionCountsAsAnOlderBuild(t *testing.T) {
 		f := w.lead()
 		sleep(2 * maxSilence)
 		w.equal("before its first response", f.HasOlderBuild(), true)
+	})
+}
+
+func TestSteadyTimePassesFromLeadersToFollowersAndBack(t *testing.T) {
+	inCluster(t, "ok led led dead", func(w *world) {
+		w.LastLeader(w.t.Context())
+		w.equal("learned age", w.deps.Memory.Last().Age, 3*time.Second+heartbeatInterval)
+
+		steady := timestamppb.New(time.Now().Add(time.Hour))
+		w.Heartbeat(w.t.Context(), &peerv1.HeartbeatRequest{Term: "other", SteadyTime: steady})
+		sleep(5 * time.Second)
+		resp, _ := w.Heartbeat(w.t.Context(), &peerv1.HeartbeatRequest{})
+		w.equal("steady time", resp.GetLeaderSteadyTime().AsTime(), steady.AsTime())
+		w.equal("its age", resp.GetLeaderSteadyAge().AsDuration(), 5*time.Second)
+
+		w.lead()
+		sleep(time.Second)
+		w.equal("sent", time.Since(w.announced.Load().GetSteadyTime().AsTime()) <= heartbeatInterval, true)
 	})
 }

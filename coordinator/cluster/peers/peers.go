@@ -28,6 +28,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
@@ -91,6 +92,8 @@ type Deps struct {
 	Cache *store.Cache
 	// Raft is nil with an external etcd.
 	Raft Raft
+	// Memory gets the steady time of each heartbeat.
+	Memory *clock.Memory
 	// Relay delivers an alert notification on behalf of the leader.
 	Relay func(context.Context, *peerv1.RelayRequest) (*peerv1.RelayResponse, error)
 	Log   *slog.Logger
@@ -309,22 +312,36 @@ func (p *Peers) Heartbeat(_ context.Context, req *peerv1.HeartbeatRequest) (*pee
 	if !p.contact.IsZero() {
 		resp.SinceLeader = durationpb.New(time.Since(p.contact))
 	}
+	if last := p.deps.Memory.Last(); !last.Steady.IsZero() && !last.Estimated {
+		resp.LeaderSteadyTime = timestamppb.New(last.Steady)
+		resp.LeaderSteadyAge = durationpb.New(last.Age)
+	}
 	switch l := p.leader; {
 	case req.GetTerm() == "", l != nil && req.GetRevision() < l.revision:
 		// The caller only asks for this coordinator's state, or it is the leader of an older term.
 	case l != nil && req.GetTerm() == l.term:
 		if l.expiry != nil {
-			p.contact = time.Now()
+			p.hearLocked(req)
 			l.expiry.Reset(maxSilence)
 		}
 	default:
 		next := &Leader{Address: req.GetAddress(), term: req.GetTerm(), revision: req.GetRevision()}
 		next.expiry = time.AfterFunc(maxSilence, func() { p.forget(next) })
-		p.contact = time.Now()
+		p.hearLocked(req)
 		p.followLocked(next)
 		p.deps.Log.Info("following", "term", next.term)
 	}
 	return resp, nil
+}
+
+// hearLocked records a heartbeat of the current leader.
+func (p *Peers) hearLocked(req *peerv1.HeartbeatRequest) {
+	p.contact = time.Now()
+	var steady time.Time
+	if req.GetSteadyTime() != nil {
+		steady = req.GetSteadyTime().AsTime()
+	}
+	p.deps.Memory.Hear(req.GetTerm(), steady)
 }
 
 func (p *Peers) certificateExpiry() *timestamppb.Timestamp {

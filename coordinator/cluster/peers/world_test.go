@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
@@ -121,7 +122,7 @@ func inCluster(t *testing.T, others string, test func(w *world)) {
 		synctest.Test(t, func(t *testing.T) {
 			w := &world{t: t, store: storetest.NewFaults(memory.New()), raft: &fakeRaft{removed: make(chan struct{})}, ended: make(chan error, 1000)}
 			t.Cleanup(func() { w.store.Close() })
-			deps := Deps{Log: slog.New(slog.DiscardHandler)}
+			deps := Deps{Memory: clock.NewMemory(clock.Runtime()), Log: slog.New(slog.DiscardHandler)}
 			deps.Cache = store.NewCache(w.store, deps.Log)
 			go deps.Cache.Run(t.Context())
 			<-deps.Cache.Ready()
@@ -183,6 +184,8 @@ func (w *world) respond(ctx context.Context, n int, resp *peerv1.HeartbeatRespon
 			resp.WaitingNodes = 3
 		case "led": // it had a leader n seconds ago
 			resp.SinceLeader = durationpb.New(time.Duration(n) * time.Second)
+			resp.LeaderSteadyTime = timestamppb.New(time.Now().Add(-resp.GetSinceLeader().AsDuration()))
+			resp.LeaderSteadyAge = resp.GetSinceLeader()
 		}
 	}
 	return nil
@@ -195,7 +198,7 @@ func (w *world) lead() *Followers {
 	if w.deps.Raft != nil {
 		cfg.Raft = w.Peers
 	}
-	deps := TermDeps{Admit: admit, Nodes: func() (int, bool) { return int(w.onTime.Load()), w.arriving.Load() }}
+	deps := TermDeps{Admit: admit, SteadyTime: time.Now, Nodes: func() (int, bool) { return int(w.onTime.Load()), w.arriving.Load() }}
 	go election.New(cfg, w.store, w.deps.Cache, w.deps.Log).Run(w.t.Context(), func(ctx context.Context, term *election.Term) error {
 		defer func() { w.ended <- context.Cause(ctx) }()
 		w.followers.Store(w.Followers(term, deps))

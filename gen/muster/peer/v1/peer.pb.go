@@ -332,7 +332,9 @@ type HeartbeatRequest struct {
 	// The store revision at which the term began. A later term has a higher one.
 	Revision int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// The address of the leader's API, as HOST:PORT.
-	Address       string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// The cluster's steady time, which never steps, and which the next leader continues. Older builds don't set it.
+	SteadyTime    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=steady_time,json=steadyTime,proto3" json:"steady_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -388,6 +390,13 @@ func (x *HeartbeatRequest) GetAddress() string {
 	return ""
 }
 
+func (x *HeartbeatRequest) GetSteadyTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.SteadyTime
+	}
+	return nil
+}
+
 // HeartbeatResponse is the response of Heartbeat.
 type HeartbeatResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -409,8 +418,12 @@ type HeartbeatResponse struct {
 	KeepsTerm bool `protobuf:"varint,8,opt,name=keeps_term,json=keepsTerm,proto3" json:"keeps_term,omitempty"`
 	// Whether it can read the verdict Partitioned in the store. Older builds don't set it, and exit when they read that verdict.
 	ReadsPartitioned bool `protobuf:"varint,9,opt,name=reads_partitioned,json=readsPartitioned,proto3" json:"reads_partitioned,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The steady_time of the last heartbeat that it has sent or received. It is not set if there was none since its start.
+	LeaderSteadyTime *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=leader_steady_time,json=leaderSteadyTime,proto3" json:"leader_steady_time,omitempty"`
+	// The time since leader_steady_time, including any time in which its machine was suspended.
+	LeaderSteadyAge *durationpb.Duration `protobuf:"bytes,11,opt,name=leader_steady_age,json=leaderSteadyAge,proto3" json:"leader_steady_age,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *HeartbeatResponse) Reset() {
@@ -506,6 +519,20 @@ func (x *HeartbeatResponse) GetReadsPartitioned() bool {
 	return false
 }
 
+func (x *HeartbeatResponse) GetLeaderSteadyTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.LeaderSteadyTime
+	}
+	return nil
+}
+
+func (x *HeartbeatResponse) GetLeaderSteadyAge() *durationpb.Duration {
+	if x != nil {
+		return x.LeaderSteadyAge
+	}
+	return nil
+}
+
 var File_muster_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_muster_peer_v1_peer_proto_rawDesc = "" +
@@ -535,11 +562,13 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\breceiver\x18\x01 \x01(\tR\breceiver\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\fR\amessage\")\n" +
 	"\rRelayResponse\x12\x18\n" +
-	"\afailure\x18\x01 \x01(\fR\afailure\"\\\n" +
+	"\afailure\x18\x01 \x01(\fR\afailure\"\x99\x01\n" +
 	"\x10HeartbeatRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\tR\x04term\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
-	"\aaddress\x18\x03 \x01(\tR\aaddress\"\x86\x03\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12;\n" +
+	"\vsteady_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"steadyTime\"\x97\x04\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12#\n" +
@@ -550,7 +579,10 @@ const file_muster_peer_v1_peer_proto_rawDesc = "" +
 	"\x12certificate_expiry\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\x11certificateExpiry\x12\x1d\n" +
 	"\n" +
 	"keeps_term\x18\b \x01(\bR\tkeepsTerm\x12+\n" +
-	"\x11reads_partitioned\x18\t \x01(\bR\x10readsPartitioned2\xe8\x01\n" +
+	"\x11reads_partitioned\x18\t \x01(\bR\x10readsPartitioned\x12H\n" +
+	"\x12leader_steady_time\x18\n" +
+	" \x01(\v2\x1a.google.protobuf.TimestampR\x10leaderSteadyTime\x12E\n" +
+	"\x11leader_steady_age\x18\v \x01(\v2\x19.google.protobuf.DurationR\x0fleaderSteadyAge2\xe8\x01\n" +
 	"\vPeerService\x12A\n" +
 	"\x04Join\x12\x1b.muster.peer.v1.JoinRequest\x1a\x1c.muster.peer.v1.JoinResponse\x12P\n" +
 	"\tHeartbeat\x12 .muster.peer.v1.HeartbeatRequest\x1a!.muster.peer.v1.HeartbeatResponse\x12D\n" +
@@ -577,25 +609,28 @@ var file_muster_peer_v1_peer_proto_goTypes = []any{
 	(*HeartbeatRequest)(nil),      // 4: muster.peer.v1.HeartbeatRequest
 	(*HeartbeatResponse)(nil),     // 5: muster.peer.v1.HeartbeatResponse
 	nil,                           // 6: muster.peer.v1.JoinRequest.SettingsEntry
-	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 8: google.protobuf.Timestamp
+	(*timestamppb.Timestamp)(nil), // 7: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 8: google.protobuf.Duration
 }
 var file_muster_peer_v1_peer_proto_depIdxs = []int32{
-	6, // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
-	7, // 1: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
-	8, // 2: muster.peer.v1.HeartbeatResponse.time:type_name -> google.protobuf.Timestamp
-	8, // 3: muster.peer.v1.HeartbeatResponse.certificate_expiry:type_name -> google.protobuf.Timestamp
-	0, // 4: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
-	4, // 5: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
-	2, // 6: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
-	1, // 7: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
-	5, // 8: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
-	3, // 9: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
-	7, // [7:10] is the sub-list for method output_type
-	4, // [4:7] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	6,  // 0: muster.peer.v1.JoinRequest.settings:type_name -> muster.peer.v1.JoinRequest.SettingsEntry
+	7,  // 1: muster.peer.v1.HeartbeatRequest.steady_time:type_name -> google.protobuf.Timestamp
+	8,  // 2: muster.peer.v1.HeartbeatResponse.since_leader:type_name -> google.protobuf.Duration
+	7,  // 3: muster.peer.v1.HeartbeatResponse.time:type_name -> google.protobuf.Timestamp
+	7,  // 4: muster.peer.v1.HeartbeatResponse.certificate_expiry:type_name -> google.protobuf.Timestamp
+	7,  // 5: muster.peer.v1.HeartbeatResponse.leader_steady_time:type_name -> google.protobuf.Timestamp
+	8,  // 6: muster.peer.v1.HeartbeatResponse.leader_steady_age:type_name -> google.protobuf.Duration
+	0,  // 7: muster.peer.v1.PeerService.Join:input_type -> muster.peer.v1.JoinRequest
+	4,  // 8: muster.peer.v1.PeerService.Heartbeat:input_type -> muster.peer.v1.HeartbeatRequest
+	2,  // 9: muster.peer.v1.PeerService.Relay:input_type -> muster.peer.v1.RelayRequest
+	1,  // 10: muster.peer.v1.PeerService.Join:output_type -> muster.peer.v1.JoinResponse
+	5,  // 11: muster.peer.v1.PeerService.Heartbeat:output_type -> muster.peer.v1.HeartbeatResponse
+	3,  // 12: muster.peer.v1.PeerService.Relay:output_type -> muster.peer.v1.RelayResponse
+	10, // [10:13] is the sub-list for method output_type
+	7,  // [7:10] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_muster_peer_v1_peer_proto_init() }
