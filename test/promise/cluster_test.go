@@ -44,8 +44,10 @@ type cluster struct {
 	leader     *leader
 	lastLeader time.Time
 	generation int64
-	snapshots  map[fault][]store.Record
+	snapshots  map[time.Duration][]store.Record // by the start of the restore
 	agents     map[node]*agent
+	// unsent has the pings of each job that no leader has got yet.
+	unsent map[target][]ping
 
 	mu       sync.Mutex
 	messages []message
@@ -98,7 +100,7 @@ type agent struct {
 
 // run returns what the receivers get in a world.
 func run(t *testing.T, w *world) []message {
-	c := &cluster{world: w, snapshots: map[fault][]store.Record{}, agents: map[node]*agent{}}
+	c := &cluster{world: w, snapshots: map[time.Duration][]store.Record{}, agents: map[node]*agent{}, unsent: map[target][]ping{}}
 	receivers.Store(c.host(), c)
 	defer receivers.Delete(c.host())
 	synctest.Test(t, func(t *testing.T) {
@@ -112,10 +114,15 @@ func run(t *testing.T, w *world) []message {
 		for _, n := range w.nodes {
 			c.put(store.Key{Family: store.NodeInfo, Name: n.name}, n.info())
 		}
+		for _, job := range w.jobs {
+			c.putToken(job)
+			c.unsent[job] = w.pings(job)
+		}
 		for _, check := range w.checks {
 			c.apply(check, 0)
 		}
-		for at := time.Duration(0); at <= w.length; at += second {
+		for _, at := range c.moments() {
+			time.Sleep(at - c.now())
 			c.step(at)
 		}
 		time.Sleep(w.length - c.now())
@@ -129,7 +136,8 @@ func run(t *testing.T, w *world) []message {
 
 func (n node) info() *spec.NodeInfo {
 	return &spec.NodeInfo{
-		Outpost: n.outpost, Labels: map[string]string{zoneLabel: n.zone}, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
+		Address: n.name, Outpost: n.outpost,
+		Labels: map[string]string{zoneLabel: n.zone}, CheckHandlers: []spec.CheckHandler{check.HandlerHTTP},
 	}
 }
 
@@ -143,36 +151,74 @@ func (n node) noticeTime() time.Duration {
 	return 3 * second
 }
 
-// step waits for a time if something may change then, and applies the changes.
+// moments returns the times at which something may change, in order.
+func (c *cluster) moments() []time.Duration {
+	moments := []time.Duration{0}
+	for _, f := range c.faults {
+		switch f.kind {
+		case restore:
+			moments = append(moments, f.from-f.offset)
+		case maintained:
+			moments = append(moments, f.from-noticeMargin, f.to+noticeMargin)
+		}
+		for _, spell := range f.spells {
+			moments = append(moments, spell.from, spell.to)
+			for _, n := range c.nodes {
+				moments = append(moments, spell.from+n.noticeTime())
+			}
+		}
+	}
+	for _, pings := range c.unsent {
+		for _, p := range pings {
+			moments = append(moments, p.at)
+		}
+	}
+	slices.Sort(moments)
+	return slices.DeleteFunc(slices.Compact(moments), func(at time.Duration) bool { return at > c.length })
+}
+
+// step applies the changes of one moment.
 func (c *cluster) step(at time.Duration) {
-	changes := func(f fault) bool {
-		return slices.Contains([]time.Duration{-f.offset, 0, 3 * second, 25 * second, f.to - f.from}, at-f.from)
-	}
-	if at > 0 && !slices.ContainsFunc(c.faults, changes) {
-		return
-	}
-	time.Sleep(at - c.now())
-	if c.has(at, "", leaderFaults...) {
+	leaderless := c.has(at, "", leaderFaults...)
+	if leaderless {
 		c.stopLeader()
 	}
 	for _, f := range c.faults {
-		switch {
-		case f.kind == restore && at == f.from-f.offset:
-			c.snapshots[f] = c.state()
-		case at != f.from:
-		case f.kind == restore:
-			c.restore(c.snapshots[f])
-		case f.kind == wrongClock:
-			c.shiftStoredTimes(f.offset)
-		case f.kind == paused || f.kind == edited:
-			c.apply(c.check(f.subject), at)
-		}
+		c.stepFault(f, at)
 	}
-	if c.leader == nil && !c.has(at, "", leaderFaults...) {
+	if c.leader == nil && !leaderless {
 		c.startLeader()
 	}
 	for _, n := range c.nodes {
 		c.stepNode(n, at)
+	}
+	for _, job := range c.jobs {
+		c.stepJob(job, at)
+	}
+}
+
+func (c *cluster) stepFault(f fault, at time.Duration) {
+	switch f.kind {
+	case restore:
+		if at == f.from-f.offset {
+			c.snapshots[f.from] = c.state()
+		}
+		if at == f.from {
+			c.restore(c.snapshots[f.from])
+			c.lastLeader = c.start.Add(f.from - f.offset) // the gap of a restore begins with its snapshot
+		}
+	case wrongClock:
+		if at == f.from {
+			c.shiftStoredTimes(f.offset)
+		}
+	case paused, edited:
+		if at == f.from {
+			c.apply(c.check(f.subject), at)
+		}
+	case maintained:
+		c.stepNotice(f, at)
+	case drained:
+		c.stepDrain(f, at)
 	}
 }
 
@@ -256,33 +302,6 @@ func (c *cluster) put(key store.Key, value store.Value) {
 	if err := errors.Join(err, c.cache.Wait(c.t.Context(), revision)); err != nil {
 		c.t.Error(err)
 	}
-}
-
-// apply stores a check, with its edits and pauses up to a time.
-func (c *cluster) apply(from *simulatedCheck, at time.Duration) {
-	chk := &check.Check{Meta: spec.Meta{Name: from.name, UID: from.name}, Spec: check.Spec{
-		Probe: check.Probe{Period: from.period}, DependsOn: from.dependsOn, NoAlert: from.noAlert, AlertAfter: &from.alertAfter,
-		Receivers: []string{from.receiver},
-	}}
-	if from.from != "" {
-		chk.Spec.From.NodeSelector = map[string]string{zoneLabel: from.from}
-	}
-	for _, t := range c.targets {
-		if t.simulatedCheck == from {
-			chk.Spec.Targets = append(chk.Spec.Targets, t.url)
-		}
-	}
-	check.Default(chk)
-	for _, f := range c.faults {
-		switch {
-		case f.subject != from.name || f.from > at:
-		case f.kind == edited:
-			*chk.Spec.Probe.CertificateWarningDays++
-		case f.kind == paused:
-			chk.Annotations = map[string]string{spec.AnnotationPauseUntil: c.start.Add(f.to).Format(time.RFC3339)}
-		}
-	}
-	c.put(store.Key{Family: store.Checks, Namespace: chk.Namespace, Name: chk.Name}, chk)
 }
 
 // state returns the records that muster has written. The user applies the current checks again after a restore.

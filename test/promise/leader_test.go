@@ -46,7 +46,7 @@ func (c *cluster) startLeader() {
 	}
 	collector := facts.New(facts.Deps{
 		Store: l.store, Cache: c.cache, ReportGaps: l.checks.ReportGaps, Log: quiet,
-		Control: func(context.Context) rules.Control { return rules.Control{} },
+		Control: c.control,
 	})
 	alerter := alert.New(settings, alert.Deps{
 		Rules: []func(*rules.Evaluation){collector.Rule, checkRule}, Delivered: collector.Delivered,
@@ -54,6 +54,24 @@ func (c *cluster) startLeader() {
 	})
 	l.process = startProcess(l.checks.Run, collector.Run, alerter.Run)
 	c.leader = l
+}
+
+// control describes the coordinators. The faults of nodes never cost the quorum, because a majority runs on machines of their own.
+func (c *cluster) control(context.Context) (control rules.Control) {
+	control.Coordinators = []rules.Coordinator{{Name: "leader", Host: "leader"}}
+	for _, n := range c.nodes {
+		if n.zone != home {
+			continue
+		}
+		coordinator := rules.Coordinator{Name: n.name, Host: n.name}
+		if c.powered(n, c.now()) {
+			control.FailuresTolerated++
+		} else {
+			coordinator.Absence = "no answer"
+		}
+		control.Coordinators = append(control.Coordinators, coordinator, rules.Coordinator{Name: "spare-" + n.name, Host: "spare"})
+	}
+	return control
 }
 
 // stopLeader ends the leader without a last write, like a loss of power.
@@ -89,6 +107,9 @@ func (c *cluster) shiftStoredTimes(offset time.Duration) {
 			shift(&shifted.Since)
 			c.put(record.Key, &shifted)
 		case *check.TargetRecord:
+			if value.LastPing != nil {
+				continue // a job's deadline is a time of day, so a wrong clock really moves it
+			}
 			shifted := *value
 			shift(&shifted.CreateTime)
 			shifted.Transitions = slices.Clone(value.Transitions)

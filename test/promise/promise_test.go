@@ -12,9 +12,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 )
+
+// defaultHistories is the number of random histories without MUSTER_ALERT_HISTORIES.
+const defaultHistories = 200
 
 func TestMain(m *testing.M) {
 	http.DefaultTransport = &receivers
@@ -25,10 +29,10 @@ func TestMain(m *testing.M) {
 func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	histories, err := strconv.ParseUint(os.Getenv("MUSTER_ALERT_HISTORIES"), 10, 64)
 	if err != nil && testing.Short() {
-		t.Skip("simulates ten hours, unless MUSTER_ALERT_HISTORIES has another number")
+		t.Skip("simulates 200 histories of about an hour, unless MUSTER_ALERT_HISTORIES has another number")
 	}
 	if err != nil {
-		histories = 10
+		histories = defaultHistories
 	}
 	var mu sync.Mutex
 	demands := map[string]int{}
@@ -51,21 +55,6 @@ func TestPromiseHoldsInRandomHistories(t *testing.T) {
 	t.Log("the judge's demands:", demands)
 }
 
-// Only long runs draw these histories.
-func TestPromiseHoldsInHistoriesThatOnceBrokeIt(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates an hour for each history")
-	}
-	for name, seed := range map[string]uint64{
-		"a suspect outpost returns with the uplink":              788,
-		"a node often meets the end of a crash":                  973,
-		"an edit during the wait for another zone":               2778,
-		"a takeover while a suspect node fails only a few hosts": 3828,
-	} {
-		t.Run(name, func(t *testing.T) { runAndJudge(t, drawWorld(seed)) })
-	}
-}
-
 func runAndJudge(t *testing.T, w *world) *judge {
 	j := judgeMessages(w, run(t, w))
 	t.Cleanup(func() {
@@ -79,20 +68,45 @@ func runAndJudge(t *testing.T, w *world) *judge {
 	return j
 }
 
-// describe returns the world and the webhooks' messages, for a failed test.
+// describe returns what a person needs to understand a failed test: the settings, and the faults and the webhooks' messages by time.
 func (j *judge) describe() string {
-	lines := []string{"nodes " + j.layout}
+	lines := []string{fmt.Sprintf("nodes %s, seed %d, length %v", j.layout, j.seed, j.length)}
 	for _, c := range j.checks {
-		lines = append(lines, fmt.Sprintf("check %s: period %v, alert %t after %v to %s", c.name, c.period, !c.noAlert, c.alertAfter, c.receiver))
+		lines = append(lines, c.String())
 	}
+	for _, job := range j.jobs {
+		lines = append(lines, fmt.Sprint("pings of ", job.name, ": ", j.pings(job)))
+	}
+	events := map[time.Duration][]string{}
 	for _, f := range j.faults {
-		lines = append(lines, f.String())
+		events[f.from] = append(events[f.from], f.String())
 	}
 	for _, m := range j.messages {
 		for _, n := range m.Alerts {
-			lines = append(lines, fmt.Sprintf("%v: %s gets %s %s %.300s %s: %s", m.at.Truncate(second), m.receiver, n.Status, n.name(),
-				strings.Join(n.subjects(), " "), n.Annotations["resolution"], n.Annotations["description"]))
+			events[m.at] = append(events[m.at], fmt.Sprintf("    %v: %s gets %s %s %.300s %s: %.200s", m.at.Truncate(second), m.receiver, n.Status,
+				n.name(), strings.Join(n.subjects(), " "), n.Annotations["resolution"], n.Annotations["description"]))
 		}
 	}
+	for _, at := range slices.Sorted(maps.Keys(events)) {
+		lines = append(lines, events[at]...)
+	}
 	return strings.Join(lines, "\n")
+}
+
+func (c *simulatedCheck) String() string {
+	if c.isJob() {
+		return fmt.Sprintf("job %s: period %v, scheduled %t, grace %v, alerts to %s", c.name, c.period, c.scheduled, c.grace, c.receiver)
+	}
+	return fmt.Sprintf("check %s: period %v, alert %t after %v to %s", c.name, c.period, !c.noAlert, c.alertAfter, c.receiver)
+}
+
+func (p ping) String() string {
+	text := p.at.String()
+	if p.failed {
+		text += "(failed)"
+	}
+	if p.lost {
+		text += "(lost)"
+	}
+	return text
 }

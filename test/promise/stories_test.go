@@ -13,16 +13,21 @@ const web1, web2 = "http://web1.test/", "http://web2.test/"
 
 // during returns a fault between two minutes of the history.
 func during(from, to time.Duration, subject string, kind faultKind) fault {
-	return fault{kind: kind, subject: subject, from: from * minute, to: to * minute}
+	return newFault(subject, kind, from*minute, to*minute)
 }
 
 func (f fault) flapping(bad, good time.Duration) fault {
-	f.bad, f.good = bad*second, good*second
-	return f
+	return f.split(always(bad*second), always(good*second))
 }
 
 func leaderChange(at time.Duration, kind faultKind, offset time.Duration) fault {
-	return fault{kind: kind, from: at * minute, to: at*minute + 3*second, offset: offset}
+	return newFault("", kind, at*minute, at*minute+3*second).withOffset(offset)
+}
+
+// reboot returns the faults of a machine that is drained at a minute, is off for some time, and is uncordoned after that.
+func reboot(at time.Duration, node string, away, announced time.Duration) []fault {
+	off := at*minute + 10*second
+	return []fault{newFault(node, drained, at*minute, off+away+20*second).withOffset(announced), newFault(node, noPower, off, off+away)}
 }
 
 // shortStories has the stories that also run with -short.
@@ -31,7 +36,10 @@ var shortStories = []string{"takeovers and an edit", "broken uplink", "restore a
 // The judge allows some messages in doubt. These stories have few faults, and state exactly what a person gets.
 func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 	quickly := func(w *world) { w.check("web").period = 5 * second }
+	patiently := func(w *world) { w.check("web").alertAfter = 5 * minute }
+	backup := func(w *world) { w.addJob("backup", 100*second, 30*second) }
 	outage := during(6, 20, web1, refuses)
+	shortTerms := during(5, 18, "", takeover).flapping(3, 37)
 	for name, story := range map[string]struct {
 		layout string
 		change func(*world)
@@ -69,10 +77,11 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 			"ChecksUnconfirmed cart1 remote1 shop1 shop2 uplink1 uplink2 web1 web2 web3, ChecksUnknown pinned1, NodeLost b3", 4,
 		},
 		"restore after a recovery": {
-			"aaa", nil, []fault{outage, during(6, 20, "a3", noPower), leaderChange(25, restore, 10*minute)}, "CheckDown web1, NodeLost a3", 5,
+			"aaa", nil, []fault{outage, during(6, 20, "a3", noPower), leaderChange(25, restore, 10*minute)},
+			"CheckDown web1, MonitoringGap MonitoringGap, NodeLost a3", 5,
 		},
 		"short loss of a site": {
-			"aab", nil, []fault{{kind: noPower, subject: "b", from: 6 * minute, to: 6*minute + 150*second}},
+			"aab", nil, []fault{newFault("b", noPower, 6*minute, 6*minute+150*second)},
 			"ChecksUnconfirmed remote1, ChecksUnknown pinned1, NodeLost b3", 4,
 		},
 		"lost quorum": {
@@ -103,6 +112,38 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 			"ChecksUnconfirmed shop1 shop2", 2,
 		},
 		"no leader": {"aaa", nil, []fault{during(6, 9, "", takeover), during(6, 8, web2, refuses)}, "MonitoringGap MonitoringGap", 1},
+
+		"crash every four minutes": {"aaa", nil, []fault{during(2, 28, web1, refuses).flapping(55, 185)}, "CheckDown web1", 2},
+		"short crash every four minutes": {
+			"aaa", quickly, []fault{during(2, 28, web1, refuses).flapping(50, 190)}, "CheckDown web1", 2,
+		},
+		"short outage every hour": {"aaa", nil, []fault{during(2, 64, web1, refuses).flapping(55, 3545)}, "", 0},
+		"missing Secret in short terms": {
+			"aaa", nil, []fault{shortTerms, during(6, 20, "remote", noSecret)}, "ChecksUnknown remote1, LeaderFlapping LeaderFlapping", 4,
+		},
+		"recovery in short terms": {
+			"aaa", nil, []fault{during(2, 6, web1, refuses), shortTerms}, "CheckDown web1, LeaderFlapping LeaderFlapping", 4,
+		},
+		"windows that recur within the wait": {
+			"aaa", patiently, []fault{windows("web", 5*minute, minute, 5*minute, 5), during(3, 29, web1, refuses)}, "CheckDown web1", 2,
+		},
+		"outage across windows": {"aaa", nil, []fault{windows("web", 5*minute, minute, 5*minute, 4), outage}, "CheckDown web1", 2},
+		"rolling reboot": {"aaao", nil, slices.Concat(
+			reboot(2, "a1", 100*second, 30*minute), reboot(5, "a2", 100*second, 30*minute), reboot(8, "a3", 100*second, 30*minute),
+		), "", 0},
+		"machine that stays away after its drain": {"aab", nil, reboot(2, "a2", 12*minute, 5*minute), "NodeLost a2", 2},
+		"failed run before a success": {
+			"aaa", backup, []fault{newFault("backup", runsFail, 4*minute, 4*minute+22*second)}, "CheckDown backup", 2,
+		},
+		"overdue run before a success": {
+			"aaa", backup, []fault{newFault("backup", runsMissing, 250*second, 340*second)}, "CheckDown backup", 2,
+		},
+		"job that is off for a window": {"aaa", backup, []fault{
+			windows("backup", 10*minute, 5*minute, 10*minute, 1), newFault("backup", runsMissing, 10*minute, 15*minute+96*second),
+		}, "", 0},
+		"ping that is lost in a gap": {
+			"aaa", backup, []fault{during(6, 9, "", takeover)}, "ChecksUnknown backup, MonitoringGap MonitoringGap", 3,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if testing.Short() && !slices.Contains(shortStories, name) {
@@ -128,7 +169,7 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 // alerts describes the alerts that the webhook "default" got.
 func (j *judge) alerts() string {
 	alerts := map[string]string{}
-	short := strings.NewReplacer("http://", "", ".test/", "")
+	short := strings.NewReplacer("http://", "", "push://", "", ".test/", "")
 	for _, s := range slices.Concat(slices.Collect(maps.Values(j.spans))...) {
 		if s.receiver == "default" {
 			alerts[fmt.Sprint(s.Fingerprint, s.from)] = s.name() + " " + short.Replace(strings.Join(s.subjects(), " "))

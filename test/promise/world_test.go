@@ -3,7 +3,6 @@ package promise
 import (
 	"cmp"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -11,21 +10,18 @@ import (
 
 // Times in this package count from the start of the history.
 const (
-	second, minute = time.Second, time.Minute
+	second, minute, hour = time.Second, time.Minute, time.Hour
 	// calmTime is the end of each history, in which nothing is wrong.
 	calmTime = 10 * minute
 )
 
-// home is the zone of the coordinators.
+// home is the zone of the coordinators. Each node in it shares its machine with a coordinator, which has the same name.
 const home = "a"
 
 type node struct {
 	name, zone string
 	outpost    bool
 }
-
-// layouts has the clusters that a history can have. A letter is a node's zone, and "o" is an outpost.
-var layouts = []string{"aaa", "aaao", "aab", "aaabbo", "abc", "ao"}
 
 type simulatedCheck struct {
 	name               string
@@ -36,6 +32,20 @@ type simulatedCheck struct {
 	receiver string
 	// site is the zone of the targets, or "" for the internet. from is the zone that must probe them, or "".
 	site, from string
+	// grace is set only for a push check. Its job runs at the multiples of the period if it is scheduled, and otherwise one period after
+	// its last run.
+	grace     time.Duration
+	scheduled bool
+}
+
+func (c *simulatedCheck) isJob() bool { return c.grace > 0 }
+
+// nextRun returns when a job is due after a run.
+func (c *simulatedCheck) nextRun(last time.Duration) time.Duration {
+	if c.scheduled {
+		return (last + 2*second).Truncate(c.period) + c.period // docs/push.md: a run may be 2 s early
+	}
+	return last + c.period
 }
 
 type target struct {
@@ -53,6 +63,15 @@ const (
 	noSecret faultKind = "lacks its Secret"
 	paused   faultKind = "is paused"
 	edited   faultKind = "is edited"
+	// maintained is a notice with a schedule. Its spells are the windows, and one opens at each multiple of the fault's offset.
+	maintained faultKind = "is in a window"
+)
+
+// The subject of these faults is the name of a push check. Its job also runs at the start and at the end of each spell of runsFail,
+// and at the end of runsMissing.
+const (
+	runsFail    faultKind = "has failing runs"
+	runsMissing faultKind = "does not run"
 )
 
 // The subject of these faults is a node. A zone can lose its power too, and only the zone "home" its uplink.
@@ -62,6 +81,8 @@ const (
 	liesPass    faultKind = "reports only passes"
 	liesFail    faultKind = "reports only failures"
 	liesSilence faultKind = "reports nothing"
+	// drained lasts until the user uncordons the node. The fault's offset is the time that the user has announced for the work.
+	drained faultKind = "is drained"
 )
 
 // There is no leader during these faults. They have no subject.
@@ -81,40 +102,96 @@ const (
 
 var (
 	failures       = []faultKind{refuses, hangs}
+	pauses         = []faultKind{paused, maintained}
 	lies           = []faultKind{liesPass, liesFail, liesSilence}
 	leaderFaults   = []faultKind{takeover, restore, wrongClock}
 	receiverFaults = []faultKind{rejects, losesAnswer}
 )
 
+// interval includes its start, but not its end.
+type interval struct{ from, to time.Duration }
+
+func (i interval) String() string { return fmt.Sprint(i.from, " to ", i.to) }
+
+func (i interval) length() time.Duration { return i.to - i.from }
+
+func (i interval) overlaps(from, to time.Duration) bool { return i.from <= to && from < i.to }
+
+func (i interval) contains(from, to time.Duration) bool { return i.from <= from && to < i.to }
+
+// fault is one cause of trouble, or one act of a user. It is present in its spells, and absent in the breaks between them.
 type fault struct {
-	kind     faultKind
-	subject  string
-	from, to time.Duration
-	// A flapping fault is present for "bad", then absent for "good", and so on.
-	bad, good time.Duration
-	offset    time.Duration
+	kind    faultKind
+	subject string
+	// interval reaches from the start of the first spell to the end of the last one.
+	interval
+	spells []interval
+	offset time.Duration
 }
+
+// newFault returns a fault with one spell.
+func newFault(subject string, kind faultKind, from, to time.Duration) fault {
+	return fault{kind: kind, subject: subject, interval: interval{from, to}, spells: []interval{{from, to}}}
+}
+
+func (f fault) withOffset(offset time.Duration) fault {
+	f.offset = offset
+	return f
+}
+
+// split divides a fault into spells. It calls the functions for the length of each spell and of each break.
+func (f fault) split(spell, pause func() time.Duration) fault {
+	f.spells = nil
+	for at := f.from; at < f.to; at += pause() {
+		end := min(at+spell(), f.to)
+		f.spells = append(f.spells, interval{at, end})
+		at = end
+	}
+	f.to = f.spells[len(f.spells)-1].to
+	return f
+}
+
+func always(length time.Duration) func() time.Duration { return func() time.Duration { return length } }
+
+// windows returns a recurring maintenance with a number of windows. The cycle must divide both an hour and the start.
+func windows(check string, from, open, cycle time.Duration, count int) fault {
+	return newFault(check, maintained, from, from+time.Duration(count)*cycle).split(always(open), always(cycle-open)).withOffset(cycle)
+}
+
+func (f fault) repeats() bool { return len(f.spells) > 1 }
+
+// present reports whether a spell overlaps a time.
+func (f *fault) present(from, to time.Duration) bool {
+	return f.overlaps(from, to) && slices.ContainsFunc(f.spells, func(spell interval) bool { return spell.overlaps(from, to) })
+}
+
+// announced returns the time that a drain covers.
+func (f fault) announced() interval { return interval{f.from, min(f.to, f.from+f.offset)} }
 
 func (f fault) String() string {
-	text := fmt.Sprintf("%v to %v: %s %s", f.from, f.to, f.subject, f.kind)
-	if f.good > 0 {
-		text += fmt.Sprintf(" for %v of each %v", f.bad, f.bad+f.good)
-	}
+	text := fmt.Sprintf("%v: %s %s", f.interval, f.subject, f.kind)
 	if f.offset != 0 {
-		text += fmt.Sprint(" by ", f.offset)
+		text += fmt.Sprintf(" (offset %v)", f.offset)
 	}
-	return text
+	if !f.repeats() {
+		return text
+	}
+	length, cycle := f.spells[0].length(), f.spells[1].from-f.from
+	if slices.Equal(f.spells, f.split(always(length), always(cycle-length)).spells) {
+		return fmt.Sprintf("%s for %v of each %v", text, length, cycle)
+	}
+	return fmt.Sprint(text, " in the spells ", f.spells)
 }
-
-func (f fault) overlaps(from, to time.Duration) bool { return f.from <= to && from < f.to }
 
 // world is the true state of everything, at all times.
 type world struct {
-	seed    uint64
-	layout  string
-	nodes   []node
-	checks  []*simulatedCheck
+	seed   uint64
+	layout string
+	nodes  []node
+	checks []*simulatedCheck
+	// targets has the targets that nodes probe, and jobs has those of the push checks.
 	targets []target
+	jobs    []target
 	faults  []fault
 	length  time.Duration
 }
@@ -136,13 +213,22 @@ func newWorld(layout string) *world {
 	return w
 }
 
-func (w *world) addCheck(c simulatedCheck, targets int) {
+func (w *world) addCheck(c simulatedCheck, targets int) *simulatedCheck {
 	c.period, c.alertAfter = 30*second, minute
 	c.receiver = "default"
 	w.checks = append(w.checks, &c)
 	for i := range targets {
 		w.targets = append(w.targets, target{&c, fmt.Sprintf("http://%s%d.test/", c.name, i+1)})
 	}
+	return &c
+}
+
+// addJob adds a push check with the default wait.
+func (w *world) addJob(name string, period, grace time.Duration) *simulatedCheck {
+	c := &simulatedCheck{name: name, period: period, grace: grace, receiver: "default"}
+	w.checks = append(w.checks, c)
+	w.jobs = append(w.jobs, target{c, "push://" + name})
+	return c
 }
 
 func (w *world) check(name string) *simulatedCheck {
@@ -157,93 +243,11 @@ func (w *world) add(faults ...fault) {
 	slices.SortStableFunc(w.faults, func(a, b fault) int { return cmp.Compare(a.from, b.from) })
 }
 
-func pick[T any](random *rand.Rand, choices ...T) T { return choices[random.IntN(len(choices))] }
-
-// drawWorld returns a history of one hour with 20 faults.
-func drawWorld(seed uint64) *world {
-	random := rand.New(rand.NewPCG(seed, 0))
-	w := newWorld(pick(random, layouts...))
-	w.seed = seed
-	w.length = time.Hour
-	for _, c := range w.checks {
-		c.period = pick(random, 5*second, 15*second, 30*second, 30*second, minute)
-		c.alertAfter = pick(random, 0, 10*second, minute, minute, 4*minute)
-		c.receiver = pick(random, "default", "default", "default", "team")
-	}
-	w.check("uplink").noAlert = random.IntN(3) == 0
-	liar := w.nodes[len(w.nodes)-1]
-	if random.IntN(4) == 0 {
-		liar = pick(random, w.nodes...)
-	}
-	for len(w.faults) < 20 {
-		if f := w.drawFault(random, liar); w.fits(f) {
-			w.add(f)
-		}
-	}
-	return w
-}
-
-func (w *world) drawFault(random *rand.Rand, liar node) fault {
-	between := func(low, high time.Duration) time.Duration {
-		return (low + time.Duration(random.Int64N(int64(high-low)))).Truncate(second)
-	}
-	f := fault{from: between(minute, w.length-calmTime)}
-	duration := pick(random, between(5*second, 3*minute), between(8*minute, 20*minute), between(8*minute, 20*minute))
-	chosen := pick(random, w.targets...)
-	switch random.IntN(12) {
-	case 0, 1, 2:
-		f.kind, f.subject = pick(random, failures...), pick(random, chosen.url, chosen.name)
-	case 3, 4:
-		f.kind, f.subject = refuses, chosen.url
-		f.bad, f.good = between(45*second, 100*second), between(5*second, 25*second)
-		if drift := (f.bad + f.good + f.good/2) % chosen.period; chosen.period == minute && drift < f.good {
-			f.bad += chosen.period / 2 // attempts in step with the flapping can all fall into its breaks; see docs/limits.md
-		}
-	case 5:
-		f.kind, f.subject = pick(random, slow, noSecret, noSecret), chosen.name
-	case 6:
-		f.kind, f.subject = pick(random, paused, edited), chosen.name
-	case 7:
-		lost := pick(random, w.nodes...)
-		f.kind, f.subject = noPower, lost.name
-		if lost.zone != home {
-			f.subject = pick(random, lost.name, lost.zone, lost.zone)
-		}
-	case 8:
-		f.kind, f.subject = pick(random, noUplink, noUplink, liesPass, liesPass, liesFail, liesSilence), liar.name
-		if f.kind == noUplink {
-			f.subject = home
-		}
-	case 9:
-		f.kind, f.subject = pick(random, rejects, rejects, losesAnswer), pick(random, "default", "team", "chat")
-	default:
-		f.kind = pick(random, takeover, takeover, takeover, restore, wrongClock, wrongClock)
-		duration = pick(random, 3*second, 3*second, 3*second, 10*second, 150*second)
-		switch f.kind {
-		case restore:
-			f.offset = between(second, min(f.from, 15*minute))
-		case wrongClock:
-			f.offset = pick(random, 30*minute, 2*minute, -30*minute)
-		}
-	}
-	f.to = f.from + duration
-	return f
-}
-
-// fits reports whether a fault ends in time, and does not contradict another one.
-func (w *world) fits(f fault) bool {
-	for _, exclusive := range [][]faultKind{lies, leaderFaults, receiverFaults, {paused}} {
-		if slices.Contains(exclusive, f.kind) && w.happens(f.from-second, f.to+second, f.subject, exclusive...) {
-			return false
-		}
-	}
-	return f.to <= w.length-calmTime
-}
-
-// happens reports whether one of these faults of a subject overlaps a time. The breaks of a flapping fault belong to it.
+// happens reports whether one of these faults of a subject is present at some moment of a time.
 func (w *world) happens(from, to time.Duration, subject string, kinds ...faultKind) bool {
 	for i := range w.faults {
-		if f := &w.faults[i]; f.overlaps(from, to) && f.subject == subject && slices.Contains(kinds, f.kind) {
+		f := &w.faults[i]
+		if f.overlaps(from, to) && f.subject == subject && slices.Contains(kinds, f.kind) && f.present(from, to) {
 			return true
 		}
 	}
@@ -256,6 +260,13 @@ func (w *world) has(at time.Duration, subject string, kinds ...faultKind) bool {
 
 func (w *world) powered(n node, at time.Duration) bool {
 	return !w.has(at, n.name, noPower) && !w.has(at, n.zone, noPower)
+}
+
+// isDrained reports whether one drain covers a node for a whole time.
+func (w *world) isDrained(node string, from, to time.Duration) bool {
+	return slices.ContainsFunc(w.faults, func(f fault) bool {
+		return f.kind == drained && f.subject == node && f.announced().contains(from, to)
+	})
 }
 
 // connected reports whether a node can reach the coordinators.
@@ -298,8 +309,7 @@ func (w *world) answer(n node, t target, at time.Duration) faultKind {
 		return hangs
 	}
 	for _, f := range w.faults {
-		inBreak := f.good > 0 && (at-f.from)%(f.bad+f.good) >= f.bad
-		if !f.overlaps(at, at) || inBreak || !w.breaks(f, t) {
+		if !f.present(at, at) || !w.breaks(f, t) {
 			continue
 		}
 		if f.kind == refuses {
@@ -311,4 +321,53 @@ func (w *world) answer(n node, t target, at time.Duration) faultKind {
 		return slow
 	}
 	return ""
+}
+
+// ping is the end of a job's run.
+type ping struct {
+	at     time.Duration
+	failed bool
+	// lost is true if no coordinator was running. In a quick takeover, a coordinator keeps the ping for the next leader.
+	lost bool
+}
+
+// pings returns the pings that a job sends. The first one comes at the start of the history.
+func (w *world) pings(job target) (pings []ping) {
+	for at := time.Duration(0); at < w.length; at = w.runAfter(job, at) {
+		if !w.has(at, job.name, runsMissing) {
+			pings = append(pings, ping{at: at, failed: w.has(at, job.name, runsFail), lost: w.hasGap(at, at)})
+		}
+	}
+	return pings
+}
+
+func (w *world) runAfter(job target, last time.Duration) time.Duration {
+	next := job.nextRun(last)
+	for _, f := range w.faults {
+		if f.subject != job.name || !slices.Contains([]faultKind{runsFail, runsMissing}, f.kind) {
+			continue
+		}
+		for _, spell := range f.spells {
+			if f.kind == runsFail && spell.from > last {
+				next = min(next, spell.from)
+			}
+			if spell.to > last {
+				next = min(next, spell.to)
+			}
+		}
+	}
+	return next
+}
+
+// quickTakeover is the longest time without a leader that is no gap.
+const quickTakeover = 10 * second
+
+// isGap reports whether a fault is more than a quick takeover.
+func (f *fault) isGap() bool {
+	isLong := slices.Contains(leaderFaults, f.kind) && f.spells[0].length() > quickTakeover
+	return isLong || f.kind == restore
+}
+
+func (w *world) hasGap(from, to time.Duration) bool {
+	return slices.ContainsFunc(w.faults, func(f fault) bool { return f.overlaps(from, to) && f.isGap() })
 }

@@ -1,0 +1,217 @@
+package promise
+
+import (
+	"slices"
+	"time"
+)
+
+// A crash loop has spells of at least shortestCrash, and breaks of at most longestRestart.
+const shortestCrash, longestRestart = 45 * second, 25 * second
+
+// samples has a value for each multiple of judgeEvery.
+type samples []string
+
+func sample(length time.Duration, value func(at time.Duration) string) (values samples) {
+	for at := time.Duration(0); at <= length; at += judgeEvery {
+		values = append(values, value(at))
+	}
+	return values
+}
+
+func (s samples) at(at time.Duration) string { return s[at/judgeEvery] }
+
+// isCrashLoop reports whether a fault is present most of the time, with only short breaks.
+func (f *fault) isCrashLoop() bool {
+	for i, spell := range f.spells[:len(f.spells)-1] {
+		if spell.length() < shortestCrash || f.spells[i+1].from-spell.to > longestRestart {
+			return false
+		}
+	}
+	return true
+}
+
+// isBroken reports whether a target fails. One that is in a crash loop counts as failing all the time, if the attempts can see that.
+func (j *judge) isBroken(t target, at time.Duration) bool {
+	return slices.ContainsFunc(j.faults, func(f fault) bool {
+		if !f.overlaps(at, at) || !j.breaks(f, t) {
+			return false
+		}
+		seenAsLoop := f.kind == refuses && f.isCrashLoop() && !f.inStepWith(t.period)
+		return seenAsLoop || f.present(at, at)
+	})
+}
+
+// inStepWith reports whether many attempts in a row can fall into the breaks of a fault; see docs/limits.md.
+func (f *fault) inStepWith(period time.Duration) bool {
+	if !f.repeats() || period < minute {
+		return false
+	}
+	cycle, pause := f.spells[1].from-f.from, f.spells[1].from-f.spells[0].to
+	return (cycle+pause/2)%period < pause
+}
+
+// need returns the severity of the alert that a target's state needs outside of a pause, or "". No prober can see through the lie of its
+// only witness.
+func (j *judge) need(t target, at time.Duration) string {
+	if t.noAlert {
+		return ""
+	}
+	honest, liars := j.witnesses(t, at)
+	blind := len(honest) == 0 || j.has(at, t.name, noSecret)
+	fails := j.isBroken(t, at) || !j.linked(home, t.site, at)
+	switch {
+	case fails && !blind && len(liars) > 0 && !liars[0].outpost:
+		return "warning"
+	case fails && !blind:
+		return "critical"
+	case len(liars) > 0:
+		return ""
+	case blind || j.has(at, t.name, slow):
+		return "warning"
+	}
+	return ""
+}
+
+// told reports whether a target is named at its receiver, or covered by an alert about one of its dependencies.
+func (j *judge) told(t target, severity string, at time.Duration) bool {
+	dependencies := j.dependencies(t.simulatedCheck)
+	return j.isOpen(t.receiver, t.url, severity, at) || slices.ContainsFunc(j.targets, func(other target) bool {
+		return slices.Contains(dependencies, other.name) && j.isOpen(t.receiver, other.url, "critical", at)
+	})
+}
+
+// requireNamed checks the rules 1 and 3 for a target. One alert may take some minutes to follow another one that has covered the target.
+func (j *judge) requireNamed(t target, needs samples) {
+	limit := t.limit()
+	if j.happens(0, j.length, "", wrongClock) { // it can restart the wait; see docs/limits.md
+		limit += t.alertAfter
+	}
+	j.eachTimeAfter(t.simulatedCheck, limit, func(at time.Duration) bool {
+		needed := needs.at(at) != ""
+		j.demands["1, named"] += oneIf(needed)
+		return needed && !j.told(t, "", at) && !j.isOpen("default", t.url, "", at)
+	}, func(at time.Duration) {
+		j.require(!j.accepts(t.receiver, at) || !j.accepts("default", at), "1, named", t.url, at)
+	})
+	untold := func(at time.Duration) bool { return needs.at(at) == "critical" && !j.told(t, "critical", at) }
+	j.eachTimeAfter(t.simulatedCheck, limit, untold, func(at time.Duration) {
+		j.require(!j.accepts(t.receiver, at), "1, an outage is critical", t.url, at)
+	})
+	undeliverable := func(at time.Duration) bool {
+		return untold(at) && j.has(at, t.receiver, rejects) && !j.has(at, t.name, paused) && !j.hasGap(at-judgeEvery, at)
+	}
+	j.eachTimeAfter(t.simulatedCheck, limit+someMinutes, undeliverable, func(at time.Duration) {
+		j.require(len(j.to("heartbeat", at-judgeEvery, at)) == 0, "3, the heartbeat stops", t.url, at)
+		for _, other := range []string{"default", "team"} {
+			j.require(!j.accepts(other, at) || j.isOpen(other, "NotificationsFailing", "", at), "3, the others are told", other, at)
+		}
+	})
+}
+
+// seenBadTime returns the watched time in which a target needs an alert, in spells that the attempts can see. It also returns the starts of
+// these spells.
+func (j *judge) seenBadTime(t target, needs samples) (bad timeline, starts []time.Duration) {
+	watched := j.watched[t.name]
+	seconds := make([]bool, j.length/second)
+	for _, f := range j.faults {
+		if !j.harms(f, t) {
+			continue
+		}
+		for _, spell := range f.spells {
+			if watched.between(spell.from, spell.to) < t.shortestSeen(f.kind) {
+				continue
+			}
+			starts = append(starts, spell.from)
+			for at := spell.from; at < min(spell.to, j.length); at += second {
+				inSpell := max(at, spell.from+judgeEvery) // the sample of an earlier second is from before the spell
+				if watched.includes(at) && needs.at(inSpell) != "" {
+					seconds[at/second] = true
+				}
+			}
+		}
+	}
+	return newTimeline(seconds), starts
+}
+
+// requireShareNamed checks that a target which is bad for 20% of 20 minutes is named by their end. The minutes begin with a spell.
+func (j *judge) requireShareNamed(t target, needs samples) {
+	bad, starts := j.seenBadTime(t, needs)
+	span := t.memory()
+	for _, from := range starts {
+		to := j.watched[t.name].after(from, span)
+		if to >= j.length || bad.between(from, to) < span/5 {
+			continue
+		}
+		forgets := j.happens(from, to, "", restore, wrongClock)
+		refused := j.happens(from, to, t.receiver, rejects) || j.happens(from, to, "default", rejects)
+		if forgets || refused {
+			continue
+		}
+		named := j.wasOpen("default", t.url, from, to) || j.wasOpen(t.receiver, t.url, from, to)
+		for at := from; at <= to && !named; at += judgeEvery {
+			named = j.told(t, "", at)
+		}
+		j.require(named, "1, bad for a fifth of the time", t.url, to)
+	}
+}
+
+func (j *judge) requireNodeNamed(n node) {
+	untold := func(at time.Duration) bool {
+		missed := !j.connected(n, at) && !j.isDrained(n.name, at, at)
+		j.demands["1, a lost node is named"] += oneIf(missed)
+		return missed && !j.isOpen("default", n.name, "", at)
+	}
+	j.eachTimeAfter(noCheck, someMinutes, untold, func(at time.Duration) {
+		j.require(!j.accepts("default", at), "1, a lost node is named", n.name, at)
+	})
+}
+
+func (j *judge) requireGapsNamed() {
+	for _, f := range j.faults {
+		limit := f.to + someMinutes
+		if f.isGap() && f.length() > 2*minute && !j.hasGap(f.to, limit) && j.accepts("default", limit) {
+			named := slices.ContainsFunc(j.to("default", f.to, limit), func(m message) bool {
+				return slices.ContainsFunc(m.Alerts, func(n notification) bool { return n.name() == "MonitoringGap" && n.Status == "firing" })
+			})
+			j.require(named, "3, a gap is named", "", f.to)
+		}
+	}
+}
+
+// Four terms within ten minutes raise LeaderFlapping.
+const (
+	flappingTerms = 4
+	flappingTime  = 10 * minute
+)
+
+// termStarts returns when each term after the first one has begun.
+func (j *judge) termStarts() (starts []time.Duration) {
+	for _, f := range j.faults {
+		if !slices.Contains(leaderFaults, f.kind) {
+			continue
+		}
+		for _, spell := range f.spells {
+			starts = append(starts, spell.to)
+		}
+	}
+	return starts
+}
+
+// countIn returns how many of the times lie in a time, including both of its ends.
+func countIn(times []time.Duration, from, to time.Duration) (count int) {
+	for _, at := range times {
+		count += oneIf(from <= at && at <= to)
+	}
+	return count
+}
+
+func (j *judge) requireShortTermsNamed() {
+	starts := j.termStarts()
+	for _, at := range starts {
+		from, to := at-flappingTime+minute, at+someMinutes
+		excused := j.happens(from, to, "", restore, wrongClock) || j.hasGap(at, to) || j.happens(at, to, "default", rejects)
+		if countIn(starts, from, at) >= flappingTerms && !excused {
+			j.require(j.wasOpen("default", "LeaderFlapping", at, to), "3, short terms are named", "", at)
+		}
+	}
+}
