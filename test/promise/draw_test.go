@@ -252,6 +252,9 @@ func (d *drawer) reboots() (faults []fault) {
 		uncordon := off + away + d.between(10*second, minute)
 		name := d.nodes[i].name
 		faults = append(faults, newFault(name, drained, at, uncordon).withOffset(announced), newFault(name, noPower, off, off+away))
+		if d.nodes[i].zone == home && !d.oneIn(3) {
+			faults = append(faults, takeoverFrom(name, off))
+		}
 		at = uncordon + d.between(second, 30*second)
 	}
 	return faults
@@ -276,7 +279,8 @@ func (d *drawer) leaderChange() []fault {
 // takeovers returns a series of short terms. A target loses its Secret, fails or recovers in the first minutes of the series.
 func (d *drawer) takeovers() []fault {
 	terms := d.lengths(d.oneIn(2), 20*second, pick(d.random, minute, minute, 5*minute))
-	series := d.sometime("", takeover, d.between(10*minute, 20*minute)).split(always(pick(d.random, 3*second, 3*second, quickTakeover)), terms)
+	series := d.sometime("", pick(d.random, takeover, takeover, takeover, handover), d.between(10*minute, 20*minute))
+	series = series.split(always(pick(d.random, 3*second, 3*second, quickTakeover)), terms)
 	t := d.target()
 	early := series.from + d.between(0, minute)
 	switch d.random.IntN(5) {

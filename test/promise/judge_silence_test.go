@@ -184,10 +184,11 @@ const (
 	flappingTime  = 10 * minute
 )
 
-// termStarts returns when each term after the first one has begun.
+// termStarts returns when each term has begun, apart from the first one and those that follow planned work.
 func (j *judge) termStarts() (starts []time.Duration) {
 	for _, f := range j.faults {
-		if !slices.Contains(leaderFaults, f.kind) {
+		isPlanned := f.kind == handover || j.isDrained(f.leader, f.from, f.to)
+		if !slices.Contains(leaderFaults, f.kind) || isPlanned {
 			continue
 		}
 		for _, spell := range f.spells {

@@ -2,6 +2,7 @@ package promise
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"regexp"
 	"slices"
@@ -23,6 +24,7 @@ import (
 type leader struct {
 	*process
 	checks *checks.Checks
+	facts  *facts.Collector
 	store  *storetest.Faults
 }
 
@@ -44,16 +46,26 @@ func (c *cluster) startLeader() {
 	checkRule := func(e *rules.Evaluation) {
 		l.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
 	}
-	collector := facts.New(facts.Deps{
+	l.facts = facts.New(facts.Deps{
 		Store: l.store, Cache: c.cache, ReportGaps: l.checks.ReportGaps, Log: quiet,
-		Control: c.control,
+		Control: c.control, Self: c.nextLeader(),
 	})
 	alerter := alert.New(settings, alert.Deps{
-		Rules: []func(*rules.Evaluation){collector.Rule, checkRule}, Delivered: collector.Delivered,
+		Rules: []func(*rules.Evaluation){l.facts.Rule, checkRule}, Delivered: l.facts.Delivered,
 		Flush: l.checks.Flush, Store: l.store, Cache: c.cache, Generation: c.generation, Log: quiet,
 	})
-	l.process = startProcess(l.checks.Run, collector.Run, alerter.Run)
+	l.process = startProcess(l.checks.Run, l.facts.Run, alerter.Run)
 	c.leader = l
+}
+
+// nextLeader returns the coordinator of the term that begins now. It runs on a node's machine if that node's reboot will end the term.
+func (c *cluster) nextLeader() rules.Coordinator {
+	name := "leader"
+	endsTerm := func(f fault) bool { return slices.Contains(leaderFaults, f.kind) && f.to > c.now() }
+	if i := slices.IndexFunc(c.faults, endsTerm); i >= 0 {
+		name = cmp.Or(c.faults[i].leader, name)
+	}
+	return rules.Coordinator{Name: name, Host: name}
 }
 
 // control describes the coordinators. The faults of nodes never cost the quorum, because a majority runs on machines of their own.
@@ -74,10 +86,13 @@ func (c *cluster) control(context.Context) (control rules.Control) {
 	return control
 }
 
-// stopLeader ends the leader without a last write, like a loss of power.
+// stopLeader ends the leader without a last write, like a loss of power. Before a handover, the leader only announces its end.
 func (c *cluster) stopLeader() {
 	if c.leader == nil {
 		return
+	}
+	if c.has(c.now(), "", handover) {
+		c.leader.facts.EndInOrder(c.leader.ctx)
 	}
 	c.leader.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: store.ErrUnknown} })
 	c.leader.stop()

@@ -131,6 +131,11 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		"rolling reboot": {"aaao", nil, slices.Concat(
 			reboot(2, "a1", 100*second, 30*minute), reboot(5, "a2", 100*second, 30*minute), reboot(8, "a3", 100*second, 30*minute),
 		), "", 0},
+		"rolling reboot that follows the leader": {"aaa", nil, slices.Concat(
+			reboot(2, "a1", 100*second, 30*minute), reboot(5, "a2", 100*second, 30*minute), reboot(8, "a3", 100*second, 30*minute),
+			[]fault{takeoverFrom("a1", 130*second), takeoverFrom("a2", 310*second), takeoverFrom("a3", 490*second)},
+		), "", 0},
+		"handovers": {"aaa", nil, []fault{during(2, 8, "", handover).flapping(3, 37)}, "", 0},
 		"machine that stays away after its drain": {"aab", nil, reboot(2, "a2", 12*minute, 5*minute), "NodeLost a2", 2},
 		"failed run before a success": {
 			"aaa", backup, []fault{newFault("backup", runsFail, 4*minute, 4*minute+22*second)}, "CheckDown backup", 2,

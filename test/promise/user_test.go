@@ -83,7 +83,7 @@ func (c *cluster) stepDrain(f fault, at time.Duration) {
 	key := store.Key{Family: store.Nodes, Name: f.subject}
 	switch at {
 	case f.from:
-		c.put(key, &spec.Node{Meta: spec.Meta{Name: f.subject}, Unschedulable: true})
+		c.put(key, &spec.Node{Meta: spec.Meta{Name: f.subject}, Unschedulable: true, DrainEndTime: time.Now().Add(f.offset)})
 	case f.to:
 		c.put(key, &spec.Node{Meta: spec.Meta{Name: f.subject}})
 	}

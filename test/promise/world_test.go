@@ -88,6 +88,8 @@ const (
 // There is no leader during these faults. They have no subject.
 const (
 	takeover faultKind = "takeover"
+	// handover is a takeover that the leader has begun on purpose.
+	handover faultKind = "handover"
 	// restore goes back to the state at the fault's offset before its start.
 	restore faultKind = "restore"
 	// wrongClock is a takeover from a leader whose clock was ahead by the fault's offset.
@@ -104,7 +106,7 @@ var (
 	failures       = []faultKind{refuses, hangs}
 	pauses         = []faultKind{paused, maintained}
 	lies           = []faultKind{liesPass, liesFail, liesSilence}
-	leaderFaults   = []faultKind{takeover, restore, wrongClock}
+	leaderFaults   = []faultKind{takeover, handover, restore, wrongClock}
 	receiverFaults = []faultKind{rejects, losesAnswer}
 )
 
@@ -127,6 +129,8 @@ type fault struct {
 	interval
 	spells []interval
 	offset time.Duration
+	// leader is set for a takeover that a node's reboot causes. It is the name of that node.
+	leader string
 }
 
 // newFault returns a fault with one spell.
@@ -136,6 +140,13 @@ func newFault(subject string, kind faultKind, from, to time.Duration) fault {
 
 func (f fault) withOffset(offset time.Duration) fault {
 	f.offset = offset
+	return f
+}
+
+// takeoverFrom returns the takeover that follows when the leader's machine goes off.
+func takeoverFrom(node string, at time.Duration) fault {
+	f := newFault("", takeover, at, at+3*second)
+	f.leader = node
 	return f
 }
 
@@ -172,6 +183,9 @@ func (f fault) String() string {
 	text := fmt.Sprintf("%v: %s %s", f.interval, f.subject, f.kind)
 	if f.offset != 0 {
 		text += fmt.Sprintf(" (offset %v)", f.offset)
+	}
+	if f.leader != "" {
+		text += " from " + f.leader
 	}
 	if !f.repeats() {
 		return text
