@@ -19,6 +19,7 @@ import (
 
 	agentchecks "github.com/musterhq/muster/agent/checks"
 	"github.com/musterhq/muster/coordinator/checks"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/memory"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -41,8 +42,10 @@ type cluster struct {
 	cache *store.Cache
 
 	// leader is nil while there is none.
-	leader     *leader
+	leader *leader
+	// lastLeader is in steady time. memory carries that time from one leader to the next.
 	lastLeader time.Time
+	memory     *clock.Memory
 	generation int64
 	snapshots  map[time.Duration][]store.Record // by the start of the restore
 	agents     map[node]*agent
@@ -106,6 +109,7 @@ func run(t *testing.T, w *world) []message {
 	synctest.Test(t, func(t *testing.T) {
 		c.t = t
 		c.start = time.Now()
+		c.memory = c.newMemory()
 		c.store = memory.New()
 		defer c.store.Close()
 		c.cache = store.NewCache(c.store, quiet)
@@ -142,6 +146,13 @@ func (n node) info() *spec.NodeInfo {
 }
 
 func (c *cluster) now() time.Duration { return time.Since(c.start) }
+
+// wallTime returns what the leader's clock shows. The nodes' clocks are always right.
+func (c *cluster) wallTime() time.Time { return time.Now().Add(c.clockError(c.now())) }
+
+func (c *cluster) newMemory() *clock.Memory {
+	return clock.NewMemory(clock.Source{Wall: c.wallTime, Boot: c.now})
+}
 
 // noticeTime is how long it takes to notice that a node is gone.
 func (n node) noticeTime() time.Duration {
@@ -206,6 +217,7 @@ func (c *cluster) stepFault(f fault, at time.Duration) {
 		if at == f.from {
 			c.restore(c.snapshots[f.from])
 			c.lastLeader = c.start.Add(f.from - f.offset) // the gap of a restore begins with its snapshot
+			c.memory = c.newMemory()
 		}
 	case wrongClock:
 		if at == f.from {
@@ -268,7 +280,7 @@ func (c *cluster) setVerdict(n node, verdict spec.Verdict) {
 	stored, _, ok := store.Get[*spec.NodeStatus](c.cache.View(), key)
 	current := ok && stored.Verdict == verdict
 	if !current && !n.outpost { // package checks judges outposts
-		c.put(key, &spec.NodeStatus{Verdict: verdict, Since: time.Now()})
+		c.put(key, &spec.NodeStatus{Verdict: verdict, Since: c.wallTime()})
 	}
 }
 

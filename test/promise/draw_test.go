@@ -47,7 +47,7 @@ func drawWorld(seed uint64) *world {
 	}
 	episodes := []func() []fault{
 		d.outage, d.outage, d.outage, d.flapping, d.flapping, d.flapping, d.warning, d.pauseOrEdit, d.maintenance, d.jobTrouble, d.jobTrouble,
-		d.powerLoss, d.uplinkOrLie, d.reboots, d.receiverTrouble, d.leaderChange, d.leaderChange, d.takeovers,
+		d.powerLoss, d.uplinkOrLie, d.reboots, d.receiverTrouble, d.leaderChange, d.leaderChange, d.takeovers, d.clockSteps,
 	}
 	for missing := 10 + int(d.calm/(10*minute)); missing > 0; {
 		faults := pick(random, episodes...)()
@@ -77,7 +77,11 @@ func (d *drawer) drawSettings() {
 
 // conflicts reports whether a fault lies outside of the time for faults, or contradicts another one.
 func (d *drawer) conflicts(f fault) bool {
-	for _, exclusive := range [][]faultKind{lies, leaderFaults, receiverFaults, {paused}, {maintained}, {drained}, {runsFail, runsMissing}} {
+	if slices.ContainsFunc(d.faults, func(other fault) bool { return movesTimesOf(f, other) || movesTimesOf(other, f) }) {
+		return true
+	}
+	exclusives := [][]faultKind{lies, leaderFaults, receiverFaults, {paused}, {maintained}, {drained}, {clockStep}, {runsFail, runsMissing}}
+	for _, exclusive := range exclusives {
 		contradicts := func(other fault) bool {
 			return other.subject == f.subject && slices.Contains(exclusive, other.kind) && other.overlaps(f.from-second, f.to+second)
 		}
@@ -86,6 +90,25 @@ func (d *drawer) conflicts(f fault) bool {
 		}
 	}
 	return f.from < minute || f.to > d.calm
+}
+
+// movesTimesOf reports whether a wrong clock changes the meaning of another fault. Dates and schedules follow the leader's clock, and
+// so does the gap of a restore; see docs/limits.md.
+func movesTimesOf(step, f fault) bool {
+	if step.kind != clockStep {
+		return false
+	}
+	switch f.kind {
+	case paused:
+		return f.overlaps(step.from+min(step.offset, 0), step.to)
+	case maintained:
+		return step.offset%f.offset != 0 && f.overlaps(step.from-noticeMargin, step.to+noticeMargin)
+	case drained, wrongClock:
+		return f.overlaps(step.from, step.to)
+	case restore:
+		return step.overlaps(f.from-f.offset-second, f.to)
+	}
+	return false
 }
 
 func (d *drawer) oneIn(n int) bool { return d.random.IntN(n) == 0 }
@@ -276,6 +299,21 @@ func (d *drawer) leaderChange() []fault {
 	return []fault{f}
 }
 
+// clockSteps sets the leader's clock ahead or back, and later corrects it. Often an outage follows.
+func (d *drawer) clockSteps() []fault {
+	offset := pick(d.random, hour, 24*hour, d.anyLength(5*second, 2*hour)) * time.Duration(pick(d.random, 1, -1))
+	step := d.sometime(theClock, clockStep, d.anyLength(10*second, 20*minute)).withOffset(offset)
+	faults := []fault{step}
+	if d.oneIn(3) { // only one of two leaders has the wrong clock
+		at := pick(d.random, step.from, step.to)
+		faults = append(faults, newFault("", takeover, at-second, at+2*second))
+	}
+	if from := pick(d.random, step.from, step.to) + d.between(-minute, minute); d.oneIn(2) {
+		faults = append(faults, newFault(d.target().url, refuses, from, from+10*minute))
+	}
+	return faults
+}
+
 // takeovers returns a series of short terms. A target loses its Secret, fails or recovers in the first minutes of the series.
 func (d *drawer) takeovers() []fault {
 	terms := d.lengths(d.oneIn(2), 20*second, pick(d.random, minute, minute, 5*minute))
@@ -325,6 +363,8 @@ func TestEachKindOfTroubleIsDrawnOften(t *testing.T) {
 			return f.kind == maintained && f.repeats() && w.has(f.spells[1].from, "http://"+f.subject+"1.test/", refuses)
 		}},
 		"failed run before a success": {20, func(_ *world, f fault) bool { return f.kind == runsFail && f.length() < minute }},
+		"clock that steps ahead":      {10, func(_ *world, f fault) bool { return f.kind == clockStep && f.offset > minute }},
+		"clock that steps back":       {10, func(_ *world, f fault) bool { return f.kind == clockStep && f.offset < -minute }},
 		"runs missing in a pause": {10, func(w *world, f fault) bool {
 			return f.kind == runsMissing && w.has(f.from, f.subject, pauses...)
 		}},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"fmt"
 	"regexp"
 	"slices"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/storetest"
 	"github.com/musterhq/muster/internal/identity"
@@ -24,14 +26,15 @@ import (
 type leader struct {
 	*process
 	checks *checks.Checks
+	clock  *clock.Clock
 	facts  *facts.Collector
 	store  *storetest.Faults
 }
 
 func (c *cluster) startLeader() {
-	l := &leader{store: storetest.NewFaults(c.store)}
+	l := &leader{store: storetest.NewFaults(c.store), clock: c.memory.Continue(checks.StoredClockOffset(c.cache.View()))}
 	l.checks = checks.New(checks.Deps{
-		Store: l.store, Cache: c.cache, LastRun: c.lastLeader, Log: quiet,
+		Store: l.store, Cache: c.cache, Clock: l.clock, LastRun: c.lastLeader, Log: quiet,
 		Caller: func(ctx context.Context) (identity.Principal, error) {
 			return ctx.Value(callerKey{}).(identity.Principal), nil
 		},
@@ -47,12 +50,12 @@ func (c *cluster) startLeader() {
 		l.checks.Do(func(table *verdict.Table, _ time.Time) { rules.Checks(e, table) })
 	}
 	l.facts = facts.New(facts.Deps{
-		Store: l.store, Cache: c.cache, ReportGaps: l.checks.ReportGaps, Log: quiet,
+		Store: l.store, Cache: c.cache, Clock: l.clock, ReportGaps: l.checks.ReportGaps, Log: quiet,
 		Control: c.control, Self: c.nextLeader(),
 	})
 	alerter := alert.New(settings, alert.Deps{
 		Rules: []func(*rules.Evaluation){l.facts.Rule, checkRule}, Delivered: l.facts.Delivered,
-		Flush: l.checks.Flush, Store: l.store, Cache: c.cache, Generation: c.generation, Log: quiet,
+		Flush: l.checks.Flush, Store: l.store, Cache: c.cache, Clock: l.clock, Generation: c.generation, Log: quiet,
 	})
 	l.process = startProcess(l.checks.Run, l.facts.Run, alerter.Run)
 	c.leader = l
@@ -96,8 +99,9 @@ func (c *cluster) stopLeader() {
 	}
 	c.leader.store.On(func(storetest.Call) storetest.Fault { return storetest.Fault{Refuse: store.ErrUnknown} })
 	c.leader.stop()
+	c.lastLeader = c.leader.clock.Read().Steady()
+	c.memory.Hear(fmt.Sprint("the term until ", c.now()), c.lastLeader)
 	c.leader = nil
-	c.lastLeader = time.Now()
 	for _, a := range c.agents {
 		a.stream.stop()
 		a.stream = nil

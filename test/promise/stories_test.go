@@ -146,6 +146,12 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		"job that is off for a window": {"aaa", backup, []fault{
 			windows("backup", 10*minute, 5*minute, 10*minute, 1), newFault("backup", runsMissing, 10*minute, 15*minute+96*second),
 		}, "", 0},
+		"clock that steps ahead and back": {
+			"aaa", backup, []fault{during(2, 4, theClock, clockStep).withOffset(hour), outage}, "CheckDown web1", 2,
+		},
+		"clock that steps back and ahead": {
+			"aaa", backup, []fault{during(5, 12, theClock, clockStep).withOffset(-90 * second), outage}, "CheckDown web1", 2,
+		},
 		"ping that is lost in a gap": {
 			"aaa", backup, []fault{during(6, 9, "", takeover)}, "ChecksUnknown backup, MonitoringGap MonitoringGap", 3,
 		},

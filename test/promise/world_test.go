@@ -92,9 +92,15 @@ const (
 	handover faultKind = "handover"
 	// restore goes back to the state at the fault's offset before its start.
 	restore faultKind = "restore"
-	// wrongClock is a takeover from a leader whose clock was ahead by the fault's offset.
+	// wrongClock is a takeover from a leader of an older build, whose clock was ahead by the fault's offset.
 	wrongClock faultKind = "wrong clock"
 )
+
+// During clockStep, the leader's clock is ahead by the fault's offset. It steps at the start and at the end, unless the leader changes
+// then. The subject is theClock.
+const clockStep faultKind = "is wrong"
+
+const theClock = "the leader's clock"
 
 // The subject of these faults is a receiver.
 const (
@@ -281,6 +287,16 @@ func (w *world) isDrained(node string, from, to time.Duration) bool {
 	return slices.ContainsFunc(w.faults, func(f fault) bool {
 		return f.kind == drained && f.subject == node && f.announced().contains(from, to)
 	})
+}
+
+// clockError returns how far the leader's clock is ahead.
+func (w *world) clockError(at time.Duration) time.Duration {
+	for i := range w.faults {
+		if f := &w.faults[i]; f.kind == clockStep && f.overlaps(at, at) {
+			return f.offset
+		}
+	}
+	return 0
 }
 
 // connected reports whether a node can reach the coordinators.
