@@ -60,6 +60,8 @@ func (j *judge) need(t target, at time.Duration) string {
 	blind := len(honest) == 0 || j.has(at, t.name, noSecret)
 	fails := j.isBroken(t, at) || !j.linked(home, t.site, at)
 	switch {
+	case len(honest) == 0 && j.hasDrainedNode(t, at):
+		return ""
 	case fails && !blind && len(liars) > 0 && !liars[0].outpost:
 		return "warning"
 	case fails && !blind:
@@ -70,6 +72,11 @@ func (j *judge) need(t target, at time.Duration) string {
 		return "warning"
 	}
 	return ""
+}
+
+// hasDrainedNode reports whether a drain covers one of the nodes that may probe a target.
+func (j *judge) hasDrainedNode(t target, at time.Duration) bool {
+	return slices.ContainsFunc(j.nodes, func(n node) bool { return t.allows(n) && j.isDrained(n.name, at, at) })
 }
 
 // told reports whether a target is named at its receiver, or covered by an alert about one of its dependencies.

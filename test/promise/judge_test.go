@@ -228,9 +228,8 @@ func (j *judge) eachTimeAfter(c *simulatedCheck, duration time.Duration, holds f
 // witnesses returns the nodes that may probe a target and can report: the honest ones, and one that claims passes.
 func (j *judge) witnesses(t target, at time.Duration) (honest, claimingPass []node) {
 	for _, n := range j.nodes {
-		eligible := t.from == "" || t.from == n.zone
 		switch {
-		case !eligible || !j.connected(n, at):
+		case !t.allows(n) || !j.connected(n, at):
 		case j.has(at, n.name, liesPass):
 			claimingPass = append(claimingPass, n)
 		case !j.has(at, n.name, lies...):

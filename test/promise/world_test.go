@@ -40,6 +40,9 @@ type simulatedCheck struct {
 
 func (c *simulatedCheck) isJob() bool { return c.grace > 0 }
 
+// allows reports whether a node may probe the check's targets.
+func (c *simulatedCheck) allows(n node) bool { return c.from == "" || c.from == n.zone }
+
 // nextRun returns when a job is due after a run.
 func (c *simulatedCheck) nextRun(last time.Duration) time.Duration {
 	if c.scheduled {
