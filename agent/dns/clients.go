@@ -32,8 +32,7 @@ const (
 	// clientForwards limits the queries that wait for an upstream resolver. Further ones get SERVFAIL. The value is dnsmasq's default
 	// for a whole machine.
 	clientForwards = 150
-	// clientConns limits the TCP connections of one client. At the limit, a new connection replaces the connection that has been idle longest.
-	// If no connection is idle, the new connection is closed.
+	// clientConns limits the TCP connections of one client. At the limit, a new connection replaces the oldest one.
 	clientConns = 50
 	// maxClients limits the number of client addresses whose usage the server tracks. At the limit, the server
 	// forgets the address whose last query is the oldest.
@@ -176,11 +175,7 @@ func (l clientListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if c := l.server.client(conn.RemoteAddr()); c != nil {
-			limited := c.conns.Add(conn)
-			// Mark the connection as idle until its first read returns. If the client reaches its connection limit, an idle
-			// connection may be closed to make room for a new one.
-			limited.Pause(nil)
-			return limited, nil
+			return c.conns.Add(conn), nil
 		}
 		conn.Close()
 	}

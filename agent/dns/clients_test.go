@@ -127,7 +127,7 @@ func TestBusyConnectionsOfOneClientLeaveRoomForOthers(t *testing.T) {
 	for range clientConns {
 		l.hang(l.dial("tcp", guiltyPod))
 	}
-	l.expect("tcp", guiltyPod, webService, "none")
+	l.expect("tcp", guiltyPod, webService, "NOERROR")
 	l.expect("tcp", otherPod, webService, "NOERROR")
 }
 

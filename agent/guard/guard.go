@@ -37,8 +37,8 @@ const (
 	checkInterval = time.Second
 	// statusTimeout limits the lifetime of a TCP connection that reads the guard's status.
 	statusTimeout = 500 * time.Millisecond
-	// maxStatusConns limits the number of TCP connections that read the guard's status. At the limit, the oldest connection is closed. That is
-	// harmless, because its client has already received the status.
+	// maxStatusConns limits the number of TCP connections that read the guard's status. At the limit, the oldest connection of the address
+	// with the most is closed.
 	maxStatusConns = 512
 	// maxClients limits the connections on the Unix socket. It is enough for the agent and 1,000 supervisors. Further connections
 	// are closed immediately.

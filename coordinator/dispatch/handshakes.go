@@ -171,9 +171,8 @@ func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSI
 		}
 		ctx, cancel := context.WithTimeout(h.life, ConnectionTimeout)
 		defer cancel()
-		resume := conn.Pause(cancel)
+		defer context.AfterFunc(conn.Context(), cancel)()
 		release, err := h.awaitSlot(ctx, turns, maxWait)
-		resume()
 		if err == nil {
 			defer release()
 		}

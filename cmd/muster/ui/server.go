@@ -41,7 +41,7 @@ import (
 const (
 	// defaultAddress is where the page listens by default.
 	defaultAddress = "127.0.0.1:7707"
-	// maxConns limits the open connections. At the limit, idle ones are closed.
+	// maxConns limits the open connections. At the limit, the oldest one of the address with the most is closed.
 	maxConns = 1000
 	// loadWait is how long the first requests wait for the state of the cluster.
 	loadWait = 3 * time.Second
@@ -127,7 +127,7 @@ func (s *Server) Run(ctx context.Context) error {
 	// The server speaks only HTTP/1, so the limit of connections also limits the requests.
 	server := &http.Server{
 		Handler: gzhttp.GzipHandler(s), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
-		ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute,
+		ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute, ConnContext: connlimit.ConnContext,
 	}
 	context.AfterFunc(ctx, func() { server.Close() })
 	listener := (&connlimit.Limit{Total: maxConns, PerConn: 1}).Listener(s.listener)
@@ -160,6 +160,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "private, no-cache")
 	if code, why := s.refusal(w, r); code != 0 {
+		// A refused client could otherwise keep the server busy with many requests whose responses it never reads.
+		h.Set("Connection", "close")
 		http.Error(w, why, code)
 		return
 	}

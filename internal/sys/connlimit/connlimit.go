@@ -1,19 +1,38 @@
 // Package connlimit limits the memory that a server spends on unauthenticated connections.
 //
-// When the limit is exceeded, the package finds the client address whose idle connections use the most memory. Of these
-// connections, it closes the one that has been idle for the longest time. A flood of idle connections therefore cannot lock out
-// new clients.
+// A new connection is always accepted. When the limit is exceeded, the package finds the client address whose connections use the most
+// memory, and closes the oldest of them. It does so in any state of that connection: the server may be reading, writing or working
+// on a request. A flood from one machine therefore closes only that machine's connections.
 //
 // The package imports only the standard library, because the supervisor binary links it.
 package connlimit
 
 import (
 	"container/list"
+	"context"
 	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
+	"syscall"
+	"time"
 )
+
+const (
+	// maxUnsentBytes limits the data that the kernel queues for a peer that does not read. Linux' default is 4 MiB for each connection.
+	// Data in flight does not count, so the limit does not slow down a distant peer.
+	maxUnsentBytes = 32 << 10
+	// tcpNotsentLowat is the socket option TCP_NOTSENT_LOWAT of tcp(7), which package syscall lacks.
+	tcpNotsentLowat = 25
+	// floodPause limits a flood to 100 served connections per second. Connections that have displaced another one from their own
+	// address take turns, and each waits this long before its first read. Most connections of a flood are closed again before their
+	// turn. They then cost no TLS handshake, which would delay the other clients.
+	floodPause = 10 * time.Millisecond
+)
+
+// ipv6Levels has the prefix lengths by which IPv6 peers are grouped: a site, a subnet and an address. One machine can use a whole site
+// or subnet, so the largest site is chosen first. A subnet can also have many machines, so the choice goes on down to one address.
+var ipv6Levels = [...]int{48, 64, 128}
 
 // Limit is a memory budget shared by a set of connections. It is safe for concurrent use.
 type Limit struct {
@@ -25,38 +44,52 @@ type Limit struct {
 	// before authentication.
 	CountReceived bool
 
-	mu      sync.Mutex
-	used    int
-	sources map[netip.Addr]*source
+	mu   sync.Mutex
+	used int
+	// conns lists the connections that count against the limit, oldest first.
+	conns  list.List
+	groups map[groupKey]*group
 }
 
-// source tracks the idle connections from one address.
-type source struct {
-	cost int
-	// idle lists the connections that are blocked in Read or marked by Conn.Pause. The connection that has waited longest comes first.
-	idle list.List
+// groupKey identifies the peers of one network. The field level is an index of ipv6Levels.
+type groupKey struct {
+	level   int
+	network netip.Prefix
+}
+
+// group sums up the connections of one network.
+type group struct {
+	key         groupKey
+	cost, conns int
 }
 
 // Conn is a connection that counts against a Limit until it is closed or released.
 type Conn struct {
 	net.Conn
 	limit *Limit
-	from  netip.Addr
+	life  context.Context
+	end   context.CancelFunc
 	// released is true if the connection no longer counts against the limit. It is written only while limit.mu is held.
 	released atomic.Bool
+	// turn is the semaphore that the first Read must wait for, or nil if it need not wait. See floodPause.
+	turn      chan struct{}
+	firstRead sync.Once
 
 	// The following fields are guarded by limit.mu.
-	cost   int
-	idle   *list.Element // element of source.idle, or nil if the connection is active
-	cancel func()        // the callback passed to Pause, or nil if the connection is not paused
+	cost    int
+	element *list.Element // in limit.conns
+	groups  [len(ipv6Levels)]*group
 }
 
-// Listener wraps a listener so that all accepted connections count against l.
-func (l *Limit) Listener(from net.Listener) net.Listener { return &listener{from, l} }
+// Listener wraps a listener so that all accepted connections count against l. It also applies maxUnsentBytes and floodPause.
+func (l *Limit) Listener(from net.Listener) net.Listener {
+	return &listener{from, l, make(chan struct{}, 1)}
+}
 
 type listener struct {
 	net.Listener
 	limit *Limit
+	turn  chan struct{}
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -64,36 +97,125 @@ func (l *listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return l.limit.Add(c), nil
+	if socket := socketOf(c); socket != nil {
+		limitUnsent(socket)
+	}
+	conn := l.limit.register(c)
+	for _, evicted := range conn.charge(l.limit.PerConn) {
+		const address = len(ipv6Levels) - 1
+		if networkOf(evicted.RemoteAddr(), address) == networkOf(c.RemoteAddr(), address) {
+			conn.turn = l.turn
+		}
+	}
+	return conn, nil
 }
 
-// Add wraps c so that it counts against the memory limit l.Total. If the limit is exceeded and no connection is idle, Add closes c.
+// socketOf returns the TCP connection that c is or wraps, or nil if there is none.
+func socketOf(c net.Conn) *net.TCPConn {
+	if limited, ok := c.(*Conn); ok {
+		return socketOf(limited.Conn)
+	}
+	socket, _ := c.(*net.TCPConn)
+	return socket
+}
+
+// limitUnsent applies maxUnsentBytes. It ignores errors, because the connection also works without the option.
+func limitUnsent(socket *net.TCPConn) {
+	if raw, err := socket.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpNotsentLowat, maxUnsentBytes)
+		})
+	}
+}
+
+// Add wraps c so that it counts against the memory limit l.Total. If the limit is exceeded, Add closes other connections.
 func (l *Limit) Add(c net.Conn) *Conn {
-	conn := &Conn{Conn: c, limit: l, from: sourceOf(c.RemoteAddr())}
+	conn := l.register(c)
 	conn.Charge(l.PerConn)
 	return conn
 }
 
-// sourceOf returns the peer's IPv4 address or IPv6 /64 prefix. One machine usually controls a whole /64.
-func sourceOf(a net.Addr) netip.Addr {
-	tcp, ok := a.(*net.TCPAddr)
+// register wraps c as the newest connection of l, without any cost yet.
+func (l *Limit) register(c net.Conn) *Conn {
+	conn := &Conn{Conn: c, limit: l}
+	conn.life, conn.end = context.WithCancel(context.Background())
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.groups == nil {
+		l.groups = map[groupKey]*group{}
+	}
+	for level := range conn.groups {
+		key := groupKey{level, networkOf(c.RemoteAddr(), level)}
+		if l.groups[key] == nil {
+			l.groups[key] = &group{key: key}
+		}
+		conn.groups[level] = l.groups[key]
+		conn.groups[level].conns++
+	}
+	conn.element = l.conns.PushBack(conn)
+	return conn
+}
+
+// networkOf returns a peer's network at one of the ipv6Levels. An IPv4 address is its own network at each level.
+func networkOf(peer net.Addr, level int) netip.Prefix {
+	tcp, ok := peer.(*net.TCPAddr)
 	if !ok {
-		return netip.Addr{}
+		return netip.Prefix{}
 	}
-	ip := tcp.AddrPort().Addr().Unmap().WithZone("")
-	if ip.Is6() {
-		return netip.PrefixFrom(ip, 64).Masked().Addr()
-	}
-	return ip
+	ip := tcp.AddrPort().Addr().Unmap()
+	return netip.PrefixFrom(ip, min(ip.BitLen(), ipv6Levels[level])).Masked()
 }
 
 // Charge adds the given bytes to the connection's memory use. If the total of all connections then exceeds the Limit, Charge
-// closes idle connections. If that is not enough, it closes c.
-func (c *Conn) Charge(bytes int) {
-	c.limit.mu.Lock()
-	evicted := c.chargeLocked(bytes)
-	c.limit.mu.Unlock()
-	closeAll(evicted)
+// closes connections until the total fits. That may include c.
+func (c *Conn) Charge(bytes int) { c.charge(bytes) }
+
+// charge is like Charge, and returns the connections that it has closed.
+func (c *Conn) charge(bytes int) (evicted []*Conn) {
+	l := c.limit
+	l.mu.Lock()
+	if !c.released.Load() {
+		c.addCostLocked(bytes)
+	}
+	for l.used > l.Total {
+		victim := l.victimLocked()
+		victim.releaseLocked()
+		evicted = append(evicted, victim)
+	}
+	l.mu.Unlock()
+	for _, victim := range evicted {
+		victim.reset()
+	}
+	return evicted
+}
+
+// victimLocked returns the oldest connection of the address that uses the most memory.
+func (l *Limit) victimLocked() *Conn {
+	victim := l.conns.Front().Value.(*Conn)
+	for element := l.conns.Front(); element != nil; element = element.Next() {
+		if c := element.Value.(*Conn); c.sourceUsesMoreLocked(victim) {
+			victim = c
+		}
+	}
+	return victim
+}
+
+// sourceUsesMoreLocked reports whether c's network uses more memory than that of other, at the widest level where they differ.
+func (c *Conn) sourceUsesMoreLocked(other *Conn) bool {
+	for level, own := range c.groups {
+		if theirs := other.groups[level]; own.cost != theirs.cost {
+			return own.cost > theirs.cost
+		}
+	}
+	return false
+}
+
+func (c *Conn) addCostLocked(bytes int) {
+	c.cost += bytes
+	c.limit.used += bytes
+	for _, g := range c.groups {
+		g.cost += bytes
+	}
 }
 
 // Release exempts the connection from the limit. Call it after the peer has authenticated.
@@ -103,118 +225,84 @@ func (c *Conn) Release() {
 	c.releaseLocked()
 }
 
-// Pause marks the connection as idle until resume is called. Use Pause while the connection waits in a queue. During the pause,
-// the [Limit] may close the connection to free memory, and then calls cancel. The cancel function must not block or use the
-// Limit.
-func (c *Conn) Pause(cancel func()) (resume func()) {
-	c.limit.mu.Lock()
-	defer c.limit.mu.Unlock()
-	c.cancel = cancel
-	c.markIdleLocked()
-	return func() {
-		c.limit.mu.Lock()
-		defer c.limit.mu.Unlock()
-		c.cancel = nil
-		c.markActiveLocked()
-	}
-}
-
-// Close implements net.Conn.
-func (c *Conn) Close() error {
-	c.Release()
-	return c.Conn.Close()
-}
-
-// Read implements net.Conn.
-func (c *Conn) Read(b []byte) (int, error) {
-	if c.released.Load() {
-		return c.Conn.Read(b)
-	}
-	c.limit.mu.Lock()
-	c.markIdleLocked()
-	c.limit.mu.Unlock()
-	n, err := c.Conn.Read(b)
-	c.limit.mu.Lock()
-	c.markActiveLocked()
-	var evicted []*Conn
-	if c.limit.CountReceived {
-		evicted = c.chargeLocked(n)
-	}
-	c.limit.mu.Unlock()
-	closeAll(evicted)
-	return n, err
-}
-
-func (c *Conn) markIdleLocked() {
-	if c.released.Load() || c.idle != nil {
-		return
-	}
-	s := c.limit.sources[c.from]
-	if s == nil {
-		s = &source{}
-		if c.limit.sources == nil {
-			c.limit.sources = map[netip.Addr]*source{}
-		}
-		c.limit.sources[c.from] = s
-	}
-	c.idle = s.idle.PushBack(c)
-	s.cost += c.cost
-}
-
-func (c *Conn) markActiveLocked() {
-	if c.idle == nil {
-		return
-	}
-	s := c.limit.sources[c.from]
-	s.idle.Remove(c.idle)
-	s.cost -= c.cost
-	c.idle = nil
-	if s.idle.Len() == 0 {
-		delete(c.limit.sources, c.from)
+// MoveTo makes the connection count against another limit until it is closed. The connections of the first limit then can't
+// displace it. MoveTo does nothing if the connection is already moved or released.
+func (c *Conn) MoveTo(other *Limit) {
+	if !c.released.Load() {
+		c.Release()
+		context.AfterFunc(c.life, other.Add(c).Release)
 	}
 }
 
 func (c *Conn) releaseLocked() {
-	c.markActiveLocked()
-	c.limit.used -= c.cost
-	c.cost = 0
-	c.released.Store(true)
+	if c.released.Swap(true) {
+		return
+	}
+	c.addCostLocked(-c.cost)
+	c.limit.conns.Remove(c.element)
+	for _, g := range c.groups {
+		g.conns--
+		if g.conns == 0 {
+			delete(c.limit.groups, g.key)
+		}
+	}
+	c.element = nil
+	clear(c.groups[:])
 }
 
-// chargeLocked adds the given number of bytes to c's memory use. It then evicts idle connections until the total fits the memory
-// budget. If no idle connection is left, it evicts c itself. The caller must close the returned connections.
-func (c *Conn) chargeLocked(bytes int) (evicted []*Conn) {
-	l := c.limit
-	if c.released.Load() {
-		return nil
-	}
-	c.cost += bytes
-	l.used += bytes
-	if c.idle != nil {
-		l.sources[c.from].cost += bytes
-	}
-	for l.used > l.Total && !c.released.Load() {
-		largest := &source{}
-		for _, s := range l.sources {
-			if s.cost > largest.cost {
-				largest = s
-			}
-		}
-		victim := c
-		if first := largest.idle.Front(); first != nil {
-			victim = first.Value.(*Conn)
-		}
-		victim.releaseLocked()
-		if victim.cancel != nil {
-			victim.cancel()
-		}
-		evicted = append(evicted, victim)
-	}
-	return evicted
+// Context returns a context that ends when the connection is closed. Work that does not read or write the connection, such as a wait
+// in a queue, must end with it. Otherwise that work would still use memory that the Limit has given to another connection.
+func (c *Conn) Context() context.Context { return c.life }
+
+// Close implements net.Conn.
+func (c *Conn) Close() error {
+	c.Release()
+	c.end()
+	return c.Conn.Close()
 }
 
-func closeAll(conns []*Conn) {
-	for _, c := range conns {
-		c.Conn.Close()
+// reset closes the connection and drops its unsent data. After a normal close, the kernel would keep that data for minutes.
+func (c *Conn) reset() {
+	if socket := socketOf(c); socket != nil {
+		_ = socket.SetLinger(0) // fails only if the socket is closed
+	}
+	c.Close()
+}
+
+// Read implements net.Conn.
+func (c *Conn) Read(b []byte) (int, error) {
+	if c.turn != nil {
+		c.firstRead.Do(c.awaitTurn)
+	}
+	n, err := c.Conn.Read(b)
+	if c.limit.CountReceived && !c.released.Load() {
+		c.Charge(n)
+	}
+	return n, err
+}
+
+func (c *Conn) awaitTurn() {
+	select {
+	case c.turn <- struct{}{}:
+		time.Sleep(floodPause)
+		<-c.turn
+	case <-c.life.Done():
 	}
 }
+
+type contextKey struct{}
+
+// ConnContext is for the field ConnContext of an http.Server whose listener comes from [Limit.Listener], with or without TLS. The
+// context of a request then ends when its connection is closed. net/http itself does not notice that after a pipelined request.
+func ConnContext(ctx context.Context, c net.Conn) context.Context {
+	if secure, ok := c.(interface{ NetConn() net.Conn }); ok {
+		c = secure.NetConn()
+	}
+	conn := c.(*Conn)
+	ctx, cancel := context.WithCancel(context.WithValue(ctx, contextKey{}, conn))
+	context.AfterFunc(conn.life, cancel)
+	return ctx
+}
+
+// FromContext returns the connection of a context from [ConnContext]. It panics for any other context.
+func FromContext(ctx context.Context) *Conn { return ctx.Value(contextKey{}).(*Conn) }
