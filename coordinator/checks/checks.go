@@ -70,7 +70,7 @@ type Checks struct {
 	deps Deps
 	// woken wakes Run, and transitioned wakes reportChanges.
 	woken, transitioned chan struct{}
-	// scraping is a semaphore for ServeHTTP.
+	// scraping is a semaphore for compressedMetrics.
 	scraping chan struct{}
 	// live passes each new probe attempt to the callers of Tail.
 	live feed.Feed[verdict.TargetID, check.Result]

@@ -2,12 +2,10 @@ package checks
 
 import (
 	"bufio"
-	"compress/gzip"
 	"fmt"
 	"io"
 	"maps"
 	"math"
-	"net/http"
 	"regexp"
 	"slices"
 	"strconv"
@@ -128,15 +126,9 @@ func formatLabels(check *check.Check) string {
 	return text.String()
 }
 
-// ServeHTTP serves /metrics/checks in Prometheus' text format, to one client at a time. It streams the samples, because a registry of
+// writeMetrics writes the metrics of all targets in Prometheus' text format. It streams the samples, because a registry of
 // client_golang would first build all of them in memory, and there can be two million.
-func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	select {
-	case c.scraping <- struct{}{}:
-		defer func() { <-c.scraping }()
-	case <-r.Context().Done():
-		return
-	}
+func (c *Checks) writeMetrics(body io.Writer) {
 	var ids []verdict.TargetID
 	c.Do(func(table *verdict.Table, _ time.Time) { ids = table.IDs(func(spec.ObjectName) bool { return true }) })
 	var targets []*check.TargetStatus
@@ -153,16 +145,8 @@ func (c *Checks) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				id.Check.Namespace))
 		}
 	}
-	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	body := io.Writer(w)
-	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-		w.Header().Set("Content-Encoding", "gzip")
-		compressed, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
-		defer compressed.Close()
-		body = compressed
-	}
 	out := bufio.NewWriter(body)
-	defer out.Flush() //nolint:errcheck // fails only if the client has disconnected
+	defer out.Flush() //nolint:errcheck // the caller writes to memory
 	write := func(texts ...string) {
 		for _, text := range texts {
 			_, _ = out.WriteString(text)

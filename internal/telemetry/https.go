@@ -26,8 +26,8 @@ const (
 	maxHeader = 8 << 10
 	// readTimeout and writeTimeout keep slow clients from occupying connections.
 	readTimeout, writeTimeout = 10 * time.Second, time.Minute
-	// maxConns limits the number of open connections. A connection can use up to 300 KiB of memory before it is authenticated,
-	// mostly for the client's certificate chain.
+	// maxConns limits the number of open connections that are not authenticated. Each can use up to 300 KiB of memory, mostly for
+	// the client's certificate chain. The authenticated connections have a separate limit of the same size.
 	maxConns = 200
 )
 
@@ -39,6 +39,8 @@ type HTTPSConfig struct {
 	TLS *tls.Config
 	// Open, if true, disables authentication for all endpoints (--metrics-auth=none).
 	Open bool
+	// OpenHealth, if true, disables authentication for /healthz and /readyz (--metrics-auth=except-health).
+	OpenHealth bool
 	// Verify checks the client certificate of each request, for example for a revocation. It may be nil.
 	Verify func(tls.ConnectionState) error
 	// Bearer checks a bearer token. It returns nil if the token is valid.
@@ -63,6 +65,8 @@ type HTTPS struct {
 	cfg    HTTPSConfig
 	deps   HTTPSDeps
 	server *http.Server
+	// authenticated limits the connections whose client has presented valid credentials.
+	authenticated connlimit.Limit
 	// refused limits the rate of log lines about invalid bearer tokens.
 	refused LineLimiter
 	// scraperExpiry is when the client certificate of the latest /metrics request expires, in Unix seconds. It is 0 if that
@@ -72,27 +76,23 @@ type HTTPS struct {
 
 // NewHTTPS returns a server. Call Run to start it.
 func NewHTTPS(cfg HTTPSConfig, deps HTTPSDeps) (*HTTPS, error) {
-	h := &HTTPS{cfg: cfg, deps: deps}
+	h := &HTTPS{cfg: cfg, deps: deps, authenticated: connlimit.Limit{Total: maxConns, PerConn: 1}}
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", h.trackScraper(deps.Metrics.Handler()))
+	mux.Handle("GET /metrics", limitScrapes(h.trackScraper(deps.Metrics.Handler())))
 	mux.HandleFunc("GET /healthz", live)
 	mux.HandleFunc("GET /readyz", deps.Health.ready)
 	optional := map[string]http.Handler{"/metrics/probes": deps.Probes, "/metrics/checks": deps.Checks, "/discovery/agents": deps.Agents}
 	for path, handler := range optional {
 		if handler != nil {
-			mux.Handle("GET "+path, handler)
+			mux.Handle("GET "+path, limitScrapes(handler))
 		}
-	}
-	handler := h.requireAuth(mux)
-	if cfg.Open {
-		handler = mux
 	}
 	// Disable HTTP/2. It allows hundreds of concurrent requests per connection, so a limit on connections would no longer limit
 	// memory use.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
 	h.server = &http.Server{
-		Handler: handler, TLSConfig: cfg.TLS.Clone(), Protocols: &protocols,
+		Handler: h.requireAuth(mux), TLSConfig: cfg.TLS.Clone(), Protocols: &protocols, ConnContext: connlimit.ConnContext,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: 2 * time.Minute,
 		MaxHeaderBytes: maxHeader, ErrorLog: log.New(&errorLog{deps.Log}, "", 0),
 	}
@@ -140,16 +140,33 @@ func (h *HTTPS) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// requireAuth rejects requests that have neither a client certificate of the cluster nor a valid bearer token.
+// requireAuth rejects requests that have neither a client certificate of the cluster nor a valid bearer token, unless their path is open.
+//
+// Only an authenticated client may send a further request on its connection. Any other client could otherwise keep the server busy with
+// many requests whose responses it never reads.
 func (h *HTTPS) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if h.isOpen(r.URL.Path) {
+			w.Header().Set("Connection", "close")
+			next.ServeHTTP(w, r)
+			return
+		}
 		if err := h.authenticate(r); err != nil {
+			w.Header().Set("Connection", "close")
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			http.Error(w, err.Error(), http.StatusUnauthorized)
 			return
 		}
+		connlimit.FromContext(r.Context()).MoveTo(&h.authenticated)
 		next.ServeHTTP(w, r)
 	})
+}
+
+// isOpen reports whether a path needs no authentication.
+func (h *HTTPS) isOpen(path string) bool {
+	isHealth := path == "/healthz" || path == "/readyz"
+	isOpenHealth := isHealth && h.cfg.OpenHealth
+	return h.cfg.Open || isOpenHealth
 }
 
 func (h *HTTPS) authenticate(r *http.Request) error {

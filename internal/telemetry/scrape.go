@@ -10,9 +10,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/common/expfmt"
 	"golang.org/x/sync/semaphore"
+
+	"github.com/musterhq/muster/internal/sys/connlimit"
 )
 
-// maxScrapes limits the concurrent requests of one handler.
+// maxScrapes limits the concurrent requests for one path. Each of them keeps its data in memory until the client has read it.
 const maxScrapes = 8
 
 // Text is a function that writes complete metric families in Prometheus' text format or in the OpenMetrics format. With a large
@@ -26,13 +28,7 @@ func (t Text) Handler() http.Handler { return scrapeHandler(prometheus.NewRegist
 // scrapeHandler serves the metrics from the registry and from an optional Text function.
 func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 	compress, _ := gzhttp.NewWrapper(gzhttp.CompressionLevel(gzip.BestSpeed)) // fails only for invalid options
-	slots := semaphore.NewWeighted(maxScrapes)
 	return compress(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !slots.TryAcquire(1) {
-			http.Error(w, "too many concurrent scrapes", http.StatusServiceUnavailable)
-			return
-		}
-		defer slots.Release(1)
 		families, err := registry.Gather()
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -57,4 +53,20 @@ func scrapeHandler(registry *prometheus.Registry, text Text) http.Handler {
 		}
 		_ = out.Flush()
 	}))
+}
+
+// limitScrapes lets at most maxScrapes requests use a handler at a time. A further request is never refused. Instead, it closes the
+// connection of the oldest request from the address that has the most. So clients that do not read can't block the others.
+func limitScrapes(next http.Handler) http.HandlerFunc {
+	scrapes := &connlimit.Limit{Total: maxScrapes, PerConn: 1}
+	running := semaphore.NewWeighted(maxScrapes)
+	return func(w http.ResponseWriter, r *http.Request) {
+		defer scrapes.Add(connlimit.FromContext(r.Context())).Release()
+		// The handler of a closed connection needs a moment to return. Wait for that, because it uses its memory until then.
+		if running.Acquire(r.Context(), 1) != nil {
+			return
+		}
+		defer running.Release(1)
+		next.ServeHTTP(w, r)
+	}
 }

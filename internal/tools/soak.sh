@@ -16,7 +16,7 @@ takeover_files='takeover'
 coordinators_files='drain|followers|grow|noleader|etcd|snapshot|fullstore'
 upgrade_files='upgrade|oldest'
 checks_files='check[a-z]*|outposts|routers|push|notices|receivers|alertmanager|discover[a-z]*'
-load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks'
+load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks|flood'
 divided_files="$failover_files|$partition_files|$takeover_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
 
 # install_tools installs the programs that the tests need. A test that still lacks one then fails, and is not skipped.

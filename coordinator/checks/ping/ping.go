@@ -138,6 +138,11 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	code := s.receive(r, w.Header())
 	w.Header().Set("Ping-Body-Limit", strconv.Itoa(maxBodyBytes))
 	w.Header().Set("Cache-Control", "no-store")
+	// A client without a valid token gets one response for each connection. It could otherwise keep the server busy with many
+	// requests whose responses it never reads.
+	if code != http.StatusOK {
+		w.Header().Set("Connection", "close")
+	}
 	w.WriteHeader(code)
 	_, _ = io.WriteString(w, http.StatusText(code))
 }
