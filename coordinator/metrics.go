@@ -11,6 +11,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/monitor"
+	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
@@ -36,7 +37,7 @@ func (r *run) buildTelemetry() (err error) {
 			t.checks.ReportMetrics(ctx, report)
 		}
 	})
-	r.health.Check("store", r.db.Writable)
+	r.health.Check("store", func(ctx context.Context) error { return storeResponds(ctx, r.db) })
 	r.health.Check("leader", func(context.Context) error {
 		if state, _ := r.peers.State(); state.GetTerm() == "" {
 			return errors.New("this coordinator has no contact with a leader")
@@ -57,6 +58,15 @@ func (r *run) buildTelemetry() (err error) {
 		telemetry.HTTPSDeps{Metrics: r.meters, Health: &r.health, Checks: checks, Agents: monitor.Agents(r.cache), Log: r.log})
 	return errors.Join(err, r.meters.Observe(ownHelp, r.reportOwn), r.meters.Observe(termHelp, r.reportTerm),
 		r.meters.ObserveServer(&r.certificate, r.dir.Path()), monitor.Register(r.meters, r.fleet, func() bool { return r.term.Load() != nil }))
+}
+
+// storeResponds is the readiness check of the store. A full store or disk passes it. The coordinator then still takes pings, sends
+// alerts and serves the deletions that make room, so a load balancer must keep it.
+func storeResponds(ctx context.Context, db store.Store) error {
+	if err := db.Writable(ctx); !errors.Is(err, store.ErrFull) {
+		return err
+	}
+	return nil
 }
 
 // checkBearer checks a token against this coordinator's own copy of the store. It needs no quorum, because operators need the
