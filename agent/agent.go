@@ -317,7 +317,7 @@ func (a *Agent) buildHTTPS(context.Context) (err error) {
 	a.https, err = telemetry.NewHTTPS(
 		telemetry.HTTPSConfig{
 			Listener: a.listener, TLS: a.cert.serverTLS(), Verify: a.cert.verifyClient,
-			Open: a.cfg.OpenMetrics, Bearer: newTokenCache(a.cert.reviewToken).check,
+			Open: a.cfg.OpenMetrics, OpenHealth: a.cfg.OpenHealth, Bearer: newTokenCache(a.cert.reviewToken).check,
 		},
 		telemetry.HTTPSDeps{Metrics: a.metrics, Health: &a.health, Probes: a.probing.Metrics, Log: a.log})
 	return err

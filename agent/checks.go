@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -51,7 +52,12 @@ func (a *Agent) serveOutpost(ctx context.Context) (err error) {
 		if err := a.openTelemetry(ctx); err != nil {
 			return err
 		}
-		cfg := telemetry.HTTPSConfig{Listener: a.listener, TLS: a.cert.serverTLS(), Open: true}
+		// An outpost learns of no revocations, and may not have tokens reviewed. So it refuses all credentials.
+		refusal := errors.New("an outpost can't check credentials")
+		cfg := telemetry.HTTPSConfig{
+			Listener: a.listener, TLS: a.cert.serverTLS(), Open: !a.cfg.OpenHealth, OpenHealth: true,
+			Verify: func(tls.ConnectionState) error { return refusal }, Bearer: func(context.Context, string) error { return refusal },
+		}
 		if a.https, err = telemetry.NewHTTPS(cfg, telemetry.HTTPSDeps{Metrics: a.metrics, Health: &a.health, Log: a.log}); err != nil {
 			return err
 		}

@@ -97,7 +97,9 @@ type Config struct {
 	Program string
 	// OpenMetrics, if true, lets clients read the metrics and health endpoints without authentication.
 	OpenMetrics bool
-	Log         *slog.Logger
+	// OpenHealth, if true, lets clients read only the health endpoints without authentication. An outpost then serves no metrics.
+	OpenHealth bool
+	Log        *slog.Logger
 }
 
 // MaxProbeCPUWarningPercent is the largest valid Config.ProbeCPUWarning.

@@ -74,6 +74,8 @@ type Config struct {
 	Etcd *etcd.ClientConfig
 	// OpenMetrics allows access to metrics and health checks without authentication.
 	OpenMetrics bool
+	// OpenHealth allows access to only the health checks without authentication.
+	OpenHealth bool
 	// StorageFenceCommand is a program that revokes a lost node's access to the shared directory, or "". Its arguments are the
 	// node's name and address.
 	StorageFenceCommand string

@@ -45,6 +45,7 @@ func (r *run) buildTelemetry() (err error) {
 		return nil
 	})
 	cfg := telemetry.HTTPSConfig{Listener: r.httpListener, TLS: r.serverTLS(), Open: r.cfg.OpenMetrics, Bearer: r.checkBearer}
+	cfg.OpenHealth = r.cfg.OpenHealth
 	cfg.Verify = r.authority.VerifyConnection
 	checks := http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		// Only the leader has the metrics of checks, so any other coordinator sends an empty response. Set the content type in

@@ -84,7 +84,8 @@ data-dir: /var/lib/muster/agent
 # minimum log level: debug, info, warn or error
 #log-level: "info"
 
-# whether metrics and health checks need a client certificate or token: required or none
+# whether metrics and health checks need a client certificate or token: required, except-health or
+# none
 #metrics-auth: "required"
 
 # pod network: host-gw (flat cluster network) or none (pods share the node's network, with separate

@@ -83,7 +83,8 @@ data-dir: /var/lib/muster/coordinator
 # minimum log level: debug, info, warn or error
 #log-level: "info"
 
-# whether metrics and health checks need a client certificate or token: required or none
+# whether metrics and health checks need a client certificate or token: required, except-health or
+# none
 #metrics-auth: "required"
 
 # name of this coordinator, unique among coordinators and nodes (default: coordinator-HOSTNAME)

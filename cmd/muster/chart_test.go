@@ -160,6 +160,25 @@ func TestChartRestartsAnOutpostThatStaysDisconnected(t *testing.T) {
 	}
 }
 
+func TestChartOpensOnlyTheHealthPaths(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
+	t.Parallel()
+	objects := renderChart(t, "serviceMonitor.enabled=true")
+	for _, c := range []struct{ object, text string }{
+		{"StatefulSet/muster", "--metrics-auth=except-health\n"},
+		{"DaemonSet/muster-outpost", "--metrics-auth=except-health\n"},
+		{"StatefulSet/muster", "--clients=prometheus=viewer\n"},
+		{"Secret/muster-prometheus", "type: Opaque"},
+		{"ServiceMonitor/muster", "keySecret: {name: muster-prometheus, key: tls.key}"},
+	} {
+		if !strings.Contains(objects[c.object], c.text) {
+			t.Errorf("%s lacks %q", c.object, c.text)
+		}
+	}
+}
+
 func TestChartRefusesBadValues(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs helm")

@@ -71,7 +71,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"gett":        `did you mean "agent" or "get"?`,
 		"coordinator": "--data-dir is required",
 		"coordinator --data-dir d --lease-ttl 1s":                           "3s",
-		"coordinator --data-dir d --metrics-auth no":                        "want required or none",
+		"coordinator --data-dir d --metrics-auth no":                        "want required, except-health or none",
 		"coordinator --data-dir d --allow-probe-host x":                     "want a network",
 		"coordinator --data-dir d --pod-cidr 10.77.0.0":                     "want a network",
 		"coordinator --data-dir d --pod-cidr 10.77.0.0/25":                  "must be a /8 to /24",

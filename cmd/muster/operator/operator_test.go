@@ -2,6 +2,7 @@ package operator
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net/http"
 	"os"
@@ -88,6 +89,9 @@ func TestClientsHaveTheirRolesAndFollowARenewal(t *testing.T) {
 	op.mustRenew(t)
 	mount()
 	eventually(t, "the same client works again", works)
+	if _, err := tls.X509KeyPair([]byte(api.get("m-page", certificateKey)), []byte(api.get("m-page", privateKeyKey))); err != nil {
+		t.Errorf("Prometheus can't use the Secret: %v", err)
+	}
 	if pageToken == "" || api.get("m-page", tokenKey) != pageToken {
 		t.Error("the page's token is empty, or has changed")
 	}
@@ -100,9 +104,13 @@ func (op *operator) startOutpost(t *testing.T, name, token string) (stop func())
 	stop = background(t, func(ctx context.Context) error {
 		return must(agent.New(agent.Config{
 			DataDir: probes.dir, Node: name, Join: []string{op.server}, Token: token, Outpost: true, OutpostListen: probes.metrics, Log: quiet,
+			OpenHealth: true,
 		})).Run(ctx)
 	})
 	eventually(t, name+" is ready", func() bool { return probes.status("/readyz") == http.StatusOK })
+	if got := probes.status("/metrics"); got != http.StatusUnauthorized {
+		t.Errorf("/metrics of %s has the status %d", name, got)
+	}
 	return stop
 }
 

@@ -21,6 +21,9 @@ import (
 // These constants are keys in the data of the operator's Secrets. tokenKey is the key of a token. configKey is the key of a client config.
 const tokenKey, configKey = "token", "client.yaml"
 
+// certificateKey and privateKeyKey repeat the credentials of a client config in PEM, for programs such as Prometheus.
+const certificateKey, privateKeyKey = "tls.crt", "tls.key"
+
 // listInterval is how long the list of tokens is cached. The list is cached because each ListTokens call adds a line to the audit log.
 const listInterval = 10 * time.Minute
 
@@ -108,7 +111,7 @@ func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 		if role == string(identity.RoleViewer) && data[tokenKey] == nil {
 			changes[tokenKey] = []byte(rand.Text())
 		}
-		if op.isFreshConfig(ctx, data[configKey]) {
+		if data[certificateKey] != nil && op.isFreshConfig(ctx, data[configKey]) {
 			return changes, nil
 		}
 		op.log.Info("renewing a client config", "secret", name)
@@ -116,6 +119,7 @@ func (op *operator) renewConfig(ctx context.Context, name, role string) error {
 		issued.Server, issued.Coordinators = op.server, nil
 		// Marshal never fails for a client config.
 		changes[configKey], _ = yaml.Marshal(clientconfig.Config{Contexts: []clientconfig.Context{issued}})
+		changes[certificateKey], changes[privateKeyKey] = []byte(issued.Certificate), []byte(issued.Key)
 		return changes, err
 	})
 }

@@ -143,6 +143,7 @@ func (s *agentFlags) agentConfig() (cfg agent.Config, err error) {
 	cfg.GossipListen = s.gossipListen
 	cfg.HTTPListen = s.httpListen
 	cfg.OpenMetrics = s.metricsAuth == "none"
+	cfg.OpenHealth = s.metricsAuth == "except-health"
 	cfg.Images, cfg.InsecureRegistries = s.images.mode, s.images.insecureRegistries
 	cfg.RegistryConfig, cfg.RegistryAuth = s.images.registryConfig, s.images.registryAuth
 	if cfg.Labels, err = cli.ParseLabels(s.labels); err != nil {

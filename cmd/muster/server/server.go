@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -28,7 +29,7 @@ func (s *serverFlags) add(f *pflag.FlagSet, http, gossip string) {
 	f.StringVar(&s.gossipListen, "gossip-listen", gossip, "HOST:PORT for gossip (TCP and UDP); port 0 picks a free port")
 	f.StringVar(&s.httpListen, "http-listen", http, "HOST:PORT for metrics and health checks (HTTPS); port 0 picks a free port")
 	f.StringVar(&s.metricsAuth, "metrics-auth", "required",
-		"whether metrics and health checks need a client certificate or token: required or none")
+		"whether metrics and health checks need a client certificate or token: required, except-health or none")
 	s.log.AddFlags(f)
 }
 
@@ -37,8 +38,8 @@ func (s *serverFlags) check() error {
 	switch {
 	case s.dataDir == "":
 		return cli.Usagef("--data-dir is required")
-	case s.metricsAuth != "required" && s.metricsAuth != "none":
-		return cli.Usagef("--metrics-auth %s: want required or none", s.metricsAuth)
+	case !slices.Contains([]string{"required", "except-health", "none"}, s.metricsAuth):
+		return cli.Usagef("--metrics-auth %s: want required, except-health or none", s.metricsAuth)
 	}
 	return cli.Usage(telemetry.CheckExport())
 }

@@ -107,6 +107,9 @@ page: viewer
 {{- if .Values.discovery.enabled }}
 discovery: editor
 {{- end }}
+{{- if .Values.serviceMonitor.enabled }}
+prometheus: viewer
+{{- end }}
 {{- range .Values.operator.roles }}
 {{ . }}: {{ . }}
 {{- end }}

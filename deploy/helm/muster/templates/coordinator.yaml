@@ -60,7 +60,7 @@ spec:
             {{- end }}
             - --kubernetes-secret={{ $name }}-coordinator
             # The kubelet has no certificate for its probes.
-            - --metrics-auth=none
+            - --metrics-auth=except-health
             {{- if .Values.ping.enabled }}
             - --ping-listen=:7705
             {{- end }}

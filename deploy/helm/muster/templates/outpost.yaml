@@ -30,6 +30,7 @@ spec:
             - --node={{ empty $remote.join | ternary "$(NODE)" $remote.name }}
             - {{ print "--join=" (join "," $remote.join | default (print $name ":7700")) | quote }}
             - --outpost-listen=:7703
+            - --metrics-auth=except-health
             {{- with .Values.outpost.allow }}
             - {{ print "--check-allow=" (join "," .) | quote }}
             {{- end }}

@@ -16,8 +16,11 @@ spec:
     - port: metrics
       path: {{ $path }}
       scheme: https
-      # The certificate is from muster's own CA, and the scrape sends no credentials.
-      tlsConfig: {insecureSkipVerify: true}
+      tlsConfig:
+        # The server's certificate is from muster's own CA. A false server can't reuse a client certificate, unlike a token.
+        insecureSkipVerify: true
+        cert: {secret: {name: {{ include "muster.name" $ }}-prometheus, key: tls.crt}}
+        keySecret: {name: {{ include "muster.name" $ }}-prometheus, key: tls.key}
       interval: {{ $.Values.serviceMonitor.interval }}
       # "namespace" is that of a check, and "instance" is its target.
       honorLabels: true
