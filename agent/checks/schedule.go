@@ -109,10 +109,10 @@ func (v *Voter) begin(target *target) {
 		target.running = true
 	}
 	v.mu.Unlock()
-	if !isDue || !v.acquire(settings) {
+	if !isDue || !v.acquire(v.ctx, settings) {
 		return
 	}
-	job := func() { v.record(target, v.attempt(settings, &target.parsed)) }
+	job := func() { v.record(target, v.attempt(v.ctx, settings, &target.parsed)) }
 	select {
 	case v.jobs <- job:
 	default:

@@ -28,6 +28,8 @@ const (
 	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend the results for all targets of a cluster. At the
 	// limit, the agent ends the stream and drops the waiting reports. The next stream sends only each target's current result.
 	maxUnsent = 3 * check.MaxClusterTargets
+	// trialMargin is how much longer than the check's timeout the coordinator waits for the attempt of a trial.
+	trialMargin = 3 * time.Second
 )
 
 // outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
@@ -299,13 +301,15 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 			wake.Notify(out.urgent)
 		}
 		v.attempts.Go(func() {
+			// The results can only be sent on this stream, and the next leader does not count this trial against its limit. So the
+			// trial ends with the stream.
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			defer context.AfterFunc(v.ctx, cancel)()
 			parsed, _ := check.ParseTarget(assigned.GetUrl())
 			address := trial.GetTraceAddress()
 			if settings != nil {
-				if !v.acquire(settings) {
-					return
-				}
-				attempt := v.attempt(settings, &parsed)
+				attempt := v.attemptForTrial(ctx, settings, &parsed)
 				if attempt == nil {
 					return
 				}
@@ -313,15 +317,21 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 				address = attempt.Address
 			}
 			if trial.GetTrace() {
-				// A node starts only one route search per second, so searches wait in a queue. Cancel this search when its stream ends.
-				// Otherwise it would delay the searches that the next stream requests.
-				ctx, cancel := context.WithCancel(ctx)
-				defer cancel()
-				defer context.AfterFunc(v.ctx, cancel)()
 				if path := v.cfg.FindRoute(ctx, &parsed, address); ctx.Err() == nil {
 					respond(nil, path)
 				}
 			}
 		})
 	}
+}
+
+// attemptForTrial makes one attempt. It returns nil if ctx ends, or if the node is too busy to begin the attempt while the coordinator
+// still waits for it. The coordinator then allows new trials, and these must not queue up in front of the node's checks.
+func (v *Voter) attemptForTrial(ctx context.Context, settings *settings, target *check.Target) *check.Attempt {
+	waiting, cancel := context.WithTimeout(ctx, settings.probe.Timeout+trialMargin)
+	defer cancel()
+	if !v.acquire(waiting, settings) {
+		return nil
+	}
+	return v.attempt(ctx, settings, target)
 }

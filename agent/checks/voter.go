@@ -196,15 +196,14 @@ func (v *Voter) slotsOf(settings *settings) int {
 	return 1
 }
 
-// acquire waits for the slots of an attempt. It returns false if the Voter stops.
-func (v *Voter) acquire(settings *settings) bool {
-	return v.slots.Acquire(v.ctx, int64(v.slotsOf(settings))) == nil
+// acquire waits for the slots of an attempt. It returns false if ctx ends.
+func (v *Voter) acquire(ctx context.Context, settings *settings) bool {
+	return v.slots.Acquire(ctx, int64(v.slotsOf(settings))) == nil
 }
 
 // attempt probes a target once. The caller must have called acquire, and this method releases
-// the acquired slots. It returns nil if the Voter stops.
-func (v *Voter) attempt(settings *settings, target *check.Target) *check.Attempt {
-	ctx := v.ctx
+// the acquired slots. It returns nil if ctx ends.
+func (v *Voter) attempt(ctx context.Context, settings *settings, target *check.Target) *check.Attempt {
 	slots := v.slotsOf(settings)
 	if slots > 1 {
 		ctx = handler.WithAddressCount(ctx, func(count int) {
@@ -215,7 +214,7 @@ func (v *Voter) attempt(settings *settings, target *check.Target) *check.Attempt
 	}
 	defer func() { v.slots.Release(int64(slots)) }()
 	attempt := settings.attempt(ctx, target)
-	if v.ctx.Err() != nil {
+	if ctx.Err() != nil {
 		return nil
 	}
 	return attempt

@@ -386,8 +386,8 @@ func TestAttemptAtAllAddressesKeepsOneSlotForEach(t *testing.T) {
 			defer wantFree(handler.MaxAddresses - 1)
 			return node.Compile(target.Handler, &all.probe, nil).Attempt(ctx, target)
 		}
-		v.acquire(all)
-		v.attempt(all, &target)
+		v.acquire(v.ctx, all)
+		v.attempt(v.ctx, all, &target)
 		wantFree(handler.MaxAddresses)
 	})
 }
@@ -406,6 +406,27 @@ func TestTrialMakesOneAttemptAndKeepsNothing(t *testing.T) {
 			if len(f.trials) != 2 || f.trials[0].Attempt.Outcome != spec.OutcomeSuccess || len(f.attempts["t0"]) != 1 ||
 				!strings.Contains(f.trials[1].Attempt.Message, "upgrade the agent") {
 				t.Errorf("trials %+v, attempts %v", f.trials, f.attempts)
+			}
+		})
+	})
+}
+
+func TestTrialEndsWhenTheCoordinatorNoLongerCountsIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, 1)
+		f.locked(func() { f.takes = time.Minute })
+		try := func(uid string) {
+			f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trial{Trial: &agentv1.Trial{Check: assignment(uid, 10, 1, false)}}}
+			synctest.Wait()
+		}
+		try("waiting")
+		f.after(20 * time.Minute)
+		try("running")
+		f.out <- nil
+		synctest.Wait()
+		f.locked(func() {
+			if len(f.attempts) != 2 || f.running != 0 {
+				t.Errorf("%d attempts have begun and %d still run, want 2 and 0", len(f.attempts), f.running)
 			}
 		})
 	})

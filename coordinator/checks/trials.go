@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -19,7 +20,7 @@ const (
 	// MaxTrialTargets limits the targets of a trial (a single run of a check on a user's request). The limit applies only if the trial traces
 	// network paths, or if its check is not stored.
 	MaxTrialTargets = 20
-	// maxTrialAttempts limits the attempts of all running trials.
+	// maxTrialAttempts limits the attempts that nodes may be working on for trials, also for calls that have ended.
 	maxTrialAttempts = 1000
 	// trialMargin is how much longer than the check's timeout a trial waits for a node's attempts.
 	trialMargin = 3 * time.Second
@@ -30,7 +31,7 @@ const (
 
 // Errors of Try.
 var (
-	// ErrTooManyTrials means that this call of Try and the running calls together would exceed maxTrialAttempts.
+	// ErrTooManyTrials means that this call of Try and the unfinished attempts of other calls together would exceed maxTrialAttempts.
 	ErrTooManyTrials = errors.New("too many checks are being tried at a time")
 	// ErrCannotTry means that no node may probe the check, or that this one call would need more than maxTrialAttempts.
 	ErrCannotTry = errors.New("cannot probe")
@@ -50,8 +51,30 @@ type trial struct {
 	handle uint64
 	// traces is true if the node was asked to trace its network path to the target.
 	traces bool
+	// attemptDeadline and pathDeadline are the times after which the node's attempt and its path are no longer expected.
+	attemptDeadline, pathDeadline time.Time
 	// woken is notified for each accepted report.
 	woken chan struct{}
+}
+
+func (t *trial) awaitsAttempt() bool { return t.handle != 0 && t.Attempt == nil }
+
+func (t *trial) awaitsPath() bool { return t.traces && t.Attempt != nil && t.Path == nil }
+
+// isOver reports whether the node has finished its work for the trial, or has missed the deadline for it.
+func (t *trial) isOver(now time.Time) bool {
+	switch {
+	case t.awaitsAttempt():
+		return !now.Before(t.attemptDeadline)
+	case t.awaitsPath():
+		return !now.Before(t.pathDeadline)
+	}
+	return true
+}
+
+// trialWaits returns how long a trial waits for its attempts, and how long it then waits for its paths.
+func trialWaits(chk *check.Check) (attempts, paths time.Duration) {
+	return chk.Spec.Probe.Timeout + trialMargin, trialTraceWait + time.Duration(len(chk.Spec.Targets))*time.Second
 }
 
 // accept records a node's report. It keeps only the first probe attempt, and the first network path if a trace was requested.
@@ -67,29 +90,38 @@ func (t *trial) accept(report check.VoteReport) {
 
 // Try makes one attempt at each target of a valid check, from each node that would probe it. It changes no vote and stores nothing.
 // A node that does not respond in time gets an errored attempt, and a missing path gets a message.
+//
+// Try returns early if ctx ends. The nodes go on with their attempts and traces, so these still count against maxTrialAttempts.
 func (c *Checks) Try(ctx context.Context, chk *check.Check, options TryOptions) (results []check.Result, err error) {
 	start := time.Now()
 	var trials []*trial
 	c.Do(func(table *verdict.Table, _ time.Time) { trials, err = c.startTrials(table, chk, options) })
-	c.awaitTrials(ctx, trials, chk.Spec.Probe.Timeout+trialMargin, func(t *trial) bool { return t.handle != 0 && t.Attempt == nil })
-	traceWait := trialTraceWait + time.Duration(len(chk.Spec.Targets))*time.Second
-	c.awaitTrials(ctx, trials, traceWait, func(t *trial) bool { return t.traces && t.Attempt != nil && t.Path == nil })
+	attemptWait, pathWait := trialWaits(chk)
+	c.awaitTrials(ctx, trials, attemptWait, (*trial).awaitsAttempt)
+	c.awaitTrials(ctx, trials, pathWait, (*trial).awaitsPath)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.forgetFinishedTrials()
 	for _, t := range trials {
-		delete(c.trials, t.handle)
-		if options.Trace && t.Path == nil {
-			t.Path = &check.Path{Time: start, Message: "the node has sent no path in time"}
+		result := t.Result
+		if options.Trace && result.Path == nil {
+			result.Path = &check.Path{Time: start, Message: "the node has sent no path in time"}
 			if t.handle != 0 && !t.traces {
-				t.Path.Message = check.NoTrace
+				result.Path.Message = check.NoTrace
 			}
 		}
-		if t.Attempt == nil {
-			t.Attempt = &check.Attempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
+		if result.Attempt == nil {
+			result.Attempt = &check.Attempt{Time: start, Outcome: spec.OutcomeErrored, Message: fmt.Sprintf("node %s does not respond", t.Node)}
 		}
-		results = append(results, t.Result)
+		results = append(results, result)
 	}
 	return results, err
+}
+
+// forgetFinishedTrials frees the share of maxTrialAttempts that no node uses any more. The caller must hold the lock.
+func (c *Checks) forgetFinishedTrials() {
+	now := time.Now()
+	maps.DeleteFunc(c.trials, func(_ uint64, t *trial) bool { return t.isOver(now) })
 }
 
 // startTrials queues the requests for the nodes. It returns the trials in the order of the targets, and then of the nodes' names.
@@ -99,6 +131,7 @@ func (c *Checks) startTrials(table *verdict.Table, chk *check.Check, options Try
 	for _, names := range nodes {
 		attempts += len(names)
 	}
+	c.forgetFinishedTrials()
 	switch {
 	case attempts == 0:
 		return nil, fmt.Errorf("%w %s: %s", ErrCannotTry, chk.Spec.Targets[0], whyNone)
@@ -111,6 +144,8 @@ func (c *Checks) startTrials(table *verdict.Table, chk *check.Check, options Try
 		info, _, ok := store.Get[*spec.NodeInfo](c.synced[store.NodeInfo], store.Key{Family: store.NodeInfo, Name: node})
 		return options.Trace && ok && info.CheckTrace
 	}
+	attemptWait, pathWait := trialWaits(chk)
+	deadline := time.Now().Add(attemptWait)
 	targets := map[*stream][]verdict.AssignedTarget{}
 	for _, url := range chk.Spec.Targets {
 		for _, node := range slices.Sorted(slices.Values(nodes[url])) {
@@ -119,6 +154,7 @@ func (c *Checks) startTrials(table *verdict.Table, chk *check.Check, options Try
 			if stream := c.streams[node]; stream != nil {
 				c.lastTrial++
 				t.handle, t.traces = c.lastTrial, traces(node)
+				t.attemptDeadline, t.pathDeadline = deadline, deadline.Add(pathWait)
 				c.trials[t.handle] = t
 				targets[stream] = append(targets[stream], verdict.AssignedTarget{Handle: t.handle, URL: url})
 			}

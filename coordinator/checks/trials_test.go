@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -135,6 +136,56 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 					t.Errorf("%s: got %+v after %v", name, got, took)
 				}
 			})
+		})
+	}
+}
+
+// interruptTrials starts calls of 20 attempts and ends each after a millisecond, until one is refused. It returns the number of attempts.
+func (f *fixture) interruptTrials(options TryOptions) (attempts int) {
+	for range 2 * maxTrialAttempts / MaxTrialTargets {
+		ctx, cancel := context.WithTimeout(f.t.Context(), time.Millisecond)
+		results, err := f.Try(ctx, newCheck(manyTargets(MaxTrialTargets)), options)
+		cancel()
+		if errors.Is(err, ErrTooManyTrials) {
+			break
+		}
+		attempts += len(results)
+	}
+	return attempts
+}
+
+func TestAttemptsOfAnInterruptedTrialCountUntilTheNodeIsDone(t *testing.T) {
+	timeout := newCheck().Spec.Probe.Timeout + trialMargin
+	for name, c := range map[string]struct {
+		trace, responds bool
+		wait            time.Duration
+		free            int
+	}{
+		"the attempts still run":  {false, false, timeout - time.Second, 0},
+		"the node has responded":  {false, true, 0, maxTrialAttempts},
+		"the node never responds": {false, false, timeout, maxTrialAttempts},
+		"the traces still run":    {true, true, trialTraceWait, 0},
+		"the paths never come":    {true, true, 2 * trialTraceWait, maxTrialAttempts},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := start(t)
+			info := &spec.NodeInfo{CheckHandlers: []spec.CheckHandler{check.HandlerHTTP}, CheckTrace: true}
+			f.put(store.Key{Family: store.NodeInfo, Name: "n1"}, info)
+			call := f.open("n1")
+			if got := f.interruptTrials(TryOptions{Trace: c.trace}); got != maxTrialAttempts {
+				t.Fatalf("%s: the node got %d attempts", name, got)
+			}
+			if c.responds {
+				var reports []check.VoteReport
+				for handle := range uint64(maxTrialAttempts) {
+					reports = append(reports, failure(handle+1)...)
+				}
+				call.report(nil, reports)
+			}
+			f.sleep(c.wait)
+			if got := f.interruptTrials(TryOptions{}); got != c.free {
+				t.Errorf("%s: %d further attempts are allowed, want %d", name, got, c.free)
+			}
 		})
 	}
 }
