@@ -10,12 +10,13 @@ import (
 	"github.com/musterhq/muster/coordinator/alert"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
 const (
-	// settingsFile is a file in the data directory. It has an encrypted copy of the cluster's settings (the record settingsKey).
+	// settingsFile is a file in the data directory. It has an encrypted copy of the cluster's settings (the record trust.SettingsKey).
 	settingsFile = "settings.json"
 	// alertsFile is a file in the data directory with the state of the alert NoLeader.
 	alertsFile = "alerts.json"
@@ -70,7 +71,7 @@ func (r *run) savedSettings() (Settings, error) {
 func (r *run) copySettings(ctx context.Context) error {
 	for ctx.Err() == nil {
 		settings, awaitChange, err := r.clusterSettings()
-		if blob, _, ok := store.Get[*spec.Blob](r.cache.View(), settingsKey); ok && err == nil {
+		if blob, _, ok := store.Get[*spec.Blob](r.cache.View(), trust.SettingsKey); ok && err == nil {
 			r.alertConfig.Store(&settings.Alerts)
 			err = atomicfile.WriteDurable(r.path(settingsFile), blob.Data, 0o600)
 		}

@@ -44,8 +44,8 @@ func TestOnlyNewFlagsReplaceTheSavedSettings(t *testing.T) {
 		Flags:  map[string]map[string]string{r.directory: hashes(withWebhooks("http://first").changed())},
 	})
 	check(err)
-	var sealed sealedSettings
-	sealed.Sealed, sealed.KeyID, err = key.Seal(settingsKey.String(), plain)
+	var sealed trust.SealedSettings
+	sealed.Sealed, sealed.KeyID, err = key.Seal(trust.SettingsKey.String(), plain)
 	check(err)
 	data, err := json.Marshal(sealed)
 	check(err)

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/coordinator/network/podnet"
 	"github.com/musterhq/muster/coordinator/network/servicenet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/trust"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
@@ -124,9 +125,7 @@ func hashes(values map[string]string) map[string]string {
 	return out
 }
 
-var settingsKey = store.Key{Family: store.Config, Name: "settings"}
-
-// storedSettings is the record settingsKey. It is encrypted like a Secret, so a coordinator with another key can't start.
+// storedSettings is the record trust.SettingsKey. It is encrypted like a Secret, so a coordinator with another key can't start.
 type storedSettings struct {
 	// Values has the cluster's settings that were set by a flag. Each key is the name of a flag, and each value
 	// is JSON. Values may include flags that only newer versions know.
@@ -188,33 +187,28 @@ func (s *storedSettings) remaining(flag string, members []peers.Member) (value s
 	return value
 }
 
-type sealedSettings struct {
-	KeyID  string
-	Sealed []byte
-}
-
 // readSettings returns the stored settings from the cache. After an error, the result has no values. It still has the record's
 // revision, so that the caller can replace the record.
 func (r *run) readSettings() (storedSettings, error) {
-	blob, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey)
+	blob, revision, _ := store.Get[*spec.Blob](r.cache.View(), trust.SettingsKey)
 	return r.openSettings(cmp.Or(blob, &spec.Blob{}).Data, revision)
 }
 
-// openSettings decrypts the data of the record settingsKey. If data is nil, it returns empty settings.
+// openSettings decrypts the data of the record trust.SettingsKey. If data is nil, it returns empty settings.
 func (r *run) openSettings(data []byte, revision int64) (storedSettings, error) {
 	stored := storedSettings{Values: map[string]string{}, Flags: map[string]map[string]string{}, revision: revision}
 	if data == nil {
 		return stored, nil
 	}
-	var sealed sealedSettings
+	var sealed trust.SealedSettings
 	// If the data is malformed, sealed stays empty and Open returns an error.
 	_ = json.Unmarshal(data, &sealed)
-	plain, err := r.secretKey.Open(settingsKey.String(), sealed.KeyID, sealed.Sealed)
+	plain, err := r.secretKey.Open(trust.SettingsKey.String(), sealed.KeyID, sealed.Sealed)
 	if err == nil {
 		err = json.Unmarshal(plain, &stored)
 	}
 	if err != nil {
-		return stored, fmt.Errorf("the record %s can't be read: %w", settingsKey, err)
+		return stored, fmt.Errorf("the record %s can't be read: %w", trust.SettingsKey, err)
 	}
 	return stored, nil
 }
@@ -278,12 +272,12 @@ func (r *run) storeSettings(ctx context.Context) error {
 	if slices.Equal(plain, before) {
 		return nil
 	}
-	var sealed sealedSettings
-	if sealed.Sealed, sealed.KeyID, err = r.secretKey.Seal(settingsKey.String(), plain); err != nil {
+	sealed := trust.SealedSettings{OnlyDefaults: len(stored.Values) == 0}
+	if sealed.Sealed, sealed.KeyID, err = r.secretKey.Seal(trust.SettingsKey.String(), plain); err != nil {
 		return err
 	}
 	data, _ := json.Marshal(sealed) // never fails
-	revision, err := r.db.Commit(ctx, store.Swap(settingsKey, stored.revision, &spec.Blob{Data: data}))
+	revision, err := r.db.Commit(ctx, store.Swap(trust.SettingsKey, stored.revision, &spec.Blob{Data: data}))
 	if err != nil {
 		return fmt.Errorf("store the settings: %w", err)
 	}
@@ -310,7 +304,7 @@ func (r *run) clusterSettings() (Settings, func(context.Context) error, error) {
 		seen := stored.revision
 		for {
 			changed := r.cache.Changed()
-			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), settingsKey); revision != seen {
+			if _, revision, _ := store.Get[*spec.Blob](r.cache.View(), trust.SettingsKey); revision != seen {
 				// The error is ignored here. The next call of clusterSettings returns it.
 				now, _ := r.readSettings()
 				seen = now.revision

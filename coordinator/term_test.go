@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/fence"
@@ -104,7 +105,8 @@ func TestTermEndsInARunningProcessAndTheNextStartsFromNothing(t *testing.T) {
 	if _, err := first.tokens.Create(t.Context(), "viewer", 0, 0, nil, false); !errors.Is(err, election.ErrNotLeader) {
 		t.Errorf("a token of the old term: %v", err)
 	}
-	if _, err := first.store.Commit(t.Context(), store.Txn{Then: []store.Write{{Key: settingsKey}}}); !errors.Is(err, election.ErrNotLeader) {
+	write := store.Txn{Then: []store.Write{{Key: trust.SettingsKey}}}
+	if _, err := first.store.Commit(t.Context(), write); !errors.Is(err, election.ErrNotLeader) {
 		t.Errorf("a write of the old term: %v", err)
 	}
 

@@ -4,6 +4,7 @@ package rebuild
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -27,15 +28,15 @@ import (
 // Errors returned by CreateDataDir.
 var (
 	ErrNotEmpty = errors.New("is not empty: choose a new directory")
-	// ErrSecretsKey means that the snapshot contains Secrets and no matching key was provided.
-	ErrSecretsKey = errors.New("the snapshot contains Secrets, but not their encryption key")
+	// ErrSecretsKey means that the snapshot contains Secrets or settings, and no matching key was provided.
+	ErrSecretsKey = errors.New("the snapshot contains Secrets or settings, but not their encryption key")
 )
 
 // Options configures CreateDataDir.
 type Options struct {
-	// SecretsKey is the optional path of the encryption key for Secrets.
+	// SecretsKey is the optional path of the encryption key for Secrets and settings.
 	SecretsKey string
-	// WithoutSecrets allows the restore to proceed although Secrets cannot be decrypted.
+	// WithoutSecrets allows the restore to proceed although Secrets and settings cannot be decrypted.
 	WithoutSecrets bool
 	Now            time.Time
 	Log            *slog.Logger
@@ -173,6 +174,9 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o
 		// Events depend on etcd leases, which are not restored. The old leader no longer exists.
 		return false, nil
 	case store.Config:
+		if r.Key == trust.SettingsKey.String() {
+			return true, checkSettings(value.(*spec.Blob), codec.Secrets, o)
+		}
 		// Drop the list of the old coordinators, and the state of any earlier restore.
 		return r.Key != restore.Key.String() && r.Key != "config/coordinators", nil
 	case store.Secrets:
@@ -199,6 +203,24 @@ func restoreRecord(r *snapshot.Record, codec wire.Codec, state *restore.State, o
 		r.Version++
 	}
 	return true, nil
+}
+
+// checkSettings fails if the snapshot has settings that the key can't decrypt, unless the user accepts their loss. The restored
+// coordinator would replace them with its own flags, and might then have no receivers for its alerts.
+func checkSettings(record *spec.Blob, key wire.Sealer, o Options) error {
+	var sealed trust.SealedSettings
+	// If the data is malformed, sealed stays empty and Open returns an error.
+	_ = json.Unmarshal(record.Data, &sealed)
+	_, err := key.Open(trust.SettingsKey.String(), sealed.KeyID, sealed.Sealed)
+	switch {
+	case err == nil || sealed.OnlyDefaults:
+		return nil
+	case o.WithoutSecrets:
+		o.Log.Warn("the cluster's settings are not restored: pass the receivers and the other flags to the coordinator again")
+		return nil
+	}
+	return fmt.Errorf("%w: pass --secrets-key OLD-DATA-DIR/%s, or pass --without-secrets and set the receivers and other flags again (%s: %w)",
+		ErrSecretsKey, trust.SecretKeyFile, trust.SettingsKey, err)
 }
 
 func leaseOf(r *snapshot.Record) (*spec.NodeLease, error) {

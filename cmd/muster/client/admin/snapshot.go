@@ -137,8 +137,10 @@ Pods that are not in the snapshot are stopped.`,
 		},
 	}
 	cmd.Flags().StringVar(&dir, "data-dir", "", "data directory to create; must be new or empty (required)")
-	cmd.Flags().StringVar(&opts.SecretsKey, "secrets-key", "", "secrets.key file of the old coordinator; required if the snapshot has Secrets")
-	cmd.Flags().BoolVar(&opts.WithoutSecrets, "without-secrets", false, "restore without the key; Secrets are unreadable until applied again")
+	cmd.Flags().StringVar(&opts.SecretsKey, "secrets-key", "",
+		"secrets.key file of the old coordinator; required if the snapshot has Secrets or settings, such as receivers")
+	cmd.Flags().BoolVar(&opts.WithoutSecrets, "without-secrets", false,
+		"restore without the key; the settings are lost, and Secrets are unreadable until applied again")
 	return cmd
 }
 
