@@ -89,6 +89,11 @@ func (r *Runner) assignLocked(ref container.PodRef, a *Assignment) *podEntry {
 		r.deps.Log.Error("assignment refused: too many containers",
 			"pod", a.Pod.Key().String(), "containers", len(a.Pod.Spec.AllContainers()), "max", container.MaxContainers)
 		return nil
+	case a.Unreadable != nil && !a.Stop && !a.Pod.Deleting():
+		r.deps.Log.Error("assignment refused: it can't be read", "pod", a.Pod.Key().String(), "err", a.Unreadable)
+		about := spec.ObjectRef{Kind: "Pod", Namespace: a.Pod.Namespace, Name: a.Pod.Name, UID: ref.UID}
+		r.deps.Events.Record(about, spec.EventWarning, "Failed", "The node can't read the pod, so upgrade its agent: "+a.Unreadable.Error())
+		return nil
 	case pe == nil && a.Finished && !a.Stop && !a.Pod.Deleting():
 		// Ignore a finished pod, so that it does not run again. A pod that is being stopped or deleted is not ignored, because
 		// the coordinator waits for its final status.

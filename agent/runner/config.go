@@ -194,6 +194,9 @@ type Assignment struct {
 	StartTime time.Time
 	// Volumes identifies the directories of the pod's PersistentVolumeClaims.
 	Volumes []spec.AssignedVolume
+	// Unreadable is set if the assignment has a value that this agent can't read, such as one from a newer coordinator. Pod and Class
+	// are then incomplete. The runner does not start or change such a pod, but it stops the pod on request.
+	Unreadable error
 }
 
 // Assignments is either the complete list of a node's pods or a change to that list.

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,17 +54,21 @@ func TestRestartPermitsAndReportsAreExchanged(t *testing.T) {
 		}
 		l.send(&agentv1.ConnectResponse{Message: &agentv1.ConnectResponse_RestartPermits{
 			RestartPermits: &agentv1.RestartPermits{Pods: []*agentv1.RestartPermit{
-				{Uid: "u1", ReleaseAfter: durationpb.New(time.Millisecond)},
+				{Uid: "u1", ReleaseAfter: durationpb.New(time.Millisecond)}, {Uid: "u2", ReleaseAfter: durationpb.New(time.Minute)},
 			}},
 		}})
+		synctest.Wait()
+		if len(w.permits) != 2 || len(w.permits[1]) != 1 || w.disconnects != 0 {
+			t.Errorf("got %+v and %d disconnects, want an invalid permit to cost only itself", w.permits, w.disconnects)
+		}
+		l.ended <- errors.New("the coordinator stops")
 		time.Sleep(10 * time.Second)
 		w.mu.Lock()
 		cutOff := w.disconnects
 		links := len(w.links)
-		delivered := len(w.permits)
 		w.mu.Unlock()
-		if cutOff != 1 || links != 2 || delivered != 1 {
-			t.Errorf("%d disconnects, %d sessions, %d permit updates; want an invalid update to end the session", cutOff, links, delivered)
+		if cutOff != 1 || links != 2 {
+			t.Errorf("%d disconnects, %d sessions, want 1 and 2", cutOff, links)
 		}
 		if got := w.restartReports(1); len(got) != 1 || got[0].GetVersion() != 4 {
 			t.Errorf("in the next session: %v, want all reports again", got)

@@ -41,28 +41,30 @@ type networkParts struct {
 	digest uint64
 }
 
-// gather applies one part of a network update, and reports whether it was the last part.
-func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
+// gather applies one part of a network update, and reports whether it was the last part. It leaves out an invalid node
+// or range of probe hosts, and the result dropped names one of them. After the error err, the session must end.
+func (p *networkParts) gather(pb *agentv1.Network) (whole bool, dropped, err error) {
 	switch {
 	case pb.GetFull() && !p.open:
 		p.nodes = map[string]spec.NetworkNode{}
 		p.began = true
 	case !p.began:
-		return false, errors.New("network: an update arrived before the full sync")
+		return false, nil, errors.New("network: an update arrived before the full sync")
 	}
 	p.open = pb.GetMore()
 	p.digest = 0
 	if p.podCIDR, err = prefix("pod_cidr", pb.GetPodCidr()); err != nil {
-		return false, err
+		return false, nil, err
 	}
 	if p.clusterCIDR, err = prefix("cluster_cidr", pb.GetClusterCidr()); err != nil {
-		return false, err
+		return false, nil, err
 	}
 	p.probeHosts = nil
 	for _, text := range pb.GetAllowProbeHosts() {
 		hosts, err := prefix("allow_probe_hosts", text)
 		if err != nil {
-			return false, err
+			dropped = err
+			continue
 		}
 		p.probeHosts = append(p.probeHosts, hosts)
 	}
@@ -72,15 +74,17 @@ func (p *networkParts) gather(pb *agentv1.Network) (whole bool, err error) {
 	for _, node := range pb.GetNodes() {
 		n, err := wire.NetworkNodeFromProto(node)
 		if err != nil {
-			return false, fmt.Errorf("network: node %s: %w", node.GetNode(), err)
+			dropped = fmt.Errorf("network: node %s: %w", node.GetNode(), err)
+			delete(p.nodes, node.GetNode())
+			continue
 		}
 		p.nodes[n.Node] = n
 	}
 	if len(p.nodes) > maxNetworkNodes {
-		return false, fmt.Errorf("network: more than %d nodes", maxNetworkNodes)
+		return false, nil, fmt.Errorf("network: more than %d nodes", maxNetworkNodes)
 	}
 	p.digest = pb.GetDigest()
-	return !p.open, nil
+	return !p.open, dropped, nil
 }
 
 // prefix parses a CIDR. An empty text yields the zero Prefix.

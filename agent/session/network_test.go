@@ -69,19 +69,29 @@ func TestInvalidNetworkUpdateIsRefused(t *testing.T) {
 		"an update before the full sync": {&agentv1.Network{}, "before the full sync"},
 		"invalid pod CIDR":               {&agentv1.Network{Full: true, PodCidr: "x"}, "pod_cidr"},
 		"invalid cluster CIDR":           {&agentv1.Network{Full: true, ClusterCidr: "10.0.0.0"}, "cluster_cidr"},
-		"a node without an address": {
-			&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}}, "node a: address",
-		},
-		"a node without a CIDR": {
-			&agentv1.Network{Full: true, Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "192.0.2.1", PodCidr: "x"}}}, "node a: pod_cidr",
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var p networkParts
-			if _, err := p.gather(tc.n); err == nil || !strings.Contains(err.Error(), tc.says) {
+			if _, _, err := p.gather(tc.n); err == nil || !strings.Contains(err.Error(), tc.says) {
 				t.Errorf("%v, want %q", err, tc.says)
 			}
 		})
+	}
+}
+
+func TestInvalidEntryOfTheNetworkCostsOnlyItself(t *testing.T) {
+	for says, m := range map[string]*agentv1.Network{
+		"node a: address":   {Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "x", PodCidr: "10.77.1.0/24"}}},
+		"node a: pod_cidr":  {Nodes: []*agentv1.NetworkNode{{Node: "a", Address: "192.0.2.1", PodCidr: "x"}}},
+		"allow_probe_hosts": {AllowProbeHosts: []string{"x"}},
+	} {
+		var p networkParts
+		m.Full = true
+		m.Nodes = append(m.Nodes, member("b", "10.77.2.0/24"))
+		whole, dropped, err := p.gather(m)
+		if !whole || err != nil || !strings.Contains(fmt.Sprint(dropped), says) || len(p.network().Nodes) != 1 {
+			t.Errorf("%s: got %+v, %v, %v", says, p.network(), dropped, err)
+		}
 	}
 }
 
@@ -91,10 +101,10 @@ func TestNodesOfTheNetworkAreBounded(t *testing.T) {
 	for i := range maxNetworkNodes {
 		m.Nodes = append(m.Nodes, member(fmt.Sprint(i), "10.0.0.0/24"))
 	}
-	if _, err := p.gather(m); err != nil {
+	if _, _, err := p.gather(m); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.gather(&agentv1.Network{Nodes: []*agentv1.NetworkNode{member("one more", "10.0.0.0/24")}}); err == nil {
+	if _, _, err := p.gather(&agentv1.Network{Nodes: []*agentv1.NetworkNode{member("one more", "10.0.0.0/24")}}); err == nil {
 		t.Error("one node too many was accepted")
 	}
 }

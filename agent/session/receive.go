@@ -1,9 +1,9 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"net/netip"
 	"time"
@@ -76,9 +76,12 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 			set = runner.Assignments{}
 			wake.Notify(o.assigned)
 		case *agentv1.ConnectResponse_Network:
-			whole, err := parts.gather(m.Network)
+			whole, dropped, err := parts.gather(m.Network)
 			if err != nil {
 				return err
+			}
+			if dropped != nil {
+				o.deps.Log.Warn("an invalid entry of the network is dropped", "err", dropped)
 			}
 			if whole && o.cfg.Network != nil {
 				o.cfg.Network(parts.network())
@@ -103,7 +106,7 @@ func (o *connection) receive(ctx context.Context, synced chan struct{}, watchdog
 		case *agentv1.ConnectResponse_RestartPermits:
 			permits, err := wire.RestartPermitsFromProto(m.RestartPermits)
 			if err != nil {
-				return fmt.Errorf("restart permits: %w", err)
+				o.deps.Log.Warn("an invalid restart permit is dropped", "err", err)
 			}
 			o.deps.Pods.SetRestartPermits(permits)
 		case *agentv1.ConnectResponse_StandbyImages:
@@ -149,19 +152,23 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 		delete(o.received.pods, gone.GetUid())
 	}
 	for _, a := range pb.GetAssignments() {
-		pod, err := assignedPod(a, known)
-		if err != nil {
-			return fmt.Errorf("assignment of pod %s: %w", a.GetPod().GetMeta().GetName(), err)
+		pod, podErr := assignedPod(a, known)
+		if pod == nil {
+			return errors.New("an assignment has neither the pod nor a digest from Hello")
 		}
 		o.received.pods[pod.UID] = receivedPod{a.GetPodDigest(), pod}
-		class, err := wire.FailoverClassFromProto(a.GetClass())
-		if err != nil {
-			return fmt.Errorf("assignment of pod %s: %w", pod.Key(), err)
+		if podErr != nil {
+			// Don't offer this pod's digest to the next session, which would take the pod for valid.
+			delete(o.received.pods, pod.UID)
+		}
+		class, classErr := wire.FailoverClassFromProto(a.GetClass())
+		if classErr != nil {
+			class = spec.Fenced
 		}
 		set.Assigned = append(set.Assigned, runner.Assignment{
 			Pod: pod, Epoch: a.GetEpoch(), Class: class, Stop: a.GetStop(), StopReason: wire.Text(a.GetStopReason()), Restarts: a.GetRestarts(),
 			LimitRestarts: a.GetLimitRestarts(), Finished: a.GetFinished(), MayHaveStarted: a.GetMayHaveStarted(), Failover: a.GetFailover(),
-			Restored: a.GetRestored(), Volumes: wire.AssignedVolumesFromProto(a.GetVolumes()),
+			Restored: a.GetRestored(), Volumes: wire.AssignedVolumesFromProto(a.GetVolumes()), Unreadable: cmp.Or(podErr, classErr),
 		})
 		if start := a.GetStartTime(); start != nil {
 			set.Assigned[len(set.Assigned)-1].StartTime = start.AsTime()
@@ -183,14 +190,17 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 	return nil
 }
 
+// assignedPod returns the pod of an assignment, or nil if the assignment has only an unknown digest. If the pod has a value that this
+// agent can't read, the result is an error and a pod without that value.
 func assignedPod(a *agentv1.Assignment, known map[uint64]*spec.Pod) (*spec.Pod, error) {
-	if a.GetPod() != nil {
-		return wire.PodFromProto(a.GetPod())
+	if a.GetPod() == nil {
+		return known[a.GetPodDigest()], nil
 	}
-	if pod := known[a.GetPodDigest()]; pod != nil {
-		return pod, nil
+	pod, err := wire.PodFromProto(a.GetPod())
+	if err != nil {
+		pod, _ = wire.PodFromProto(wire.WithoutUnknownEnums(a.GetPod()))
 	}
-	return nil, errors.New("it has neither the pod nor a digest from Hello")
+	return pod, err
 }
 
 // mergeServices adds the Services from one message to the update u. An update may be split into several messages. The agent

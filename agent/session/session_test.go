@@ -677,8 +677,7 @@ func TestSecondFullSyncEndsSession(t *testing.T) {
 }
 
 func TestShortSessionsBackOff(t *testing.T) {
-	bad := assignment(pod("a"), 1, 1)
-	bad.Class = 99
+	bad := &agentv1.Assignment{PodDigest: 99}
 	for name, opening := range map[string]func(l *link) error{
 		"after welcome": func(l *link) error {
 			l.welcome()

@@ -33,6 +33,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -72,6 +73,8 @@ type Checks struct {
 	woken, transitioned chan struct{}
 	// scraping is a semaphore for compressedMetrics.
 	scraping chan struct{}
+	// invalid limits the rate of log lines about invalid reports.
+	invalid telemetry.LineLimiter
 	// live passes each new probe attempt to the callers of Tail.
 	live feed.Feed[verdict.TargetID, check.Result]
 	// backlog writes the changed records of targets to the store. It also writes the list of gaps (times in which no coordinator ran).

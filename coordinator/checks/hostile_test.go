@@ -24,9 +24,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -203,9 +201,7 @@ func FuzzReportsAreRefusedOrSafeForAllReaders(fuzz *testing.F) {
 				if calls[node] == nil {
 					calls[node] = f.openAndGreet(node)
 				}
-				if err := calls[node].send(hostileRequest(random)); status.Code(err) == codes.InvalidArgument {
-					delete(calls, node)
-				} else if err != nil {
+				if err := calls[node].send(hostileRequest(random)); err != nil {
 					t.Fatal(err)
 				}
 				f.readEverything()

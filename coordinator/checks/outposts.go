@@ -74,7 +74,7 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 	if hello.GetOutpost() == nil || proto.Size(hello) > maxHello {
 		return status.Errorf(codes.InvalidArgument, "outpost: required in the first message, with at most %d bytes", maxHello)
 	}
-	given, err := wire.NodeInfoFromProto(hello.GetOutpost())
+	given, err := wire.Tolerant(wire.NodeInfoFromProto)(hello.GetOutpost())
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "outpost: %v", err)
 	}

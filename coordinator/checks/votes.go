@@ -204,7 +204,10 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 		received := c.deps.Clock.Read()
 		reports, trials, err := wire.VoteRequestFromProto(message, received.Wall)
 		if err != nil {
-			return status.Errorf(codes.InvalidArgument, "%v", err)
+			// Keep the stream. The node's other votes depend on it, and the next stream would begin with the same report.
+			c.invalid.Write(func(leftOut int) {
+				c.deps.Log.Warn("an invalid report is dropped", "node", stream.node, "left_out", leftOut, "err", err)
+			})
 		}
 		// Messages of outposts (agents that only probe checks) are rate-limited. Sleep only if this message has come before restUntil. Sleeping
 		// after every message would wake this goroutine twice as often.
@@ -237,7 +240,7 @@ func (c *Checks) receive(call agentv1.VoterService_VoteServer, stream *stream, r
 			}
 		})
 		if role == identity.RoleOutpost {
-			restUntil = time.Now().Add(messagePause + time.Duration(len(reports))*reportPause)
+			restUntil = time.Now().Add(messagePause + time.Duration(min(len(message.GetReports()), wire.MaxVoteReports))*reportPause)
 		}
 	}
 }

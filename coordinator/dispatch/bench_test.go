@@ -41,9 +41,7 @@ func BenchmarkTakeUsage(b *testing.B) {
 		if err := proto.Unmarshal(text, pb); err != nil {
 			b.Fatal(err)
 		}
-		if err := d.handleUsage(s, pb); err != nil {
-			b.Fatal(err)
-		}
+		d.handleUsage(s, pb)
 	}
 }
 
@@ -90,9 +88,7 @@ func BenchmarkTakeResults(b *testing.B) {
 				if err := proto.Unmarshal(text, pb); err != nil {
 					b.Fatal(err)
 				}
-				if err := d.handleResults(sessions[rand.IntN(nodes)], pb); err != nil {
-					b.Fatal(err)
-				}
+				d.handleResults(sessions[rand.IntN(nodes)], pb)
 			}
 			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*size), "ns/result")
 		})

@@ -47,6 +47,7 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -144,6 +145,8 @@ type Dispatch struct {
 	cfg      Config
 	deps     Deps
 	requests *requestTable
+	// invalid limits the rate of log lines about invalid reports.
+	invalid telemetry.LineLimiter
 	// origin is a hash of the cluster ID, the version and the restore generation. It is mixed into the digests with which an
 	// agent says what it already has. The same revision or route can mean something else in another cluster, in another version
 	// or after a restore. The digests must differ in these cases.

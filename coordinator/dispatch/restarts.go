@@ -3,9 +3,6 @@ package dispatch
 import (
 	"slices"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -40,13 +37,10 @@ func (d *Dispatch) sendRestartPermits(stream connectStream, s *session, v *store
 }
 
 // handleRestarts passes an agent's reports about liveness restarts to the restart limiter, unless a newer session has replaced s.
-func (d *Dispatch) handleRestarts(s *session, pb *agentv1.RestartBatch) error {
+func (d *Dispatch) handleRestarts(s *session, pb *agentv1.RestartBatch) {
 	reports, err := wire.RestartReportsFromProto(pb)
-	if err != nil {
-		return status.Errorf(codes.InvalidArgument, "restarts: %v", err)
-	}
+	d.logInvalid(s, "restarts", err)
 	if d.session(s.node, s.number) == s {
 		d.deps.Restarts.Observe(s.node, reports)
 	}
-	return nil
 }

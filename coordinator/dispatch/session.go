@@ -203,7 +203,11 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 	if _, err := d.deps.Authority.Caller(ctx); err != nil { // the certificate may have been revoked while the session was opening
 		return err
 	}
-	if err := d.storeNodeInfo(ctx, s.node, hello.GetInfo()); err != nil {
+	info, err := nodeInfo(hello.GetInfo())
+	if err != nil {
+		return status.Errorf(codes.InvalidArgument, "hello.info: %v", err)
+	}
+	if err := d.Register(ctx, s.node, info); err != nil {
 		return err
 	}
 	ask := false
@@ -346,15 +350,25 @@ func remote(ctx context.Context) string {
 	return ""
 }
 
-// storeNodeInfo writes the node info that an agent reports, if it has changed.
-func (d *Dispatch) storeNodeInfo(ctx context.Context, node string, pb *musterv1.NodeInfo) error {
-	info, err := wire.NodeInfoFromProto(pb)
+// nodeInfo converts the node info that an agent reports.
+func nodeInfo(pb *musterv1.NodeInfo) (*spec.NodeInfo, error) {
+	info, err := wire.Tolerant(wire.NodeInfoFromProto)(pb)
 	if err != nil {
-		return status.Errorf(codes.InvalidArgument, "hello.info: %v", err)
+		return nil, err
 	}
 	// Ignore what the agent claims here. Only its certificate decides whether it is an outpost (an agent that only probes checks).
 	info.Outpost = false
-	return d.Register(ctx, node, info)
+	return info, nil
+}
+
+// handleInfo stores a change of the node info. If the new info is invalid, the stored one stays.
+func (d *Dispatch) handleInfo(s *session, pb *musterv1.NodeInfo) error {
+	info, err := nodeInfo(pb)
+	if err != nil {
+		d.logInvalid(s, "info", err)
+		return nil
+	}
+	return d.Register(s.ctx, s.node, info)
 }
 
 // Register stores a node's info if it has changed. For a new node, it also creates the Node object. If the stored info was restored from a
@@ -448,19 +462,21 @@ func (d *Dispatch) receive(stream connectStream, s *session) error {
 		case *agentv1.ConnectRequest_Statuses:
 			err = d.handleStatuses(s, m.Statuses)
 		case *agentv1.ConnectRequest_Results:
-			err = d.handleResults(s, m.Results)
+			d.handleResults(s, m.Results)
 		case *agentv1.ConnectRequest_Events:
 			err = d.handleEvents(s, m.Events)
 		case *agentv1.ConnectRequest_Restarts:
-			err = d.handleRestarts(s, m.Restarts)
+			d.handleRestarts(s, m.Restarts)
 		case *agentv1.ConnectRequest_Info:
-			err = d.storeNodeInfo(s.ctx, s.node, m.Info)
+			err = d.handleInfo(s, m.Info)
 		case *agentv1.ConnectRequest_Usage:
-			err = d.handleUsage(s, m.Usage)
+			d.handleUsage(s, m.Usage)
 		case *agentv1.ConnectRequest_Bye:
 			d.deps.Leases.Bye(s.node, s.number, min(m.Bye.GetRestart().AsDuration(), 10*time.Minute))
+		case nil:
+			d.logInvalid(s, "message", errUnknownMessage)
 		default:
-			err = status.Error(codes.InvalidArgument, "unknown message, or a second Hello")
+			err = status.Error(codes.InvalidArgument, "hello and local_pods are allowed only at the start of a session")
 		}
 		if err != nil {
 			return err
@@ -470,11 +486,9 @@ func (d *Dispatch) receive(stream connectStream, s *session) error {
 
 // handleResults records a batch of probe results. Each result identifies its probe by a number. Results with an unknown number
 // belong to removed pods and are dropped.
-func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
+func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) {
 	batch, err := wire.ResultsFromProto(pb)
-	if err != nil {
-		return status.Errorf(codes.InvalidArgument, "results: %v", err)
-	}
+	d.logInvalid(s, "results", err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d.deps.Probes.Observe(func(yield func(probes.Handle, *spec.Attempt) bool) {
@@ -492,12 +506,11 @@ func (d *Dispatch) handleResults(s *session, pb *agentv1.ResultBatch) error {
 			d.deps.Probes.SetVerdict(of.probes[at], &batch.Changes[i].State)
 		}
 	}
-	for i, number := range pb.GetUnchanged() {
+	for i, number := range batch.Unchanged {
 		if of, at := s.handles.find(number, nil); of != nil {
-			d.deps.Probes.SetRunLength(of.probes[at], pb.GetRunLength()[i])
+			d.deps.Probes.SetRunLength(of.probes[at], batch.RunLengths[i])
 		}
 	}
-	return nil
 }
 
 const maxEvents = 500
@@ -507,9 +520,10 @@ func (d *Dispatch) handleEvents(s *session, pb *agentv1.EventBatch) error {
 		return status.Errorf(codes.InvalidArgument, "events: %d, at most %d", n, maxEvents)
 	}
 	for _, e := range pb.GetEvents() {
-		event, err := wire.EventFromProto(e)
+		event, err := wire.Tolerant(wire.EventFromProto)(e)
 		if err != nil {
-			return status.Errorf(codes.InvalidArgument, "events: %v", err)
+			d.logInvalid(s, "events", err)
+			continue
 		}
 		event.Source, event.Node = "agent", s.node
 		v := d.deps.Cache.View()
@@ -589,9 +603,7 @@ func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
 			d.deps.Suspected(node, r.GetSuspect())
 		}
 		if r.GetResults() != nil {
-			if err := d.handleResults(s, r.GetResults()); err != nil {
-				return err
-			}
+			d.handleResults(s, r.GetResults())
 		}
 	}
 }

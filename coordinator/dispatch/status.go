@@ -135,9 +135,12 @@ func (d *Dispatch) handleStatuses(s *session, batch *agentv1.StatusBatch) error 
 	ack := &agentv1.StatusAck{}
 	var notYours []*spec.ReportedStatus
 	for _, pb := range batch.GetStatuses() {
-		report, err := wire.ReportedStatusFromProto(pb)
+		report, err := wire.Tolerant(wire.ReportedStatusFromProto)(pb)
 		if err != nil {
-			return status.Errorf(codes.InvalidArgument, "statuses: %v", err)
+			d.logInvalid(s, "statuses", err)
+			// The pod may still have processes on the node, so an old binding of it must stay.
+			delete(s.unreportedOldBindings, bindingID{pb.GetUid(), pb.GetEpoch()})
+			continue
 		}
 		name, ok := d.nameOf(report.UID)
 		p := pendingStatus{name: name, report: report, from: s}

@@ -3,9 +3,6 @@ package dispatch
 import (
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/musterhq/muster/coordinator/results/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -13,10 +10,11 @@ import (
 )
 
 // handleUsage records an agent's report of resource usage. It ignores the containers of pods that have been removed.
-func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
+func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) {
 	u, containers, err := wire.UsageBatchFromProto(pb, time.Now())
 	if err != nil {
-		return status.Errorf(codes.InvalidArgument, "usage: %v", err)
+		d.logInvalid(s, "usage", err)
+		return
 	}
 	r := &usage.Report{
 		Session: s.number, At: u.At, Window: u.Window, Machine: u.Machine, Agent: u.Agent, Supervisors: u.Supervisors, Probes: u.Probes,
@@ -35,5 +33,4 @@ func (d *Dispatch) handleUsage(s *session, pb *agentv1.UsageBatch) error {
 	if d.sessions[s.node] == s { // ignore reports from closed sessions
 		d.deps.Usage.Put(s.node, r)
 	}
-	return nil
 }

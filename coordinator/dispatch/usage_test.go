@@ -4,10 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/durationpb"
-
 	"github.com/musterhq/muster/coordinator/results/usage"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -58,16 +54,4 @@ func TestUsageIsKeptByPodUntilSessionEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.waitForUsage("after the end of the session", func(r *usage.Report) bool { return r == nil })
-}
-
-func TestInvalidUsageEndsSession(t *testing.T) {
-	w := serve(t)
-	a := w.connect(1)
-	a.open()
-	a.send(&agentv1.ConnectRequest{
-		Message: &agentv1.ConnectRequest_Usage{Usage: &agentv1.UsageBatch{Age: durationpb.New(0), Handle: []uint32{1}}},
-	})
-	if _, err := a.stream.Recv(); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("got %v, want InvalidArgument", err)
-	}
 }

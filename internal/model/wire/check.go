@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -52,7 +53,7 @@ func encodeCheckHandler(h spec.CheckHandler) musterv1.CheckHandler {
 // dropped, because no check that this build accepts can need them.
 func decodeCheckHandlers(pbs []musterv1.CheckHandler) (handlers []spec.CheckHandler) {
 	for _, pb := range pbs {
-		if pb.Descriptor().Values().ByNumber(pb.Number()) != nil {
+		if isKnown(pb) {
 			handlers = append(handlers, spec.CheckHandler(Text(pb)))
 		}
 	}
@@ -66,7 +67,9 @@ func VoteRequestToProto(reports, trials []check.VoteReport, now time.Time) *agen
 	return &agentv1.VoteRequest{SendTime: timestamppb.New(now), Reports: enc.voteReports(reports), Trials: enc.voteReports(trials)}
 }
 
-// VoteRequestFromProto is the inverse of VoteRequestToProto. It returns an error for a report that contradicts itself.
+// VoteRequestFromProto is the inverse of VoteRequestToProto. It leaves out each report that contradicts itself, and a list that is too
+// long. err then names the first such fault, and the results still have all other reports. parseVoteReport has the rules for
+// unknown values.
 //
 // The reports contain times from the node's clock, which may be wrong. Wrong times would distort a target's
 // verdict or uptime, so the function converts them to the coordinator's clock. The parameter now is the
@@ -77,14 +80,16 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 		if len(pbs) > MaxVoteReports {
 			return nil, fmt.Errorf("%s: %d, at most %d", field, len(pbs), MaxVoteReports)
 		}
-		out := make([]check.VoteReport, len(pbs))
+		out := make([]check.VoteReport, 0, len(pbs))
+		var invalid error
 		for i, pb := range pbs {
-			r, err := parse(pb, dec.voteReport)
+			r, err := parseVoteReport(pb)
 			if err == nil {
 				err = validateReport(r, field == "trials")
 			}
 			if err != nil {
-				return nil, fmt.Errorf("%s[%d].%w", field, i, err)
+				invalid = cmp.Or(invalid, fmt.Errorf("%s[%d].%w", field, i, err))
+				continue
 			}
 			if r.Path != nil {
 				r.Path.Time = shift(r.Path.Time)
@@ -92,15 +97,13 @@ func VoteRequestFromProto(pb *agentv1.VoteRequest, now time.Time) (reports, tria
 				r.Since = shift(r.Since)
 				r.Attempt.Time = shift(r.Attempt.Time)
 			}
-			out[i] = r
+			out = append(out, r)
 		}
-		return out, nil
+		return out, invalid
 	}
-	if reports, err = convert("reports", pb.GetReports()); err != nil {
-		return nil, nil, err
-	}
-	trials, err = convert("trials", pb.GetTrials())
-	return reports, trials, err
+	reports, reportsErr := convert("reports", pb.GetReports())
+	trials, trialsErr := convert("trials", pb.GetTrials())
+	return reports, trials, cmp.Or(reportsErr, trialsErr)
 }
 
 // validateReport rejects a report that a correct agent never sends.
@@ -122,8 +125,6 @@ func validateReport(r check.VoteReport, isTrial bool) error {
 		return errors.New("attempt: must not contain control characters")
 	case a.Outcome == spec.OutcomeErrored && a.Message == "":
 		return errors.New("attempt.message: required for an errored attempt")
-	case !explains(a.Reason, a.Outcome):
-		return fmt.Errorf("attempt.reason: %q contradicts the outcome %s", a.Reason, a.Outcome)
 	case a.FailureRatio < 0 || a.FailureRatio > 1 || math.IsNaN(a.FailureRatio):
 		return errors.New("attempt.failure_ratio: must be between 0 and 1")
 	case a.Duration < 0:
@@ -164,8 +165,6 @@ func isAddress(text string) bool {
 // explains reports whether an attempt with this outcome can have the reason.
 func explains(reason check.Reason, outcome spec.Outcome) bool {
 	switch reason {
-	case "":
-		return outcome == spec.OutcomeSuccess || outcome == spec.OutcomeErrored
 	case check.ReasonDenied:
 		return outcome == spec.OutcomeErrored
 	case check.ReasonPartial, check.ReasonDependency, check.ReasonErrored, check.ReasonNoNodes, check.ReasonUnconfirmed,

@@ -57,11 +57,6 @@ func TestReportsThatContradictThemselvesAreRejected(t *testing.T) {
 		want    string
 	}{
 		{check.Attempt{Outcome: spec.OutcomeErrored}, "attempt.message"},
-		{check.Attempt{Outcome: spec.OutcomeInconclusive}, "attempt.reason"},
-		{check.Attempt{Outcome: spec.OutcomeFailure}, "attempt.reason"},
-		{check.Attempt{Outcome: spec.OutcomeFailure, Reason: check.ReasonDenied}, "attempt.reason"},
-		{check.Attempt{Outcome: spec.OutcomeWarning, Reason: check.ReasonDependency}, "attempt.reason"},
-		{check.Attempt{Outcome: spec.OutcomeSuccess, Reason: check.ReasonTimeout}, "attempt.reason"},
 		{check.Attempt{Outcome: spec.OutcomeSuccess, Message: "two\nlines"}, "control characters"},
 		{check.Attempt{Outcome: spec.OutcomeSuccess, Duration: -1}, "attempt.duration"},
 		{check.Attempt{Outcome: spec.OutcomeSuccess}, "since"},

@@ -43,12 +43,13 @@ func NewRecord[T any, M proto.Message](family string, toProto func(T) M, fromPro
 	}
 }
 
-// internalRecords lists the record types that only muster itself writes. Users cannot create them.
+// internalRecords lists the record types that only muster itself writes. Users cannot create them. The records with the reports of
+// agents may have unknown enum values, because a follower must keep running when a newer leader stores a new reason.
 var internalRecords = []Record{
-	NewRecord("podstatus", ReportedStatusToProto, ReportedStatusFromProto),
-	NewRecord("probes", enc.probeRecord, parseWith(dec.probeRecord)),
+	NewRecord("podstatus", ReportedStatusToProto, Tolerant(ReportedStatusFromProto)),
+	NewRecord("probes", enc.probeRecord, storedProbeRecord),
 	NewRecord("bindings", enc.binding, parseWith(dec.binding)),
-	NewRecord("nodeinfo", NodeInfoToProto, NodeInfoFromProto),
+	NewRecord("nodeinfo", NodeInfoToProto, Tolerant(NodeInfoFromProto)),
 	NewRecord("nodestatus", NodeStatusToProto, NodeStatusFromProto),
 	NewRecord("nodelease", NodeLeaseToProto, NodeLeaseFromProto),
 	NewRecord("nodenetwork", nodeNetworkToProto, nodeNetworkFromProto),
@@ -67,7 +68,7 @@ var internalRecords = []Record{
 	NewRecord("jobstate", enc.jobStatus, parseWith(dec.jobStatus)),
 	NewRecord("cronjobstate", enc.cronJobStatus, parseWith(dec.cronJobStatus)),
 	NewRecord("volumes", enc.persistentVolume, parseWith(dec.persistentVolume)),
-	NewRecord("checkstate", TargetRecordToProto, TargetRecordFromProto),
+	NewRecord("checkstate", TargetRecordToProto, StoredTargetRecordFromProto),
 	NewRecord("stops", enc.stop, parseWith(dec.stop)),
 	NewRecord("budgetstate", enc.budgetState, parseWith(dec.budgetState)),
 	NewRecord("leader", enc.leadership, parseWith(dec.leadership)),

@@ -164,7 +164,7 @@ func byOrder[E protoEnum, T comparable](allowUnspecified bool, values ...T) (fun
 func (p *parser) checkEnum(e protoreflect.Enum, allowUnspecified bool) {
 	n := e.Number()
 	isMissing := n == 0 && !allowUnspecified
-	if e.Descriptor().Values().ByNumber(n) == nil || isMissing {
+	if !isKnown(e) || isMissing {
 		p.reject(e, fmt.Errorf("unknown %s value %d", e.Descriptor().Name(), n))
 	}
 }

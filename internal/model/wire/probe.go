@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"math"
@@ -133,9 +134,12 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 // ReceivedResults is a validated batch of probe results from an agent. Its attempts are decoded on demand to avoid allocations.
 type ReceivedResults struct {
 	Changes []HandleState
-	Dropped uint64
+	// Unchanged and RunLengths are as in Results. They have the same length.
+	Unchanged  []uint32
+	RunLengths []int32
+	Dropped    uint64
 
-	pb   *agentv1.ResultBatch
+	pb   *agentv1.ResultBatch // nil if the columns of the attempts are invalid
 	base time.Time
 }
 
@@ -161,15 +165,23 @@ var outcomeTable = sync.OnceValue(func() *[256]unpackedOutcome {
 	return &table
 })
 
-// Attempts yields each attempt in the batch, with the number that identifies its probe within the session. The *Attempt is valid
-// only until the next iteration.
+func isValidOutcome(table *[256]unpackedOutcome, packed uint32) bool {
+	return packed < uint32(len(table)) && table[packed].outcome != 0
+}
+
+// Attempts yields each valid attempt in the batch, with the number that identifies its probe within the session. The *Attempt is
+// valid only until the next iteration.
 func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	return func(yield func(uint32, *spec.Attempt) bool) {
 		pb := r.pb
 		table := outcomeTable()
 		var a spec.Attempt
 		for i, handle := range pb.GetHandle() {
-			c := table[pb.GetOutcome()[i]]
+			packed := pb.GetOutcome()[i]
+			if !isValidOutcome(table, packed) {
+				continue
+			}
+			c := table[packed]
 			a.Start = r.base.Add(time.Duration(min(pb.GetStartUs()[i], math.MaxInt64/1000)) * time.Microsecond)
 			a.Outcome = c.outcome
 			a.Result = c.result
@@ -182,10 +194,20 @@ func (r *ReceivedResults) Attempts() iter.Seq2[uint32, *spec.Attempt] {
 	}
 }
 
-// ResultsFromProto is the inverse of ResultsToProto. It returns an error if pb's parallel lists differ in length or exceed
-// MaxResults, or if an outcome is unknown. The result shares memory with pb.
+// ResultsFromProto is the inverse of ResultsToProto. The result is never nil, and shares memory with pb. It lacks each attempt with an
+// unknown outcome, each invalid change, and the lists that differ in length or exceed MaxResults. The error names the first such fault.
 func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
-	p := &parser{}
+	out := &ReceivedResults{Dropped: pb.GetDropped()}
+	if results, changes := len(pb.GetHandle()), len(pb.GetChanges()); results > MaxResults || changes > MaxResults {
+		return out, fmt.Errorf("%d results and %d changes, at most %d each", results, changes, MaxResults)
+	}
+	attemptsErr := out.readAttempts(pb)
+	changesErr := out.readChanges(pb.GetChanges())
+	runLengthsErr := out.readRunLengths(pb)
+	return out, cmp.Or(attemptsErr, changesErr, runLengthsErr)
+}
+
+func (r *ReceivedResults) readAttempts(pb *agentv1.ResultBatch) error {
 	n := len(pb.GetHandle())
 	for _, column := range []struct {
 		name string
@@ -195,29 +217,58 @@ func ResultsFromProto(pb *agentv1.ResultBatch) (*ReceivedResults, error) {
 		{"cpu_us", len(pb.GetCpuUs())}, {"lag_us", len(pb.GetLagUs())},
 	} {
 		if column.len != n {
-			return nil, fmt.Errorf("%s: %d entries, handle has %d", column.name, column.len, n)
+			return fmt.Errorf("%s: %d entries, handle has %d", column.name, column.len, n)
 		}
 	}
-	if n > MaxResults || len(pb.GetChanges()) > MaxResults {
-		return nil, fmt.Errorf("%d results and %d changes, at most %d each", n, len(pb.GetChanges()), MaxResults)
+	p := &parser{}
+	r.base = decodeTime(p, pb.GetBase())
+	if err := p.err(pb); err != nil {
+		return err
 	}
-	if runs, unchanged := len(pb.GetRunLength()), len(pb.GetUnchanged()); runs != unchanged {
-		return nil, fmt.Errorf("run_length: %d entries, unchanged has %d", runs, unchanged)
-	}
+	r.pb = pb
 	table := outcomeTable()
-	for _, o := range pb.GetOutcome() {
-		if o >= uint32(len(table)) || table[o].outcome == 0 {
-			_, err := parseEnum(o, unpackOutcome)
-			return nil, fmt.Errorf("outcome: %w", err)
+	for _, packed := range pb.GetOutcome() {
+		if !isValidOutcome(table, packed) {
+			_, err := parseEnum(packed, unpackOutcome)
+			return fmt.Errorf("outcome: %w", err)
 		}
 	}
-	out := &ReceivedResults{Dropped: pb.GetDropped(), pb: pb, base: decodeTime(p, pb.GetBase())}
-	for i, c := range pb.GetChanges() {
-		state, err := parse(c, dec.probeChange)
+	return nil
+}
+
+func (r *ReceivedResults) readChanges(pbs []*agentv1.ProbeChange) (invalid error) {
+	for i, pb := range pbs {
+		state, err := parse(pb, dec.probeChange)
 		if err != nil {
-			return nil, fmt.Errorf("changes[%d].%w", i, err)
+			state, err = parse(withKnownAttempts(pb), dec.probeChange)
 		}
-		out.Changes = append(out.Changes, HandleState{Handle: c.GetHandle(), State: state})
+		if err != nil {
+			invalid = cmp.Or(invalid, fmt.Errorf("changes[%d].%w", i, err))
+			continue
+		}
+		r.Changes = append(r.Changes, HandleState{Handle: pb.GetHandle(), State: state})
 	}
-	return out, p.err(pb)
+	return invalid
+}
+
+// withKnownAttempts returns a copy of a change without unknown enum values and invalid attempts. The verdict counts without them.
+func withKnownAttempts(pb *agentv1.ProbeChange) *agentv1.ProbeChange {
+	known := WithoutUnknownEnums(pb)
+	if isInvalidAttempt(known.GetCause()) {
+		known.Cause = nil
+	}
+	if isInvalidAttempt(known.GetLast()) {
+		known.Last = nil
+	}
+	return known
+}
+
+func isInvalidAttempt(pb *musterv1.ProbeAttempt) bool { return isInvalid(pb, dec.attempt) }
+
+func (r *ReceivedResults) readRunLengths(pb *agentv1.ResultBatch) error {
+	if runs, unchanged := len(pb.GetRunLength()), len(pb.GetUnchanged()); runs != unchanged {
+		return fmt.Errorf("run_length: %d entries, unchanged has %d", runs, unchanged)
+	}
+	r.Unchanged, r.RunLengths = pb.GetUnchanged(), pb.GetRunLength()
+	return nil
 }

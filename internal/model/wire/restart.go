@@ -20,8 +20,8 @@ func RestartPermitsToProto(all []spec.RestartPermit) *agentv1.RestartPermits {
 }
 
 // RestartPermitsFromProto is the inverse of RestartPermitsToProto. It returns an error if there are more than MaxRestartBatch
-// entries, or if ReleaseAfter is out of range.
-func RestartPermitsFromProto(pb *agentv1.RestartPermits) ([]spec.RestartPermit, error) {
+// entries. It leaves out each entry whose ReleaseAfter is out of range, and returns the others together with an error.
+func RestartPermitsFromProto(pb *agentv1.RestartPermits) (_ []spec.RestartPermit, invalid error) {
 	if n := len(pb.GetPods()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("pods: %d, at most %d", n, MaxRestartBatch)
 	}
@@ -29,13 +29,14 @@ func RestartPermitsFromProto(pb *agentv1.RestartPermits) ([]spec.RestartPermit, 
 	for _, g := range pb.GetPods() {
 		after := g.GetReleaseAfter().AsDuration()
 		if after < time.Second || after > 24*time.Hour {
-			return nil, fmt.Errorf("release_after: %v, must be 1s to 24h", after)
+			invalid = fmt.Errorf("release_after: %v, must be 1s to 24h", after)
+			continue
 		}
 		all = append(all, spec.RestartPermit{
 			UID: g.GetUid(), Epoch: g.GetEpoch(), Allowed: g.GetAllowed(), Version: g.GetVersion(), Limiting: g.GetLimiting(), ReleaseAfter: after,
 		})
 	}
-	return all, nil
+	return all, invalid
 }
 
 // RestartReportsToProto converts an agent's reports about restarts by liveness probes. The coordinator uses the reports to
@@ -54,8 +55,8 @@ func RestartReportsToProto(reports []spec.RestartReport) *agentv1.RestartBatch {
 }
 
 // RestartReportsFromProto is the inverse of RestartReportsToProto. It returns an error if there are more than MaxRestartBatch
-// entries, or if a duration is negative.
-func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, error) {
+// entries. It leaves out each entry with a negative duration, and returns the others together with an error.
+func RestartReportsFromProto(pb *agentv1.RestartBatch) (_ []spec.RestartReport, invalid error) {
 	if n := len(pb.GetReports()); n > MaxRestartBatch {
 		return nil, fmt.Errorf("words: %d, at most %d", n, MaxRestartBatch)
 	}
@@ -68,10 +69,11 @@ func RestartReportsFromProto(pb *agentv1.RestartBatch) ([]spec.RestartReport, er
 			report.Restarted = true
 			report.Ago = w.GetRestartedAgo().AsDuration()
 			if report.Ago < 0 {
-				return nil, fmt.Errorf("restarted_ago: %v, must not be negative", report.Ago)
+				invalid = fmt.Errorf("restarted_ago: %v, must not be negative", report.Ago)
+				continue
 			}
 		}
 		reports = append(reports, report)
 	}
-	return reports, nil
+	return reports, invalid
 }

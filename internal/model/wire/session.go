@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
@@ -113,7 +114,7 @@ func ContainerHistoryToProto(h *spec.ContainerHistory) *agentv1.ContainerHistory
 }
 
 // ContainerHistoryFromProto is the inverse of ContainerHistoryToProto, except that probe IDs lack the pod's UID. It rejects lists that
-// exceed their limits.
+// exceed their limits. It leaves out unknown enum values, and the attempts that it can't read.
 func ContainerHistoryFromProto(pb *agentv1.ContainerHistory) (*spec.ContainerHistory, error) {
 	const maxResults = len(spec.ProbeKinds) * spec.MaxRecordedAttempts
 	if ends, results := len(pb.GetTerminations()), len(pb.GetResults()); ends > spec.MaxTerminationRecords || results > maxResults {
@@ -124,13 +125,17 @@ func ContainerHistoryFromProto(pb *agentv1.ContainerHistory) (*spec.ContainerHis
 			return nil, fmt.Errorf("terminations[%d].attempts: %d, at most %d", i, n, spec.MaxRecordedAttempts)
 		}
 	}
-	h, err := parse(pb, dec.containerHistory)
-	for i, a := range pb.GetResults() {
+	known := WithoutUnknownEnums(pb)
+	for _, end := range known.GetTerminations() {
+		end.Attempts = slices.DeleteFunc(end.Attempts, isInvalidAttempt)
+	}
+	h, err := parse(known, dec.containerHistory)
+	for _, a := range known.GetResults() {
 		var p parser
 		id := spec.ProbeID{Container: a.GetContainer(), Kind: decodeProbeKind(&p, a.GetKind())}
-		h.Results = append(h.Results, spec.ProbeAttempt{ID: id, Attempt: dec.attempt(&p, a)})
-		if err := p.err(a); err != nil {
-			return nil, fmt.Errorf("results[%d].%w", i, err)
+		attempt := dec.attempt(&p, a)
+		if p.invalid == nil {
+			h.Results = append(h.Results, spec.ProbeAttempt{ID: id, Attempt: attempt})
 		}
 	}
 	return h, err

@@ -48,7 +48,6 @@ func TestOversizedContainerHistoryIsRejected(t *testing.T) {
 		"too many termination records":   {Terminations: make([]*agentv1.TerminationRecord, spec.MaxTerminationRecords+1)},
 		"results":                        {Results: many(len(spec.ProbeKinds)*spec.MaxRecordedAttempts + 1)},
 		"too many results in one record": {Terminations: []*agentv1.TerminationRecord{{Attempts: many(spec.MaxRecordedAttempts + 1)}}},
-		"unknown outcome":                {Results: many(1)},
 	} {
 		if got, err := ContainerHistoryFromProto(pb); err == nil {
 			t.Errorf("%s: %+v", name, got)

@@ -2,7 +2,8 @@
 // Results share maps, slices and pointers with their input.
 //
 // The FromProto functions reject input that a plain value cannot represent, such as an unknown enum value or a time out of range. Their
-// errors name the field. Validation of objects is left to internal/model/spec.
+// errors name the field. Validation of objects is left to internal/model/spec. Reports from other versions of muster are read with
+// Tolerant, and a function for a batch returns its valid entries together with the error about an invalid one.
 //
 // Most conversions are generated from the declarations in encode.go and decode.go. To add a field, give it the same name in
 // internal/model and in proto/, and run "make gen". Generation fails if either side lacks the field. The session's batches, such as probe
@@ -76,7 +77,7 @@ var (
 	NodeLeaseFromProto           = parseWith(dec.nodeLease)
 	NodeStatusFromProto          = parseWith(dec.nodeStatus)
 	PathTestFromProto            = parseWith(dec.pathTest)
-	PathReportFromProto          = parseWith(dec.pathReport)
+	PathReportFromProto          = Tolerant(parseWith(dec.pathReport))
 	NoticeFromProto              = parseWith(dec.notice)
 	NoticeStatusFromProto        = parseWith(dec.noticeStatus)
 	PodDisruptionBudgetFromProto = parseWith(dec.budget)
