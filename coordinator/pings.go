@@ -7,6 +7,9 @@ import (
 	"net"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/musterhq/muster/coordinator/api"
 	"github.com/musterhq/muster/coordinator/checks/ping"
 	"github.com/musterhq/muster/coordinator/cluster/election"
@@ -75,6 +78,9 @@ func (r *run) sendPing(ctx context.Context, req *musterv1.PingCheckRequest) erro
 	conn, err := r.peers.Conn(leader.Address)
 	if err == nil {
 		_, err = musterv1.NewCheckServiceClient(conn).PingCheck(ctx, req)
+	}
+	if status.Code(err) == codes.InvalidArgument {
+		r.refusedPings.Write(func(leftOut int) { r.log.Warn("the leader has refused a ping", "left_out", leftOut, "err", err) })
 	}
 	return err
 }

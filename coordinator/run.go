@@ -75,6 +75,8 @@ type run struct {
 	apiListener  *net.TCPListener
 	httpListener net.Listener
 	pingListener net.Listener // nil without Config.PingListen
+	// refusedPings limits the rate of log lines about pings that the leader has refused.
+	refusedPings telemetry.LineLimiter
 	onLoopback   bool
 	host         string     // the advertised host
 	detectedIP   netip.Addr // the advertised IP if it was detected; zero if it was configured
