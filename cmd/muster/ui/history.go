@@ -96,7 +96,7 @@ type tile struct {
 
 // newTiles returns a tile for each of timeRanges.
 func newTiles(pb *musterv1.TargetRecord, now time.Time) (tiles []tile, err error) {
-	record, err := wire.TargetRecordFromProto(cmp.Or(pb, &musterv1.TargetRecord{}))
+	record, err := wire.StoredTargetRecordFromProto(cmp.Or(pb, &musterv1.TargetRecord{}))
 	if err != nil {
 		return nil, err
 	}

@@ -66,7 +66,7 @@ func (s *snapshot) Bar(c *publicCheck) strip {
 	bar.Marks = slices.Repeat([]mark{{Level: unknown}}, barDays)
 	step := s.Time.Sub(s.Young) / barDays
 	for _, t := range c.targets {
-		record, err := wire.TargetRecordFromProto(cmp.Or(t.GetHistory(), &musterv1.TargetRecord{}))
+		record, err := wire.StoredTargetRecordFromProto(cmp.Or(t.GetHistory(), &musterv1.TargetRecord{}))
 		for i := 0; err == nil && i < barDays; i++ {
 			start := s.Young.Add(time.Duration(i) * step)
 			switch part := record.Count(start, start.Add(step)); {

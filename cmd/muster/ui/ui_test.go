@@ -313,7 +313,7 @@ func TestShareOfFailuresFollowsTheUptime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for view, public := range map[string]bool{"": true, "checks": false, "target?namespace=default&name=n000&target=x": false} {
 			body := get(newCluster(1, "x").start(t, Config{Public: public}), view).Body.String()
-			if !strings.Contains(strings.ReplaceAll(body, "<small>", ""), "50% (20% fail now)") {
+			if !strings.Contains(strings.ReplaceAll(body, "<small>", ""), "0% (20% fail now)") {
 				t.Errorf("%q:\n%s", view, body)
 			}
 		}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -41,30 +40,22 @@ func JSONValue(k *kind.Kind, pb proto.Message) any {
 	if err == nil {
 		return value
 	}
-	known := proto.CloneOf(pb)
-	clearUnknownEnums(known.ProtoReflect())
-	value, _ = k.Encode(known)
-	// If one of the cleared enum fields has no default, Encode fails again, and approximation is nil.
+	value, approximationErr := k.Encode(wire.WithoutUnknownEnums(pb))
+	if approximationErr != nil {
+		// One of the unknown values has no default. Show only the metadata, so that a list with this object can still be printed.
+		value, _ = k.Encode(onlyMeta(pb))
+	}
 	approximation, _ := value.(manifest.JSON)
 	return Unreadable{err, approximation}
 }
 
-// clearUnknownEnums clears every enum field whose value this client does not know. It does so in m and in all nested messages.
-func clearUnknownEnums(m protoreflect.Message) {
-	for f, value := range m.Range {
-		switch v := value.Interface().(type) {
-		case protoreflect.EnumNumber:
-			if f.Enum().Values().ByNumber(v) == nil {
-				m.Clear(f)
-			}
-		case protoreflect.Message:
-			clearUnknownEnums(v)
-		case protoreflect.List:
-			for i := 0; f.Message() != nil && i < v.Len(); i++ {
-				clearUnknownEnums(v.Get(i).Message())
-			}
-		}
+// onlyMeta returns a new message of the same type that has only the metadata of pb.
+func onlyMeta(pb proto.Message) proto.Message {
+	bare := pb.ProtoReflect().New()
+	if meta := bare.Descriptor().Fields().ByName("meta"); meta != nil && pb.ProtoReflect().Has(meta) {
+		bare.Set(meta, pb.ProtoReflect().Get(meta))
 	}
+	return bare.Interface()
 }
 
 // TerminatedValue returns the state of a terminated container as "-o json" prints it.
