@@ -10,6 +10,8 @@ import (
 )
 
 const (
+	// steadyAfter is the longest break after which a second spell still counts as a relapse.
+	steadyAfter = 3 * time.Minute
 	// dependencyWait limits how long the alert about a target is delayed while the check that it depends on (dependsOn) is failing. In that
 	// time, an alert about the dependency may begin, and then no alert about the target is needed.
 	dependencyWait = 2 * time.Minute
@@ -259,7 +261,7 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 		}
 		longUnwell = unwell.mostlyBad(wait + extra)
 	}
-	ageUnknown := c.Now.Sub(target.Rewound) < verdict.SteadyAfter
+	ageUnknown := c.Now.Sub(target.Rewound) < steadyAfter
 	waitIsOver := longUnwell || ageUnknown
 	return waitIsOver && own.mostlyBad(min(wait, time.Minute)+extra)
 }
@@ -355,7 +357,7 @@ func (r *targetRule) keepFiringFor(target *verdict.Facts, past badTime) time.Dur
 	}
 	// The target has relapsed. Its next break may be longer than the earlier ones, and must not look like a recovery. The breaks of a
 	// target that is just bad enough for an alert last almost half of its window.
-	limit := max(verdict.SteadyAfter, wait)
+	limit := max(steadyAfter, wait)
 	if past.flapping() {
 		limit = past.window / 2
 	}

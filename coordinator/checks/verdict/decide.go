@@ -14,8 +14,6 @@ const (
 	Grace = time.Minute
 	// partialAfter is how long a vote must fail while others pass before the target is Warning.
 	partialAfter = time.Minute
-	// SteadyAfter is how long a target must be healthy before the waits of its verdict start again.
-	SteadyAfter = 3 * time.Minute
 )
 
 // conclusion is a verdict with its explanation.

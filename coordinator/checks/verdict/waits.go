@@ -12,6 +12,9 @@ const (
 	// waitStep is the unit in which the progress of a wait is stored. Most waits are shorter, and so cause no write. A change of the
 	// leader loses less than one step.
 	waitStep = 10 * time.Second
+	// forgetAfter is how long the condition of a stopwatch must be absent before its total is forgotten. It is as long as the breaks of
+	// a flapping target can be. Otherwise short spells would never change a verdict that needs a wait, and would add no bad time.
+	forgetAfter = windowWaits * minWait / 2
 )
 
 // progress returns what is stored of a wait that has lasted for the given time. Each such wait ends after Grace. The result leaves
@@ -54,7 +57,7 @@ func (t *targetState) resumeWaits(now time.Time) {
 }
 
 // stopwatch adds up the time in which a condition is true. A short break does not reset it, so a flapping target can't restart a wait. It
-// is reset after a break of SteadyAfter.
+// is reset after a break of forgetAfter.
 type stopwatch struct {
 	total   time.Duration
 	running bool
@@ -66,7 +69,7 @@ func (s *stopwatch) update(holds bool, now time.Time) {
 	if !holds && !s.running {
 		return
 	}
-	if elapsed := now.Sub(s.lastRun); elapsed >= SteadyAfter {
+	if elapsed := now.Sub(s.lastRun); elapsed >= forgetAfter {
 		s.total = 0
 	} else if s.running {
 		s.total += elapsed
@@ -77,7 +80,7 @@ func (s *stopwatch) update(holds bool, now time.Time) {
 
 // totalAt returns the total with which the stopwatch would go on at the given time.
 func (s *stopwatch) totalAt(now time.Time) time.Duration {
-	if now.Sub(s.lastRun) >= SteadyAfter {
+	if now.Sub(s.lastRun) >= forgetAfter {
 		return 0
 	}
 	return s.total

@@ -50,7 +50,7 @@ func TestAWaitThatHasEndedIsNotContinuedByTheNextLeader(t *testing.T) {
 		w.run(time.Second)
 	}
 	w.fail(nil)
-	w.run(SteadyAfter + time.Minute)
+	w.run(forgetAfter + time.Minute)
 	if waits := w.stored[idOf("web", 0)].Waits; waits != (check.VerdictWaits{}) {
 		t.Errorf("the store has %+v", waits)
 	}
@@ -74,4 +74,16 @@ func TestTargetsThatWaitForReturningNodesCauseNoWrite(t *testing.T) {
 	if w.table.Take().Targets[idOf("web", 0)] {
 		t.Errorf("the record has changed: %+v", w.table.Record(idOf("web", 0)))
 	}
+}
+
+func TestShortSpellsAddUpToTheWaitOfAVerdictAcrossLongBreaks(t *testing.T) {
+	w := healthyWeb(t)
+	w.apply("web", 1, func(c *check.Check) { c.Spec.Probe.Period = 5 * time.Second })
+	for range 3 {
+		w.fail(nil)
+		w.run(4 * time.Minute)
+		w.failFrom("n1")
+		w.run(55 * time.Second)
+	}
+	w.want("web", check.Warning, check.ReasonPartial)
 }
