@@ -4,7 +4,7 @@
 // Delivery is at least once. Each alert is stored with the state of its deliveries before it is sent, so the next leader loses no
 // notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery fails,
 // the other receivers get an alert, and the heartbeat stops (health.go). Alertmanager needs further steps, so that it passes each alert on
-// to a person (alertmanager.go).
+// to a person (alertmanager.go). A new leader continues the waits for each receiver (takeover.go).
 //
 // The leader's Alerter can't report that there is no leader. So each coordinator runs a second Alerter for the alert NoLeader, also while
 // it does not lead (local.go).

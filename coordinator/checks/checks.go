@@ -3,7 +3,7 @@
 //
 // votes.go serves the agents' streams, outposts.go registers outposts, and trials.go runs single attempts on request. notices.go turns
 // maintenance windows into pauses, and pings.go applies the pings of push checks. watch.go informs watchers, and metrics.go serves
-// Prometheus. clock.go follows the steps of the wall clock.
+// Prometheus through scrape.go. otlp.go exports the same metrics. clock.go follows the steps of the wall clock.
 //
 // Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go stores the latencies. While no verdict
 // changes, only the latencies are written.

@@ -90,7 +90,7 @@ func (j *judge) told(t target, severity string, at time.Duration) bool {
 // requireNamed checks the rules 1 and 3 for a target. One alert may take some minutes to follow another one that has covered the target.
 func (j *judge) requireNamed(t target, needs samples) {
 	limit := t.limit()
-	if j.happens(0, j.length, "", wrongClock) { // it can restart the wait; see docs/limits.md
+	if j.happens(0, j.length, "", wrongClock) { // an older build has no steady time, so its wrong clock can restart the wait
 		limit += t.alertAfter
 	}
 	j.eachTimeAfter(t.simulatedCheck, limit, func(at time.Duration) bool {

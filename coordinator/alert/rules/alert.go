@@ -1,6 +1,10 @@
 // Package rules decides when an alert begins and ends, and writes its texts. docs/alerts.md has the promise that the rules keep.
 //
 // The package has no clock, I/O or goroutines. A rule reads facts and the firing alerts, and notes its changes in an [Evaluation].
+//
+// checks.go and target.go have the rules about targets, badtime.go the measure that they use, and run.go the rule for the runs of jobs.
+// cluster.go, absence.go, network.go and terms.go have the rules about machines, and drain.go their planned work. workload.go and
+// warnings.go have the rules about pods. wait.go has the waits of the rules about machines and pods.
 package rules
 
 import (

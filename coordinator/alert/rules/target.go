@@ -138,8 +138,8 @@ func alertsAreOff(check *check.Check) bool {
 	return check.Spec.NoAlert || check.Annotations[spec.AnnotationAlert] == "false"
 }
 
-// inRecurringWindow reports whether a check is muted only by a maintenance with a schedule. Nobody has asked to end its alerts then.
-// They go on, because they would otherwise end and begin again with each window.
+// inRecurringWindow reports whether a check is muted only by a maintenance with a schedule. Its alerts go on then, because they
+// would otherwise end and begin again with each window.
 func inRecurringWindow(check *check.Check, now time.Time) bool {
 	return now.Before(check.PausedUntil()) && check.PauseRecurs() && !alertsAreOff(check)
 }

@@ -17,7 +17,8 @@
 //
 // After each tick, suspect.go looks for nodes whose own network is broken. read.go describes targets for the API, and facts.go
 // describes them for the alert rules. Those also use badtime.go, which measures how long a target has been bad, and warnings.go.
-// runs.go adds the failed runs of jobs, and takes back an outage that a late ping refutes.
+// runs.go adds the failed runs of jobs, and takes back an outage that a late ping refutes. clock.go moves all times
+// after a step of the clock.
 //
 // The steps share four files, which start no step themselves. target.go and vote.go have the state of a target and of its votes.
 // quorum.go says which votes make a target Down. changes.go collects the work for the caller.
