@@ -2,7 +2,6 @@ package rules
 
 import (
 	"maps"
-	"slices"
 	"strconv"
 	"time"
 
@@ -23,10 +22,9 @@ const (
 const (
 	// transitWait delays the alert about an overdue run. A ping that has reached another coordinator in time may still be on its way.
 	transitWait = 5 * time.Second
-	// A job is unsteady if it has gone Down unsteadyOutages times within unsteadyWindow. Its alert then ends only after jobSteadyTime
-	// without a failure. Otherwise a job that fails and succeeds in turn would cause two messages and several writes for each failure.
-	unsteadyOutages, unsteadyWindow = 3, 10 * time.Minute
-	jobSteadyTime                   = 3 * time.Minute
+	// flappingJobHold is how long a flapping job must have no failure before its alert ends. Otherwise a job that fails and succeeds in
+	// turn would cause two messages and several writes for each failure.
+	flappingJobHold = 3 * time.Minute
 )
 
 // followsRuns reports whether the runs of a job decide about a target's CheckDown. A push check with a wait is judged like a server.
@@ -92,30 +90,13 @@ func (c *checkEvaluation) decideRunEnd(target *verdict.Facts) ending {
 	if fromSnapshot {
 		return end
 	}
+	past := measure(target, verdict.IsDown, c.Now)
+	mayRelapse := past.flapping() && past.spells[0].End < flappingJobHold
 	// A receiver gets only the latest state of an alert. So the alert must not end while a chat still collects its beginning.
-	if c.unsent(target) || isUnsteady(target, c.Now) {
+	if c.unsent(target) || mayRelapse {
 		return ending{}
 	}
 	return end
-}
-
-// isUnsteady reports whether a job has gone Down often, and was last Down less than jobSteadyTime ago.
-func isUnsteady(target *verdict.Facts, now time.Time) bool {
-	var recovery time.Time
-	outages := 0
-	next := target.State
-	for _, state := range slices.Backward(target.Transitions) {
-		if state.Verdict == check.Down && next.Verdict != check.Down {
-			if outages == 0 {
-				recovery = next.Time
-			}
-			if recovery.Sub(next.Time) < unsteadyWindow {
-				outages++
-			}
-		}
-		next = state
-	}
-	return outages >= unsteadyOutages && now.Sub(recovery) < jobSteadyTime
 }
 
 // countRuns writes the failures of each job into its CheckDown. It must run after the alerts have begun and ended. The failures stay
