@@ -106,8 +106,5 @@ func (c *Checks) setTableClock() {
 
 // wallLocked converts a steady time to the table's wall time. The zero time stays zero.
 func (c *Checks) wallLocked(steady time.Time) time.Time {
-	if steady.IsZero() {
-		return steady
-	}
-	return steady.Add(c.clock.Offset)
+	return check.MoveBy(c.clock.Offset)(steady)
 }

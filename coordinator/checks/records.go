@@ -20,7 +20,7 @@ import (
 const (
 	// flapPause is the shortest time between two writes of a target that has had busyTransitions transitions within busyTime.
 	flapPause                 = time.Minute
-	busyTransitions, busyTime = 6, 10 * time.Minute
+	busyTransitions, busyTime = 6, 6 * time.Minute
 	// maxRecordBytes limits the size of a target's stored record; see the function fit. The list of outages is not
 	// included in this limit, and adds at most 20 KiB.
 	maxRecordBytes = 8 << 10
@@ -98,11 +98,7 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	if record == nil {
 		return &store.Write{Key: recordKey(id)}, 0
 	}
-	isBusy := changesOften
-	if record.LastPing != nil {
-		isBusy = verdict.JobAlternates
-	}
-	if isBusy(record, c.deps.Clock.Read().Steady()) {
+	if changesOften(record, c.deps.Clock.Read().Steady()) {
 		rest = flapPause
 	}
 	return &store.Write{Key: recordKey(id), Value: fit(record)}, rest

@@ -10,15 +10,6 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// A job alternates if it has had alternateTransitions transitions within alternateWindow, which is one a minute.
-const alternateTransitions, alternateWindow = 6, 6 * time.Minute
-
-// JobAlternates reports whether the verdict of a push check changes too often to store each change.
-func JobAlternates(record *check.TargetRecord, now time.Time) bool {
-	oldest := len(record.Transitions) - alternateTransitions
-	return oldest >= 0 && now.Sub(record.Transitions[oldest].Time) < alternateWindow
-}
-
 // FailedJobs returns the targets of push checks that have pending failures, whatever their verdict is now.
 func (t *Table) FailedJobs() iter.Seq[*Facts] {
 	return func(yield func(*Facts) bool) {
