@@ -28,8 +28,6 @@ const (
 	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend the results for all targets of a cluster. At the
 	// limit, the agent ends the stream and drops the waiting reports. The next stream sends only each target's current result.
 	maxUnsent = 3 * check.MaxClusterTargets
-	// trialMargin is how much longer than the check's timeout the coordinator waits for the attempt of a trial.
-	trialMargin = 3 * time.Second
 )
 
 // outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
@@ -328,7 +326,7 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 // attemptForTrial makes one attempt. It returns nil if ctx ends, or if the node is too busy to begin the attempt while the coordinator
 // still waits for it. The coordinator then allows new trials, and these must not queue up in front of the node's checks.
 func (v *Voter) attemptForTrial(ctx context.Context, settings *settings, target *check.Target) *check.Attempt {
-	waiting, cancel := context.WithTimeout(ctx, settings.probe.Timeout+trialMargin)
+	waiting, cancel := context.WithTimeout(ctx, settings.probe.Timeout+check.TrialMargin)
 	defer cancel()
 	if !v.acquire(waiting, settings) {
 		return nil

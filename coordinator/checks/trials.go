@@ -22,8 +22,6 @@ const (
 	MaxTrialTargets = 20
 	// maxTrialAttempts limits the attempts that nodes may be working on for trials, also for calls that have ended.
 	maxTrialAttempts = 1000
-	// trialMargin is how much longer than the check's timeout a trial waits for a node's attempts.
-	trialMargin = 3 * time.Second
 	// trialTraceWait is how long a trial waits for the traced network paths after the probe attempts have ended. It is enough for 30 hops that
 	// each need two packets. Try adds a second for each target, because a node starts only one trace a second.
 	trialTraceWait = time.Minute
@@ -74,7 +72,7 @@ func (t *trial) isOver(now time.Time) bool {
 
 // trialWaits returns how long a trial waits for its attempts, and how long it then waits for its paths.
 func trialWaits(chk *check.Check) (attempts, paths time.Duration) {
-	return chk.Spec.Probe.Timeout + trialMargin, trialTraceWait + time.Duration(len(chk.Spec.Targets))*time.Second
+	return chk.Spec.Probe.Timeout + check.TrialMargin, trialTraceWait + time.Duration(len(chk.Spec.Targets))*time.Second
 }
 
 // accept records a node's report. It keeps only the first probe attempt, and the first network path if a trace was requested.

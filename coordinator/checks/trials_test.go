@@ -107,7 +107,7 @@ func TestTrialWaitsForPathsAndSaysWhyOneIsMissing(t *testing.T) {
 	}{
 		"a slow trace":        {true, true, true, 40 * time.Second, 40 * time.Second, ""},
 		"a lost path":         {true, true, true, time.Hour, trialTraceWait + time.Second, silent},
-		"a silent node":       {true, true, false, time.Hour, newCheck().Spec.Probe.Timeout + trialMargin, silent},
+		"a silent node":       {true, true, false, time.Hour, newCheck().Spec.Probe.Timeout + check.TrialMargin, silent},
 		"tracing is off":      {false, true, true, 0, 0, off},
 		"an unrequested path": {true, false, true, 0, 0, ""},
 	} {
@@ -155,7 +155,7 @@ func (f *fixture) interruptTrials(options TryOptions) (attempts int) {
 }
 
 func TestAttemptsOfAnInterruptedTrialCountUntilTheNodeIsDone(t *testing.T) {
-	timeout := newCheck().Spec.Probe.Timeout + trialMargin
+	timeout := newCheck().Spec.Probe.Timeout + check.TrialMargin
 	for name, c := range map[string]struct {
 		trace, responds bool
 		wait            time.Duration

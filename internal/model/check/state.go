@@ -259,3 +259,7 @@ type Status struct {
 	PausedUntil time.Time
 	PausedBy    string
 }
+
+// TrialMargin is how much longer than a check's timeout the coordinator waits for the attempt of a trial, which is a single run on a user's
+// request. An agent drops an attempt that it can't start within that time.
+const TrialMargin = 3 * time.Second
