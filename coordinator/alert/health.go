@@ -25,9 +25,9 @@ const (
 	// The heartbeat (a periodic call to an outside watchdog) must stop if alerts would not reach a person. maxWait is how long a notification
 	// may stay undelivered before the heartbeat stops. maxStuck is how long the rules may go without finishing a run before it stops.
 	maxWait, maxStuck = 3 * time.Minute, 30 * time.Second
-	// minSteadyTerm is how long a term must last before it sends a heartbeat, if the leader changes too often. A shorter term may end
+	// minHeartbeatTerm is how long a term must last before it sends a heartbeat, if the leader changes too often. A shorter term may end
 	// before the nodes have voted, so it does not show that muster watches the targets.
-	minSteadyTerm = time.Minute
+	minHeartbeatTerm = time.Minute
 	// stoppedPause is the time between two tests of whether a stopped heartbeat can continue.
 	stoppedPause = 10 * time.Second
 )
@@ -159,7 +159,7 @@ func (a *Alerter) heartbeatProblem() stopReason {
 	if time.Since(a.evaluated) > maxStuck {
 		return rulesStuck
 	}
-	if a.leaderFlaps && a.now().Sub(a.started) < minSteadyTerm {
+	if a.leaderFlaps && a.now().Sub(a.started) < minHeartbeatTerm {
 		return termTooShort
 	}
 	now := a.now()

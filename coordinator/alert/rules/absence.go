@@ -6,7 +6,7 @@ import (
 )
 
 // Absences is a series of times in which a node or a coordinator was away. It is part of the [Wait] for NodeLost or
-// CoordinatorUnreachable, and so it is forgotten after a break of steadyTime. It is empty while a critical alert or a drain
+// CoordinatorUnreachable, and so it is forgotten after a break of flapHold. It is empty while a critical alert or a drain
 // accounts for the machine.
 //
 // A long series ends in one of two ways. A machine that is away for most of the time is lost. Any other machine only flaps. A new series
@@ -39,7 +39,7 @@ func (c *Cluster) isLost(p problem) bool {
 	// longer than its breaks by a margin.
 	var margin time.Duration
 	if flapping := flappingKey(p.key); c.Firing[flapping] != nil {
-		c.due(problem{key: flapping, hold: steadyTime}) // the warning continues
+		c.due(problem{key: flapping, hold: flapHold}) // the warning continues
 		margin = p.wait
 	}
 	series := &c.waits[p.key].Absences
@@ -86,7 +86,7 @@ func (c *Cluster) judgeAbsences() {
 		if explained || c.Firing[key] != nil || c.facts.Resolution(key, alert) != "" {
 			continue
 		}
-		if c.due(problem{key: key, hold: steadyTime}) {
+		if c.due(problem{key: key, hold: flapHold}) {
 			c.Fire(key, alert)
 		}
 	}

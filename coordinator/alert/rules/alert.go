@@ -4,7 +4,7 @@
 //
 // checks.go and target.go have the rules about targets, badtime.go the measure that they use, and run.go the rule for the runs of jobs.
 // cluster.go, absence.go, network.go and terms.go have the rules about machines, and drain.go their planned work. workload.go and
-// warnings.go have the rules about pods. wait.go has the waits of the rules about machines and pods.
+// pods.go have the rules about pods. wait.go has the waits of the rules about machines and pods.
 package rules
 
 import (
@@ -144,7 +144,7 @@ type Evaluation struct {
 	// Unsent reports whether a receiver that is not failing still waits for the latest state of an alert. It may be nil.
 	Unsent func(Key) bool
 	// Drained has the nodes whose missing votes are planned. A node that was away during its drain stays in it for a while after the drain:
-	// until an alert names the node, or until it has been back for steadyTime. [Cluster.Evaluate] sets it.
+	// until an alert names the node, or until it has been back for flapHold. [Cluster.Evaluate] sets it.
 	Drained map[string]bool
 	// LeaderFlaps is true while the leader changes too often, even if the alert about that is turned off. Package facts sets it.
 	LeaderFlaps bool

@@ -8,9 +8,9 @@ import (
 const (
 	// flappingTerms is the number of unplanned terms within termWindow from which the leader flaps.
 	flappingTerms, termWindow = 4, 10 * time.Minute
-	// steadyTerms is how long there must be no unplanned term before the flapping is over. It is longer than the mean length of the terms
+	// termsHold is how long there must be no unplanned term before the flapping is over. It is longer than the mean length of the terms
 	// that begin the alert, so that a steady rate of takeovers gives only one alert.
-	steadyTerms = 4*time.Minute + 30*time.Second
+	termsHold = 4*time.Minute + 30*time.Second
 	// frequentTerms is the number of terms within termWindow, planned or not, from which a leader expects to be replaced soon.
 	frequentTerms = 3
 	// maxTerms limits Terms.Recent.
@@ -52,7 +52,7 @@ func (t Terms) Begin(leader Coordinator, drains Drains, now time.Time) Terms {
 		}
 	}
 	_, lastUnplanned := next.unplanned()
-	continues := t.Flapping && now.Sub(lastUnplanned) < steadyTerms
+	continues := t.Flapping && now.Sub(lastUnplanned) < termsHold
 
 	leftDrained := len(t.Recent) > 0 && drains.hasCoordinator(t.Leader)
 	next.Recent = append(next.Recent, Term{Start: now, Planned: t.EndsInOrder || leftDrained})
@@ -80,7 +80,7 @@ func (t Terms) Frequent(now time.Time) bool {
 // Flaps reports whether the leader changes too often.
 func (t Terms) Flaps(now time.Time) bool {
 	_, last := t.unplanned()
-	return t.Flapping && now.Sub(last) < steadyTerms
+	return t.Flapping && now.Sub(last) < termsHold
 }
 
 // Summary returns a sentence about a leader that flaps, in lower case.

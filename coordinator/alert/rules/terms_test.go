@@ -17,7 +17,7 @@ func TestTermsFromAClockThatWasAheadKeepTheirDistances(t *testing.T) {
 			terms = terms.Begin(Coordinator{}, nil, now)
 			now = now.Add(term + time.Minute)
 		}
-		if terms.Flapping != want || terms.Flaps(now.Add(steadyTerms)) {
+		if terms.Flapping != want || terms.Flaps(now.Add(termsHold)) {
 			t.Errorf("terms of %v: got %+v, want flapping to be %t, and to end", term, terms, want)
 		}
 	}

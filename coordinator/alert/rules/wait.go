@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	// recoveryTime is how long a problem must be absent before its alert ends. steadyTime replaces recoveryTime for a problem that
+	// recoveryTime is how long a problem must be absent before its alert ends. flapHold replaces recoveryTime for a problem that
 	// is flapping (it disappears and returns).
-	recoveryTime, steadyTime = 30 * time.Second, 150 * time.Second
+	recoveryTime, flapHold = 30 * time.Second, 150 * time.Second
 	// minBreak is how long a problem must be absent before its return counts as a relapse. maxRelapses is the number of relapses after which
 	// the alert begins, even if the problem was present only briefly each time.
 	minBreak, maxRelapses = 5 * time.Second, 5
@@ -38,7 +38,7 @@ const (
 //	pending    ⇄ dormant     the problem disappears, or returns; Bad is kept, unless a new version was rolled out, or a machine was back
 //	firing     ⇄ recovering  the problem disappears, or returns
 //	recovering → dormant     Good reaches the larger of Hold and recoveryTime, and the alert ends
-//	dormant    → (no Wait)   Good reaches the larger of Hold and steadyTime
+//	dormant    → (no Wait)   Good reaches the larger of Hold and flapHold
 //
 // There are two exceptions. After a restore from a snapshot, a recovering alert already ends when Good reaches minBreak. And a Wait is
 // deleted at once if its alert ends for another reason, such as the deletion of its object.
@@ -129,7 +129,7 @@ func (c *Cluster) due(p problem) bool {
 	step := c.step
 	if relapse := w.Good >= minBreak; relapse {
 		if w.Bad >= notableTime {
-			p.hold = max(p.hold, steadyTime)
+			p.hold = max(p.hold, flapHold)
 		}
 		if p.restarts {
 			w.Bad = 0
@@ -178,7 +178,7 @@ func (c *Cluster) countRecoveries() {
 			w.Bad = notableTime
 			w.start = time.Time{}
 		}
-		if w.Good >= steadyTime {
+		if w.Good >= flapHold {
 			delete(c.waits, key)
 		}
 	}
