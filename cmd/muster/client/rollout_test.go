@@ -221,7 +221,7 @@ func TestADrainStoresItsEndAfterTheEvictionsThatArePossible(t *testing.T) {
 	s.shows("get nodes", regexp.QuoteMeta(end.Format(time.RFC3339)))
 	s.shows("describe node n1", "Drain End: +"+end.Format(time.DateTime))
 	s.shows("get node n1 -o json", `"drain_end": "`+end.UTC().Format(time.RFC3339))
-	s.shows("drain n1 --for 0s", `(?s)--for 0s: must be from 1s.*exit 2`)
+	s.shows("drain n1 --for 31d", `(?s)--for 744h0m0s: must be from 1s.*exit 2`)
 
 	s.ok("uncordon", "n1")
 	s.shows("get node n1", `<none>\nexit 0`)

@@ -40,7 +40,7 @@ type drainFlags struct {
 }
 
 func drainCommand(o *command.Options) *cobra.Command {
-	var f drainFlags
+	f := drainFlags{duration: spec.DefaultDrainTime}
 	cmd := &cobra.Command{
 		Use: "drain NODE…", Args: cobra.MinimumNArgs(1), Short: "Evict all pods from a node, for maintenance",
 		Long: `Cordon a node and evict its pods. Pods of a workload are deleted and replaced. Pods without an owner move to
@@ -73,7 +73,7 @@ and exits with status 1.`,
 	fl.StringVar(&f.dryRun, "dry-run", "none", "none, or server to show which pods would be evicted without changing anything")
 	fl.Lookup("dry-run").NoOptDefVal = "server"
 	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
-	fl.DurationVar(&f.duration, "for", spec.DefaultDrainTime, "how long the machine may be away without an alert, from 1s to 720h")
+	cli.DurationFlag(fl, &f.duration, "for", "`duration` for which the machine may be away without an alert, from 1s to 30d (default 30m)")
 	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
 	fl.StringVar(&f.selector, "pod-selector", "", "evict only pods that match this label selector")
 	fl.BoolVar(&f.force, "force", false, "also evict pods with the failover class stay whose hostPath or emptyDir data would stay behind")
