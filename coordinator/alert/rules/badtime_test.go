@@ -106,6 +106,19 @@ func TestAShortSpellAfterALongOutageGivesNoAlert(t *testing.T) {
 	}
 }
 
+func TestTimesWithoutVotesDoNotMakeAShortOutageDue(t *testing.T) {
+	f := newCheckFixture(time.Minute, shopURL)
+	for range 2 {
+		f.run(time.Minute, spec.OutcomeSuccess)
+		f.run(100*time.Second, spec.OutcomeErrored)
+		f.run(3*time.Minute, spec.OutcomeSuccess)
+	}
+	f.run(10*time.Second, spec.OutcomeFailure)
+	if got := f.messages(); got != "" {
+		t.Error(got)
+	}
+}
+
 func TestAGapAddsNoBadTimeAndIsNoRecovery(t *testing.T) {
 	f := newCheckFixture(time.Minute, shopURL)
 	var gaps []verdict.Gap

@@ -44,6 +44,10 @@ func isWarning(s check.Transition) bool { return s.Verdict == check.Warning }
 func isNotUp(s check.Transition) bool   { return s.Verdict != check.Up }
 func isFailing(s check.Transition) bool { return verdict.IsDown(s) || verdict.MayBeDown(s.Reason) }
 
+// isFailingOrWarning reports whether a state shows trouble of the target itself. A time in which no node could probe it does not, and
+// may have been planned by a drain.
+func isFailingOrWarning(s check.Transition) bool { return isFailing(s) || isWarning(s) }
+
 // isNotPassing reports whether the verdict is Down or Unknown. Unknown is included, because it does not show that the target has recovered.
 func isNotPassing(s check.Transition) bool { return isNotUp(s) && !isWarning(s) }
 
@@ -225,7 +229,7 @@ func (c *checkEvaluation) nodesHaveReconnected() bool {
 // lasted reports whether a target's bad time up to the parameter until is enough for an alert. The parameter extra delays the result.
 //
 // A target may alternate between bad states, such as Down and Unknown, so that no single state lasts long enough. So if no alert names the
-// target yet, the times of all bad states are added up. If the target has often been bad in that sense, the alert is due. If it has
+// target yet, the times of all bad states are added up. If the target has often failed or had a warning, the alert is due. If it has
 // mostly been bad, the state that this rule is about needs to last only one minute, or alertAfter if that is shorter.
 func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra time.Duration, until time.Time) bool {
 	if !rule.begins(target.State) {
@@ -255,11 +259,10 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	}
 	longUnwell := false
 	if len(c.named[target.ID]) == 0 {
-		unwell := measure(target, verdict.IsUnwell, until)
-		if unwell.oftenBad(extra) {
+		if rule != unknownRule && measure(target, isFailingOrWarning, until).oftenBad(extra) {
 			return true
 		}
-		longUnwell = unwell.mostlyBad(wait + extra)
+		longUnwell = measure(target, verdict.IsUnwell, until).mostlyBad(wait + extra)
 	}
 	ageUnknown := c.Now.Sub(target.Rewound) < steadyAfter
 	waitIsOver := longUnwell || ageUnknown

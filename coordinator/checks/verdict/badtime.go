@@ -78,13 +78,13 @@ func (l Timeline) Spells(bad func(check.Transition) bool, horizon time.Duration,
 	return spells
 }
 
-// badPart returns how much of a summed-up time was bad. Such a sum does not tell Warning from Unknown. So those times count only if
-// the function bad accepts both verdicts.
+// badPart returns how much of a summed-up time was bad. Such a sum does not tell Warning from Unknown. So both count if the function
+// bad accepts Down and Warning.
 func badPart(part check.WatchedTime, bad func(check.Transition) bool) time.Duration {
 	switch {
 	case !bad(check.Transition{Verdict: check.Down}):
 		return 0
-	case bad(check.Transition{Verdict: check.Warning}) && bad(check.Transition{Verdict: check.Unknown}):
+	case bad(check.Transition{Verdict: check.Warning}):
 		return part.Bad
 	}
 	return part.Down
