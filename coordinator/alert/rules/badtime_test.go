@@ -225,6 +225,9 @@ func TestAWarningThatNeedsAnotherRemedyIsNews(t *testing.T) {
 		if got := f.messages(); got != want {
 			t.Errorf("%v: got %q, want %q", reasons, got, want)
 		}
+		if last := f.sent[len(f.sent)-1]; !last.Firing() && last.Annotations["resolution"] != "resolved" {
+			t.Errorf("%v: the alert has ended as %q", reasons, last.Annotations["resolution"])
+		}
 	}
 }
 

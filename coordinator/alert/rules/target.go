@@ -324,7 +324,12 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	if overdue < 0 && !c.Restored {
 		return ending{}
 	}
-	return ending{resolutionFor(target.State.Verdict), recovered, overdue < rule.groupWait(target)}
+	resolution := resolutionFor(target.State.Verdict)
+	// The cause of this warning is gone, and another one remains. "now Warning" would read like a new problem.
+	if rule.name == CheckWarning && isWarning(target.State) {
+		resolution = "resolved"
+	}
+	return ending{resolution, recovered, overdue < rule.groupWait(target)}
 }
 
 // recoveryOf returns since when a target has had no state that keeps a rule's alert firing. The target must not have such a state now.
