@@ -38,6 +38,8 @@ type runFixture struct {
 
 	// fixture.mu guards these fields. hook has texts such as "CheckDown 1" and "CheckDown ended 3", with the count of failed runs.
 	hook, chat []string
+	// away makes both receivers fail.
+	away bool
 }
 
 // testRuns replaces http.DefaultTransport, so its tests can't be parallel.
@@ -80,7 +82,12 @@ func (f *runFixture) RoundTrip(req *http.Request) (*http.Response, error) {
 	body, _ := io.ReadAll(req.Body)
 	var message struct{ Alerts []rules.Alert }
 	_ = json.Unmarshal(body, &message) // only a webhook gets JSON
+	status := http.StatusOK
 	f.locked(func() {
+		if f.away {
+			status = http.StatusServiceUnavailable
+			return
+		}
 		if req.URL.Host == "chat" {
 			f.chat = append(f.chat, string(body))
 		}
@@ -89,7 +96,7 @@ func (f *runFixture) RoundTrip(req *http.Request) (*http.Response, error) {
 			f.hook = append(f.hook, strings.TrimSpace(a.Labels["alertname"]+state+a.Annotations[rules.FailedRuns]))
 		}
 	})
-	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
+	return &http.Response{StatusCode: status, Body: http.NoBody}, nil
 }
 
 // crash replaces the leader without its last writes.
@@ -244,6 +251,25 @@ func TestJobWithAWaitOrWithoutAlertsGetsNoMessageAboutAShortFailure(t *testing.T
 }
 
 // The model: whenever a job fails and the leader crashes, the ends of the alerts count each failure, and the chat gets each alert.
+func TestAReceiverThatWasAwayLearnsOfEachFailedRun(t *testing.T) {
+	testRuns(t, daily, func(t *testing.T, f *runFixture) {
+		f.locked(func() { f.away = true })
+		for _, text := range []string{"first disk", "second disk"} {
+			f.failWith(text)
+			f.sleep(5 * time.Second)
+			f.ping(succeeded)
+			f.sleep(time.Minute)
+		}
+		f.locked(func() { f.away = false })
+		f.sleep(5 * time.Minute)
+		f.locked(func() {
+			if got := strings.Join(f.chat, "\n"); !strings.Contains(got, "first disk") || !strings.Contains(got, "second disk") {
+				t.Errorf("the chat got %q", got)
+			}
+		})
+	})
+}
+
 func TestEachFailureIsCountedByOneAlert(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it simulates hours")

@@ -108,7 +108,7 @@ func (c *cluster) stopLeader() {
 	}
 }
 
-var jsonTime = regexp.MustCompile(`[12]\d{3}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)`)
+var jsonTime = regexp.MustCompile(`(failed_at\W+)?[12]\d{3}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)`)
 
 // shiftStoredTimes leaves the store as if all earlier leaders had had a wrong clock.
 func (c *cluster) shiftStoredTimes(offset time.Duration) {
@@ -141,7 +141,10 @@ func (c *cluster) shiftStoredTimes(offset time.Duration) {
 				continue // the time of a gap is also its name
 			}
 			c.put(record.Key, &spec.Blob{Data: jsonTime.ReplaceAllFunc(value.Data, func(text []byte) []byte {
-				stored, _ := time.Parse(time.RFC3339Nano, string(text))
+				stored, err := time.Parse(time.RFC3339Nano, string(text))
+				if err != nil {
+					return text // the label failed_at is part of an alert's name
+				}
 				return stored.Add(offset).AppendFormat(nil, time.RFC3339Nano)
 			})})
 		}

@@ -52,13 +52,21 @@ func (c *checkEvaluation) beginRunAlerts() {
 			// The run has failed before this pause, so its alert follows the pause.
 		case inTransit:
 		case c.unsent(target):
-			// A chat still collects the end of the previous alert. A new alert would replace that end and its count.
+			// A chat still collects the end of the previous alert, and should get that first.
 		default:
-			failed := *target
-			failed.State = check.Transition{Time: first.Time, Verdict: check.Down, Reason: first.Reason, Message: first.Message}
-			c.begin(groupKey{rule: c.ruleFor(&failed)}, []*verdict.Facts{&failed})
+			c.beginRunAlert(target, first)
 		}
 	}
+}
+
+// beginRunAlert begins the CheckDown for a job's first pending failure.
+func (c *checkEvaluation) beginRunAlert(target *verdict.Facts, first check.RunFailure) {
+	failed := *target
+	failed.State = check.Transition{Time: first.Time, Verdict: check.Down, Reason: first.Reason, Message: first.Message}
+	c.begin(groupKey{rule: c.ruleFor(&failed)}, []*verdict.Facts{&failed})
+	// A receiver may still lack the job's previous alert, and Alertmanager may still hold it. With the same labels, this alert would
+	// replace that one, and a failed run would be named nowhere.
+	c.Firing[Key{Name: CheckDown, Target: target.ID}].Labels["failed_at"] = first.Time.UTC().Format(time.RFC3339)
 }
 
 // needsNoRunAlert reports whether the pending failures of a job without a CheckDown will never get one.
