@@ -7,6 +7,20 @@ var promiseMutants = []mutant{
 		`return len(b.spells) > 0 && b.spells[0].Start >= wait+extra`},
 	// Each recovery of a flapping target ends its alert.
 	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if good < 0 &&`},
+	// Short spells never add up.
+	{"promise", "coordinator/alert/rules/badtime.go", `return bad > limit`, `return bad > 1000*limit`},
+	// Each new leader starts the waits of the verdicts again.
+	{"promise", "coordinator/checks/verdict/target.go", `target.resumeWaits(now)`, ``},
+	// A maintenance window clears the bad time.
+	{"promise", "coordinator/checks/verdict/badtime.go", `isCurrent := i == len(l.Transitions)-1`,
+		`if state.Paused { return }; isCurrent := i == len(l.Transitions)-1`},
+	// A drain does not cover the coordinator of its machine.
+	{"promise", "coordinator/alert/rules/cluster.go", `covered: named || drained}`, `covered: named || (drained && false)}`},
+	// A step of the clock is a time without a leader.
+	{"promise", "coordinator/checks/checks.go", `c.noteGapLocked(reading.Steady())`, `c.noteGapLocked(reading.Wall)`},
+	// A failed run waits for a minute, like a server's outage.
+	{"promise", "internal/model/check/check.go", `cmp.Or(c.Spec.AlertAfter, new(time.Duration))`,
+		`cmp.Or(c.Spec.AlertAfter, new(time.Minute))`},
 	// One outpost has a veto.
 	{"promise", "coordinator/checks/verdict/decide.go", `failing != nil && passing == 1 &&`, `failing != nil && passing == 0 &&`},
 	// A target that dies with its zone is only Unknown.
