@@ -46,6 +46,17 @@ func TestScheduledJobIsLateAfterAStepOnlyIfItMissesARun(t *testing.T) {
 	}
 }
 
+func TestATakeoverAfterAStepDoubtsNoPingThatIsNotDueYet(t *testing.T) {
+	probe := &check.Probe{Push: &check.Push{Schedule: "*/5 * * * *", Grace: new(time.Minute)}}
+	// The job has run at 00:15 by the old clock, which is 00:09 by the new one. Its next run is at 00:14 or at 00:15.
+	last := time.Date(2026, 3, 1, 0, 9, 0, 0, time.UTC)
+	step := ClockStep{Size: -6 * time.Minute, Time: last.Add(10 * time.Second)}
+	takeover := Gap{From: last.Add(90 * time.Second), To: last.Add(100 * time.Second)}
+	if doubted := Restore(probe, check.PingRecord{Since: last}, takeover, step).Record().GapTime; !doubted.IsZero() {
+		t.Errorf("the ping for %v is in doubt", doubted)
+	}
+}
+
 func TestScheduleForgetsAStepAfterADay(t *testing.T) {
 	noon := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	j := New(&check.Probe{Push: &check.Push{Schedule: "0 13 * * *", Grace: new(time.Duration(0))}}, noon)

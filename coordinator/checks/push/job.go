@@ -75,9 +75,11 @@ func New(probe *check.Probe, now time.Time) *Job {
 	return &Job{record: check.PingRecord{Since: now.Round(0)}, probe: probe, nextDue: probe.Timetable()}
 }
 
-// Restore returns the job that an earlier leader has stored. lastGap is the time between that leader and this one.
-func Restore(probe *check.Probe, stored check.PingRecord, lastGap Gap) *Job {
+// Restore returns the job that an earlier leader has stored. lastGap is the time between that leader and this one. step is the argument
+// of AllowFor, which must apply before the gap is compared with the job's deadline.
+func Restore(probe *check.Probe, stored check.PingRecord, lastGap Gap, step ClockStep) *Job {
 	job := &Job{record: stored, probe: probe, nextDue: probe.Timetable(), takeoverGrace: writePause}
+	job.AllowFor(step)
 	job.NoteGap(lastGap)
 	return job
 }

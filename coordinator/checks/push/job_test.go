@@ -94,7 +94,7 @@ func TestVerdictNamesTheMissingPing(t *testing.T) {
 		{period, check.PingRecord{GapTime: at(0)}, "Unknown Gap a ping may have been lost in a takeover or a restart: no ping has arrived yet"},
 	} {
 		c.record.Since = at(0)
-		verdict, reason, message := Restore(c.probe, c.record, gap(0, 0)).Verdict(at(hour))
+		verdict, reason, message := Restore(c.probe, c.record, gap(0, 0), ClockStep{}).Verdict(at(hour))
 		if got := strings.TrimSpace(string(verdict) + " " + string(reason) + " " + message); got != c.want {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
@@ -104,7 +104,7 @@ func TestVerdictNamesTheMissingPing(t *testing.T) {
 func TestNewLeaderAllowsForThePingsThatWereOnlyInMemory(t *testing.T) {
 	old := hourly()
 	wantDeadline(t, "on the old leader", old, 70*minute)
-	j := Restore(old.probe, old.Record(), gap(minute, 2*minute))
+	j := Restore(old.probe, old.Record(), gap(minute, 2*minute), ClockStep{})
 	wantDeadline(t, "on the new leader", j, 71*minute)
 	receive(j, Ping{Time: at(5 * minute)})
 	wantDeadline(t, "after the next run", j, 75*minute)
@@ -113,7 +113,7 @@ func TestNewLeaderAllowsForThePingsThatWereOnlyInMemory(t *testing.T) {
 func TestOnlyALongGapKeepsTheTakeoverGraceOutOfTheOriginalDeadline(t *testing.T) {
 	for length, want := range map[time.Duration]time.Duration{writePause - 1: 71 * minute, writePause: 70 * minute} {
 		old := hourly()
-		if got := Restore(old.probe, old.Record(), gap(hour, hour+length)).Record().GapTime; !got.Equal(at(want)) {
+		if got := Restore(old.probe, old.Record(), gap(hour, hour+length), ClockStep{}).Record().GapTime; !got.Equal(at(want)) {
 			t.Errorf("a gap of %v: the job is Unsure from %v", length, got)
 		}
 	}
@@ -182,7 +182,7 @@ func TestSixthGapDoesNotExtendTheDeadline(t *testing.T) {
 }
 
 func TestJobIsUnsureLongEnoughForItsAlert(t *testing.T) {
-	j := Restore(every(5*second, 5*second), check.PingRecord{Since: at(0)}, gap(5*second, 6*second))
+	j := Restore(every(5*second, 5*second), check.PingRecord{Since: at(0)}, gap(5*second, 6*second), ClockStep{})
 	// The alert comes 15 s after the original deadline (docs/push.md), so the job must stay Unsure for longer than that.
 	const originalDeadline = 70 * second
 	wantDeadline(t, "after a short gap", j, originalDeadline+20*second)

@@ -39,7 +39,7 @@ func (t *Table) addPush(target *targetState, previous *pushTarget, now time.Time
 			t.storeJob(target)
 		}
 	case stored != nil:
-		target.push = &pushTarget{job: push.Restore(probe, *stored, t.lastPingGap)}
+		target.push = &pushTarget{job: push.Restore(probe, *stored, t.lastPingGap, t.recentStep)}
 	default:
 		target.push = &pushTarget{job: push.New(probe, now)}
 	}
