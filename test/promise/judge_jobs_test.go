@@ -34,11 +34,31 @@ func (j *judge) requireJob(job target) {
 		return ""
 	}))
 
-	outages := joinRuns(runs)
+	outages := slices.Concat(joinRuns(runs), j.revivedFailures(job, pings))
 	for _, s := range j.spans[job.url] {
 		j.require(s.name() != "CheckDown" || j.follows(s, job.simulatedCheck, outages), "2, only a bad run is Down", job.url, s.from)
 	}
 	j.requireCauses(job.url, job.simulatedCheck, sortCauses(slices.Concat(outages, j.doubts(job, pings))))
+}
+
+// revivedFailures returns the restores whose snapshot has a failure as the job's last ping. The later success is lost with the store, so
+// the job is Down until it pings again, even if a pause had excused the failure.
+func (j *judge) revivedFailures(job target, pings []ping) (causes []cause) {
+	for _, f := range j.faults {
+		if f.kind != restore {
+			continue
+		}
+		lastFailed := false
+		for _, p := range pings {
+			if p.at <= f.from-f.offset && !p.lost {
+				lastFailed = p.failed
+			}
+		}
+		if lastFailed {
+			causes = append(causes, cause{interval: interval{f.from, job.nextRun(f.to)}, alerts: 1})
+		}
+	}
+	return causes
 }
 
 // joinRuns returns one cause for all bad runs between two successes.
