@@ -119,6 +119,25 @@ func TestTimesWithoutVotesDoNotMakeAShortOutageDue(t *testing.T) {
 	}
 }
 
+func TestAFlappingTargetDoesNotKeepTheOthersInTheirSharedAlert(t *testing.T) {
+	f := newCheckFixture(time.Minute, shopURL)
+	for range 3 {
+		f.run(4*time.Minute, spec.OutcomeSuccess)
+		f.run(90*time.Second, spec.OutcomeErrored)
+	}
+	f.check.Spec.Targets = []string{shopURL, shopURL + "steady"}
+	f.run(time.Second, spec.OutcomeSuccess)
+	ids := f.table.IDs(func(spec.ObjectName) bool { return true })
+	shared := New(ChecksUnknown, Warning, f.Now, "", "", "")
+	shared.Targets = ids
+	key := Key{Name: ChecksUnknown, Subject: "shared"}
+	f.Firing = map[Key]*Alert{key: shared}
+	f.run(5*time.Minute, spec.OutcomeSuccess)
+	if alert := f.Firing[key]; alert == nil || !slices.Equal(alert.Targets, ids[:1]) {
+		t.Errorf("got %+v", alert)
+	}
+}
+
 func TestAGapAddsNoBadTimeAndIsNoRecovery(t *testing.T) {
 	f := newCheckFixture(time.Minute, shopURL)
 	var gaps []verdict.Gap

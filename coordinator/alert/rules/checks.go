@@ -204,7 +204,7 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
 	last := ending{resolution: "resolved", since: c.Now}
-	due := false
+	due, longOverdue := false, false
 	for _, id := range targetsOf(key, alert) {
 		target := c.table.Facts(id)
 		end := c.decideEnd(rule, target)
@@ -214,6 +214,7 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		}
 		recovered = append(recovered, label(id)+" is "+end.resolution)
 		due = due || !end.awaitsGroup
+		longOverdue = longOverdue || end.longOverdue
 		if len(recovered) > 1 && end.resolution != last.resolution {
 			end.resolution = "resolved"
 		}
@@ -224,7 +225,7 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	switch receivers := rule.receivers(remaining...); {
 	case len(remaining) == 0:
 		c.End(key, last.resolution, last.since)
-	case due && slices.ContainsFunc(remaining, stillBad):
+	case longOverdue, due && slices.ContainsFunc(remaining, stillBad):
 		next := c.describe(rule, remaining)
 		next.Labels, next.StartsAt = alert.Labels, alert.StartsAt
 		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])

@@ -287,6 +287,8 @@ type ending struct {
 	since      time.Time
 	// awaitsGroup means that the update of the alert should wait, because its other targets may recover soon.
 	awaitsGroup bool
+	// longOverdue means that the update must no longer wait for other targets that have recovered, but may relapse.
+	longOverdue bool
 }
 
 // NowUp is the resolution of an alert whose targets are Up again.
@@ -329,7 +331,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 	if rule.name == CheckWarning && isWarning(target.State) {
 		resolution = "resolved"
 	}
-	return ending{resolution, recovered, overdue < rule.groupWait(target)}
+	return ending{resolution: resolution, since: recovered, awaitsGroup: overdue < rule.groupWait(target), longOverdue: overdue >= steadyAfter}
 }
 
 // recoveryOf returns since when a target has had no state that keeps a rule's alert firing. The target must not have such a state now.
