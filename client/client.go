@@ -48,6 +48,7 @@ type Client struct {
 	Secrets                musterv1.SecretServiceClient
 	ServiceAccounts        musterv1.ServiceAccountServiceClient
 	Services               musterv1.ServiceServiceClient
+	Silences               musterv1.SilenceServiceClient
 	StatefulSets           musterv1.StatefulSetServiceClient
 	DaemonSets             musterv1.DaemonSetServiceClient
 	Jobs                   musterv1.JobServiceClient
@@ -172,6 +173,7 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		Secrets:                musterv1.NewSecretServiceClient(conn),
 		ServiceAccounts:        musterv1.NewServiceAccountServiceClient(conn),
 		Services:               musterv1.NewServiceServiceClient(conn),
+		Silences:               musterv1.NewSilenceServiceClient(conn),
 		StatefulSets:           musterv1.NewStatefulSetServiceClient(conn),
 		DaemonSets:             musterv1.NewDaemonSetServiceClient(conn),
 		Jobs:                   musterv1.NewJobServiceClient(conn),

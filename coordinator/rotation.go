@@ -65,7 +65,7 @@ func pendingMembers(members []peers.Member, stored *trust.Authority) []peers.Mem
 
 // credentialService implements CredentialService for one term (one period in which this coordinator is the leader).
 type credentialService struct {
-	musterv1.UnsafeCredentialServiceServer
+	musterv1.UnimplementedCredentialServiceServer
 	// id identifies this coordinator in the stored list of coordinators.
 	id        string
 	cache     *store.Cache

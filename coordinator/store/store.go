@@ -97,6 +97,7 @@ const (
 	BudgetStates         Family = "budgetstate"          // *spec.BudgetState, written when pods are evicted
 	Checks               Family = "checks"               // *check.Check, written by the user
 	Notices              Family = "notices"              // *check.Notice, written by the user
+	Silences             Family = "silences"             // *silence.Silence, written by the user, and deleted when it ends
 	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
 	CheckStates          Family = "checkstate"           // *check.TargetRecord, written by package checks
 	CheckSeries          Family = "checkseries"          // *spec.Blob, the latencies of one interval, written by package checks

@@ -34,6 +34,8 @@ const (
 	authenticated
 	// read is the class of methods that need a user with the role "viewer" or higher.
 	read
+	// respond is the class of methods that need a user with the role "responder" or higher.
+	respond
 	// write is the class of methods that need a user with the role "editor" or higher.
 	write
 	// administer is the class of methods that need a user with the role admin.
@@ -72,11 +74,13 @@ var methods = map[string]class{
 	"/muster.v1.CoordinatorService/ListCoordinators":  read,
 	"/muster.v1.CoordinatorService/DeleteCoordinator": administer,
 
-	"/muster.v1.CredentialService/*": administer,
+	"/muster.v1.CredentialService/GetCaller": read,
+	"/muster.v1.CredentialService/*":         administer,
 
-	"/muster.v1.AlertService/ListAlerts":    read,
-	"/muster.v1.AlertService/ListReceivers": read,
-	"/muster.v1.AlertService/TestReceivers": write,
+	"/muster.v1.AlertService/ListAlerts":        read,
+	"/muster.v1.AlertService/AcknowledgeAlerts": respond,
+	"/muster.v1.AlertService/ListReceivers":     read,
+	"/muster.v1.AlertService/TestReceivers":     write,
 
 	"/muster.v1.CheckService/ListCheckTargets":  read,
 	"/muster.v1.CheckService/WatchCheckTargets": read,
@@ -131,7 +135,9 @@ var methods = map[string]class{
 }
 
 // rank maps each user role to the highest class of methods that the role may call.
-var rank = map[identity.Role]class{identity.RoleViewer: read, identity.RoleEditor: write, identity.RoleAdmin: administer}
+var rank = map[identity.Role]class{
+	identity.RoleViewer: read, identity.RoleResponder: respond, identity.RoleEditor: write, identity.RoleAdmin: administer,
+}
 
 // kindMethods returns the required level of access for the standard methods, such as Get and List, of all object kinds.
 var kindMethods = sync.OnceValue(func() map[string]class {

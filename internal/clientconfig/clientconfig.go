@@ -180,6 +180,10 @@ func (c *Context) TLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ca: %w", err)
 	}
+	// A client without a certificate identifies itself with a token in each call.
+	if c.Certificate == "" && c.Key == "" {
+		return identity.ClientTLS(nil, ca), nil
+	}
 	pair, err := tls.X509KeyPair([]byte(c.Certificate), []byte(c.Key))
 	if err != nil {
 		return nil, fmt.Errorf("certificate and key: %w", err)

@@ -66,13 +66,14 @@ const (
 // Role determines the permissions of a certificate or token.
 type Role string
 
-// The roles. An editor has all permissions of a viewer, and an admin has all permissions of an editor.
+// The roles. The roles of users are viewer, responder, editor and admin. Each has all permissions of those before it.
 const (
 	// RoleCoordinator appears only in join tokens. A coordinator's certificate has no role.
 	RoleCoordinator Role = "coordinator"
 	RoleNode        Role = "node"
 	RoleOutpost     Role = "outpost"
 	RoleViewer      Role = "viewer"
+	RoleResponder   Role = "responder"
 	RoleEditor      Role = "editor"
 	RoleAdmin       Role = "admin"
 )
@@ -83,7 +84,9 @@ func (r Role) Valid() bool {
 }
 
 // ForUsers reports whether r is a role of users, and not of servers.
-func (r Role) ForUsers() bool { return r == RoleViewer || r == RoleEditor || r == RoleAdmin }
+func (r Role) ForUsers() bool {
+	return r == RoleViewer || r == RoleResponder || r == RoleEditor || r == RoleAdmin
+}
 
 // Principal is the coordinator, node or user that a certificate identifies.
 type Principal struct {

@@ -43,6 +43,12 @@ func (s *Server) Link() string {
 func (s *Server) address() netip.AddrPort { return s.listener.Addr().(*net.TCPAddr).AddrPort() }
 func (s *Server) port() string            { return strconv.Itoa(int(s.address().Port())) }
 
+// acceptsTokens reports whether named tokens reach this server without crossing a network in plain text.
+func (s *Server) acceptsTokens() bool {
+	behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
+	return s.cfg.TLS != nil || behindHTTPS || s.address().Addr().IsLoopback()
+}
+
 // refusal decides whether to refuse a request. If so, it returns the HTTP status and a text for the user. Otherwise,
 // the status is 0. If the URL has a valid token, refusal also stores the token in a cookie.
 func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why string) {

@@ -74,10 +74,13 @@ type Config struct {
 
 // Server serves a page.
 type Server struct {
-	cfg       Config
-	log       *slog.Logger
-	listener  net.Listener
-	mirror    *mirror
+	cfg      Config
+	log      *slog.Logger
+	listener net.Listener
+	mirror   *mirror
+	// visitors is a client without a certificate. Its calls have only the rights of the token that client.WithToken adds.
+	// It is nil on the public page.
+	visitors  *client.Client
 	details   detailCache
 	templates *template.Template
 	assets    map[string]*response
@@ -102,7 +105,16 @@ func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *s
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
 	}
 	cfg.Site = cmp.Or(cfg.Site, cluster.Name)
-	return newServer(cfg, listener, c, log), nil
+	s := newServer(cfg, listener, c, log)
+	if cfg.Public {
+		return s, nil
+	}
+	s.visitors, err = client.New(client.Config{Server: cluster.Server, Coordinators: cluster.Coordinators, CA: []byte(cluster.CA)})
+	if err != nil {
+		c.Close()
+		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
+	}
+	return s, nil
 }
 
 func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {

@@ -38,7 +38,15 @@ type Alert struct {
 	// The receivers that have not accepted it yet.
 	Waiting []string `protobuf:"bytes,6,rep,name=waiting,proto3" json:"waiting,omitempty"`
 	// The path and query of the alert's subject in "muster ui", or empty.
-	Page          string `protobuf:"bytes,7,opt,name=page,proto3" json:"page,omitempty"`
+	Page string `protobuf:"bytes,7,opt,name=page,proto3" json:"page,omitempty"`
+	// Identifies the alert from its start to its end. A later alert with the same labels has another id.
+	Id string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
+	// The silences that match the alert or some of its targets, including an acknowledgement.
+	Silences []*Silence `protobuf:"bytes,9,rep,name=silences,proto3" json:"silences,omitempty"`
+	// Whether the silences stop all messages of the alert.
+	Silenced bool `protobuf:"varint,10,opt,name=silenced,proto3" json:"silenced,omitempty"`
+	// The targets that the alert is about. It is empty for other subjects.
+	Targets       []*AlertTarget `protobuf:"bytes,11,rep,name=targets,proto3" json:"targets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -122,6 +130,107 @@ func (x *Alert) GetPage() string {
 	return ""
 }
 
+func (x *Alert) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Alert) GetSilences() []*Silence {
+	if x != nil {
+		return x.Silences
+	}
+	return nil
+}
+
+func (x *Alert) GetSilenced() bool {
+	if x != nil {
+		return x.Silenced
+	}
+	return false
+}
+
+func (x *Alert) GetTargets() []*AlertTarget {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
+
+// AlertTarget names one target of an alert.
+type AlertTarget struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The check's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The check's name.
+	Check string `protobuf:"bytes,2,opt,name=check,proto3" json:"check,omitempty"`
+	// The target's URL.
+	Target string `protobuf:"bytes,3,opt,name=target,proto3" json:"target,omitempty"`
+	// The target's node. It is empty unless the check has each_node.
+	Node          string `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AlertTarget) Reset() {
+	*x = AlertTarget{}
+	mi := &file_muster_v1_alert_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AlertTarget) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AlertTarget) ProtoMessage() {}
+
+func (x *AlertTarget) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_alert_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AlertTarget.ProtoReflect.Descriptor instead.
+func (*AlertTarget) Descriptor() ([]byte, []int) {
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *AlertTarget) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *AlertTarget) GetCheck() string {
+	if x != nil {
+		return x.Check
+	}
+	return ""
+}
+
+func (x *AlertTarget) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *AlertTarget) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 // Receiver is one destination of notifications. A URL with several mail addresses or chats has a receiver for each.
 type Receiver struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -149,7 +258,7 @@ type Receiver struct {
 
 func (x *Receiver) Reset() {
 	*x = Receiver{}
-	mi := &file_muster_v1_alert_proto_msgTypes[1]
+	mi := &file_muster_v1_alert_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -161,7 +270,7 @@ func (x *Receiver) String() string {
 func (*Receiver) ProtoMessage() {}
 
 func (x *Receiver) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[1]
+	mi := &file_muster_v1_alert_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -174,7 +283,7 @@ func (x *Receiver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receiver.ProtoReflect.Descriptor instead.
 func (*Receiver) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{1}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Receiver) GetName() string {
@@ -259,7 +368,7 @@ type ListAlertsRequest struct {
 
 func (x *ListAlertsRequest) Reset() {
 	*x = ListAlertsRequest{}
-	mi := &file_muster_v1_alert_proto_msgTypes[2]
+	mi := &file_muster_v1_alert_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -271,7 +380,7 @@ func (x *ListAlertsRequest) String() string {
 func (*ListAlertsRequest) ProtoMessage() {}
 
 func (x *ListAlertsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[2]
+	mi := &file_muster_v1_alert_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -284,7 +393,7 @@ func (x *ListAlertsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAlertsRequest.ProtoReflect.Descriptor instead.
 func (*ListAlertsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ListAlertsRequest) GetPageSize() int32 {
@@ -335,7 +444,7 @@ type ListAlertsResponse struct {
 
 func (x *ListAlertsResponse) Reset() {
 	*x = ListAlertsResponse{}
-	mi := &file_muster_v1_alert_proto_msgTypes[3]
+	mi := &file_muster_v1_alert_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -347,7 +456,7 @@ func (x *ListAlertsResponse) String() string {
 func (*ListAlertsResponse) ProtoMessage() {}
 
 func (x *ListAlertsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[3]
+	mi := &file_muster_v1_alert_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -360,7 +469,7 @@ func (x *ListAlertsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAlertsResponse.ProtoReflect.Descriptor instead.
 func (*ListAlertsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ListAlertsResponse) GetAlerts() []*Alert {
@@ -377,6 +486,116 @@ func (x *ListAlertsResponse) GetNextPageToken() string {
 	return ""
 }
 
+// AcknowledgeAlertsRequest is the request of AcknowledgeAlerts. It needs id or matchers, and an alert must fit all that is set.
+type AcknowledgeAlertsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The id of a firing alert.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Conditions on the labels of the alerts, as in a silence.
+	Matchers []*Matcher `protobuf:"bytes,2,rep,name=matchers,proto3" json:"matchers,omitempty"`
+	// A note for the others, as plain text of at most 1 KiB. It may be empty.
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcknowledgeAlertsRequest) Reset() {
+	*x = AcknowledgeAlertsRequest{}
+	mi := &file_muster_v1_alert_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcknowledgeAlertsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcknowledgeAlertsRequest) ProtoMessage() {}
+
+func (x *AcknowledgeAlertsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_alert_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcknowledgeAlertsRequest.ProtoReflect.Descriptor instead.
+func (*AcknowledgeAlertsRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *AcknowledgeAlertsRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *AcknowledgeAlertsRequest) GetMatchers() []*Matcher {
+	if x != nil {
+		return x.Matchers
+	}
+	return nil
+}
+
+func (x *AcknowledgeAlertsRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+// AcknowledgeAlertsResponse is the response of AcknowledgeAlerts.
+type AcknowledgeAlertsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One silence for each alert.
+	Silences      []*Silence `protobuf:"bytes,1,rep,name=silences,proto3" json:"silences,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcknowledgeAlertsResponse) Reset() {
+	*x = AcknowledgeAlertsResponse{}
+	mi := &file_muster_v1_alert_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcknowledgeAlertsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcknowledgeAlertsResponse) ProtoMessage() {}
+
+func (x *AcknowledgeAlertsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_alert_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcknowledgeAlertsResponse.ProtoReflect.Descriptor instead.
+func (*AcknowledgeAlertsResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *AcknowledgeAlertsResponse) GetSilences() []*Silence {
+	if x != nil {
+		return x.Silences
+	}
+	return nil
+}
+
 // ListReceiversRequest is empty.
 type ListReceiversRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -386,7 +605,7 @@ type ListReceiversRequest struct {
 
 func (x *ListReceiversRequest) Reset() {
 	*x = ListReceiversRequest{}
-	mi := &file_muster_v1_alert_proto_msgTypes[4]
+	mi := &file_muster_v1_alert_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -398,7 +617,7 @@ func (x *ListReceiversRequest) String() string {
 func (*ListReceiversRequest) ProtoMessage() {}
 
 func (x *ListReceiversRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[4]
+	mi := &file_muster_v1_alert_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -411,7 +630,7 @@ func (x *ListReceiversRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiversRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiversRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{7}
 }
 
 // ListReceiversResponse is the response of ListReceivers.
@@ -425,7 +644,7 @@ type ListReceiversResponse struct {
 
 func (x *ListReceiversResponse) Reset() {
 	*x = ListReceiversResponse{}
-	mi := &file_muster_v1_alert_proto_msgTypes[5]
+	mi := &file_muster_v1_alert_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -437,7 +656,7 @@ func (x *ListReceiversResponse) String() string {
 func (*ListReceiversResponse) ProtoMessage() {}
 
 func (x *ListReceiversResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[5]
+	mi := &file_muster_v1_alert_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -450,7 +669,7 @@ func (x *ListReceiversResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiversResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiversResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListReceiversResponse) GetReceivers() []*Receiver {
@@ -471,7 +690,7 @@ type TestReceiversRequest struct {
 
 func (x *TestReceiversRequest) Reset() {
 	*x = TestReceiversRequest{}
-	mi := &file_muster_v1_alert_proto_msgTypes[6]
+	mi := &file_muster_v1_alert_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +702,7 @@ func (x *TestReceiversRequest) String() string {
 func (*TestReceiversRequest) ProtoMessage() {}
 
 func (x *TestReceiversRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[6]
+	mi := &file_muster_v1_alert_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +715,7 @@ func (x *TestReceiversRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestReceiversRequest.ProtoReflect.Descriptor instead.
 func (*TestReceiversRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TestReceiversRequest) GetName() string {
@@ -517,7 +736,7 @@ type TestReceiversResponse struct {
 
 func (x *TestReceiversResponse) Reset() {
 	*x = TestReceiversResponse{}
-	mi := &file_muster_v1_alert_proto_msgTypes[7]
+	mi := &file_muster_v1_alert_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +748,7 @@ func (x *TestReceiversResponse) String() string {
 func (*TestReceiversResponse) ProtoMessage() {}
 
 func (x *TestReceiversResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_alert_proto_msgTypes[7]
+	mi := &file_muster_v1_alert_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +761,7 @@ func (x *TestReceiversResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestReceiversResponse.ProtoReflect.Descriptor instead.
 func (*TestReceiversResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_alert_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_alert_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TestReceiversResponse) GetReceivers() []*Receiver {
@@ -556,7 +775,7 @@ var File_muster_v1_alert_proto protoreflect.FileDescriptor
 
 const file_muster_v1_alert_proto_rawDesc = "" +
 	"\n" +
-	"\x15muster/v1/alert.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\x98\x03\n" +
+	"\x15muster/v1/alert.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/silence.proto\"\xa6\x04\n" +
 	"\x05Alert\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
 	"\x06labels\x18\x02 \x03(\v2\x1c.muster.v1.Alert.LabelsEntryR\x06labels\x12C\n" +
@@ -565,13 +784,23 @@ const file_muster_v1_alert_proto_rawDesc = "" +
 	"start_time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x12\x1c\n" +
 	"\tdelivered\x18\x05 \x03(\tR\tdelivered\x12\x18\n" +
 	"\awaiting\x18\x06 \x03(\tR\awaiting\x12\x12\n" +
-	"\x04page\x18\a \x01(\tR\x04page\x1a9\n" +
+	"\x04page\x18\a \x01(\tR\x04page\x12\x0e\n" +
+	"\x02id\x18\b \x01(\tR\x02id\x12.\n" +
+	"\bsilences\x18\t \x03(\v2\x12.muster.v1.SilenceR\bsilences\x12\x1a\n" +
+	"\bsilenced\x18\n" +
+	" \x01(\bR\bsilenced\x120\n" +
+	"\atargets\x18\v \x03(\v2\x16.muster.v1.AlertTargetR\atargets\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb4\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"m\n" +
+	"\vAlertTarget\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05check\x18\x02 \x01(\tR\x05check\x12\x16\n" +
+	"\x06target\x18\x03 \x01(\tR\x06target\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node\"\xb4\x02\n" +
 	"\bReceiver\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x18\n" +
@@ -591,17 +820,24 @@ const file_muster_v1_alert_proto_rawDesc = "" +
 	"\x04node\x18\x05 \x01(\tR\x04node\"f\n" +
 	"\x12ListAlertsResponse\x12(\n" +
 	"\x06alerts\x18\x01 \x03(\v2\x10.muster.v1.AlertR\x06alerts\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x16\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"r\n" +
+	"\x18AcknowledgeAlertsRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12.\n" +
+	"\bmatchers\x18\x02 \x03(\v2\x12.muster.v1.MatcherR\bmatchers\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"K\n" +
+	"\x19AcknowledgeAlertsResponse\x12.\n" +
+	"\bsilences\x18\x01 \x03(\v2\x12.muster.v1.SilenceR\bsilences\"\x16\n" +
 	"\x14ListReceiversRequest\"J\n" +
 	"\x15ListReceiversResponse\x121\n" +
 	"\treceivers\x18\x01 \x03(\v2\x13.muster.v1.ReceiverR\treceivers\"*\n" +
 	"\x14TestReceiversRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"J\n" +
 	"\x15TestReceiversResponse\x121\n" +
-	"\treceivers\x18\x01 \x03(\v2\x13.muster.v1.ReceiverR\treceivers2\x81\x02\n" +
+	"\treceivers\x18\x01 \x03(\v2\x13.muster.v1.ReceiverR\treceivers2\xe1\x02\n" +
 	"\fAlertService\x12I\n" +
 	"\n" +
-	"ListAlerts\x12\x1c.muster.v1.ListAlertsRequest\x1a\x1d.muster.v1.ListAlertsResponse\x12R\n" +
+	"ListAlerts\x12\x1c.muster.v1.ListAlertsRequest\x1a\x1d.muster.v1.ListAlertsResponse\x12^\n" +
+	"\x11AcknowledgeAlerts\x12#.muster.v1.AcknowledgeAlertsRequest\x1a$.muster.v1.AcknowledgeAlertsResponse\x12R\n" +
 	"\rListReceivers\x12\x1f.muster.v1.ListReceiversRequest\x1a .muster.v1.ListReceiversResponse\x12R\n" +
 	"\rTestReceivers\x12\x1f.muster.v1.TestReceiversRequest\x1a .muster.v1.TestReceiversResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
 
@@ -617,40 +853,51 @@ func file_muster_v1_alert_proto_rawDescGZIP() []byte {
 	return file_muster_v1_alert_proto_rawDescData
 }
 
-var file_muster_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_muster_v1_alert_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_muster_v1_alert_proto_goTypes = []any{
-	(*Alert)(nil),                 // 0: muster.v1.Alert
-	(*Receiver)(nil),              // 1: muster.v1.Receiver
-	(*ListAlertsRequest)(nil),     // 2: muster.v1.ListAlertsRequest
-	(*ListAlertsResponse)(nil),    // 3: muster.v1.ListAlertsResponse
-	(*ListReceiversRequest)(nil),  // 4: muster.v1.ListReceiversRequest
-	(*ListReceiversResponse)(nil), // 5: muster.v1.ListReceiversResponse
-	(*TestReceiversRequest)(nil),  // 6: muster.v1.TestReceiversRequest
-	(*TestReceiversResponse)(nil), // 7: muster.v1.TestReceiversResponse
-	nil,                           // 8: muster.v1.Alert.LabelsEntry
-	nil,                           // 9: muster.v1.Alert.AnnotationsEntry
-	(*timestamppb.Timestamp)(nil), // 10: google.protobuf.Timestamp
+	(*Alert)(nil),                     // 0: muster.v1.Alert
+	(*AlertTarget)(nil),               // 1: muster.v1.AlertTarget
+	(*Receiver)(nil),                  // 2: muster.v1.Receiver
+	(*ListAlertsRequest)(nil),         // 3: muster.v1.ListAlertsRequest
+	(*ListAlertsResponse)(nil),        // 4: muster.v1.ListAlertsResponse
+	(*AcknowledgeAlertsRequest)(nil),  // 5: muster.v1.AcknowledgeAlertsRequest
+	(*AcknowledgeAlertsResponse)(nil), // 6: muster.v1.AcknowledgeAlertsResponse
+	(*ListReceiversRequest)(nil),      // 7: muster.v1.ListReceiversRequest
+	(*ListReceiversResponse)(nil),     // 8: muster.v1.ListReceiversResponse
+	(*TestReceiversRequest)(nil),      // 9: muster.v1.TestReceiversRequest
+	(*TestReceiversResponse)(nil),     // 10: muster.v1.TestReceiversResponse
+	nil,                               // 11: muster.v1.Alert.LabelsEntry
+	nil,                               // 12: muster.v1.Alert.AnnotationsEntry
+	(*timestamppb.Timestamp)(nil),     // 13: google.protobuf.Timestamp
+	(*Silence)(nil),                   // 14: muster.v1.Silence
+	(*Matcher)(nil),                   // 15: muster.v1.Matcher
 }
 var file_muster_v1_alert_proto_depIdxs = []int32{
-	8,  // 0: muster.v1.Alert.labels:type_name -> muster.v1.Alert.LabelsEntry
-	9,  // 1: muster.v1.Alert.annotations:type_name -> muster.v1.Alert.AnnotationsEntry
-	10, // 2: muster.v1.Alert.start_time:type_name -> google.protobuf.Timestamp
-	10, // 3: muster.v1.Receiver.success_time:type_name -> google.protobuf.Timestamp
-	10, // 4: muster.v1.Receiver.failing_since:type_name -> google.protobuf.Timestamp
-	0,  // 5: muster.v1.ListAlertsResponse.alerts:type_name -> muster.v1.Alert
-	1,  // 6: muster.v1.ListReceiversResponse.receivers:type_name -> muster.v1.Receiver
-	1,  // 7: muster.v1.TestReceiversResponse.receivers:type_name -> muster.v1.Receiver
-	2,  // 8: muster.v1.AlertService.ListAlerts:input_type -> muster.v1.ListAlertsRequest
-	4,  // 9: muster.v1.AlertService.ListReceivers:input_type -> muster.v1.ListReceiversRequest
-	6,  // 10: muster.v1.AlertService.TestReceivers:input_type -> muster.v1.TestReceiversRequest
-	3,  // 11: muster.v1.AlertService.ListAlerts:output_type -> muster.v1.ListAlertsResponse
-	5,  // 12: muster.v1.AlertService.ListReceivers:output_type -> muster.v1.ListReceiversResponse
-	7,  // 13: muster.v1.AlertService.TestReceivers:output_type -> muster.v1.TestReceiversResponse
-	11, // [11:14] is the sub-list for method output_type
-	8,  // [8:11] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	11, // 0: muster.v1.Alert.labels:type_name -> muster.v1.Alert.LabelsEntry
+	12, // 1: muster.v1.Alert.annotations:type_name -> muster.v1.Alert.AnnotationsEntry
+	13, // 2: muster.v1.Alert.start_time:type_name -> google.protobuf.Timestamp
+	14, // 3: muster.v1.Alert.silences:type_name -> muster.v1.Silence
+	1,  // 4: muster.v1.Alert.targets:type_name -> muster.v1.AlertTarget
+	13, // 5: muster.v1.Receiver.success_time:type_name -> google.protobuf.Timestamp
+	13, // 6: muster.v1.Receiver.failing_since:type_name -> google.protobuf.Timestamp
+	0,  // 7: muster.v1.ListAlertsResponse.alerts:type_name -> muster.v1.Alert
+	15, // 8: muster.v1.AcknowledgeAlertsRequest.matchers:type_name -> muster.v1.Matcher
+	14, // 9: muster.v1.AcknowledgeAlertsResponse.silences:type_name -> muster.v1.Silence
+	2,  // 10: muster.v1.ListReceiversResponse.receivers:type_name -> muster.v1.Receiver
+	2,  // 11: muster.v1.TestReceiversResponse.receivers:type_name -> muster.v1.Receiver
+	3,  // 12: muster.v1.AlertService.ListAlerts:input_type -> muster.v1.ListAlertsRequest
+	5,  // 13: muster.v1.AlertService.AcknowledgeAlerts:input_type -> muster.v1.AcknowledgeAlertsRequest
+	7,  // 14: muster.v1.AlertService.ListReceivers:input_type -> muster.v1.ListReceiversRequest
+	9,  // 15: muster.v1.AlertService.TestReceivers:input_type -> muster.v1.TestReceiversRequest
+	4,  // 16: muster.v1.AlertService.ListAlerts:output_type -> muster.v1.ListAlertsResponse
+	6,  // 17: muster.v1.AlertService.AcknowledgeAlerts:output_type -> muster.v1.AcknowledgeAlertsResponse
+	8,  // 18: muster.v1.AlertService.ListReceivers:output_type -> muster.v1.ListReceiversResponse
+	10, // 19: muster.v1.AlertService.TestReceivers:output_type -> muster.v1.TestReceiversResponse
+	16, // [16:20] is the sub-list for method output_type
+	12, // [12:16] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_alert_proto_init() }
@@ -658,13 +905,14 @@ func file_muster_v1_alert_proto_init() {
 	if File_muster_v1_alert_proto != nil {
 		return
 	}
+	file_muster_v1_silence_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_alert_proto_rawDesc), len(file_muster_v1_alert_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,9 +19,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AlertService_ListAlerts_FullMethodName    = "/muster.v1.AlertService/ListAlerts"
-	AlertService_ListReceivers_FullMethodName = "/muster.v1.AlertService/ListReceivers"
-	AlertService_TestReceivers_FullMethodName = "/muster.v1.AlertService/TestReceivers"
+	AlertService_ListAlerts_FullMethodName        = "/muster.v1.AlertService/ListAlerts"
+	AlertService_AcknowledgeAlerts_FullMethodName = "/muster.v1.AlertService/AcknowledgeAlerts"
+	AlertService_ListReceivers_FullMethodName     = "/muster.v1.AlertService/ListReceivers"
+	AlertService_TestReceivers_FullMethodName     = "/muster.v1.AlertService/TestReceivers"
 )
 
 // AlertServiceClient is the client API for AlertService service.
@@ -32,6 +33,9 @@ const (
 type AlertServiceClient interface {
 	// Lists the firing alerts of all namespaces, sorted by name.
 	ListAlerts(ctx context.Context, in *ListAlertsRequest, opts ...grpc.CallOption) (*ListAlertsResponse, error)
+	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It needs the role responder. It fails
+	// with NotFound (NOT_FOUND) if no such alert fires.
+	AcknowledgeAlerts(ctx context.Context, in *AcknowledgeAlertsRequest, opts ...grpc.CallOption) (*AcknowledgeAlertsResponse, error)
 	// Lists the receivers, including the heartbeats.
 	ListReceivers(ctx context.Context, in *ListReceiversRequest, opts ...grpc.CallOption) (*ListReceiversResponse, error)
 	// Sends a test message from the leader to each receiver, and waits for their answers. It needs the role editor.
@@ -50,6 +54,16 @@ func (c *alertServiceClient) ListAlerts(ctx context.Context, in *ListAlertsReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListAlertsResponse)
 	err := c.cc.Invoke(ctx, AlertService_ListAlerts_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *alertServiceClient) AcknowledgeAlerts(ctx context.Context, in *AcknowledgeAlertsRequest, opts ...grpc.CallOption) (*AcknowledgeAlertsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AcknowledgeAlertsResponse)
+	err := c.cc.Invoke(ctx, AlertService_AcknowledgeAlerts_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -84,6 +98,9 @@ func (c *alertServiceClient) TestReceivers(ctx context.Context, in *TestReceiver
 type AlertServiceServer interface {
 	// Lists the firing alerts of all namespaces, sorted by name.
 	ListAlerts(context.Context, *ListAlertsRequest) (*ListAlertsResponse, error)
+	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It needs the role responder. It fails
+	// with NotFound (NOT_FOUND) if no such alert fires.
+	AcknowledgeAlerts(context.Context, *AcknowledgeAlertsRequest) (*AcknowledgeAlertsResponse, error)
 	// Lists the receivers, including the heartbeats.
 	ListReceivers(context.Context, *ListReceiversRequest) (*ListReceiversResponse, error)
 	// Sends a test message from the leader to each receiver, and waits for their answers. It needs the role editor.
@@ -100,6 +117,9 @@ type UnimplementedAlertServiceServer struct{}
 
 func (UnimplementedAlertServiceServer) ListAlerts(context.Context, *ListAlertsRequest) (*ListAlertsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListAlerts not implemented")
+}
+func (UnimplementedAlertServiceServer) AcknowledgeAlerts(context.Context, *AcknowledgeAlertsRequest) (*AcknowledgeAlertsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcknowledgeAlerts not implemented")
 }
 func (UnimplementedAlertServiceServer) ListReceivers(context.Context, *ListReceiversRequest) (*ListReceiversResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListReceivers not implemented")
@@ -142,6 +162,24 @@ func _AlertService_ListAlerts_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AlertServiceServer).ListAlerts(ctx, req.(*ListAlertsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AlertService_AcknowledgeAlerts_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcknowledgeAlertsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AlertServiceServer).AcknowledgeAlerts(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AlertService_AcknowledgeAlerts_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AlertServiceServer).AcknowledgeAlerts(ctx, req.(*AcknowledgeAlertsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -192,6 +230,10 @@ var AlertService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListAlerts",
 			Handler:    _AlertService_ListAlerts_Handler,
+		},
+		{
+			MethodName: "AcknowledgeAlerts",
+			Handler:    _AlertService_AcknowledgeAlerts_Handler,
 		},
 		{
 			MethodName: "ListReceivers",

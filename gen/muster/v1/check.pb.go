@@ -656,7 +656,9 @@ type Check struct {
 	// What to probe, and from where.
 	Spec *CheckSpec `protobuf:"bytes,2,opt,name=spec,proto3" json:"spec,omitempty"`
 	// Computed on every read and ignored in writes. Watches also report changes of the verdicts.
-	Status        *CheckStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	Status *CheckStatus `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
+	// The responder who has created the check, or empty. The coordinator sets it, and ignores it in writes.
+	Responder     string `protobuf:"bytes,4,opt,name=responder,proto3" json:"responder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -712,6 +714,13 @@ func (x *Check) GetStatus() *CheckStatus {
 	return nil
 }
 
+func (x *Check) GetResponder() string {
+	if x != nil {
+		return x.Responder
+	}
+	return ""
+}
+
 // CheckSpec is the desired state of a Check.
 type CheckSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -730,7 +739,9 @@ type CheckSpec struct {
 	// push check. With 0, each failed or overdue run of its job begins an alert, even if the next run succeeds at once.
 	AlertAfter *durationpb.Duration `protobuf:"bytes,6,opt,name=alert_after,json=alertAfter,proto3" json:"alert_after,omitempty"`
 	// The names of up to 8 receivers that get the check's alerts. An empty list and an unknown name mean "default".
-	Receivers     []string `protobuf:"bytes,7,rep,name=receivers,proto3" json:"receivers,omitempty"`
+	Receivers []string `protobuf:"bytes,7,rep,name=receivers,proto3" json:"receivers,omitempty"`
+	// The uptime that is promised for a month, as a percentage above 0 and below 100, such as 99.9. 0 means none.
+	Objective     float64 `protobuf:"fixed64,8,opt,name=objective,proto3" json:"objective,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -812,6 +823,13 @@ func (x *CheckSpec) GetReceivers() []string {
 		return x.Receivers
 	}
 	return nil
+}
+
+func (x *CheckSpec) GetObjective() float64 {
+	if x != nil {
+		return x.Objective
+	}
+	return 0
 }
 
 // CheckProbe describes how a node probes a target. Only the settings of the targets' handler may be set.
@@ -2733,7 +2751,11 @@ type CheckStatus struct {
 	// The longest downtime of the targets. It is unset unless the request's filter has the field "since".
 	Downtime *durationpb.Duration `protobuf:"bytes,18,opt,name=downtime,proto3" json:"downtime,omitempty"`
 	// The node of the target in the field "target". It is empty unless the check has each_node.
-	Node          string `protobuf:"bytes,19,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,19,opt,name=node,proto3" json:"node,omitempty"`
+	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's "since", if the check is younger.
+	UptimeStart *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=uptime_start,json=uptimeStart,proto3" json:"uptime_start,omitempty"`
+	// The mean measured time of the targets since uptime_start.
+	Measured      *durationpb.Duration `protobuf:"bytes,21,opt,name=measured,proto3" json:"measured,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2899,6 +2921,20 @@ func (x *CheckStatus) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *CheckStatus) GetUptimeStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UptimeStart
+	}
+	return nil
+}
+
+func (x *CheckStatus) GetMeasured() *durationpb.Duration {
+	if x != nil {
+		return x.Measured
+	}
+	return nil
 }
 
 // CheckAttempt is one attempt of one node to probe a target.
@@ -3557,7 +3593,11 @@ type CheckTarget struct {
 	LastHop string `protobuf:"bytes,23,opt,name=last_hop,json=lastHop,proto3" json:"last_hop,omitempty"`
 	// The only node that probes this target, if the check has each_node. Such a check has one target for each URL and node. It has a
 	// target without a node while it selects none, or while the cluster's limit of targets leaves nodes out.
-	Node          string `protobuf:"bytes,24,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,24,opt,name=node,proto3" json:"node,omitempty"`
+	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's "since", if the target is younger.
+	UptimeStart *timestamppb.Timestamp `protobuf:"bytes,25,opt,name=uptime_start,json=uptimeStart,proto3" json:"uptime_start,omitempty"`
+	// The measured time since uptime_start.
+	Measured      *durationpb.Duration `protobuf:"bytes,26,opt,name=measured,proto3" json:"measured,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3758,6 +3798,20 @@ func (x *CheckTarget) GetNode() string {
 		return x.Node
 	}
 	return ""
+}
+
+func (x *CheckTarget) GetUptimeStart() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UptimeStart
+	}
+	return nil
+}
+
+func (x *CheckTarget) GetMeasured() *durationpb.Duration {
+	if x != nil {
+		return x.Measured
+	}
+	return nil
 }
 
 // CheckTransition is a change of a target's verdict, of its URL, or of whether it is paused.
@@ -6905,11 +6959,12 @@ var File_muster_v1_check_proto protoreflect.FileDescriptor
 
 const file_muster_v1_check_proto_rawDesc = "" +
 	"\n" +
-	"\x15muster/v1/check.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x15muster/v1/probe.proto\"\x8c\x01\n" +
+	"\x15muster/v1/check.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14muster/v1/meta.proto\x1a\x15muster/v1/probe.proto\"\xaa\x01\n" +
 	"\x05Check\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12(\n" +
 	"\x04spec\x18\x02 \x01(\v2\x14.muster.v1.CheckSpecR\x04spec\x12.\n" +
-	"\x06status\x18\x03 \x01(\v2\x16.muster.v1.CheckStatusR\x06status\"\x90\x02\n" +
+	"\x06status\x18\x03 \x01(\v2\x16.muster.v1.CheckStatusR\x06status\x12\x1c\n" +
+	"\tresponder\x18\x04 \x01(\tR\tresponder\"\xae\x02\n" +
 	"\tCheckSpec\x12\x18\n" +
 	"\atargets\x18\x01 \x03(\tR\atargets\x12+\n" +
 	"\x05probe\x18\x02 \x01(\v2\x15.muster.v1.CheckProbeR\x05probe\x12(\n" +
@@ -6919,7 +6974,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bno_alert\x18\x05 \x01(\bR\anoAlert\x12:\n" +
 	"\valert_after\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"alertAfter\x12\x1c\n" +
-	"\treceivers\x18\a \x03(\tR\treceivers\"\x84\t\n" +
+	"\treceivers\x18\a \x03(\tR\treceivers\x12\x1c\n" +
+	"\tobjective\x18\b \x01(\x01R\tobjective\"\x84\t\n" +
 	"\n" +
 	"CheckProbe\x121\n" +
 	"\x06period\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x06period\x123\n" +
@@ -7098,7 +7154,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0equery_response\x18\x02 \x03(\v2\x18.muster.v1.WebSocketStepR\rqueryResponse\";\n" +
 	"\rWebSocketStep\x12\x16\n" +
 	"\x06expect\x18\x01 \x01(\tR\x06expect\x12\x12\n" +
-	"\x04send\x18\x02 \x01(\tR\x04send\"\xdd\x05\n" +
+	"\x04send\x18\x02 \x01(\tR\x04send\"\xd3\x06\n" +
 	"\vCheckStatus\x121\n" +
 	"\averdict\x18\x01 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12.\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x16.muster.v1.CheckReasonR\x06reason\x12\x18\n" +
@@ -7119,7 +7175,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\tpaused_by\x18\x10 \x01(\tR\bpausedBy\x12=\n" +
 	"\fpaused_until\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\vpausedUntil\x125\n" +
 	"\bdowntime\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\bdowntime\x12\x12\n" +
-	"\x04node\x18\x13 \x01(\tR\x04nodeB\t\n" +
+	"\x04node\x18\x13 \x01(\tR\x04node\x12=\n" +
+	"\fuptime_start\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\vuptimeStart\x125\n" +
+	"\bmeasured\x18\x15 \x01(\v2\x19.google.protobuf.DurationR\bmeasuredB\t\n" +
 	"\a_uptime\"\x96\x06\n" +
 	"\fCheckAttempt\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x125\n" +
@@ -7176,7 +7234,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\aPathHop\x12\x10\n" +
 	"\x03ttl\x18\x01 \x01(\x05R\x03ttl\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12+\n" +
-	"\x03rtt\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03rtt\"\xf4\a\n" +
+	"\x03rtt\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03rtt\"\xea\b\n" +
 	"\vCheckTarget\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\tR\x05check\x12\x1b\n" +
@@ -7202,7 +7260,9 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\frecent_since\x18\x15 \x01(\v2\x1a.google.protobuf.TimestampR\vrecentSince\x12?\n" +
 	"\rping_deadline\x18\x16 \x01(\v2\x1a.google.protobuf.TimestampR\fpingDeadline\x12\x19\n" +
 	"\blast_hop\x18\x17 \x01(\tR\alastHop\x12\x12\n" +
-	"\x04node\x18\x18 \x01(\tR\x04nodeB\t\n" +
+	"\x04node\x18\x18 \x01(\tR\x04node\x12=\n" +
+	"\fuptime_start\x18\x19 \x01(\v2\x1a.google.protobuf.TimestampR\vuptimeStart\x125\n" +
+	"\bmeasured\x18\x1a \x01(\v2\x19.google.protobuf.DurationR\bmeasuredB\t\n" +
 	"\a_uptime\"\xdf\x02\n" +
 	"\x0fCheckTransition\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x121\n" +
@@ -7692,156 +7752,160 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	89,  // 44: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
 	89,  // 45: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
 	87,  // 46: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	89,  // 47: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	87,  // 48: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	90,  // 49: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
-	5,   // 50: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	89,  // 51: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
-	36,  // 52: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
-	6,   // 53: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
-	35,  // 54: muster.v1.CheckAttempt.steps:type_name -> muster.v1.StepResult
-	87,  // 55: muster.v1.StepResult.duration:type_name -> google.protobuf.Duration
-	87,  // 56: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	87,  // 57: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	87,  // 58: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	87,  // 59: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	87,  // 60: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
-	7,   // 61: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	89,  // 62: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
-	34,  // 63: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
-	38,  // 64: muster.v1.NodeVote.path:type_name -> muster.v1.Path
-	89,  // 65: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
-	39,  // 66: muster.v1.Path.hops:type_name -> muster.v1.PathHop
-	87,  // 67: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
-	4,   // 68: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
-	5,   // 69: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	89,  // 70: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
-	37,  // 71: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
-	34,  // 72: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	43,  // 73: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	89,  // 74: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	89,  // 75: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	87,  // 76: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	90,  // 77: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	89,  // 78: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	89,  // 79: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	89,  // 80: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
-	4,   // 81: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
-	5,   // 82: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
-	37,  // 83: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	89,  // 84: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	87,  // 85: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	87,  // 86: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	89,  // 87: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	41,  // 88: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	42,  // 89: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	89,  // 90: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	49,  // 91: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	89,  // 92: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	89,  // 93: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	89,  // 94: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	46,  // 95: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	44,  // 96: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
-	45,  // 97: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
-	87,  // 98: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
-	87,  // 99: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
-	87,  // 100: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
-	87,  // 101: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
-	87,  // 102: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
-	87,  // 103: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
-	87,  // 104: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
-	89,  // 105: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	34,  // 106: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	89,  // 107: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 108: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	47,  // 109: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
-	48,  // 110: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
-	89,  // 111: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
-	89,  // 112: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 113: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
-	5,   // 114: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
-	89,  // 115: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 116: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
-	89,  // 117: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 118: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	87,  // 119: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	5,   // 120: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	89,  // 121: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	87,  // 122: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	87,  // 123: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	87,  // 124: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	34,  // 125: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	38,  // 126: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	87,  // 127: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	4,   // 128: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	87,  // 129: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	53,  // 130: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	40,  // 131: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	53,  // 132: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	91,  // 133: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	40,  // 134: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	43,  // 135: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	87,  // 136: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	87,  // 137: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	50,  // 138: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	53,  // 139: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	49,  // 140: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	51,  // 141: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	51,  // 142: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	9,   // 143: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	51,  // 144: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 145: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	87,  // 146: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	87,  // 147: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
-	9,   // 148: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	52,  // 149: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	9,   // 150: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	52,  // 151: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	91,  // 152: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	9,   // 153: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	9,   // 154: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 155: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	92,  // 156: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 157: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 158: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	93,  // 159: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	92,  // 160: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 161: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	72,  // 162: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	74,  // 163: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	76,  // 164: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	78,  // 165: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	80,  // 166: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	82,  // 167: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	54,  // 168: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	56,  // 169: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	58,  // 170: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	60,  // 171: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	62,  // 172: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	64,  // 173: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	66,  // 174: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	68,  // 175: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	70,  // 176: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	73,  // 177: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	75,  // 178: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	77,  // 179: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	79,  // 180: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	81,  // 181: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	83,  // 182: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	55,  // 183: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	57,  // 184: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	59,  // 185: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	61,  // 186: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	63,  // 187: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	65,  // 188: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	67,  // 189: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	69,  // 190: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	71,  // 191: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	177, // [177:192] is the sub-list for method output_type
-	162, // [162:177] is the sub-list for method input_type
-	162, // [162:162] is the sub-list for extension type_name
-	162, // [162:162] is the sub-list for extension extendee
-	0,   // [0:162] is the sub-list for field type_name
+	89,  // 47: muster.v1.CheckStatus.uptime_start:type_name -> google.protobuf.Timestamp
+	87,  // 48: muster.v1.CheckStatus.measured:type_name -> google.protobuf.Duration
+	89,  // 49: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	87,  // 50: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	90,  // 51: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	5,   // 52: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
+	89,  // 53: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	36,  // 54: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
+	6,   // 55: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
+	35,  // 56: muster.v1.CheckAttempt.steps:type_name -> muster.v1.StepResult
+	87,  // 57: muster.v1.StepResult.duration:type_name -> google.protobuf.Duration
+	87,  // 58: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	87,  // 59: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	87,  // 60: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	87,  // 61: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	87,  // 62: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	7,   // 63: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
+	89,  // 64: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	34,  // 65: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
+	38,  // 66: muster.v1.NodeVote.path:type_name -> muster.v1.Path
+	89,  // 67: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	39,  // 68: muster.v1.Path.hops:type_name -> muster.v1.PathHop
+	87,  // 69: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	4,   // 70: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
+	5,   // 71: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
+	89,  // 72: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	37,  // 73: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
+	34,  // 74: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
+	43,  // 75: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	89,  // 76: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	89,  // 77: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	87,  // 78: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	90,  // 79: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	89,  // 80: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	89,  // 81: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	89,  // 82: muster.v1.CheckTarget.uptime_start:type_name -> google.protobuf.Timestamp
+	87,  // 83: muster.v1.CheckTarget.measured:type_name -> google.protobuf.Duration
+	89,  // 84: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	4,   // 85: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
+	5,   // 86: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
+	37,  // 87: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
+	89,  // 88: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	87,  // 89: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	87,  // 90: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	89,  // 91: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	41,  // 92: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	42,  // 93: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	89,  // 94: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	49,  // 95: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	89,  // 96: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	89,  // 97: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	89,  // 98: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	46,  // 99: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	44,  // 100: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
+	45,  // 101: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
+	87,  // 102: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	87,  // 103: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	87,  // 104: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	87,  // 105: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	87,  // 106: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	87,  // 107: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	87,  // 108: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	89,  // 109: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	34,  // 110: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	89,  // 111: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	89,  // 112: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	47,  // 113: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
+	48,  // 114: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
+	89,  // 115: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
+	89,  // 116: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
+	89,  // 117: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
+	5,   // 118: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
+	89,  // 119: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
+	89,  // 120: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
+	89,  // 121: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	89,  // 122: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	87,  // 123: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	5,   // 124: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	89,  // 125: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	87,  // 126: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	87,  // 127: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	87,  // 128: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	34,  // 129: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	38,  // 130: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	87,  // 131: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	4,   // 132: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	87,  // 133: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	53,  // 134: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	40,  // 135: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	53,  // 136: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	91,  // 137: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	40,  // 138: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	43,  // 139: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	87,  // 140: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	87,  // 141: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	50,  // 142: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	53,  // 143: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	49,  // 144: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	51,  // 145: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	51,  // 146: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	9,   // 147: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	51,  // 148: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 149: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	87,  // 150: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	87,  // 151: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
+	9,   // 152: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	52,  // 153: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	9,   // 154: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	52,  // 155: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	91,  // 156: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	9,   // 157: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	9,   // 158: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 159: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	92,  // 160: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 161: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 162: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	93,  // 163: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	92,  // 164: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 165: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	72,  // 166: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	74,  // 167: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	76,  // 168: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	78,  // 169: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	80,  // 170: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	82,  // 171: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	54,  // 172: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	56,  // 173: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	58,  // 174: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	60,  // 175: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	62,  // 176: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	64,  // 177: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	66,  // 178: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	68,  // 179: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	70,  // 180: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	73,  // 181: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	75,  // 182: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	77,  // 183: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	79,  // 184: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	81,  // 185: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	83,  // 186: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	55,  // 187: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	57,  // 188: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	59,  // 189: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	61,  // 190: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	63,  // 191: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	65,  // 192: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	67,  // 193: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	69,  // 194: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	71,  // 195: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	181, // [181:196] is the sub-list for method output_type
+	166, // [166:181] is the sub-list for method input_type
+	166, // [166:166] is the sub-list for extension type_name
+	166, // [166:166] is the sub-list for extension extendee
+	0,   // [0:166] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }

@@ -95,6 +95,8 @@ const (
 	Role_ROLE_OUTPOST Role = 5
 	// The role of a token with which another coordinator joins. A coordinator has full control of the cluster.
 	Role_ROLE_COORDINATOR Role = 6
+	// Has the viewer's permissions. It can also silence and acknowledge alerts, post Incidents, run stored checks, and create plain checks.
+	Role_ROLE_RESPONDER Role = 7
 )
 
 // Enum value maps for Role.
@@ -107,6 +109,7 @@ var (
 		4: "ROLE_ADMIN",
 		5: "ROLE_OUTPOST",
 		6: "ROLE_COORDINATOR",
+		7: "ROLE_RESPONDER",
 	}
 	Role_value = map[string]int32{
 		"ROLE_UNSPECIFIED": 0,
@@ -116,6 +119,7 @@ var (
 		"ROLE_ADMIN":       4,
 		"ROLE_OUTPOST":     5,
 		"ROLE_COORDINATOR": 6,
+		"ROLE_RESPONDER":   7,
 	}
 )
 
@@ -1490,7 +1494,7 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_AGENT\x10\x01\x12\x1b\n" +
-	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*\x85\x01\n" +
+	"\x17MEMBER_ROLE_COORDINATOR\x10\x02*\x99\x01\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\r\n" +
 	"\tROLE_NODE\x10\x01\x12\x0f\n" +
@@ -1499,7 +1503,8 @@ const file_muster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"ROLE_ADMIN\x10\x04\x12\x10\n" +
 	"\fROLE_OUTPOST\x10\x05\x12\x14\n" +
-	"\x10ROLE_COORDINATOR\x10\x062\xaf\x05\n" +
+	"\x10ROLE_COORDINATOR\x10\x06\x12\x12\n" +
+	"\x0eROLE_RESPONDER\x10\a2\xaf\x05\n" +
 	"\x0eClusterService\x12F\n" +
 	"\tGetStatus\x12\x1b.muster.v1.GetStatusRequest\x1a\x1c.muster.v1.GetStatusResponse\x12L\n" +
 	"\vListMembers\x12\x1d.muster.v1.ListMembersRequest\x1a\x1e.muster.v1.ListMembersResponse\x12R\n" +

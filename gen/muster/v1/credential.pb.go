@@ -9,6 +9,7 @@ package musterv1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -270,6 +271,226 @@ func (x *RevokeUserResponse) GetKnown() bool {
 	return false
 }
 
+// CreateApiTokenRequest is the request of CreateApiToken.
+type CreateApiTokenRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name, which the log and acknowledgements show. Required.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// VIEWER, RESPONDER, EDITOR or ADMIN. Required.
+	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
+	// The token's lifetime, at most a year. The default is 90 days.
+	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateApiTokenRequest) Reset() {
+	*x = CreateApiTokenRequest{}
+	mi := &file_muster_v1_credential_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateApiTokenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateApiTokenRequest) ProtoMessage() {}
+
+func (x *CreateApiTokenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_credential_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateApiTokenRequest.ProtoReflect.Descriptor instead.
+func (*CreateApiTokenRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CreateApiTokenRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateApiTokenRequest) GetRole() Role {
+	if x != nil {
+		return x.Role
+	}
+	return Role_ROLE_UNSPECIFIED
+}
+
+func (x *CreateApiTokenRequest) GetTtl() *durationpb.Duration {
+	if x != nil {
+		return x.Ttl
+	}
+	return nil
+}
+
+// CreateApiTokenResponse is the response of CreateApiToken.
+type CreateApiTokenResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The token, for the header "authorization: Bearer TOKEN".
+	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
+	// When the token expires.
+	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateApiTokenResponse) Reset() {
+	*x = CreateApiTokenResponse{}
+	mi := &file_muster_v1_credential_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateApiTokenResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateApiTokenResponse) ProtoMessage() {}
+
+func (x *CreateApiTokenResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_credential_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateApiTokenResponse.ProtoReflect.Descriptor instead.
+func (*CreateApiTokenResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CreateApiTokenResponse) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
+}
+
+func (x *CreateApiTokenResponse) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
+// GetCallerRequest is empty.
+type GetCallerRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCallerRequest) Reset() {
+	*x = GetCallerRequest{}
+	mi := &file_muster_v1_credential_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCallerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCallerRequest) ProtoMessage() {}
+
+func (x *GetCallerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_credential_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCallerRequest.ProtoReflect.Descriptor instead.
+func (*GetCallerRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{7}
+}
+
+// GetCallerResponse is the response of GetCaller.
+type GetCallerResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The role of the token or certificate that the call has used.
+	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
+	// When the token expires. It is unset for a certificate.
+	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetCallerResponse) Reset() {
+	*x = GetCallerResponse{}
+	mi := &file_muster_v1_credential_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetCallerResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetCallerResponse) ProtoMessage() {}
+
+func (x *GetCallerResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_credential_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetCallerResponse.ProtoReflect.Descriptor instead.
+func (*GetCallerResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetCallerResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GetCallerResponse) GetRole() Role {
+	if x != nil {
+		return x.Role
+	}
+	return Role_ROLE_UNSPECIFIED
+}
+
+func (x *GetCallerResponse) GetExpireTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ExpireTime
+	}
+	return nil
+}
+
 // GetRotationRequest is empty.
 type GetRotationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -279,7 +500,7 @@ type GetRotationRequest struct {
 
 func (x *GetRotationRequest) Reset() {
 	*x = GetRotationRequest{}
-	mi := &file_muster_v1_credential_proto_msgTypes[5]
+	mi := &file_muster_v1_credential_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +512,7 @@ func (x *GetRotationRequest) String() string {
 func (*GetRotationRequest) ProtoMessage() {}
 
 func (x *GetRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[5]
+	mi := &file_muster_v1_credential_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +525,7 @@ func (x *GetRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRotationRequest.ProtoReflect.Descriptor instead.
 func (*GetRotationRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{9}
 }
 
 // GetRotationResponse is the progress of a rotation.
@@ -322,7 +543,7 @@ type GetRotationResponse struct {
 
 func (x *GetRotationResponse) Reset() {
 	*x = GetRotationResponse{}
-	mi := &file_muster_v1_credential_proto_msgTypes[6]
+	mi := &file_muster_v1_credential_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -334,7 +555,7 @@ func (x *GetRotationResponse) String() string {
 func (*GetRotationResponse) ProtoMessage() {}
 
 func (x *GetRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[6]
+	mi := &file_muster_v1_credential_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -347,7 +568,7 @@ func (x *GetRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRotationResponse.ProtoReflect.Descriptor instead.
 func (*GetRotationResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetRotationResponse) GetStarted() bool {
@@ -380,7 +601,7 @@ type StartRotationRequest struct {
 
 func (x *StartRotationRequest) Reset() {
 	*x = StartRotationRequest{}
-	mi := &file_muster_v1_credential_proto_msgTypes[7]
+	mi := &file_muster_v1_credential_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -392,7 +613,7 @@ func (x *StartRotationRequest) String() string {
 func (*StartRotationRequest) ProtoMessage() {}
 
 func (x *StartRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[7]
+	mi := &file_muster_v1_credential_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -405,7 +626,7 @@ func (x *StartRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRotationRequest.ProtoReflect.Descriptor instead.
 func (*StartRotationRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{11}
 }
 
 // StartRotationResponse is empty.
@@ -417,7 +638,7 @@ type StartRotationResponse struct {
 
 func (x *StartRotationResponse) Reset() {
 	*x = StartRotationResponse{}
-	mi := &file_muster_v1_credential_proto_msgTypes[8]
+	mi := &file_muster_v1_credential_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -429,7 +650,7 @@ func (x *StartRotationResponse) String() string {
 func (*StartRotationResponse) ProtoMessage() {}
 
 func (x *StartRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[8]
+	mi := &file_muster_v1_credential_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -442,7 +663,7 @@ func (x *StartRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRotationResponse.ProtoReflect.Descriptor instead.
 func (*StartRotationResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{12}
 }
 
 // FinishRotationRequest is the request of FinishRotation.
@@ -456,7 +677,7 @@ type FinishRotationRequest struct {
 
 func (x *FinishRotationRequest) Reset() {
 	*x = FinishRotationRequest{}
-	mi := &file_muster_v1_credential_proto_msgTypes[9]
+	mi := &file_muster_v1_credential_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -468,7 +689,7 @@ func (x *FinishRotationRequest) String() string {
 func (*FinishRotationRequest) ProtoMessage() {}
 
 func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[9]
+	mi := &file_muster_v1_credential_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -481,7 +702,7 @@ func (x *FinishRotationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationRequest.ProtoReflect.Descriptor instead.
 func (*FinishRotationRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FinishRotationRequest) GetForce() bool {
@@ -500,7 +721,7 @@ type FinishRotationResponse struct {
 
 func (x *FinishRotationResponse) Reset() {
 	*x = FinishRotationResponse{}
-	mi := &file_muster_v1_credential_proto_msgTypes[10]
+	mi := &file_muster_v1_credential_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -512,7 +733,7 @@ func (x *FinishRotationResponse) String() string {
 func (*FinishRotationResponse) ProtoMessage() {}
 
 func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_credential_proto_msgTypes[10]
+	mi := &file_muster_v1_credential_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -525,14 +746,14 @@ func (x *FinishRotationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRotationResponse.ProtoReflect.Descriptor instead.
 func (*FinishRotationResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_credential_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_credential_proto_rawDescGZIP(), []int{14}
 }
 
 var File_muster_v1_credential_proto protoreflect.FileDescriptor
 
 const file_muster_v1_credential_proto_rawDesc = "" +
 	"\n" +
-	"\x1amuster/v1/credential.proto\x12\tmuster.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\x93\x01\n" +
+	"\x1amuster/v1/credential.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\x93\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x0f.muster.v1.RoleR\x04role\x12;\n" +
@@ -545,7 +766,21 @@ const file_muster_v1_credential_proto_rawDesc = "" +
 	"\x11RevokeUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"*\n" +
 	"\x12RevokeUserResponse\x12\x14\n" +
-	"\x05known\x18\x01 \x01(\bR\x05known\"\x14\n" +
+	"\x05known\x18\x01 \x01(\bR\x05known\"}\n" +
+	"\x15CreateApiTokenRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
+	"\x04role\x18\x02 \x01(\x0e2\x0f.muster.v1.RoleR\x04role\x12+\n" +
+	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"k\n" +
+	"\x16CreateApiTokenResponse\x12\x14\n" +
+	"\x05token\x18\x01 \x01(\tR\x05token\x12;\n" +
+	"\vexpire_time\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\"\x12\n" +
+	"\x10GetCallerRequest\"\x89\x01\n" +
+	"\x11GetCallerResponse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
+	"\x04role\x18\x02 \x01(\x0e2\x0f.muster.v1.RoleR\x04role\x12;\n" +
+	"\vexpire_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
+	"expireTime\"\x14\n" +
 	"\x12GetRotationRequest\"\x87\x01\n" +
 	"\x13GetRotationResponse\x12\x18\n" +
 	"\astarted\x18\x01 \x01(\bR\astarted\x121\n" +
@@ -555,11 +790,13 @@ const file_muster_v1_credential_proto_rawDesc = "" +
 	"\x15StartRotationResponse\"-\n" +
 	"\x15FinishRotationRequest\x12\x14\n" +
 	"\x05force\x18\x01 \x01(\bR\x05force\"\x18\n" +
-	"\x16FinishRotationResponse2\x9f\x03\n" +
+	"\x16FinishRotationResponse2\xbe\x04\n" +
 	"\x11CredentialService\x12F\n" +
 	"\tListUsers\x12\x1b.muster.v1.ListUsersRequest\x1a\x1c.muster.v1.ListUsersResponse\x12I\n" +
 	"\n" +
-	"RevokeUser\x12\x1c.muster.v1.RevokeUserRequest\x1a\x1d.muster.v1.RevokeUserResponse\x12L\n" +
+	"RevokeUser\x12\x1c.muster.v1.RevokeUserRequest\x1a\x1d.muster.v1.RevokeUserResponse\x12U\n" +
+	"\x0eCreateApiToken\x12 .muster.v1.CreateApiTokenRequest\x1a!.muster.v1.CreateApiTokenResponse\x12F\n" +
+	"\tGetCaller\x12\x1b.muster.v1.GetCallerRequest\x1a\x1c.muster.v1.GetCallerResponse\x12L\n" +
 	"\vGetRotation\x12\x1d.muster.v1.GetRotationRequest\x1a\x1e.muster.v1.GetRotationResponse\x12R\n" +
 	"\rStartRotation\x12\x1f.muster.v1.StartRotationRequest\x1a .muster.v1.StartRotationResponse\x12U\n" +
 	"\x0eFinishRotation\x12 .muster.v1.FinishRotationRequest\x1a!.muster.v1.FinishRotationResponseB3Z1github.com/musterhq/muster/gen/muster/v1;musterv1b\x06proto3"
@@ -576,41 +813,55 @@ func file_muster_v1_credential_proto_rawDescGZIP() []byte {
 	return file_muster_v1_credential_proto_rawDescData
 }
 
-var file_muster_v1_credential_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_muster_v1_credential_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_muster_v1_credential_proto_goTypes = []any{
 	(*User)(nil),                   // 0: muster.v1.User
 	(*ListUsersRequest)(nil),       // 1: muster.v1.ListUsersRequest
 	(*ListUsersResponse)(nil),      // 2: muster.v1.ListUsersResponse
 	(*RevokeUserRequest)(nil),      // 3: muster.v1.RevokeUserRequest
 	(*RevokeUserResponse)(nil),     // 4: muster.v1.RevokeUserResponse
-	(*GetRotationRequest)(nil),     // 5: muster.v1.GetRotationRequest
-	(*GetRotationResponse)(nil),    // 6: muster.v1.GetRotationResponse
-	(*StartRotationRequest)(nil),   // 7: muster.v1.StartRotationRequest
-	(*StartRotationResponse)(nil),  // 8: muster.v1.StartRotationResponse
-	(*FinishRotationRequest)(nil),  // 9: muster.v1.FinishRotationRequest
-	(*FinishRotationResponse)(nil), // 10: muster.v1.FinishRotationResponse
-	(Role)(0),                      // 11: muster.v1.Role
-	(*timestamppb.Timestamp)(nil),  // 12: google.protobuf.Timestamp
+	(*CreateApiTokenRequest)(nil),  // 5: muster.v1.CreateApiTokenRequest
+	(*CreateApiTokenResponse)(nil), // 6: muster.v1.CreateApiTokenResponse
+	(*GetCallerRequest)(nil),       // 7: muster.v1.GetCallerRequest
+	(*GetCallerResponse)(nil),      // 8: muster.v1.GetCallerResponse
+	(*GetRotationRequest)(nil),     // 9: muster.v1.GetRotationRequest
+	(*GetRotationResponse)(nil),    // 10: muster.v1.GetRotationResponse
+	(*StartRotationRequest)(nil),   // 11: muster.v1.StartRotationRequest
+	(*StartRotationResponse)(nil),  // 12: muster.v1.StartRotationResponse
+	(*FinishRotationRequest)(nil),  // 13: muster.v1.FinishRotationRequest
+	(*FinishRotationResponse)(nil), // 14: muster.v1.FinishRotationResponse
+	(Role)(0),                      // 15: muster.v1.Role
+	(*timestamppb.Timestamp)(nil),  // 16: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),    // 17: google.protobuf.Duration
 }
 var file_muster_v1_credential_proto_depIdxs = []int32{
-	11, // 0: muster.v1.User.role:type_name -> muster.v1.Role
-	12, // 1: muster.v1.User.expire_time:type_name -> google.protobuf.Timestamp
+	15, // 0: muster.v1.User.role:type_name -> muster.v1.Role
+	16, // 1: muster.v1.User.expire_time:type_name -> google.protobuf.Timestamp
 	0,  // 2: muster.v1.ListUsersResponse.users:type_name -> muster.v1.User
-	1,  // 3: muster.v1.CredentialService.ListUsers:input_type -> muster.v1.ListUsersRequest
-	3,  // 4: muster.v1.CredentialService.RevokeUser:input_type -> muster.v1.RevokeUserRequest
-	5,  // 5: muster.v1.CredentialService.GetRotation:input_type -> muster.v1.GetRotationRequest
-	7,  // 6: muster.v1.CredentialService.StartRotation:input_type -> muster.v1.StartRotationRequest
-	9,  // 7: muster.v1.CredentialService.FinishRotation:input_type -> muster.v1.FinishRotationRequest
-	2,  // 8: muster.v1.CredentialService.ListUsers:output_type -> muster.v1.ListUsersResponse
-	4,  // 9: muster.v1.CredentialService.RevokeUser:output_type -> muster.v1.RevokeUserResponse
-	6,  // 10: muster.v1.CredentialService.GetRotation:output_type -> muster.v1.GetRotationResponse
-	8,  // 11: muster.v1.CredentialService.StartRotation:output_type -> muster.v1.StartRotationResponse
-	10, // 12: muster.v1.CredentialService.FinishRotation:output_type -> muster.v1.FinishRotationResponse
-	8,  // [8:13] is the sub-list for method output_type
-	3,  // [3:8] is the sub-list for method input_type
-	3,  // [3:3] is the sub-list for extension type_name
-	3,  // [3:3] is the sub-list for extension extendee
-	0,  // [0:3] is the sub-list for field type_name
+	15, // 3: muster.v1.CreateApiTokenRequest.role:type_name -> muster.v1.Role
+	17, // 4: muster.v1.CreateApiTokenRequest.ttl:type_name -> google.protobuf.Duration
+	16, // 5: muster.v1.CreateApiTokenResponse.expire_time:type_name -> google.protobuf.Timestamp
+	15, // 6: muster.v1.GetCallerResponse.role:type_name -> muster.v1.Role
+	16, // 7: muster.v1.GetCallerResponse.expire_time:type_name -> google.protobuf.Timestamp
+	1,  // 8: muster.v1.CredentialService.ListUsers:input_type -> muster.v1.ListUsersRequest
+	3,  // 9: muster.v1.CredentialService.RevokeUser:input_type -> muster.v1.RevokeUserRequest
+	5,  // 10: muster.v1.CredentialService.CreateApiToken:input_type -> muster.v1.CreateApiTokenRequest
+	7,  // 11: muster.v1.CredentialService.GetCaller:input_type -> muster.v1.GetCallerRequest
+	9,  // 12: muster.v1.CredentialService.GetRotation:input_type -> muster.v1.GetRotationRequest
+	11, // 13: muster.v1.CredentialService.StartRotation:input_type -> muster.v1.StartRotationRequest
+	13, // 14: muster.v1.CredentialService.FinishRotation:input_type -> muster.v1.FinishRotationRequest
+	2,  // 15: muster.v1.CredentialService.ListUsers:output_type -> muster.v1.ListUsersResponse
+	4,  // 16: muster.v1.CredentialService.RevokeUser:output_type -> muster.v1.RevokeUserResponse
+	6,  // 17: muster.v1.CredentialService.CreateApiToken:output_type -> muster.v1.CreateApiTokenResponse
+	8,  // 18: muster.v1.CredentialService.GetCaller:output_type -> muster.v1.GetCallerResponse
+	10, // 19: muster.v1.CredentialService.GetRotation:output_type -> muster.v1.GetRotationResponse
+	12, // 20: muster.v1.CredentialService.StartRotation:output_type -> muster.v1.StartRotationResponse
+	14, // 21: muster.v1.CredentialService.FinishRotation:output_type -> muster.v1.FinishRotationResponse
+	15, // [15:22] is the sub-list for method output_type
+	8,  // [8:15] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_credential_proto_init() }
@@ -625,7 +876,7 @@ func file_muster_v1_credential_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_credential_proto_rawDesc), len(file_muster_v1_credential_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

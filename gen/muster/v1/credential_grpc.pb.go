@@ -21,6 +21,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	CredentialService_ListUsers_FullMethodName      = "/muster.v1.CredentialService/ListUsers"
 	CredentialService_RevokeUser_FullMethodName     = "/muster.v1.CredentialService/RevokeUser"
+	CredentialService_CreateApiToken_FullMethodName = "/muster.v1.CredentialService/CreateApiToken"
+	CredentialService_GetCaller_FullMethodName      = "/muster.v1.CredentialService/GetCaller"
 	CredentialService_GetRotation_FullMethodName    = "/muster.v1.CredentialService/GetRotation"
 	CredentialService_StartRotation_FullMethodName  = "/muster.v1.CredentialService/StartRotation"
 	CredentialService_FinishRotation_FullMethodName = "/muster.v1.CredentialService/FinishRotation"
@@ -37,6 +39,10 @@ type CredentialServiceClient interface {
 	// Revokes all certificates that were issued for a name so far. Their open calls end with PermissionDenied
 	// (CERTIFICATE_REVOKED).
 	RevokeUser(ctx context.Context, in *RevokeUserRequest, opts ...grpc.CallOption) (*RevokeUserResponse, error)
+	// Creates a named token for the API. Its secret cannot be retrieved later.
+	CreateApiToken(ctx context.Context, in *CreateApiTokenRequest, opts ...grpc.CallOption) (*CreateApiTokenResponse, error)
+	// Returns the user who makes the call. Every user may call it.
+	GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*GetCallerResponse, error)
 	// Returns the progress of a rotation.
 	GetRotation(ctx context.Context, in *GetRotationRequest, opts ...grpc.CallOption) (*GetRotationResponse, error)
 	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The coordinators switch one after the
@@ -70,6 +76,26 @@ func (c *credentialServiceClient) RevokeUser(ctx context.Context, in *RevokeUser
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RevokeUserResponse)
 	err := c.cc.Invoke(ctx, CredentialService_RevokeUser_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *credentialServiceClient) CreateApiToken(ctx context.Context, in *CreateApiTokenRequest, opts ...grpc.CallOption) (*CreateApiTokenResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateApiTokenResponse)
+	err := c.cc.Invoke(ctx, CredentialService_CreateApiToken_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *credentialServiceClient) GetCaller(ctx context.Context, in *GetCallerRequest, opts ...grpc.CallOption) (*GetCallerResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetCallerResponse)
+	err := c.cc.Invoke(ctx, CredentialService_GetCaller_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -117,6 +143,10 @@ type CredentialServiceServer interface {
 	// Revokes all certificates that were issued for a name so far. Their open calls end with PermissionDenied
 	// (CERTIFICATE_REVOKED).
 	RevokeUser(context.Context, *RevokeUserRequest) (*RevokeUserResponse, error)
+	// Creates a named token for the API. Its secret cannot be retrieved later.
+	CreateApiToken(context.Context, *CreateApiTokenRequest) (*CreateApiTokenResponse, error)
+	// Returns the user who makes the call. Every user may call it.
+	GetCaller(context.Context, *GetCallerRequest) (*GetCallerResponse, error)
 	// Returns the progress of a rotation.
 	GetRotation(context.Context, *GetRotationRequest) (*GetRotationResponse, error)
 	// Creates a new CA and a new gossip key. The old ones stay valid until FinishRotation. The coordinators switch one after the
@@ -141,6 +171,12 @@ func (UnimplementedCredentialServiceServer) ListUsers(context.Context, *ListUser
 }
 func (UnimplementedCredentialServiceServer) RevokeUser(context.Context, *RevokeUserRequest) (*RevokeUserResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeUser not implemented")
+}
+func (UnimplementedCredentialServiceServer) CreateApiToken(context.Context, *CreateApiTokenRequest) (*CreateApiTokenResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateApiToken not implemented")
+}
+func (UnimplementedCredentialServiceServer) GetCaller(context.Context, *GetCallerRequest) (*GetCallerResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetCaller not implemented")
 }
 func (UnimplementedCredentialServiceServer) GetRotation(context.Context, *GetRotationRequest) (*GetRotationResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetRotation not implemented")
@@ -204,6 +240,42 @@ func _CredentialService_RevokeUser_Handler(srv interface{}, ctx context.Context,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(CredentialServiceServer).RevokeUser(ctx, req.(*RevokeUserRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _CredentialService_CreateApiToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateApiTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CredentialServiceServer).CreateApiToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CredentialService_CreateApiToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CredentialServiceServer).CreateApiToken(ctx, req.(*CreateApiTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _CredentialService_GetCaller_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetCallerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CredentialServiceServer).GetCaller(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CredentialService_GetCaller_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CredentialServiceServer).GetCaller(ctx, req.(*GetCallerRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -276,6 +348,14 @@ var CredentialService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevokeUser",
 			Handler:    _CredentialService_RevokeUser_Handler,
+		},
+		{
+			MethodName: "CreateApiToken",
+			Handler:    _CredentialService_CreateApiToken_Handler,
+		},
+		{
+			MethodName: "GetCaller",
+			Handler:    _CredentialService_GetCaller_Handler,
 		},
 		{
 			MethodName: "GetRotation",

@@ -162,7 +162,13 @@ type NoticeSpec struct {
 	// When the only window opens. The default is the creation of the notice.
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,8,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// When the only window closes. A MAINTENANCE without a schedule requires it.
-	EndTime       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// Selects checks in the notice's namespace by their names, up to 100. Exactly one of selector, checks and all_checks is set.
+	Checks []string `protobuf:"bytes,10,rep,name=checks,proto3" json:"checks,omitempty"`
+	// Selects all checks in the notice's namespace.
+	AllChecks bool `protobuf:"varint,11,opt,name=all_checks,json=allChecks,proto3" json:"all_checks,omitempty"`
+	// Up to 50 later texts, oldest first. The newest one describes the present state.
+	Updates       []*NoticeUpdate `protobuf:"bytes,12,rep,name=updates,proto3" json:"updates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -260,6 +266,82 @@ func (x *NoticeSpec) GetEndTime() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *NoticeSpec) GetChecks() []string {
+	if x != nil {
+		return x.Checks
+	}
+	return nil
+}
+
+func (x *NoticeSpec) GetAllChecks() bool {
+	if x != nil {
+		return x.AllChecks
+	}
+	return false
+}
+
+func (x *NoticeSpec) GetUpdates() []*NoticeUpdate {
+	if x != nil {
+		return x.Updates
+	}
+	return nil
+}
+
+// NoticeUpdate is a dated text that follows the message of a notice.
+type NoticeUpdate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// When the text was posted. The default is the time of the write, by the coordinator's clock.
+	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
+	// Plain text of at most 4 KiB. Required.
+	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NoticeUpdate) Reset() {
+	*x = NoticeUpdate{}
+	mi := &file_muster_v1_notice_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NoticeUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NoticeUpdate) ProtoMessage() {}
+
+func (x *NoticeUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_notice_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NoticeUpdate.ProtoReflect.Descriptor instead.
+func (*NoticeUpdate) Descriptor() ([]byte, []int) {
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *NoticeUpdate) GetTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Time
+	}
+	return nil
+}
+
+func (x *NoticeUpdate) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 // NoticeStatus describes the window that is open, or else the next one.
 type NoticeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -277,7 +359,7 @@ type NoticeStatus struct {
 
 func (x *NoticeStatus) Reset() {
 	*x = NoticeStatus{}
-	mi := &file_muster_v1_notice_proto_msgTypes[2]
+	mi := &file_muster_v1_notice_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -289,7 +371,7 @@ func (x *NoticeStatus) String() string {
 func (*NoticeStatus) ProtoMessage() {}
 
 func (x *NoticeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[2]
+	mi := &file_muster_v1_notice_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -302,7 +384,7 @@ func (x *NoticeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoticeStatus.ProtoReflect.Descriptor instead.
 func (*NoticeStatus) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{2}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *NoticeStatus) GetActive() bool {
@@ -346,7 +428,7 @@ type GetNoticeRequest struct {
 
 func (x *GetNoticeRequest) Reset() {
 	*x = GetNoticeRequest{}
-	mi := &file_muster_v1_notice_proto_msgTypes[3]
+	mi := &file_muster_v1_notice_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +440,7 @@ func (x *GetNoticeRequest) String() string {
 func (*GetNoticeRequest) ProtoMessage() {}
 
 func (x *GetNoticeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[3]
+	mi := &file_muster_v1_notice_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +453,7 @@ func (x *GetNoticeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNoticeRequest.ProtoReflect.Descriptor instead.
 func (*GetNoticeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{3}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetNoticeRequest) GetNamespace() string {
@@ -399,7 +481,7 @@ type GetNoticeResponse struct {
 
 func (x *GetNoticeResponse) Reset() {
 	*x = GetNoticeResponse{}
-	mi := &file_muster_v1_notice_proto_msgTypes[4]
+	mi := &file_muster_v1_notice_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -411,7 +493,7 @@ func (x *GetNoticeResponse) String() string {
 func (*GetNoticeResponse) ProtoMessage() {}
 
 func (x *GetNoticeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[4]
+	mi := &file_muster_v1_notice_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -424,7 +506,7 @@ func (x *GetNoticeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNoticeResponse.ProtoReflect.Descriptor instead.
 func (*GetNoticeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{4}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetNoticeResponse) GetNotice() *Notice {
@@ -449,7 +531,7 @@ type ListNoticesRequest struct {
 
 func (x *ListNoticesRequest) Reset() {
 	*x = ListNoticesRequest{}
-	mi := &file_muster_v1_notice_proto_msgTypes[5]
+	mi := &file_muster_v1_notice_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -461,7 +543,7 @@ func (x *ListNoticesRequest) String() string {
 func (*ListNoticesRequest) ProtoMessage() {}
 
 func (x *ListNoticesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[5]
+	mi := &file_muster_v1_notice_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -474,7 +556,7 @@ func (x *ListNoticesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNoticesRequest.ProtoReflect.Descriptor instead.
 func (*ListNoticesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{5}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListNoticesRequest) GetFilter() *NoticeFilter {
@@ -513,7 +595,7 @@ type ListNoticesResponse struct {
 
 func (x *ListNoticesResponse) Reset() {
 	*x = ListNoticesResponse{}
-	mi := &file_muster_v1_notice_proto_msgTypes[6]
+	mi := &file_muster_v1_notice_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -525,7 +607,7 @@ func (x *ListNoticesResponse) String() string {
 func (*ListNoticesResponse) ProtoMessage() {}
 
 func (x *ListNoticesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[6]
+	mi := &file_muster_v1_notice_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -538,7 +620,7 @@ func (x *ListNoticesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNoticesResponse.ProtoReflect.Descriptor instead.
 func (*ListNoticesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{6}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListNoticesResponse) GetNotices() []*Notice {
@@ -575,7 +657,7 @@ type WatchNoticesRequest struct {
 
 func (x *WatchNoticesRequest) Reset() {
 	*x = WatchNoticesRequest{}
-	mi := &file_muster_v1_notice_proto_msgTypes[7]
+	mi := &file_muster_v1_notice_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +669,7 @@ func (x *WatchNoticesRequest) String() string {
 func (*WatchNoticesRequest) ProtoMessage() {}
 
 func (x *WatchNoticesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[7]
+	mi := &file_muster_v1_notice_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +682,7 @@ func (x *WatchNoticesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNoticesRequest.ProtoReflect.Descriptor instead.
 func (*WatchNoticesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{7}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *WatchNoticesRequest) GetFilter() *NoticeFilter {
@@ -632,7 +714,7 @@ type WatchNoticesResponse struct {
 
 func (x *WatchNoticesResponse) Reset() {
 	*x = WatchNoticesResponse{}
-	mi := &file_muster_v1_notice_proto_msgTypes[8]
+	mi := &file_muster_v1_notice_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -644,7 +726,7 @@ func (x *WatchNoticesResponse) String() string {
 func (*WatchNoticesResponse) ProtoMessage() {}
 
 func (x *WatchNoticesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[8]
+	mi := &file_muster_v1_notice_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -657,7 +739,7 @@ func (x *WatchNoticesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchNoticesResponse.ProtoReflect.Descriptor instead.
 func (*WatchNoticesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{8}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WatchNoticesResponse) GetType() ChangeType {
@@ -694,7 +776,7 @@ type CreateNoticeRequest struct {
 
 func (x *CreateNoticeRequest) Reset() {
 	*x = CreateNoticeRequest{}
-	mi := &file_muster_v1_notice_proto_msgTypes[9]
+	mi := &file_muster_v1_notice_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -706,7 +788,7 @@ func (x *CreateNoticeRequest) String() string {
 func (*CreateNoticeRequest) ProtoMessage() {}
 
 func (x *CreateNoticeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[9]
+	mi := &file_muster_v1_notice_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -719,7 +801,7 @@ func (x *CreateNoticeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNoticeRequest.ProtoReflect.Descriptor instead.
 func (*CreateNoticeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{9}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *CreateNoticeRequest) GetNotice() *Notice {
@@ -751,7 +833,7 @@ type CreateNoticeResponse struct {
 
 func (x *CreateNoticeResponse) Reset() {
 	*x = CreateNoticeResponse{}
-	mi := &file_muster_v1_notice_proto_msgTypes[10]
+	mi := &file_muster_v1_notice_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +845,7 @@ func (x *CreateNoticeResponse) String() string {
 func (*CreateNoticeResponse) ProtoMessage() {}
 
 func (x *CreateNoticeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[10]
+	mi := &file_muster_v1_notice_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +858,7 @@ func (x *CreateNoticeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNoticeResponse.ProtoReflect.Descriptor instead.
 func (*CreateNoticeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{10}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CreateNoticeResponse) GetNotice() *Notice {
@@ -815,7 +897,7 @@ type UpdateNoticeRequest struct {
 
 func (x *UpdateNoticeRequest) Reset() {
 	*x = UpdateNoticeRequest{}
-	mi := &file_muster_v1_notice_proto_msgTypes[11]
+	mi := &file_muster_v1_notice_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -827,7 +909,7 @@ func (x *UpdateNoticeRequest) String() string {
 func (*UpdateNoticeRequest) ProtoMessage() {}
 
 func (x *UpdateNoticeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[11]
+	mi := &file_muster_v1_notice_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -840,7 +922,7 @@ func (x *UpdateNoticeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNoticeRequest.ProtoReflect.Descriptor instead.
 func (*UpdateNoticeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{11}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *UpdateNoticeRequest) GetNotice() *Notice {
@@ -881,7 +963,7 @@ type UpdateNoticeResponse struct {
 
 func (x *UpdateNoticeResponse) Reset() {
 	*x = UpdateNoticeResponse{}
-	mi := &file_muster_v1_notice_proto_msgTypes[12]
+	mi := &file_muster_v1_notice_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -893,7 +975,7 @@ func (x *UpdateNoticeResponse) String() string {
 func (*UpdateNoticeResponse) ProtoMessage() {}
 
 func (x *UpdateNoticeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[12]
+	mi := &file_muster_v1_notice_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -906,7 +988,7 @@ func (x *UpdateNoticeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateNoticeResponse.ProtoReflect.Descriptor instead.
 func (*UpdateNoticeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{12}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UpdateNoticeResponse) GetNotice() *Notice {
@@ -954,7 +1036,7 @@ type DeleteNoticeRequest struct {
 
 func (x *DeleteNoticeRequest) Reset() {
 	*x = DeleteNoticeRequest{}
-	mi := &file_muster_v1_notice_proto_msgTypes[13]
+	mi := &file_muster_v1_notice_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -966,7 +1048,7 @@ func (x *DeleteNoticeRequest) String() string {
 func (*DeleteNoticeRequest) ProtoMessage() {}
 
 func (x *DeleteNoticeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[13]
+	mi := &file_muster_v1_notice_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -979,7 +1061,7 @@ func (x *DeleteNoticeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNoticeRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNoticeRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{13}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DeleteNoticeRequest) GetNamespace() string {
@@ -1021,7 +1103,7 @@ type DeleteNoticeResponse struct {
 
 func (x *DeleteNoticeResponse) Reset() {
 	*x = DeleteNoticeResponse{}
-	mi := &file_muster_v1_notice_proto_msgTypes[14]
+	mi := &file_muster_v1_notice_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1033,7 +1115,7 @@ func (x *DeleteNoticeResponse) String() string {
 func (*DeleteNoticeResponse) ProtoMessage() {}
 
 func (x *DeleteNoticeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[14]
+	mi := &file_muster_v1_notice_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1046,7 +1128,7 @@ func (x *DeleteNoticeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNoticeResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNoticeResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{14}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeleteNoticeResponse) GetNotice() *Notice {
@@ -1071,7 +1153,7 @@ type NoticeFilter struct {
 
 func (x *NoticeFilter) Reset() {
 	*x = NoticeFilter{}
-	mi := &file_muster_v1_notice_proto_msgTypes[15]
+	mi := &file_muster_v1_notice_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1165,7 @@ func (x *NoticeFilter) String() string {
 func (*NoticeFilter) ProtoMessage() {}
 
 func (x *NoticeFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_notice_proto_msgTypes[15]
+	mi := &file_muster_v1_notice_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1178,7 @@ func (x *NoticeFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NoticeFilter.ProtoReflect.Descriptor instead.
 func (*NoticeFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_notice_proto_rawDescGZIP(), []int{15}
+	return file_muster_v1_notice_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *NoticeFilter) GetNamespace() string {
@@ -1128,7 +1210,7 @@ const file_muster_v1_notice_proto_rawDesc = "" +
 	"\x06Notice\x12)\n" +
 	"\x04meta\x18\x01 \x01(\v2\x15.muster.v1.ObjectMetaR\x04meta\x12)\n" +
 	"\x04spec\x18\x02 \x01(\v2\x15.muster.v1.NoticeSpecR\x04spec\x12/\n" +
-	"\x06status\x18\x03 \x01(\v2\x17.muster.v1.NoticeStatusR\x06status\"\x81\x03\n" +
+	"\x06status\x18\x03 \x01(\v2\x17.muster.v1.NoticeStatusR\x06status\"\xeb\x03\n" +
 	"\n" +
 	"NoticeSpec\x12)\n" +
 	"\x04type\x18\x01 \x01(\x0e2\x15.muster.v1.NoticeTypeR\x04type\x124\n" +
@@ -1140,7 +1222,15 @@ const file_muster_v1_notice_proto_rawDesc = "" +
 	"\bduration\x18\a \x01(\v2\x19.google.protobuf.DurationR\bduration\x129\n" +
 	"\n" +
 	"start_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
-	"\bend_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\"\xb0\x01\n" +
+	"\bend_time\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x16\n" +
+	"\x06checks\x18\n" +
+	" \x03(\tR\x06checks\x12\x1d\n" +
+	"\n" +
+	"all_checks\x18\v \x01(\bR\tallChecks\x121\n" +
+	"\aupdates\x18\f \x03(\v2\x17.muster.v1.NoticeUpdateR\aupdates\"X\n" +
+	"\fNoticeUpdate\x12.\n" +
+	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\"\xb0\x01\n" +
 	"\fNoticeStatus\x12\x16\n" +
 	"\x06active\x18\x01 \x01(\bR\x06active\x129\n" +
 	"\n" +
@@ -1221,75 +1311,78 @@ func file_muster_v1_notice_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_notice_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_v1_notice_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_muster_v1_notice_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_muster_v1_notice_proto_goTypes = []any{
 	(NoticeType)(0),               // 0: muster.v1.NoticeType
 	(*Notice)(nil),                // 1: muster.v1.Notice
 	(*NoticeSpec)(nil),            // 2: muster.v1.NoticeSpec
-	(*NoticeStatus)(nil),          // 3: muster.v1.NoticeStatus
-	(*GetNoticeRequest)(nil),      // 4: muster.v1.GetNoticeRequest
-	(*GetNoticeResponse)(nil),     // 5: muster.v1.GetNoticeResponse
-	(*ListNoticesRequest)(nil),    // 6: muster.v1.ListNoticesRequest
-	(*ListNoticesResponse)(nil),   // 7: muster.v1.ListNoticesResponse
-	(*WatchNoticesRequest)(nil),   // 8: muster.v1.WatchNoticesRequest
-	(*WatchNoticesResponse)(nil),  // 9: muster.v1.WatchNoticesResponse
-	(*CreateNoticeRequest)(nil),   // 10: muster.v1.CreateNoticeRequest
-	(*CreateNoticeResponse)(nil),  // 11: muster.v1.CreateNoticeResponse
-	(*UpdateNoticeRequest)(nil),   // 12: muster.v1.UpdateNoticeRequest
-	(*UpdateNoticeResponse)(nil),  // 13: muster.v1.UpdateNoticeResponse
-	(*DeleteNoticeRequest)(nil),   // 14: muster.v1.DeleteNoticeRequest
-	(*DeleteNoticeResponse)(nil),  // 15: muster.v1.DeleteNoticeResponse
-	(*NoticeFilter)(nil),          // 16: muster.v1.NoticeFilter
-	(*ObjectMeta)(nil),            // 17: muster.v1.ObjectMeta
-	(*LabelSelector)(nil),         // 18: muster.v1.LabelSelector
-	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 20: google.protobuf.Timestamp
-	(ChangeType)(0),               // 21: muster.v1.ChangeType
-	(*WarningDetail)(nil),         // 22: muster.v1.WarningDetail
-	(WriteResult)(0),              // 23: muster.v1.WriteResult
+	(*NoticeUpdate)(nil),          // 3: muster.v1.NoticeUpdate
+	(*NoticeStatus)(nil),          // 4: muster.v1.NoticeStatus
+	(*GetNoticeRequest)(nil),      // 5: muster.v1.GetNoticeRequest
+	(*GetNoticeResponse)(nil),     // 6: muster.v1.GetNoticeResponse
+	(*ListNoticesRequest)(nil),    // 7: muster.v1.ListNoticesRequest
+	(*ListNoticesResponse)(nil),   // 8: muster.v1.ListNoticesResponse
+	(*WatchNoticesRequest)(nil),   // 9: muster.v1.WatchNoticesRequest
+	(*WatchNoticesResponse)(nil),  // 10: muster.v1.WatchNoticesResponse
+	(*CreateNoticeRequest)(nil),   // 11: muster.v1.CreateNoticeRequest
+	(*CreateNoticeResponse)(nil),  // 12: muster.v1.CreateNoticeResponse
+	(*UpdateNoticeRequest)(nil),   // 13: muster.v1.UpdateNoticeRequest
+	(*UpdateNoticeResponse)(nil),  // 14: muster.v1.UpdateNoticeResponse
+	(*DeleteNoticeRequest)(nil),   // 15: muster.v1.DeleteNoticeRequest
+	(*DeleteNoticeResponse)(nil),  // 16: muster.v1.DeleteNoticeResponse
+	(*NoticeFilter)(nil),          // 17: muster.v1.NoticeFilter
+	(*ObjectMeta)(nil),            // 18: muster.v1.ObjectMeta
+	(*LabelSelector)(nil),         // 19: muster.v1.LabelSelector
+	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
+	(ChangeType)(0),               // 22: muster.v1.ChangeType
+	(*WarningDetail)(nil),         // 23: muster.v1.WarningDetail
+	(WriteResult)(0),              // 24: muster.v1.WriteResult
 }
 var file_muster_v1_notice_proto_depIdxs = []int32{
-	17, // 0: muster.v1.Notice.meta:type_name -> muster.v1.ObjectMeta
+	18, // 0: muster.v1.Notice.meta:type_name -> muster.v1.ObjectMeta
 	2,  // 1: muster.v1.Notice.spec:type_name -> muster.v1.NoticeSpec
-	3,  // 2: muster.v1.Notice.status:type_name -> muster.v1.NoticeStatus
+	4,  // 2: muster.v1.Notice.status:type_name -> muster.v1.NoticeStatus
 	0,  // 3: muster.v1.NoticeSpec.type:type_name -> muster.v1.NoticeType
-	18, // 4: muster.v1.NoticeSpec.selector:type_name -> muster.v1.LabelSelector
-	19, // 5: muster.v1.NoticeSpec.duration:type_name -> google.protobuf.Duration
-	20, // 6: muster.v1.NoticeSpec.start_time:type_name -> google.protobuf.Timestamp
-	20, // 7: muster.v1.NoticeSpec.end_time:type_name -> google.protobuf.Timestamp
-	20, // 8: muster.v1.NoticeStatus.start_time:type_name -> google.protobuf.Timestamp
-	20, // 9: muster.v1.NoticeStatus.end_time:type_name -> google.protobuf.Timestamp
-	1,  // 10: muster.v1.GetNoticeResponse.notice:type_name -> muster.v1.Notice
-	16, // 11: muster.v1.ListNoticesRequest.filter:type_name -> muster.v1.NoticeFilter
-	1,  // 12: muster.v1.ListNoticesResponse.notices:type_name -> muster.v1.Notice
-	16, // 13: muster.v1.WatchNoticesRequest.filter:type_name -> muster.v1.NoticeFilter
-	21, // 14: muster.v1.WatchNoticesResponse.type:type_name -> muster.v1.ChangeType
-	1,  // 15: muster.v1.WatchNoticesResponse.notice:type_name -> muster.v1.Notice
-	1,  // 16: muster.v1.CreateNoticeRequest.notice:type_name -> muster.v1.Notice
-	1,  // 17: muster.v1.CreateNoticeResponse.notice:type_name -> muster.v1.Notice
-	22, // 18: muster.v1.CreateNoticeResponse.warning_details:type_name -> muster.v1.WarningDetail
-	1,  // 19: muster.v1.UpdateNoticeRequest.notice:type_name -> muster.v1.Notice
-	1,  // 20: muster.v1.UpdateNoticeResponse.notice:type_name -> muster.v1.Notice
-	23, // 21: muster.v1.UpdateNoticeResponse.result:type_name -> muster.v1.WriteResult
-	22, // 22: muster.v1.UpdateNoticeResponse.warning_details:type_name -> muster.v1.WarningDetail
-	1,  // 23: muster.v1.DeleteNoticeResponse.notice:type_name -> muster.v1.Notice
-	4,  // 24: muster.v1.NoticeService.GetNotice:input_type -> muster.v1.GetNoticeRequest
-	6,  // 25: muster.v1.NoticeService.ListNotices:input_type -> muster.v1.ListNoticesRequest
-	8,  // 26: muster.v1.NoticeService.WatchNotices:input_type -> muster.v1.WatchNoticesRequest
-	10, // 27: muster.v1.NoticeService.CreateNotice:input_type -> muster.v1.CreateNoticeRequest
-	12, // 28: muster.v1.NoticeService.UpdateNotice:input_type -> muster.v1.UpdateNoticeRequest
-	14, // 29: muster.v1.NoticeService.DeleteNotice:input_type -> muster.v1.DeleteNoticeRequest
-	5,  // 30: muster.v1.NoticeService.GetNotice:output_type -> muster.v1.GetNoticeResponse
-	7,  // 31: muster.v1.NoticeService.ListNotices:output_type -> muster.v1.ListNoticesResponse
-	9,  // 32: muster.v1.NoticeService.WatchNotices:output_type -> muster.v1.WatchNoticesResponse
-	11, // 33: muster.v1.NoticeService.CreateNotice:output_type -> muster.v1.CreateNoticeResponse
-	13, // 34: muster.v1.NoticeService.UpdateNotice:output_type -> muster.v1.UpdateNoticeResponse
-	15, // 35: muster.v1.NoticeService.DeleteNotice:output_type -> muster.v1.DeleteNoticeResponse
-	30, // [30:36] is the sub-list for method output_type
-	24, // [24:30] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	19, // 4: muster.v1.NoticeSpec.selector:type_name -> muster.v1.LabelSelector
+	20, // 5: muster.v1.NoticeSpec.duration:type_name -> google.protobuf.Duration
+	21, // 6: muster.v1.NoticeSpec.start_time:type_name -> google.protobuf.Timestamp
+	21, // 7: muster.v1.NoticeSpec.end_time:type_name -> google.protobuf.Timestamp
+	3,  // 8: muster.v1.NoticeSpec.updates:type_name -> muster.v1.NoticeUpdate
+	21, // 9: muster.v1.NoticeUpdate.time:type_name -> google.protobuf.Timestamp
+	21, // 10: muster.v1.NoticeStatus.start_time:type_name -> google.protobuf.Timestamp
+	21, // 11: muster.v1.NoticeStatus.end_time:type_name -> google.protobuf.Timestamp
+	1,  // 12: muster.v1.GetNoticeResponse.notice:type_name -> muster.v1.Notice
+	17, // 13: muster.v1.ListNoticesRequest.filter:type_name -> muster.v1.NoticeFilter
+	1,  // 14: muster.v1.ListNoticesResponse.notices:type_name -> muster.v1.Notice
+	17, // 15: muster.v1.WatchNoticesRequest.filter:type_name -> muster.v1.NoticeFilter
+	22, // 16: muster.v1.WatchNoticesResponse.type:type_name -> muster.v1.ChangeType
+	1,  // 17: muster.v1.WatchNoticesResponse.notice:type_name -> muster.v1.Notice
+	1,  // 18: muster.v1.CreateNoticeRequest.notice:type_name -> muster.v1.Notice
+	1,  // 19: muster.v1.CreateNoticeResponse.notice:type_name -> muster.v1.Notice
+	23, // 20: muster.v1.CreateNoticeResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 21: muster.v1.UpdateNoticeRequest.notice:type_name -> muster.v1.Notice
+	1,  // 22: muster.v1.UpdateNoticeResponse.notice:type_name -> muster.v1.Notice
+	24, // 23: muster.v1.UpdateNoticeResponse.result:type_name -> muster.v1.WriteResult
+	23, // 24: muster.v1.UpdateNoticeResponse.warning_details:type_name -> muster.v1.WarningDetail
+	1,  // 25: muster.v1.DeleteNoticeResponse.notice:type_name -> muster.v1.Notice
+	5,  // 26: muster.v1.NoticeService.GetNotice:input_type -> muster.v1.GetNoticeRequest
+	7,  // 27: muster.v1.NoticeService.ListNotices:input_type -> muster.v1.ListNoticesRequest
+	9,  // 28: muster.v1.NoticeService.WatchNotices:input_type -> muster.v1.WatchNoticesRequest
+	11, // 29: muster.v1.NoticeService.CreateNotice:input_type -> muster.v1.CreateNoticeRequest
+	13, // 30: muster.v1.NoticeService.UpdateNotice:input_type -> muster.v1.UpdateNoticeRequest
+	15, // 31: muster.v1.NoticeService.DeleteNotice:input_type -> muster.v1.DeleteNoticeRequest
+	6,  // 32: muster.v1.NoticeService.GetNotice:output_type -> muster.v1.GetNoticeResponse
+	8,  // 33: muster.v1.NoticeService.ListNotices:output_type -> muster.v1.ListNoticesResponse
+	10, // 34: muster.v1.NoticeService.WatchNotices:output_type -> muster.v1.WatchNoticesResponse
+	12, // 35: muster.v1.NoticeService.CreateNotice:output_type -> muster.v1.CreateNoticeResponse
+	14, // 36: muster.v1.NoticeService.UpdateNotice:output_type -> muster.v1.UpdateNoticeResponse
+	16, // 37: muster.v1.NoticeService.DeleteNotice:output_type -> muster.v1.DeleteNoticeResponse
+	32, // [32:38] is the sub-list for method output_type
+	26, // [26:32] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_notice_proto_init() }
@@ -1304,7 +1397,7 @@ func file_muster_v1_notice_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_notice_proto_rawDesc), len(file_muster_v1_notice_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -14,6 +14,8 @@ import (
 type Check struct {
 	spec.Meta
 	Spec Spec
+	// Responder is the responder who has created the check, or "". Only the coordinator sets it.
+	Responder string
 }
 
 // The limits of checks.
@@ -43,6 +45,8 @@ type Spec struct {
 	AlertAfter *time.Duration
 	// Receivers names the receivers of the check's alerts. Empty means "default".
 	Receivers []string
+	// Objective is the uptime that is promised for a month, as a percentage. 0 means none.
+	Objective float64
 }
 
 // IPFamily restricts a check to the IPv4 or IPv6 addresses of a name. The empty value allows both.

@@ -37,6 +37,17 @@ type NoticeSpec struct {
 	// StartTime and EndTime apply to a notice without a schedule, which is active once, between these times. A zero StartTime means the
 	// notice's creation. A zero EndTime means that the notice stays active.
 	StartTime, EndTime time.Time
+	// Checks and AllChecks select the checks of a notice without a Selector.
+	Checks    []string
+	AllChecks bool
+	// Updates are the texts that follow Message, oldest first.
+	Updates []NoticeUpdate
+}
+
+// NoticeUpdate is a dated text that follows the message of a notice.
+type NoticeUpdate struct {
+	Time    time.Time
+	Message string
 }
 
 // NoticeStatus is the state of a notice at one time. StartTime and EndTime are those of its current window, or else of the next one.

@@ -254,6 +254,9 @@ type TargetStatus struct {
 	PingDeadline time.Time
 	// Uptime is the share of the measured time of the last 30 days that was not Down, from 0 to 1. It is nil if nothing was measured.
 	Uptime *float64
+	// UptimeStart is the start of the time that Uptime covers, and Measured is the measured time since then.
+	UptimeStart time.Time
+	Measured    time.Duration
 	// Downtime is how long the target was Down. It is set only if the caller has asked for the uptime since a certain time.
 	Downtime *time.Duration
 	// FailureRatio is the mean Attempt.FailureRatio of the nodes that find the target flaky. It is 0 without such nodes, and while the
@@ -290,6 +293,9 @@ type Status struct {
 	// Uptime is the mean uptime of the targets, and Downtime is the longest downtime of any target. Both may be nil.
 	Uptime   *float64
 	Downtime *time.Duration
+	// UptimeStart is the earliest TargetStatus.UptimeStart, and Measured is the mean of TargetStatus.Measured.
+	UptimeStart time.Time
+	Measured    time.Duration
 	// FailureRatio is the highest TargetStatus.FailureRatio of the targets.
 	FailureRatio float64
 	// CertificateExpiry is the earliest expiry of any target's certificate, or zero.

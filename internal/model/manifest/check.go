@@ -32,6 +32,7 @@ func mapCheck(m *Mapper, c *check.Check) {
 	m.negated("alert", &s.NoAlert)
 	m.optionalSeconds("alertAfterSeconds", &s.AlertAfter)
 	m.Field("receivers", &s.Receivers)
+	m.Field("objective", &s.Objective)
 }
 
 func mapCheckProbe(m *Mapper, p *check.Probe) {

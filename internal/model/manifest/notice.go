@@ -24,6 +24,12 @@ func mapNotice(m *Mapper, n *check.Notice) {
 	m.duration("duration", &s.Duration)
 	m.time("startTime", &s.StartTime)
 	m.time("endTime", &s.EndTime)
+	m.Field("checks", &s.Checks)
+	m.Field("allChecks", &s.AllChecks)
+	List(m, "updates", &s.Updates, func(m *Mapper, u *check.NoticeUpdate) {
+		m.time("time", &u.Time)
+		m.Field("message", &u.Message)
+	})
 }
 
 // time converts between *t and a manifest field that contains a time in RFC 3339 format.

@@ -7,6 +7,7 @@ import (
 	v1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	v11 "github.com/musterhq/muster/gen/muster/v1"
 	check "github.com/musterhq/muster/internal/model/check"
+	silence "github.com/musterhq/muster/internal/model/silence"
 	spec "github.com/musterhq/muster/internal/model/spec"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
@@ -102,6 +103,7 @@ func (c *decoding) check(context *parser, source *v11.Check) *check.Check {
 		var checkCheck check.Check
 		checkCheck.Meta = c.meta(context, (*source).Meta)
 		checkCheck.Spec = c.pMusterv1CheckSpecToCheckSpec((*source).Spec, context)
+		checkCheck.Responder = (*source).Responder
 		pCheckCheck = &checkCheck
 	}
 	return pCheckCheck
@@ -164,6 +166,8 @@ func (c *decoding) checkStatus(context *parser, source *v11.CheckStatus) *check.
 		checkStatus.Duration = decodeDuration(context, (*source).Duration)
 		checkStatus.Uptime = (*source).Uptime
 		checkStatus.Downtime = decodeOptionalDuration(context, (*source).Downtime)
+		checkStatus.UptimeStart = decodeTime(context, (*source).UptimeStart)
+		checkStatus.Measured = decodeDuration(context, (*source).Measured)
 		checkStatus.FailureRatio = (*source).FailureRatio
 		checkStatus.CertificateExpiry = decodeTime(context, (*source).CertificateExpiry)
 		checkStatus.PausedUntil = decodeTime(context, (*source).PausedUntil)
@@ -547,6 +551,15 @@ func (c *decoding) leadership(context *parser, source *v11.Leadership) *spec.Lea
 	}
 	return pSpecLeadership
 }
+func (c *decoding) matcher(context *parser, source *v11.Matcher) silence.Matcher {
+	var silenceMatcher silence.Matcher
+	if source != nil {
+		silenceMatcher.Name = (*source).Name
+		silenceMatcher.MatchType = decodeMatchType(context, (*source).MatchType)
+		silenceMatcher.Value = (*source).Value
+	}
+	return silenceMatcher
+}
 func (c *decoding) meta(context *parser, source *v11.ObjectMeta) spec.Meta {
 	var specMeta spec.Meta
 	if source != nil {
@@ -721,6 +734,16 @@ func (c *decoding) pAgentv1AssignedVolumeToSpecAssignedVolume(source *v1.Assigne
 	}
 	return specAssignedVolume
 }
+func (c *decoding) pMusterv1AcknowledgementToPSilenceAcknowledgement(source *v11.Acknowledgement) *silence.Acknowledgement {
+	var pSilenceAcknowledgement *silence.Acknowledgement
+	if source != nil {
+		var silenceAcknowledgement silence.Acknowledgement
+		silenceAcknowledgement.AlertID = (*source).AlertId
+		silenceAcknowledgement.Title = (*source).Title
+		pSilenceAcknowledgement = &silenceAcknowledgement
+	}
+	return pSilenceAcknowledgement
+}
 func (c *decoding) pMusterv1AffinityToSpecAffinity(source *v11.Affinity, context *parser) spec.Affinity {
 	var specAffinity spec.Affinity
 	if source != nil {
@@ -836,6 +859,7 @@ func (c *decoding) pMusterv1CheckSpecToCheckSpec(source *v11.CheckSpec, context 
 		checkSpec.NoAlert = (*source).NoAlert
 		checkSpec.AlertAfter = decodeOptionalDuration(context, (*source).AlertAfter)
 		checkSpec.Receivers = (*source).Receivers
+		checkSpec.Objective = (*source).Objective
 	}
 	return checkSpec
 }
@@ -1580,8 +1604,24 @@ func (c *decoding) pMusterv1NoticeSpecToCheckNoticeSpec(source *v11.NoticeSpec, 
 		checkNoticeSpec.Duration = decodeDuration(context, (*source).Duration)
 		checkNoticeSpec.StartTime = decodeTime(context, (*source).StartTime)
 		checkNoticeSpec.EndTime = decodeTime(context, (*source).EndTime)
+		checkNoticeSpec.Checks = (*source).Checks
+		checkNoticeSpec.AllChecks = (*source).AllChecks
+		if (*source).Updates != nil {
+			checkNoticeSpec.Updates = make([]check.NoticeUpdate, len((*source).Updates))
+			for i := 0; i < len((*source).Updates); i++ {
+				checkNoticeSpec.Updates[i] = c.pMusterv1NoticeUpdateToCheckNoticeUpdate((*source).Updates[i], context)
+			}
+		}
 	}
 	return checkNoticeSpec
+}
+func (c *decoding) pMusterv1NoticeUpdateToCheckNoticeUpdate(source *v11.NoticeUpdate, context *parser) check.NoticeUpdate {
+	var checkNoticeUpdate check.NoticeUpdate
+	if source != nil {
+		checkNoticeUpdate.Time = decodeTime(context, (*source).Time)
+		checkNoticeUpdate.Message = (*source).Message
+	}
+	return checkNoticeUpdate
 }
 func (c *decoding) pMusterv1OAuth2ToPCheckOAuth2(source *v11.OAuth2, context *parser) *check.OAuth2 {
 	var pCheckOAuth2 *check.OAuth2
@@ -1872,6 +1912,23 @@ func (c *decoding) pMusterv1SharedStorageToSpecSharedStorage(source *v11.SharedS
 		specSharedStorage.Deleted = (*source).Deleted
 	}
 	return specSharedStorage
+}
+func (c *decoding) pMusterv1SilenceSpecToSilenceSpec(source *v11.SilenceSpec, context *parser) silence.Spec {
+	var silenceSpec silence.Spec
+	if source != nil {
+		if (*source).Matchers != nil {
+			silenceSpec.Matchers = make([]silence.Matcher, len((*source).Matchers))
+			for i := 0; i < len((*source).Matchers); i++ {
+				silenceSpec.Matchers[i] = c.matcher(context, (*source).Matchers[i])
+			}
+		}
+		silenceSpec.Reason = (*source).Reason
+		silenceSpec.Duration = decodeDuration(context, (*source).Duration)
+		silenceSpec.EndTime = decodeTime(context, (*source).EndTime)
+		silenceSpec.CreatedBy = (*source).CreatedBy
+		silenceSpec.Acknowledgement = c.pMusterv1AcknowledgementToPSilenceAcknowledgement((*source).Acknowledgement)
+	}
+	return silenceSpec
 }
 func (c *decoding) pMusterv1SleepActionToPSpecSleepAction(source *v11.SleepAction, context *parser) *spec.SleepAction {
 	var pSpecSleepAction *spec.SleepAction
@@ -2339,6 +2396,16 @@ func (c *decoding) serviceSpec(context *parser, source *v11.ServiceSpec) spec.Se
 	}
 	return specServiceSpec
 }
+func (c *decoding) silence(context *parser, source *v11.Silence) *silence.Silence {
+	var pSilenceSilence *silence.Silence
+	if source != nil {
+		var silenceSilence silence.Silence
+		silenceSilence.Meta = c.meta(context, (*source).Meta)
+		silenceSilence.Spec = c.pMusterv1SilenceSpecToSilenceSpec((*source).Spec, context)
+		pSilenceSilence = &silenceSilence
+	}
+	return pSilenceSilence
+}
 func (c *decoding) spreadConstraint(context *parser, source *v11.TopologySpreadConstraint) spec.SpreadConstraint {
 	var specSpreadConstraint spec.SpreadConstraint
 	if source != nil {
@@ -2610,6 +2677,7 @@ func (c *encoding) check(source *check.Check) *v11.Check {
 		var musterv1Check v11.Check
 		musterv1Check.Meta = c.meta((*source).Meta)
 		musterv1Check.Spec = c.checkSpecToPMusterv1CheckSpec((*source).Spec)
+		musterv1Check.Responder = (*source).Responder
 		pMusterv1Check = &musterv1Check
 	}
 	return pMusterv1Check
@@ -2753,6 +2821,12 @@ func (c *encoding) checkNodeVoteToPMusterv1NodeVote(source check.NodeVote) *v11.
 	musterv1NodeVote.Path = c.pCheckPathToPMusterv1Path(source.Path)
 	return &musterv1NodeVote
 }
+func (c *encoding) checkNoticeUpdateToPMusterv1NoticeUpdate(source check.NoticeUpdate) *v11.NoticeUpdate {
+	var musterv1NoticeUpdate v11.NoticeUpdate
+	musterv1NoticeUpdate.Time = encodeTime(source.Time)
+	musterv1NoticeUpdate.Message = source.Message
+	return &musterv1NoticeUpdate
+}
 func (c *encoding) checkOpenRunToPMusterv1OpenRun(source check.OpenRun) *v11.OpenRun {
 	var musterv1OpenRun v11.OpenRun
 	musterv1OpenRun.Id = source.ID
@@ -2875,6 +2949,7 @@ func (c *encoding) checkSpecToPMusterv1CheckSpec(source check.Spec) *v11.CheckSp
 	musterv1CheckSpec.NoAlert = source.NoAlert
 	musterv1CheckSpec.AlertAfter = encodeOptionalDuration(source.AlertAfter)
 	musterv1CheckSpec.Receivers = source.Receivers
+	musterv1CheckSpec.Objective = source.Objective
 	return &musterv1CheckSpec
 }
 func (c *encoding) checkStatus(source *check.Status) *v11.CheckStatus {
@@ -2900,6 +2975,8 @@ func (c *encoding) checkStatus(source *check.Status) *v11.CheckStatus {
 		musterv1CheckStatus.PausedUntil = encodeTime((*source).PausedUntil)
 		musterv1CheckStatus.Downtime = encodeOptionalDuration((*source).Downtime)
 		musterv1CheckStatus.Node = (*source).Node
+		musterv1CheckStatus.UptimeStart = encodeTime((*source).UptimeStart)
+		musterv1CheckStatus.Measured = durationpb.New((*source).Measured)
 		pMusterv1CheckStatus = &musterv1CheckStatus
 	}
 	return pMusterv1CheckStatus
@@ -2946,6 +3023,8 @@ func (c *encoding) checkTarget(source *check.TargetStatus) *v11.CheckTarget {
 		musterv1CheckTarget.PingDeadline = encodeTime((*source).PingDeadline)
 		musterv1CheckTarget.LastHop = (*source).LastHop
 		musterv1CheckTarget.Node = (*source).Node
+		musterv1CheckTarget.UptimeStart = encodeTime((*source).UptimeStart)
+		musterv1CheckTarget.Measured = durationpb.New((*source).Measured)
 		pMusterv1CheckTarget = &musterv1CheckTarget
 	}
 	return pMusterv1CheckTarget
@@ -3415,6 +3494,16 @@ func (c *encoding) lifecycle(source *spec.Container) *v11.Lifecycle {
 	}
 	return pMusterv1Lifecycle
 }
+func (c *encoding) matchers(source []silence.Matcher) []*v11.Matcher {
+	var pMusterv1MatcherList []*v11.Matcher
+	if source != nil {
+		pMusterv1MatcherList = make([]*v11.Matcher, len(source))
+		for i := 0; i < len(source); i++ {
+			pMusterv1MatcherList[i] = c.silenceMatcherToPMusterv1Matcher(source[i])
+		}
+	}
+	return pMusterv1MatcherList
+}
 func (c *encoding) meta(source spec.Meta) *v11.ObjectMeta {
 	var musterv1ObjectMeta v11.ObjectMeta
 	musterv1ObjectMeta.Namespace = source.Namespace
@@ -3588,6 +3677,14 @@ func (c *encoding) noticeSpec(source check.NoticeSpec) *v11.NoticeSpec {
 	musterv1NoticeSpec.Duration = unsetIfZero(source.Duration)
 	musterv1NoticeSpec.StartTime = encodeTime(source.StartTime)
 	musterv1NoticeSpec.EndTime = encodeTime(source.EndTime)
+	musterv1NoticeSpec.Checks = source.Checks
+	musterv1NoticeSpec.AllChecks = source.AllChecks
+	if source.Updates != nil {
+		musterv1NoticeSpec.Updates = make([]*v11.NoticeUpdate, len(source.Updates))
+		for i := 0; i < len(source.Updates); i++ {
+			musterv1NoticeSpec.Updates[i] = c.checkNoticeUpdateToPMusterv1NoticeUpdate(source.Updates[i])
+		}
+	}
 	return &musterv1NoticeSpec
 }
 func (c *encoding) noticeStatus(source *check.NoticeStatus) *v11.NoticeStatus {
@@ -3839,6 +3936,16 @@ func (c *encoding) pCheckWebSocketToPMusterv1WebSocketCheck(source *check.WebSoc
 		pMusterv1WebSocketCheck = &musterv1WebSocketCheck
 	}
 	return pMusterv1WebSocketCheck
+}
+func (c *encoding) pSilenceAcknowledgementToPMusterv1Acknowledgement(source *silence.Acknowledgement) *v11.Acknowledgement {
+	var pMusterv1Acknowledgement *v11.Acknowledgement
+	if source != nil {
+		var musterv1Acknowledgement v11.Acknowledgement
+		musterv1Acknowledgement.AlertId = (*source).AlertID
+		musterv1Acknowledgement.Title = (*source).Title
+		pMusterv1Acknowledgement = &musterv1Acknowledgement
+	}
+	return pMusterv1Acknowledgement
 }
 func (c *encoding) pSpecClaimVolumeToPMusterv1ClaimVolume(source *spec.ClaimVolume) *v11.ClaimVolume {
 	var pMusterv1ClaimVolume *v11.ClaimVolume
@@ -4334,6 +4441,33 @@ func (c *encoding) sharedStorage(source *spec.SharedStorage) *v11.SharedStorage 
 		pMusterv1SharedStorage = &musterv1SharedStorage
 	}
 	return pMusterv1SharedStorage
+}
+func (c *encoding) silence(source *silence.Silence) *v11.Silence {
+	var pMusterv1Silence *v11.Silence
+	if source != nil {
+		var musterv1Silence v11.Silence
+		musterv1Silence.Meta = c.meta((*source).Meta)
+		musterv1Silence.Spec = c.silenceSpec((*source).Spec)
+		pMusterv1Silence = &musterv1Silence
+	}
+	return pMusterv1Silence
+}
+func (c *encoding) silenceMatcherToPMusterv1Matcher(source silence.Matcher) *v11.Matcher {
+	var musterv1Matcher v11.Matcher
+	musterv1Matcher.Name = source.Name
+	musterv1Matcher.MatchType = encodeMatchType(source.MatchType)
+	musterv1Matcher.Value = source.Value
+	return &musterv1Matcher
+}
+func (c *encoding) silenceSpec(source silence.Spec) *v11.SilenceSpec {
+	var musterv1SilenceSpec v11.SilenceSpec
+	musterv1SilenceSpec.Matchers = c.matchers(source.Matchers)
+	musterv1SilenceSpec.Reason = source.Reason
+	musterv1SilenceSpec.Duration = unsetIfZero(source.Duration)
+	musterv1SilenceSpec.EndTime = encodeTime(source.EndTime)
+	musterv1SilenceSpec.CreatedBy = source.CreatedBy
+	musterv1SilenceSpec.Acknowledgement = c.pSilenceAcknowledgementToPMusterv1Acknowledgement(source.Acknowledgement)
+	return &musterv1SilenceSpec
 }
 func (c *encoding) sleep(source *spec.SleepAction) *v11.SleepAction {
 	var pMusterv1SleepAction *v11.SleepAction

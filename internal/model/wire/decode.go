@@ -11,6 +11,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -165,6 +166,9 @@ type decoder interface {
 
 	notice(p *parser, pb *musterv1.Notice) *check.Notice
 	noticeStatus(p *parser, pb *musterv1.NoticeStatus) *check.NoticeStatus
+
+	silence(p *parser, pb *musterv1.Silence) *silence.Silence
+	matcher(p *parser, pb *musterv1.Matcher) silence.Matcher
 }
 
 var _ decoder = dec

@@ -10,6 +10,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -208,6 +209,12 @@ type encoder interface {
 	// goverter:map Duration | unsetIfZero
 	noticeSpec(check.NoticeSpec) *musterv1.NoticeSpec
 	noticeStatus(*check.NoticeStatus) *musterv1.NoticeStatus
+
+	// goverter:ignore Status
+	silence(*silence.Silence) *musterv1.Silence
+	// goverter:map Duration | unsetIfZero
+	silenceSpec(silence.Spec) *musterv1.SilenceSpec
+	matchers([]silence.Matcher) []*musterv1.Matcher
 }
 
 var _ encoder = enc

@@ -13,6 +13,7 @@ import (
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -81,6 +82,7 @@ var (
 	encodeAuthStyle, decodeAuthStyle       = byText[musterv1.AuthStyle, check.AuthStyle](optional)
 	encodeIPFamily, decodeIPFamily         = byText[musterv1.IpFamily, check.IPFamily](optional)
 	encodeNoticeType, decodeNoticeType     = byText[musterv1.NoticeType, check.NoticeType](optional)
+	encodeMatchType, decodeMatchType       = byText[musterv1.MatchType, silence.MatchType](optional)
 
 	encodeUnsatisfiable, decodeUnsatisfiable = byText[musterv1.TopologySpreadConstraint_WhenUnsatisfiable, spec.WhenUnsatisfiable](optional)
 )

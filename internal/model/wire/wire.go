@@ -44,6 +44,7 @@ var (
 	NodeStatusToProto         = enc.nodeStatus
 	PathTestToProto           = enc.pathTest
 	PathReportToProto         = enc.pathReport
+	MatchersToProto           = enc.matchers
 	NodeToProto               = enc.node
 	NoticeStatusToProto       = enc.noticeStatus
 	NoticeToProto             = enc.notice
@@ -51,6 +52,7 @@ var (
 	ReportedStatusToProto     = enc.reportedStatus
 	ServiceAccountToProto     = enc.serviceAccount
 	ServiceToProto            = enc.service
+	SilenceToProto            = enc.silence
 	StatefulSetToProto        = enc.statefulSet
 	TaintsToProto             = enc.taints
 	TargetRecordToProto       = enc.targetRecord
@@ -78,6 +80,7 @@ var (
 	NodeStatusFromProto          = parseWith(dec.nodeStatus)
 	PathTestFromProto            = parseWith(dec.pathTest)
 	PathReportFromProto          = Tolerant(parseWith(dec.pathReport))
+	MatcherFromProto             = parseWith(dec.matcher)
 	NoticeFromProto              = parseWith(dec.notice)
 	NoticeStatusFromProto        = parseWith(dec.noticeStatus)
 	PodDisruptionBudgetFromProto = parseWith(dec.budget)
@@ -86,6 +89,7 @@ var (
 	SecretFromProto              = parseWith(dec.secret)
 	ServiceAccountFromProto      = parseWith(dec.serviceAccount)
 	ServiceFromProto             = parseWith(dec.service)
+	SilenceFromProto             = parseWith(dec.silence)
 	StatefulSetFromProto         = parseWith(dec.statefulSet)
 )
 
