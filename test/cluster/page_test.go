@@ -220,7 +220,7 @@ spec:
 	w.tab.open(w.base + "pods")
 	w.tab.await("7 Ready")
 	w.tab.open(w.targetURL("api", secure))
-	w.tab.await("3 of 3 nodes pass", "Certificate 79 days", "tls ", "public=true", "The status is 2xx", "never down")
+	w.tab.await("3 of 3 nodes pass", "certificate has 79 days", "tls ", "public=true", "The status is 2xx", "never down")
 	w.tab.awaitTrue(`document.querySelectorAll(".lane svg:has(rect.ok)").length === 3`)
 	w.tab.open(w.base + "pod?name=db")
 	w.tab.await("readiness of main", "ready to accept connections", "Started")

@@ -63,7 +63,7 @@ func TestTargetsPageSaysWhenItWasSlowAndForHowLongItWasDown(t *testing.T) {
 		})
 		s := f.start(t, Config{})
 		const view = "target?name=n000&target=x"
-		wantWords(t, s, view, "24 hours 100% never down", "7 days 99.4% down for 60m", "mean 120ms in 24h",
+		wantWords(t, s, view, "24 hours 100% never down", "7 days 99.4% down for 60m", "mean 120ms",
 			"highest mean 420ms at 1999-12-31T23:00:00Z", "asked for 24h", "60m refused", "Down 60m", "are no longer stored")
 		wantWords(t, s, view+"&range=7d", "asked for 168h", "down for 60m .")
 		wantWords(t, s, view+"&range=bad", "asked for 24h")
