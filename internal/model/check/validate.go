@@ -30,6 +30,7 @@ func Validate(check *Check) []validation.FieldError {
 	errs := spec.ValidateMeta(&check.Meta)
 	errs = append(errs, spec.ValidateTimeAnnotation(&check.Meta, spec.AnnotationPauseUntil)...)
 	errs = append(errs, spec.ValidateTimeAnnotation(&check.Meta, spec.AnnotationAbsentUntil)...)
+	errs = append(errs, validateGuide(check.Annotations)...)
 	if check.Handler() == HandlerPush {
 		errs = append(errs, validateNoNodeSettings(s)...)
 	} else {
