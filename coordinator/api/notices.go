@@ -19,7 +19,7 @@ import (
 // notices returns the standard methods of Notices.
 func (a *API) notices() *resource {
 	return &resource{
-		API: a, kind: kind.Notice, warn: a.noticeProblems, keepsSpec: a.keepsNoticeSpec, beforeWrite: prepareNotice, statusInMemory: true,
+		API: a, kind: kind.Notice, warn: a.noticeProblems, keepsSpec: a.keepsNoticeSpec, beforeWrite: a.prepareNotice, statusInMemory: true,
 		withStatus: func(v *store.View, object spec.Object) kind.Message {
 			n := object.(*check.Notice)
 			status := n.Status(a.deps.Now())
@@ -40,15 +40,20 @@ func (a *API) keepsNoticeSpec(object spec.Object) bool {
 }
 
 // prepareNotice implements resource.beforeWrite.
-func prepareNotice(req kind.Request, old, object spec.Object, _ *kind.Response) {
+func (a *API) prepareNotice(req kind.Request, old, object spec.Object, _ *kind.Response) {
 	// A manifest lacks the annotations that commands and the coordinator have set. Keep them when the manifest is applied again. Otherwise a
 	// window that a user has ended would reopen, and the warning about the dialect would return.
 	if old != nil && req.AllowMissing {
 		keepAnnotations(old, object, spec.AnnotationResumed, spec.AnnotationScheduleDialect)
 	}
-	// A schedule that is written now never had windows in Kubernetes' dialect, so dialectWarnings must skip it.
 	n := object.(*check.Notice)
-	isNewSchedule := old == nil || old.(*check.Notice).Spec.Schedule != n.Spec.Schedule
+	var stored check.NoticeSpec
+	if old != nil {
+		stored = old.(*check.Notice).Spec
+	}
+	n.Spec.Updates = check.DateUpdates(n.Spec.Updates, stored.Updates, a.deps.Now())
+	// A schedule that is written now never had windows in Kubernetes' dialect, so dialectWarnings must skip it.
+	isNewSchedule := stored.Schedule != n.Spec.Schedule
 	if _, differs := schedule.FromKubernetes(n.Spec.Schedule); differs && isNewSchedule {
 		annotations := map[string]string{spec.AnnotationScheduleDialect: spec.DialectDebian}
 		maps.Copy(annotations, n.Annotations)
@@ -103,13 +108,33 @@ func (a *API) noticeProblems(object spec.Object) (problems []validation.FieldErr
 		message := fmt.Sprintf("a namespace has at most %d notices; delete those that have ended", check.MaxNotices)
 		problems = append(problems, validation.FieldError{Path: "metadata.namespace", Kind: validation.Forbidden, Message: message})
 	}
-	if countSelected(v, n) == 0 {
-		problems = append(problems, validation.FieldError{Path: "spec.selector", Warning: true, Message: "selects no check yet"})
-	}
+	problems = append(problems, missingChecks(v, n)...)
 	if end := n.Spec.EndTime; n.Spec.Type == check.NoticeMaintenance && !end.IsZero() && end.Before(a.deps.Now()) {
 		problems = append(problems, validation.FieldError{
 			Path: "spec.endTime", Warning: true, Message: "has passed; past uptime does not change",
 		})
 	}
 	return problems
+}
+
+// missingChecks warns of each check that a notice names and that does not exist. For a notice without names, it warns if no check is
+// selected.
+func missingChecks(v *store.View, n *check.Notice) (warnings validation.List) {
+	for i, name := range n.Spec.Checks {
+		if v.Lookup(store.Key{Family: store.Checks, Namespace: n.Namespace, Name: name}) == nil {
+			warnings = append(warnings, validation.FieldError{
+				Path: fmt.Sprintf("spec.checks[%d]", i), Warning: true, Message: fmt.Sprintf("the check %q does not exist yet", name),
+				MissingKind: kind.Check.Name, MissingName: name,
+			})
+		}
+	}
+	if len(n.Spec.Checks) > 0 || countSelected(v, n) > 0 {
+		return warnings
+	}
+	path := "spec.selector"
+	if n.Spec.AllChecks {
+		path = "spec.allChecks"
+	}
+	warnings.Warn(path, "selects no check yet")
+	return warnings
 }

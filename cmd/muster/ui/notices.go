@@ -65,7 +65,7 @@ func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.
 func describeForTeam(n *musterv1.Notice) []string {
 	about := []string{
 		"notice/" + title(n.GetMeta().GetNamespace(), n.GetMeta().GetName()),
-		fmt.Sprintf("%s (%d selected)", display.Selector(n.GetSpec().GetSelector()), n.GetStatus().GetChecks()),
+		fmt.Sprintf("%s (%d selected)", display.NoticeChecks(n.GetSpec()), n.GetStatus().GetChecks()),
 	}
 	if n.GetSpec().GetPublic() {
 		about = append(about, "public")

@@ -156,7 +156,8 @@ func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
 		return nil
 	}
 	for _, c := range s.Checks {
-		if c.meta.GetNamespace() == n.Namespace && n.Spec.Selector.Matches(c.meta.GetLabels()) {
+		meta := spec.Meta{Namespace: c.meta.GetNamespace(), Name: c.meta.GetName(), Labels: c.meta.GetLabels()}
+		if n.Selects(&check.Check{Meta: meta}) {
 			titles = append(titles, c.Title)
 		}
 	}

@@ -2,6 +2,9 @@ package check
 
 import (
 	"cmp"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/schedule"
@@ -37,7 +40,8 @@ type NoticeSpec struct {
 	// StartTime and EndTime apply to a notice without a schedule, which is active once, between these times. A zero StartTime means the
 	// notice's creation. A zero EndTime means that the notice stays active.
 	StartTime, EndTime time.Time
-	// Checks and AllChecks select the checks of a notice without a Selector.
+	// Checks selects checks by their names, and AllChecks selects the whole namespace. A notice has exactly one of Selector, Checks and
+	// AllChecks.
 	Checks    []string
 	AllChecks bool
 	// Updates are the texts that follow Message, oldest first.
@@ -46,6 +50,7 @@ type NoticeSpec struct {
 
 // NoticeUpdate is a dated text that follows the message of a notice.
 type NoticeUpdate struct {
+	// Time is zero only in a request; see DateUpdates.
 	Time    time.Time
 	Message string
 }
@@ -61,13 +66,55 @@ type NoticeStatus struct {
 // MaxNotices limits the notices of a namespace.
 const MaxNotices = 200
 
+// The limits of one notice. maxNoticeText is in bytes, and applies to the message and to each update.
+const (
+	maxNoticeChecks  = 100
+	maxNoticeUpdates = 50
+	maxNoticeText    = 4 << 10
+)
+
 // maxJoinedWindows limits how many overlapping windows (periods in which a notice is active) Notice.Window merges into one. Without the
 // limit, Window would never return for a schedule whose windows always overlap.
 const maxJoinedWindows = 1000
 
 // Selects reports whether the notice applies to a check.
 func (n *Notice) Selects(c *Check) bool {
-	return n.Namespace == c.Namespace && n.Spec.Selector.Matches(c.Labels)
+	switch {
+	case n.Namespace != c.Namespace:
+		return false
+	case n.Spec.AllChecks:
+		return true
+	case len(n.Spec.Checks) > 0:
+		return slices.Contains(n.Spec.Checks, c.Name)
+	}
+	return n.Spec.Selector.Matches(c.Labels)
+}
+
+// DateUpdates returns the updates of a request, each with a time, and oldest first. stored has the notice's updates before the request.
+//
+// A manifest repeats its undated updates in every apply. So an undated update takes the time of a stored update with the same message,
+// unless another update of the request already stands for that one. Otherwise it takes now, in whole seconds, as a manifest prints it.
+func DateUpdates(requested, stored []NoticeUpdate, now time.Time) []NoticeUpdate {
+	unclaimed := slices.Clone(stored)
+	for _, u := range requested {
+		i := slices.IndexFunc(unclaimed, func(s NoticeUpdate) bool { return s.Message == u.Message && s.Time.Equal(u.Time) })
+		if i >= 0 {
+			unclaimed = slices.Delete(unclaimed, i, i+1)
+		}
+	}
+	var dated []NoticeUpdate
+	for _, u := range requested {
+		if u.Time.IsZero() {
+			u.Time = now.UTC().Truncate(time.Second)
+			if i := slices.IndexFunc(unclaimed, func(s NoticeUpdate) bool { return s.Message == u.Message }); i >= 0 {
+				u.Time = unclaimed[i].Time
+				unclaimed = slices.Delete(unclaimed, i, i+1)
+			}
+		}
+		dated = append(dated, u)
+	}
+	slices.SortStableFunc(dated, func(a, b NoticeUpdate) int { return a.Time.Compare(b.Time) })
+	return dated
 }
 
 // Window returns the window (a period in which the notice is active) that contains the given time, or else the next
@@ -131,13 +178,8 @@ func ValidateNotice(n *Notice) []validation.FieldError {
 		errs.OneOf("metadata.annotations["+spec.AnnotationScheduleDialect+"]", dialect, spec.DialectDebian)
 	}
 	errs.OneOf("spec.type", string(s.Type), string(NoticeIncident), string(NoticeMaintenance))
-	errs = append(errs, spec.ValidateSelector("spec.selector", &s.Selector)...)
-	if s.Selector.Empty() {
-		errs.Add("spec.selector", validation.Required, nil, "at least one label or expression")
-	}
-	if len(s.Message) > 4<<10 {
-		errs.Add("spec.message", validation.TooLong, nil, "at most 4096 bytes")
-	}
+	errs = append(errs, validateNoticeChecks(s)...)
+	errs = append(errs, validateNoticeTexts(s)...)
 	switch {
 	case s.Schedule != "":
 		errs = append(errs, validateNoticeSchedule(s)...)
@@ -150,6 +192,43 @@ func ValidateNotice(n *Notice) []validation.FieldError {
 		errs.Add("spec.endTime", validation.Required, nil, "a Maintenance needs an end, or a schedule with a duration")
 	case !s.EndTime.IsZero() && !s.EndTime.After(s.StartTime):
 		errs.Add("spec.endTime", validation.Invalid, s.EndTime.Format(time.RFC3339), "must be after spec.startTime")
+	}
+	return errs
+}
+
+func validateNoticeChecks(s *NoticeSpec) (errs validation.List) {
+	hasSelector := !s.Selector.Empty()
+	hasNames := len(s.Checks) > 0
+	switch {
+	case hasNames && hasSelector:
+		errs.Add("spec.checks", validation.Forbidden, nil, "may not be set together with spec.selector")
+	case !hasNames && !hasSelector && !s.AllChecks:
+		errs.Add("spec.selector", validation.Required, nil, "at least one label or expression, or else spec.checks or spec.allChecks")
+	case s.AllChecks && hasNames, s.AllChecks && hasSelector:
+		errs.Add("spec.allChecks", validation.Forbidden, nil, "may not be set together with spec.selector or spec.checks")
+	}
+	errs = append(errs, spec.ValidateSelector("spec.selector", &s.Selector)...)
+	errs.AtMost("spec.checks", len(s.Checks), maxNoticeChecks)
+	for i, name := range s.Checks[:min(len(s.Checks), maxNoticeChecks)] {
+		errs.RequiredSyntax(fmt.Sprintf("spec.checks[%d]", i), name, validation.CheckSubdomain)
+	}
+	return errs
+}
+
+func validateNoticeTexts(s *NoticeSpec) (errs validation.List) {
+	tooLong := fmt.Sprintf("at most %d bytes", maxNoticeText)
+	if len(s.Message) > maxNoticeText {
+		errs.Add("spec.message", validation.TooLong, nil, tooLong)
+	}
+	errs.AtMost("spec.updates", len(s.Updates), maxNoticeUpdates)
+	for i, u := range s.Updates[:min(len(s.Updates), maxNoticeUpdates)] {
+		path := fmt.Sprintf("spec.updates[%d].message", i)
+		switch {
+		case strings.TrimSpace(u.Message) == "":
+			errs.Add(path, validation.Required, nil, "an update needs a text")
+		case len(u.Message) > maxNoticeText:
+			errs.Add(path, validation.TooLong, nil, tooLong)
+		}
 	}
 	return errs
 }

@@ -2,6 +2,7 @@ package check
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -111,6 +112,15 @@ func TestNoticeValidationNamesTheField(t *testing.T) {
 		{"spec.endTime", func(n *Notice) { once(n, at, at) }},
 		{"spec.type", func(n *Notice) { n.Spec.Type = "Outage" }},
 		{"spec.selector", func(n *Notice) { n.Spec.Selector = spec.Selector{} }},
+		{"", func(n *Notice) { n.Spec.Selector, n.Spec.AllChecks = spec.Selector{}, true }},
+		{"", func(n *Notice) { n.Spec.Selector, n.Spec.Checks = spec.Selector{}, []string{"a", "b.c"} }},
+		{"spec.checks", func(n *Notice) { n.Spec.Checks = []string{"a"} }},
+		{"spec.checks", func(n *Notice) { n.Spec.Selector, n.Spec.Checks = spec.Selector{}, slices.Repeat([]string{"a"}, 101) }},
+		{"spec.checks[1]", func(n *Notice) { n.Spec.Selector, n.Spec.Checks = spec.Selector{}, []string{"a", "check/b"} }},
+		{"spec.allChecks", func(n *Notice) { n.Spec.AllChecks = true }},
+		{"spec.updates", func(n *Notice) { n.Spec.Updates = slices.Repeat([]NoticeUpdate{{Message: "a"}}, 51) }},
+		{"spec.updates[0].message", func(n *Notice) { n.Spec.Updates = []NoticeUpdate{{Message: " "}} }},
+		{"spec.updates[0].message", func(n *Notice) { n.Spec.Updates = []NoticeUpdate{{Message: strings.Repeat("x", 4097)}} }},
 		{"spec.message", func(n *Notice) { n.Spec.Message = strings.Repeat("x", 4097) }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "" }},
 		{"spec.schedule", func(n *Notice) { n.Spec.Schedule = "nightly" }},
@@ -182,4 +192,38 @@ func TestNoticeIsActiveFromItsStartUntilBeforeItsEnd(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestNoticeSelectsByNameOrAllOnlyInItsNamespace(t *testing.T) {
+	named := &Notice{spec.Meta{Namespace: "shop"}, NoticeSpec{Checks: []string{"a"}}}
+	all := &Notice{spec.Meta{Namespace: "shop"}, NoticeSpec{AllChecks: true}}
+	for _, namespace := range []string{"shop", "other"} {
+		for _, name := range []string{"a", "b"} {
+			c := &Check{Meta: spec.Meta{Namespace: namespace, Name: name}}
+			if got := named.Selects(c); got != (namespace == "shop" && name == "a") {
+				t.Errorf("by name, %s: got %t", c.Key(), got)
+			}
+			if got := all.Selects(c); got != (namespace == "shop") {
+				t.Errorf("all, %s: got %t", c.Key(), got)
+			}
+		}
+	}
+}
+
+func TestRepeatedRequestKeepsTheTimesOfUpdatesAndARepeatedTextGetsANewOne(t *testing.T) {
+	start := utc("2027-05-01 10:00:00")
+	rapid.Check(t, func(t *rapid.T) {
+		request := rapid.SliceOf(rapid.Custom(func(t *rapid.T) NoticeUpdate {
+			at := rapid.SampledFrom([]time.Time{{}, start, start.Add(-time.Hour)}).Draw(t, "time")
+			return NoticeUpdate{at, rapid.SampledFrom([]string{"a", "b"}).Draw(t, "message")}
+		})).Draw(t, "request")
+		stored := DateUpdates(request, nil, start.Add(time.Millisecond))
+		if again := DateUpdates(request, stored, start.Add(time.Hour)); !slices.Equal(again, stored) {
+			t.Fatalf("the same request changes %v to %v", stored, again)
+		}
+		posted := DateUpdates(append(slices.Clone(stored), NoticeUpdate{Message: "a"}), stored, start.Add(time.Hour))
+		if want := append(stored, NoticeUpdate{start.Add(time.Hour), "a"}); !slices.Equal(posted, want) {
+			t.Fatalf("got %v, want %v", posted, want)
+		}
+	})
 }

@@ -38,8 +38,8 @@ var Notice = declare(declaration[*check.Notice, *noticeProto]{
 		{"NEXT", always, noticeNext},
 		{"CHECKS", always, func(n *noticeProto) string { return fmt.Sprint(n.GetStatus().GetChecks()) }},
 		{"START", wide, func(n *noticeProto) string { return display.OrNone(display.LocalTime(n.GetStatus().GetStartTime())) }},
-		{"SELECTOR", wide, func(n *noticeProto) string { return display.Selector(n.GetSpec().GetSelector()) }},
-		{"MESSAGE", always, func(n *noticeProto) string { return excerpt.OneLine(excerpt.Truncate(n.GetSpec().GetMessage(), 200)) }},
+		{"SELECTOR", wide, func(n *noticeProto) string { return display.NoticeChecks(n.GetSpec()) }},
+		{"MESSAGE", always, func(n *noticeProto) string { return excerpt.OneLine(excerpt.Truncate(display.NoticeText(n.GetSpec()), 200)) }},
 	},
 })
 

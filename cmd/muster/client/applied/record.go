@@ -17,13 +17,14 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// record is the value of the mark, as JSON. It has no value of an annotation, and nothing from a spec or from a Secret's data.
+// record is the value of the mark, as JSON. It has no value of an annotation, of a spec or of a Secret's data.
 type record struct {
 	// Object is the result of nameOf for the manifest. Annotations get copied, for example from a Service to its Endpoints, or from an
 	// exported check to a template of "muster discover". A mark counts only on the object that it names.
 	Object      string            `json:"object"`
 	Labels      map[string]string `json:"labels,omitempty"`
 	Annotations []string          `json:"annotations,omitempty"`
+	Notice      noticeRecord      `json:"notice,omitzero"`
 }
 
 // nameOf returns KIND/NAME. If the object has no name yet, its generateName takes that place.
@@ -52,7 +53,9 @@ func Create(k *kind.Kind, manifest kind.Message, old *musterv1.ObjectMeta) kind.
 	// The output of "muster get" has a mark, which describes an earlier manifest.
 	delete(meta.Annotations, spec.AnnotationApplied)
 	// Marshal can't fail for strings.
-	mark, _ := json.Marshal(record{Object: nameOf(k, meta), Labels: meta.Labels, Annotations: slices.Sorted(maps.Keys(meta.Annotations))})
+	mark, _ := json.Marshal(record{
+		Object: nameOf(k, meta), Labels: meta.Labels, Annotations: slices.Sorted(maps.Keys(meta.Annotations)), Notice: noticeRecordOf(object),
+	})
 	previous, _ := recordOf(k, old)
 	meta.Labels = merge(old.GetLabels(), slices.Collect(maps.Keys(previous.Labels)), meta.Labels)
 	meta.Annotations = merge(old.GetAnnotations(), previous.Annotations, meta.Annotations)
@@ -72,9 +75,13 @@ func merge(live map[string]string, previous []string, manifest map[string]string
 }
 
 // Update is like Create, for an update of the object live. A workload also keeps the effects of "muster scale" and "muster rollout
-// restart", unless the manifest sets these fields.
+// restart", unless the manifest sets these fields. A notice keeps the updates and the end that others have set.
 func Update(k *kind.Kind, manifest, live kind.Message) kind.Message {
 	object := Create(k, manifest, live.GetMeta())
+	if notice, ok := object.(*musterv1.Notice); ok {
+		previous, _ := recordOf(k, live.GetMeta())
+		keepPosted(notice.GetSpec(), live.(*musterv1.Notice).GetSpec(), previous.Notice)
+	}
 	if !k.IsWorkload() {
 		return object
 	}
