@@ -33,7 +33,7 @@ func (a *API) checks() *resource {
 	return &resource{
 		API: a, kind: kind.Check, warn: a.checkProblems, keepsSpec: a.keepsCheckSpec, beforeWrite: keepPause, afterWrite: warnOfLostHistory,
 		withStatus: a.checkWithStatus(0), withStatusSince: a.checkWithStatus,
-		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true,
+		statusFamilies: []store.Family{store.CheckStates}, statusInMemory: true, authorize: a.authorizeCheck,
 		affected: func(_ *store.View, c store.Change) []spec.ObjectName { return []spec.ObjectName{checks.CheckOf(c.Key)} },
 	}
 }
@@ -436,6 +436,9 @@ func (s *checkService) checkToRun(req *musterv1.RunCheckRequest) (*check.Check, 
 func (s *checkService) RunCheck(ctx context.Context, req *musterv1.RunCheckRequest) (*musterv1.RunCheckResponse, error) {
 	check, err := s.checkToRun(req)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.authorizeRun(ctx, req, check); err != nil {
 		return nil, err
 	}
 	switch n := len(check.Spec.Targets); {

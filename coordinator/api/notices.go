@@ -28,6 +28,7 @@ func (a *API) notices() *resource {
 			pb.Status = wire.NoticeStatusToProto(&status)
 			return pb
 		},
+		authorize: a.authorizeNotice,
 	}
 }
 

@@ -29,6 +29,9 @@ type resource struct {
 	// keepsSpec reports whether an update leaves the stored spec unchanged. Validation errors in that spec then become warnings, because an
 	// earlier version of muster has accepted the spec.
 	keepsSpec func(spec.Object) bool
+	// authorize returns an error unless the caller may make a change that its role allows only in part. For a new object, old is nil. For a
+	// deletion, object is nil. The write succeeds only if old is still the stored version. It is also called in a dry run.
+	authorize func(ctx context.Context, old, object spec.Object) error
 	// beforeWrite may modify a validated object before it is stored. It is also called in a dry run. For a new object, old is nil.
 	beforeWrite func(req kind.Request, old, object spec.Object, resp *kind.Response)
 	// afterWrite adds data to the response after a successful Create or Update. It is also called in a dry run. For a new object,
@@ -56,7 +59,20 @@ type resource struct {
 }
 
 func (r *resource) handlers() kind.Handlers {
-	return kind.Handlers{Get: r.get, List: r.list, Watch: r.watch, Create: r.create, Update: r.update, Delete: r.delete}
+	h := kind.Handlers{Get: r.get, List: r.list, Watch: r.watch, Create: r.create, Update: r.update, Delete: r.delete}
+	if r.authorize != nil {
+		h.Create = r.inTurn(h.Create)
+		h.Update = r.inTurn(h.Update)
+	}
+	return h
+}
+
+// authorizeChange calls r.authorize, if the kind has that function.
+func (r *resource) authorizeChange(ctx context.Context, old, object spec.Object) error {
+	if r.authorize == nil {
+		return nil
+	}
+	return r.authorize(ctx, old, object)
 }
 
 func (r *resource) family() store.Family { return store.Family(r.kind.Family) }
@@ -254,6 +270,9 @@ func (r *resource) insert(
 	if m.UID != "" {
 		return resp, invalid("metadata.uid", "must be empty for a new "+r.kind.Singular())
 	}
+	if err := r.authorizeChange(ctx, nil, object); err != nil {
+		return resp, err
+	}
 	m.UID = fleet.NewUID()
 	m.CreateTime = r.deps.Now()
 	m.Generation = 1
@@ -290,6 +309,9 @@ func (r *resource) update(ctx context.Context, req kind.Request) (kind.Response,
 		return resp, fmt.Errorf("%s: %w", r.describe(m.Key()), ErrDeleting)
 	}
 	if err := checkRevision(r.key(m.Key()), req.Object.GetMeta().GetRevision(), revision); err != nil {
+		return resp, err
+	}
+	if err := r.authorizeChange(ctx, old, object); err != nil {
 		return resp, err
 	}
 	if r.beforeWrite != nil {
@@ -386,6 +408,9 @@ func (r *resource) delete(ctx context.Context, req kind.Request) (kind.Response,
 			return resp, err
 		}
 		if err := checkRevision(r.key(name), req.Revision, revision); err != nil {
+			return resp, err
+		}
+		if err := r.authorizeChange(ctx, object, nil); err != nil {
 			return resp, err
 		}
 		writes := []store.Write{{Key: r.key(name)}}

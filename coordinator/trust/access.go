@@ -34,7 +34,8 @@ const (
 	authenticated
 	// read is the class of methods that need a user with the role "viewer" or higher.
 	read
-	// respond is the class of methods that need a user with the role "responder" or higher.
+	// respond is the class of methods that need a user with the role "responder" or higher. Package api limits what a responder's
+	// requests may contain.
 	respond
 	// write is the class of methods that need a user with the role "editor" or higher.
 	write
@@ -89,7 +90,7 @@ var methods = map[string]class{
 	"/muster.v1.CheckService/ListOutages":       read,
 	"/muster.v1.CheckService/ListCheckResults":  read,
 	"/muster.v1.CheckService/WatchCheckResults": read,
-	"/muster.v1.CheckService/RunCheck":          write,
+	"/muster.v1.CheckService/RunCheck":          respond,
 	"/muster.v1.CheckService/PingCheck":         pings,
 
 	"/muster.v1.PodService/ReadPodLogs":     read,
@@ -196,6 +197,11 @@ func Principal(ctx context.Context) identity.Principal {
 	return p
 }
 
+// WithPrincipal returns a context in which p is the caller.
+func WithPrincipal(ctx context.Context, p identity.Principal) context.Context {
+	return context.WithValue(ctx, principalKey{}, p)
+}
+
 // Caller returns the name of the calling node, or ErrDenied if the caller is not a node. It returns ErrRevoked if the certificate
 // is revoked, even if that happened during the call. It does not depend on the interceptors.
 func (a *Authority) Caller(ctx context.Context) (node string, err error) {
@@ -262,7 +268,7 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 		}
 		ctx = context.WithValue(ctx, forwardedKey{}, strings.Join(metadata.ValueFromIncomingContext(ctx, callerAddressKey), ","))
 	}
-	ctx = context.WithValue(ctx, principalKey{}, p)
+	ctx = WithPrincipal(ctx, p)
 	if err := users.check(p); err != nil {
 		return ctx, err
 	}
@@ -311,7 +317,7 @@ func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.S
 		switch c := classOf(info.FullMethod); {
 		case c == public && err != nil:
 			failed(ctx, info.FullMethod, req, err)
-		case c == public || c == write || c == administer:
+		case c == public || c == respond || c == write || c == administer:
 			Audit(ctx, log, info.FullMethod, req, err)
 		}
 		return resp, err

@@ -563,7 +563,8 @@ func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
 		write: `CreatePod UpdatePod DeletePod MovePod ExecPod EvictPod PortForwardPod CreateDeployment UpdateDeployment DeleteDeployment
 			CreateService UpdateService DeleteService CreateConfigMap UpdateConfigMap DeleteConfigMap GetSecret ListSecrets
 			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget
-			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode SetDrainEnd PullImage CreateCheck UpdateCheck DeleteCheck RunCheck`,
+			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode SetDrainEnd PullImage`,
+		respond: `CreateCheck UpdateCheck DeleteCheck RunCheck`,
 		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot ListUsers RevokeUser
 			GetRotation StartRotation FinishRotation`,
 		pings:    `PingCheck`,

@@ -31,7 +31,7 @@ const UptimeColumn = "30 DAYS"
 
 // Check probes services that muster does not run.
 var Check = declare(declaration[*check.Check, *checkProto]{
-	Info:      Info{Name: "Check", PluralName: "Checks", Namespaced: true, Family: "checks", Form: manifest.CheckForm, Roles: defaultRoles},
+	Info:      Info{Name: "Check", PluralName: "Checks", Namespaced: true, Family: "checks", Form: manifest.CheckForm, Roles: responderRoles},
 	toProto:   func(c *check.Check) *checkProto { return wire.CheckToProto(c, nil) },
 	fromProto: wire.CheckFromProto,
 	encode: func(pb *checkProto) (manifest.JSON, error) {

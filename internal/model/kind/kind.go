@@ -58,6 +58,9 @@ type Roles struct{ Read, Write, Delete identity.Role }
 
 var defaultRoles = Roles{Read: identity.RoleViewer, Write: identity.RoleEditor, Delete: identity.RoleEditor}
 
+// responderRoles is for the kinds that a responder may write. The coordinator's API limits what such a write may contain.
+var responderRoles = Roles{Read: identity.RoleViewer, Write: identity.RoleResponder, Delete: identity.RoleResponder}
+
 // For returns the minimum role for a verb, such as Get or Delete.
 func (r Roles) For(v Verb) identity.Role {
 	switch v {

@@ -19,7 +19,7 @@ type noticeProto = musterv1.Notice
 // Notice announces a maintenance or an incident for a set of checks.
 var Notice = declare(declaration[*check.Notice, *noticeProto]{
 	Info: Info{
-		Name: "Notice", PluralName: "Notices", Namespaced: true, Family: "notices", Form: manifest.NoticeForm, Roles: defaultRoles,
+		Name: "Notice", PluralName: "Notices", Namespaced: true, Family: "notices", Form: manifest.NoticeForm, Roles: responderRoles,
 	},
 	toProto:   wire.NoticeToProto,
 	fromProto: wire.NoticeFromProto,

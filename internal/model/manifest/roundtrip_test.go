@@ -106,6 +106,8 @@ func restrictValue(t *rapid.T, value any) {
 		v.CreateTime = time.Time{}
 		v.DeleteTime = time.Time{}
 		v.DeleteGrace = 0
+	case *check.Check:
+		v.Responder = ""
 	case *spec.DeploymentStatus:
 		*v = spec.DeploymentStatus{}
 	case *spec.DaemonSetStatus:
