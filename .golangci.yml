@@ -190,6 +190,7 @@ linters:
           files:
             - "!$test"
             - "!${base-path}/gen/**"
+            - "!${base-path}/proto/httpapi/*.go"
             - "!${base-path}/internal/model/wire/*.go"
             - "!${base-path}/internal/model/kind/*.go"
             - "!${base-path}/internal/model/kind/display/*.go"

@@ -87,9 +87,10 @@ lint: ## check style and import rules (PACKAGES=./agent/... selects)
 	$(lint) run $(PACKAGES)
 
 .PHONY: gen
-gen: ## generate gen/ and docs/api-reference.md from proto/, then the deep copies and the converters in internal/model
+gen: ## generate gen/, the OpenAPI file and docs/api-reference.md from proto/, then the deep copies and the converters in internal/model
 	go run ./internal/model/kind/protogen proto/muster/v1 internal/model/kind/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
+	$(buf) generate --template proto/httpapi/buf.gen.yaml
 	$(buf) generate --template internal/tools/apidoc/buf.gen.yaml
 	$(goverter) gen ./internal/model/spec ./internal/model/wire
 	cp deploy/prometheus/muster-alerts.yml deploy/helm/muster/files/
