@@ -18,7 +18,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
-// cookieAge is how long a browser keeps the token after it has opened the link.
+// cookieAge is how long a browser keeps a token after it has opened the link, or has signed in.
 const cookieAge = 90 * day
 
 // Link returns the URL of the page. The URL includes the access token, unless the page is public.
@@ -49,42 +49,70 @@ func (s *Server) acceptsTokens() bool {
 	return s.cfg.TLS != nil || behindHTTPS || s.address().Addr().IsLoopback()
 }
 
-// refusal decides whether to refuse a request. If so, it returns the HTTP status and a text for the user. Otherwise,
-// the status is 0. If the URL has a valid token, refusal also stores the token in a cookie.
+// refusal decides whether to refuse a request, regardless of its token. If so, it returns the HTTP status and a text for the user.
+// Otherwise, the status is 0.
 func (s *Server) refusal(w http.ResponseWriter, r *http.Request) (code int, why string) {
 	switch {
 	case !s.ownHost(r):
 		return http.StatusForbidden, `This page is not served under this host name. Start "muster ui" with --external-url to allow it.`
-	case r.Method != http.MethodGet && r.Method != http.MethodHead:
+	case r.Method == http.MethodGet || r.Method == http.MethodHead:
+		return 0, ""
+	case s.cfg.Public:
 		w.Header().Set("Allow", "GET, HEAD")
 		return http.StatusMethodNotAllowed, "This page is read-only."
-	case s.cfg.Public:
-		return 0, ""
+	case r.Method != http.MethodPost:
+		w.Header().Set("Allow", "GET, HEAD, POST")
+		return http.StatusMethodNotAllowed, "This page does not use this method."
+	case s.origins.Check(r) != nil:
+		return http.StatusForbidden, "This form was sent from another site, so nothing was done."
 	}
-	valid := func(token string) bool { return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1 }
+	return 0, ""
+}
+
+// newOriginCheck returns the check that refuses a POST from another origin. A proxy may change the header Host, so the external URL,
+// which may be nil, counts as the page's own origin.
+func newOriginCheck(external *url.URL) *http.CrossOriginProtection {
+	check := http.NewCrossOriginProtection()
+	if external != nil {
+		_ = check.AddTrustedOrigin(external.Scheme + "://" + external.Host) // fails only without a scheme or a host
+	}
+	return check
+}
+
+func (s *Server) isSharedToken(token string) bool {
+	return subtle.ConstantTimeCompare([]byte(token), []byte(s.cfg.Token)) == 1
+}
+
+// hasSharedToken reports whether a request has the token of the shared link. If that is in the URL, it also stores it in a cookie.
+func (s *Server) hasSharedToken(w http.ResponseWriter, r *http.Request) bool {
 	// The cookie's name includes the port, because a browser sends its cookies to all ports of a host.
 	name := "muster_" + s.port()
-	if valid(r.URL.Query().Get("token")) {
-		behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
-		secure := r.TLS != nil || behindHTTPS
-		// The cookie has no Path attribute on purpose. The browser then uses the directory of the URL that it has
-		// requested. That directory is correct even if a proxy adds a path prefix.
-		http.SetCookie(w, &http.Cookie{
-			Name: name, Value: s.cfg.Token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: secure, SameSite: http.SameSiteLaxMode,
-		})
-		return 0, ""
+	if s.isSharedToken(r.URL.Query().Get("token")) {
+		s.setCookie(w, r, name, s.cfg.Token)
+		return true
 	}
 	for _, cookie := range r.CookiesNamed(name) {
-		if valid(cookie.Value) {
-			return 0, ""
+		if s.isSharedToken(cookie.Value) {
+			return true
 		}
 	}
-	if token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); bearer && valid(token) {
-		return 0, ""
+	token, isBearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+	return isBearer && s.isSharedToken(token)
+}
+
+// setCookie stores a token in the browser. An empty token removes the cookie.
+func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, name, token string) {
+	behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
+	// The cookie has no Path attribute on purpose. The browser then uses the directory of the URL that it has
+	// requested. That directory is correct even if a proxy adds a path prefix.
+	cookie := &http.Cookie{
+		Name: name, Value: token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: r.TLS != nil || behindHTTPS,
+		SameSite: http.SameSiteLaxMode,
 	}
-	w.Header().Set("WWW-Authenticate", "Bearer")
-	return http.StatusUnauthorized, `This page needs a token. Open the link that "muster ui" or "muster dev" has printed. ` +
-		"This browser then remembers the token, and the links in notifications work."
+	if token == "" {
+		cookie.MaxAge = -1
+	}
+	http.SetCookie(w, cookie)
 }
 
 // ownHost reports whether the Host header of a request is a name or address of this server. This prevents DNS

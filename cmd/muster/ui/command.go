@@ -37,8 +37,12 @@ func Command(env cli.Env) *cobra.Command {
 	var s flags
 	cmd := &cobra.Command{
 		Use: "ui", Args: cobra.NoArgs, Short: "Serve a page that says what is wrong, and why",
-		Long: `Serve a read-only page about checks, nodes and pods, and print its link. The link has a token, which every visitor needs.
+		Long: `Serve a page about checks, nodes and pods, and print its link. The link has a shared token, with which a visitor can only look.
 The page follows the cluster until you press Ctrl-C, also through a restart or a takeover of the coordinator.
+
+To acknowledge or silence an alert, probe now, add a check or post an incident, a visitor signs in with a token from
+"muster token create --api --role responder --name NAME". The page then acts with that token, and never with its own config.
+Signing in needs TLS, an https --external-url, or a loopback address.
 
 With --public, serve a status page that needs no token. It shows only the names, groups, verdicts, uptime and outages
 of the selected checks, and their public notices. The same is at status.json, and feed.atom has the notices and outages.`,

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -52,6 +53,8 @@ type mirror struct {
 	// loaded is closed when the first snapshot is complete, or has an error.
 	loaded  chan struct{}
 	current atomic.Pointer[snapshot]
+	// due ends the pause of the polls whose results an action changes. The key is the name of the source.
+	due map[string]chan struct{}
 
 	mu sync.Mutex
 	copied
@@ -80,10 +83,11 @@ type copied struct {
 	contact time.Time
 }
 
-// alertList has the firing alerts. If they can't be listed, only the view of alerts shows the error. The other views do
+// alertList has the firing alerts and the silences. If they can't be listed, only the view of alerts shows the error. The other views do
 // not become stale.
 type alertList struct {
 	Alerts      []*musterv1.Alert
+	Silences    []*musterv1.Silence
 	AlertsError error
 }
 
@@ -104,6 +108,7 @@ type diagnosis struct {
 func newMirror(c *client.Client, cfg *Config, log *slog.Logger) *mirror {
 	m := &mirror{client: c, cfg: cfg, log: log, changed: make(chan struct{}, 1), loaded: make(chan struct{})}
 	m.behind = map[string]error{contactSource: errConnecting}
+	m.due = map[string]chan struct{}{"alerts": make(chan struct{}, 1), "notices": make(chan struct{}, 1)}
 	m.current.Store(m.snapshot())
 	return m
 }
@@ -121,7 +126,7 @@ func (m *mirror) run(ctx context.Context) {
 				if err != nil {
 					pause = contactInterval
 				}
-				wake.Sleep(ctx, pause)
+				wake.WaitAtMost(ctx, m.due[name], pause)
 			}
 		})
 	}
@@ -291,10 +296,14 @@ func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error
 	defer cancel()
 	var list alertList
 	for page, err := range client.Pages[*musterv1.Alert](ctx, m.client, &musterv1.ListAlertsRequest{PageSize: 5000}) {
-		list = alertList{append(list.Alerts, page.Objects...), err}
+		list = alertList{Alerts: append(list.Alerts, page.Objects...), AlertsError: err}
+	}
+	for page, err := range client.Pages[*musterv1.Silence](ctx, m.client, &musterv1.ListSilencesRequest{PageSize: 5000}) {
+		list.Silences = append(list.Silences, page.Objects...)
+		list.AlertsError = cmp.Or(list.AlertsError, err)
 	}
 	m.update(func() { m.alerts = list })
-	return 2*time.Second + time.Duration(len(list.Alerts))*3*time.Millisecond, nil
+	return 2*time.Second + time.Duration(len(list.Alerts)+len(list.Silences))*3*time.Millisecond, nil
 }
 
 // pollNotices reads the notices (maintenances and incidents), and returns the pause until the next poll. The coordinator counts the

@@ -28,7 +28,9 @@ type notice struct {
 	// About says what the notice applies to. On the public page, it has the names of the checks. On the private page,
 	// it has the notice's name and its selector.
 	About []string `json:"checks"`
-	uid   string
+	// Meta identifies the notice for the forms of the team's page.
+	Meta *musterv1.ObjectMeta `json:"-"`
+	uid  string
 	// updated is when the phase began.
 	updated time.Time
 }
@@ -39,6 +41,7 @@ func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.
 	for _, pb := range all {
 		s := pb.GetSpec()
 		n := &notice{Type: wire.Text(s.GetType()), Message: s.GetMessage(), uid: pb.GetMeta().GetUid()}
+		n.Meta = pb.GetMeta()
 		start, end := pb.GetStatus().GetStartTime(), pb.GetStatus().GetEndTime()
 		switch {
 		case pb.GetStatus().GetActive():

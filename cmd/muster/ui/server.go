@@ -1,9 +1,13 @@
-// Package ui implements "muster ui": a read-only page about a cluster, and a public status page. It is a client of the gRPC API.
+// Package ui implements "muster ui": a page about a cluster, and a public status page. It is a client of the gRPC API.
 //
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
 // (snapshot.go, state.go). A request renders a part of the latest snapshot (views.go, marks.go and the templates in assets). The view
 // of one object adds shared details (details.go, history.go). The public page has its own rows (public.go).
 // An open page reloads its own HTML twice a second, and merges the changes into the document.
+//
+// A visitor with a named token can also act (signin.go, sessions.go). Each action is a POST to the URL of its view, and calls the API
+// with that token, never with the mirror's certificate (forms.go, oncall.go, addcheck.go, incidents.go). subjects.go finds the alerts
+// and silences that belong to a problem.
 //
 // This file serves HTTP, and access.go decides who gets a response. docs/page.md describes the page for users.
 package ui
@@ -60,7 +64,7 @@ type Config struct {
 	ExternalURL *url.URL
 	// TLS is nil for plain HTTP.
 	TLS *tls.Config
-	// Token is the secret that a request needs, unless the page is public.
+	// Token is the secret of the shared link, which opens the team's page for reading.
 	Token string
 	// Site is the name at the top. The default is the name of the client's context.
 	Site string
@@ -81,6 +85,8 @@ type Server struct {
 	// visitors is a client without a certificate. Its calls have only the rights of the token that client.WithToken adds.
 	// It is nil on the public page.
 	visitors  *client.Client
+	sessions  *sessions
+	origins   *http.CrossOriginProtection
 	details   detailCache
 	templates *template.Template
 	assets    map[string]*response
@@ -120,6 +126,8 @@ func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *s
 func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
 	s.assets["logo"] = cfg.logo
+	s.sessions = newSessions()
+	s.origins = newOriginCheck(cfg.ExternalURL)
 	s.mirror = newMirror(c, &s.cfg, log)
 	s.details.client = c
 	s.details.views = map[string]*cachedView{}
@@ -136,6 +144,7 @@ func (s *Server) Run(ctx context.Context) error {
 	defer cancel()
 	s.details.work = ctx
 	mirroring.Go(func() { s.mirror.run(ctx) })
+	mirroring.Go(func() { s.sessions.recheck(ctx, s.visitors) })
 	// The server speaks only HTTP/1, so the limit of connections also limits the requests.
 	server := &http.Server{
 		Handler: gzhttp.GzipHandler(s), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
@@ -185,7 +194,12 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		// Remove the path prefix of the external URL, unless a proxy has removed it already.
 		path = strings.TrimPrefix(path, u.Path)
 	}
-	resp, err := s.respond(r.Context(), strings.TrimPrefix(path, "/"), r.URL.Query())
+	path = strings.TrimPrefix(path, "/")
+	v, answered := s.admit(w, r, path)
+	if answered {
+		return
+	}
+	resp, err := s.respond(r.Context(), path, r.URL.Query(), v)
 	if resp != nil && resp == s.cfg.logo {
 		h.Set("Content-Security-Policy", logoPolicy)
 	}
@@ -195,6 +209,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "The page has a bug. The log of muster ui has the cause.", http.StatusInternalServerError)
 	case resp == nil:
 		http.NotFound(w, r)
+	case v.Form != nil:
+		h.Set("Content-Type", resp.contentType)
+		w.WriteHeader(v.Form.status)
+		_, _ = io.WriteString(w, resp.body) // fails only if the client has gone
 	case has == resp.etag:
 		h.Set("ETag", resp.etag)
 		w.WriteHeader(http.StatusNotModified)
@@ -211,18 +229,19 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // respond returns the response for a path without its first slash, or nil if there is none.
-func (s *Server) respond(ctx context.Context, path string, query url.Values) (*response, error) {
+func (s *Server) respond(ctx context.Context, path string, query url.Values, from visit) (*response, error) {
 	if asset := s.assets[path]; asset != nil {
 		return asset, nil
 	}
 	wake.WaitAtMost(ctx, s.mirror.loaded, loadWait)
 	all := s.mirror.current.Load()
 	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.logo != nil, Details: &details{}}
+	v.visit = from
+	v.path = path
 	// Remove the token from the query. The links in a view copy the query, and would otherwise contain the token.
 	query.Del("token")
 	name, isBadge := strings.CutPrefix(path, "badge/")
 	isPublicView := path == "" || path == jsonPath || path == feedPath
-	isPrivateView := path == "" || slices.Contains(views, path)
 	switch {
 	case v.Public && isBadge:
 		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
@@ -243,13 +262,17 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values) (*r
 		// otherwise bypass the cache.
 		page, _ := strconv.Atoi(query.Get("page"))
 		query = url.Values{"page": {strconv.Itoa(min(max(page, 1), len(v.Checks)/pageRows+1))}}
-	case !v.Public && isPrivateView:
+	case !v.Public && isView(path):
 		v.Name = cmp.Or(path, "overview")
 		v.selectObject(ctx, &s.details, query)
 	default:
 		return nil, nil
 	}
-	id := fmt.Sprintln(path, query.Encode(), v.Details.Time.UnixNano())
+	if v.Form != nil {
+		v.selectRows(query)
+		return s.renderOutcome(v)
+	}
+	id := fmt.Sprintln(v.Visitor, path, query.Encode(), v.Details.Time.UnixNano())
 	if resp, cached := v.rendered.Get(id); cached {
 		return resp, nil
 	}

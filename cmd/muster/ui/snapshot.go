@@ -58,6 +58,7 @@ type snapshot struct {
 	targets map[string]*target
 	nodes   map[string]*node
 	pods    map[string]*pod
+	jobs    map[string]*musterv1.Job
 	// unexplained has the pods for which the mirror requests a diagnosis. It has one pod for each
 	// line about pods in Problems, and at most maxExplained pods.
 	unexplained []*pod
@@ -119,6 +120,8 @@ type problem struct {
 	Count int
 	// Link is the URL of the first object's view. Others is the URL of a view that lists all objects of this line.
 	Link, Others string
+	// object is the first object, or nil for a problem of the whole cluster.
+	object any
 }
 
 type count struct {
@@ -227,6 +230,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	}
 	s.addVotes()
 	s.checks, s.outageList = c.checks, c.outages
+	s.jobs = c.jobs
 	s.Notices = currentNotices(c.notices, now, describeForTeam)
 	s.alertList, s.Receivers = c.alerts, c.status.GetReceivers()
 	s.Failovers = slices.Clone(c.failovers.GetFailovers())
@@ -307,7 +311,8 @@ func (s *snapshot) addProblems(c *copied) {
 		if state.Level == failing {
 			state.Reason += ". The quorum is " + display.Quorum(c.coordinators.GetFailuresTolerated())
 		}
-		add(len(c.coordinators.GetCoordinators()), problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes")})
+		line := problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes"), object: co}
+		add(len(c.coordinators.GetCoordinators()), line)
 	}
 	for _, n := range s.Nodes {
 		// Count this node in the headline, but give it no line. The cluster's warnings already have one line for all
@@ -316,17 +321,17 @@ func (s *snapshot) addProblems(c *copied) {
 			h.add("node", len(s.Nodes), n.State)
 			continue
 		}
-		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link()})
+		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link(), object: n})
 	}
 	for _, t := range problemsOf(s.Targets) {
 		name := title(t.GetNamespace(), t.GetCheck())
 		add(len(s.Targets), problem{
 			Kind: "target", Title: t.Title, URL: t.Name(), Of: "check " + name, State: t.State,
-			Link: t.Link(), Others: link("checks", "q", "check="+name),
+			Link: t.Link(), Others: link("checks", "q", "check="+name), object: t,
 		})
 	}
 	for _, p := range problemsOf(s.Pods) {
-		line := problem{Kind: "pod", Title: p.Title, State: p.State, Link: p.Link()}
+		line := problem{Kind: "pod", Title: p.Title, State: p.State, Link: p.Link(), object: p}
 		if owner := title(p.GetMeta().GetNamespace(), p.GetMeta().GetOwner().GetName()); p.State.Word == "Unreachable" {
 			line.Of, line.Others = "node "+p.GetNode(), link("node", "name", p.GetNode())
 		} else if p.GetMeta().GetOwner() != nil {
@@ -337,14 +342,15 @@ func (s *snapshot) addProblems(c *copied) {
 		}
 	}
 	for _, k := range slices.Sorted(maps.Keys(c.deployments)) {
-		name := title(c.deployments[k].GetMeta().GetNamespace(), c.deployments[k].GetMeta().GetName())
-		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: deploymentState(c.deployments[k]), Link: link("pods", "q", name)})
+		d := c.deployments[k]
+		name := title(d.GetMeta().GetNamespace(), d.GetMeta().GetName())
+		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: deploymentState(d), Link: link("pods", "q", name), object: d})
 	}
 	for _, j := range failedJobs(c.jobs) {
 		name := title(j.GetMeta().GetNamespace(), j.GetMeta().GetName())
 		end := kind.JobCondition(j, spec.JobFailed)
 		failed := state{Level: failing, Word: "Failed", Reason: end.GetMessage(), Since: end.GetTransitionTime(), claim: "has failed"}
-		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name)})
+		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name), object: j})
 	}
 	slices.SortStableFunc(s.Problems, func(a, b *problem) int { return int(b.State.Level - a.State.Level) })
 	s.Headline = h.sentence("Nothing is wrong")

@@ -28,6 +28,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/encoding/prototext"
@@ -66,6 +67,7 @@ type fakeCluster struct {
 	// handlers replace methods, and watches has the latest call of each method.
 	handlers map[string]func(grpc.ServerStream)
 	watches  map[string]grpc.ServerStream
+	fakeWrites
 }
 
 func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
@@ -80,6 +82,9 @@ func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
 	if handler != nil {
 		handler(stream)
 		return nil
+	}
+	if md, _ := metadata.FromIncomingContext(stream.Context()); len(md["authorization"]) > 0 {
+		return f.serveVisitor(method, strings.TrimPrefix(md["authorization"][0], "Bearer "), stream)
 	}
 	stream.RecvMsg(&emptypb.Empty{})
 	if slices.Contains(f.unknown, method) {
@@ -186,6 +191,11 @@ func (f *fakeCluster) start(t *testing.T, cfg Config) *Server {
 		Coordinators: musterv1.NewCoordinatorServiceClient(conn), Pods: musterv1.NewPodServiceClient(conn),
 		Probes: musterv1.NewProbeServiceClient(conn),
 	}, slog.New(slog.NewTextHandler(t.Output(), nil)))
+	s.visitors = &client.Client{
+		ClientConn: conn, Alerts: musterv1.NewAlertServiceClient(conn), Checks: musterv1.NewCheckServiceClient(conn),
+		Credentials: musterv1.NewCredentialServiceClient(conn), Notices: musterv1.NewNoticeServiceClient(conn),
+		Silences: musterv1.NewSilenceServiceClient(conn),
+	}
 	var running sync.WaitGroup
 	running.Go(func() { s.Run(t.Context()) })
 	t.Cleanup(running.Wait)
@@ -238,7 +248,7 @@ func TestEveryPathNeedsTheTokenAndAKnownHost(t *testing.T) {
 		if w := request(s, "GET http://localhost/pods", "Cookie", cookie.Name+"="+cookie.Value); w.Code != http.StatusOK {
 			t.Errorf("with the cookie: status %d", w.Code)
 		}
-		if w := request(s, "POST "+s.Link()); w.Code != http.StatusMethodNotAllowed {
+		if w := request(s, "POST "+s.Link()); w.Code != http.StatusUnauthorized {
 			t.Errorf("POST: status %d", w.Code)
 		}
 	})

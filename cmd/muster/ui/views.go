@@ -55,10 +55,11 @@ func file(name string) string {
 // assets returns the responses for the files that a page loads, by path.
 func assets() map[string]*response {
 	all := map[string]*response{
-		"page.css": newResponse("text/css", web.Style()),
-		"page.js":  newResponse("text/javascript", file("idiomorph-0.8.0.min.js")+";\n"+file("page.js")),
+		"page.css": newResponse("text/css", web.Style()+file("actions.css")),
+		"page.js":  newResponse("text/javascript", file("idiomorph-0.8.0.min.js")+";\n"+file("actions.js")+file("page.js")),
 		"uplot.js": newResponse("text/javascript", "/*\n"+uplot.License+"*/\n"+uplot.Script),
 	}
+	all[signInStyle] = all["page.css"]
 	for l := range failing + 1 {
 		all[l.String()+".svg"] = newResponse("image/svg+xml", file(l.String()+".svg"))
 	}
@@ -102,7 +103,7 @@ func parseTemplates() *template.Template {
 }
 
 // views has the paths of the views other than the overview.
-var views = []string{"checks", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts"}
+var views = []string{"checks", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents"}
 
 // message returns the cause of a failed call.
 func message(err error) string {
@@ -139,6 +140,11 @@ type view struct {
 	Object    any
 	Container string
 	Details   *details
+
+	visit
+	// path is that of the request, without its first slash. formIDs is the state of newFormID.
+	path    string
+	formIDs map[string]int
 }
 
 // Top returns the headline, or what replaces it while the data is old.

@@ -47,7 +47,7 @@
   } catch {}
   addEventListener("click", event => {
     const section = event.target.closest("summary")?.parentElement;
-    if (!section) return;
+    if (!section?.id) return;
     folds[section.id] = !section.open;
     try {
       localStorage.musterFolds = JSON.stringify(folds);
@@ -55,7 +55,7 @@
   });
 
   function showFolds(root) {
-    for (const section of root.querySelectorAll("details")) section.open = folds[section.id] ?? section.open;
+    for (const section of root.querySelectorAll("details[id]")) section.open = folds[section.id] ?? section.open;
   }
 
   const milliseconds = v => v >= 1000 ? +(v / 1000).toPrecision(3) + "s" : +v.toPrecision(3) + "ms";
@@ -146,6 +146,8 @@
     plot.over.append(tip);
   }
 
+  // merge never changes an open form, or an element with the attribute data-keep. If the new view lacks an open form,
+  // the content stays as it is, and merge returns false.
   function merge(html) {
     const next = new DOMParser().parseFromString(html, "text/html");
     if (!next.getElementById("content")) throw new Error("the response is another page");
@@ -153,11 +155,14 @@
     showFolds(next);
     document.title = next.title;
     showIcon(next.querySelector("link[rel=icon]").getAttribute("href"));
+    const forms = openForms(), isComplete = forms.every(form => next.getElementById(form.id));
+    const kept = [...forms, ...document.querySelectorAll(isComplete ? "[data-keep]" : "#content")];
     Idiomorph.morph(document.body, next.body, {callbacks: {beforeNodeMorphed: (old, fresh) => {
       if (old.id === "plot") old.dataset.plot = fresh.dataset.plot;
-      return !["plot", "filter", "offline"].includes(old.id) && !old.isEqualNode(fresh);
+      return !["plot", "filter", "offline"].includes(old.id) && !kept.includes(old) && !old.isEqualNode(fresh);
     }}});
     drawPlot();
+    return isComplete;
   }
 
   function showIcon(href) {
@@ -170,15 +175,18 @@
     try {
       const response = await fetch(address, {headers: {"If-None-Match": etag}, cache: "no-store", signal: AbortSignal.timeout(pollTimeout)});
       if (response.status === 200) {
-        merge(await response.text());
-        etag = response.headers.get("ETag") ?? '"none"';
+        const isCurrent = merge(await response.text());
+        etag = (isCurrent && response.headers.get("ETag")) || '"none"';
+        if (!isCurrent) problem = "This view has changed, but you are using one of its forms. Send the form, or reload the page.";
+      } else if (response.status === 401 && openForms().length === 0) {
+        return location.reload(); // that shows the sign-in form
       } else if (response.status !== 304) {
         throw new Error(response.status);
       }
       const offset = Date.parse(response.headers.get("Date")) - Date.now();
       [lastContact, clockOffset] = [Date.now(), Math.abs(offset) > 5000 ? offset : 0];
     } catch (error) {
-      problem = error.message === "401" ? "The token has changed. Open the new link of muster ui." :
+      problem = error.message === "401" ? "Your token is no longer valid. Reload the page to sign in." :
         /^\d+$/.test(error.message) ? `The server of this page responds with the status ${error.message}.` :
         "The server of this page can't be reached. This page recovers by itself.";
       problem += ` The data below is old: it is from ${clock(lastContact)}.`;

@@ -1,0 +1,125 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"sigs.k8s.io/yaml"
+
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/kind"
+	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/manifest"
+	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/validation"
+)
+
+// errInvalidCheck means that the form has the reasons why its check is not valid.
+var errInvalidCheck = errors.New("the check is not valid")
+
+// newCheck returns the check that the form "Add check" describes, without defaults. It completes the form's URL and name.
+func (a action) newCheck() (*musterv1.Check, error) {
+	url := a.form.text("url")
+	if url == "" {
+		return nil, fieldError{"url", "Enter a URL, such as https://shop.example.com/"}
+	}
+	if !strings.Contains(url, "://") {
+		url = "https://" + url
+	}
+	target, err := check.ParseTarget(url)
+	if err != nil {
+		return nil, fieldError{"url", "The URL is not valid: " + err.Error() + "."}
+	}
+	if target.Handler == check.HandlerPush {
+		return nil, fieldError{"url", `A push:// check needs a token of its own. Create it with "muster create check".`}
+	}
+	a.form.Set("url", url)
+	// The hidden field "derived" has the name that the page has suggested. That name follows the URL until the visitor changes it.
+	name := a.form.text("name")
+	if name == "" || name == a.form.Get("derived") {
+		name = a.now.nameFor(url, target.Host)
+		a.form.Set("derived", name)
+	}
+	a.form.Set("name", name)
+	c := &check.Check{Meta: spec.Meta{Namespace: "default", Name: name}, Spec: check.Spec{Targets: []string{url}}}
+	// Admit adds the defaults. Convert the check before that, so that its manifest has only the visitor's settings.
+	pb := kind.Check.ToProto(c).(*musterv1.Check)
+	_, violations := validation.SplitWarnings(kind.Check.Admit(c, manifest.AnyHost))
+	for _, violation := range violations {
+		a.form.addViolation(violation.Path, violation.Detail())
+	}
+	if len(violations) > 0 {
+		return nil, errInvalidCheck
+	}
+	return pb, nil
+}
+
+// nameFor suggests a name for a check of the given URL, such as "shop-example-com". It adds a number if a check of another URL has
+// that name.
+func (s *snapshot) nameFor(url, host string) string {
+	words := strings.NewReplacer(".", "-", "_", "-").Replace(strings.TrimPrefix(strings.ToLower(host), "www."))
+	base := cmp.Or(display.LabelText(fmt.Sprintf("%.50s", words)), "check")
+	name := base
+	for n := 2; ; n++ {
+		if existing := s.checks[key("default", name, "")]; existing == nil || hasOnlyTarget(existing, url) {
+			return name
+		}
+		name = fmt.Sprint(base, "-", n)
+	}
+}
+
+func hasOnlyTarget(c *musterv1.Check, url string) bool {
+	return slices.Equal(c.GetSpec().GetTargets(), []string{url})
+}
+
+func (a action) tryCheck(ctx context.Context) error {
+	c, err := a.newCheck()
+	if err != nil {
+		return err
+	}
+	r, err := a.api.Checks.RunCheck(ctx, &musterv1.RunCheckRequest{Check: c})
+	a.form.Results = r.GetResults()
+	return err
+}
+
+func (a action) writeYAML(context.Context) error {
+	c, err := a.newCheck()
+	if err != nil {
+		return err
+	}
+	encoded, err := kind.Check.Encode(c)
+	if err != nil {
+		return err
+	}
+	text, err := yaml.Marshal(manifest.WithoutServerFields(encoded))
+	a.form.YAML = string(text)
+	return err
+}
+
+// saveCheck creates the check. It never changes an existing one, but succeeds if that has the same URL.
+func (a action) saveCheck(ctx context.Context) (written, error) {
+	c, err := a.newCheck()
+	if err != nil {
+		return written{}, err
+	}
+	name, url := c.GetMeta().GetName(), c.GetSpec().GetTargets()[0]
+	_, err = a.api.Checks.CreateCheck(ctx, &musterv1.CreateCheckRequest{Check: c})
+	if status.Code(err) == codes.AlreadyExists {
+		var existing *musterv1.GetCheckResponse
+		existing, err = a.api.Checks.GetCheck(ctx, &musterv1.GetCheckRequest{Name: name})
+		if err == nil && !hasOnlyTarget(existing.GetCheck(), url) {
+			err = fieldError{"name", "Another check has this name."}
+		}
+	}
+	shownIn := func(s *snapshot) bool {
+		return s.checks[key("default", name, "")] != nil && s.targets[key("default", name, url)] != nil
+	}
+	return written{shownIn: shownIn, next: link("target", "name", name)}, err
+}
