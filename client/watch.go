@@ -327,6 +327,8 @@ func withoutAttempts(object proto.Message) proto.Message {
 		t = proto.CloneOf(t)
 		t.Last = nil
 		t.Uptime = nil
+		t.UptimeStart = nil
+		t.Measured = nil
 		t.History = nil
 		t.HistoryTime = nil
 		for _, v := range t.GetVotes() {

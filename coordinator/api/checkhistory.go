@@ -48,8 +48,9 @@ func (a *API) setUptime(target *check.TargetStatus, since time.Duration) {
 		return
 	}
 	if record, now := a.history(idOfTarget(target)); record != nil {
-		uptime, down := record.Uptime(now.Add(-since), now)
-		target.Uptime, target.Downtime = uptime, &down
+		m := record.Measure(now.Add(-since), now)
+		target.Uptime, target.Downtime = m.Uptime(), &m.Down
+		target.UptimeStart, target.Measured = m.Start, m.Measured
 	}
 }
 

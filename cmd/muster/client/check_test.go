@@ -70,7 +70,10 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s, url, status := checkShell(t)
 	s.shows("create check shop "+url+" --period 1s", `^check/shop created: Up from 3 of 3 nodes in [\d.]+m?s\nexit 0`)
 	s.shows("create check shop "+url, `(?s)already exists.*exit 1`)
-	s.shows("get checks", `NAME +STATUS +TARGETS +VOTES +SINCE +TIME +30 DAYS +REASON\nshop +Up +1/1 +3/3 +\d+s +[\d.]+m?s +100%`)
+	s.shows("get checks", `NAME +STATUS +TARGETS +VOTES +SINCE +TIME +UPTIME +REASON\nshop +Up +1/1 +3/3 +\d+s +[\d.]+m?s +100% of \d+s`)
+	s.shows("get checks -o json", `"measuredSeconds": [\d.e-]+,(?s:.*)"uptimeStart": "20`)
+	s.shows("describe check shop", `(?s)Uptime: +100% of \d+s\n.*Uptime Since: +20`)
+	s.shows("why check/shop", `The uptime is 100% of \d+s measured since \d`)
 	s.shows("get nodes", `n1 +\w+,Outpost`)
 	s.shows("delete node n1", "has a connected agent")
 	targets, _, stopWatch := s.background("get", "targets", "-w")
@@ -98,7 +101,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	if a := s.runWith(manifest, "apply", "-f", "-"); a.stdout != "check/shop unchanged\n" {
 		t.Errorf("apply has ended the pause: %+v", a)
 	}
-	s.shows("why check shop", `\)\nThe target is paused, so it sends no alerts.\nexit 0`)
+	s.shows("why check shop", `\)\nThe target is paused, so it sends no alerts.\nThe uptime .*\nexit 0`)
 	s.shows("status", `targets: +1 Down`)
 	s.shows("resume check/shop", `^check/shop resumed`)
 	s.shows("resume check shop", `^check/shop is not paused`)
@@ -108,7 +111,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s.shows("why check/shop", `(?s)is Up: .*The last outage began at`)
 	s.shows("probe history check/shop --changes", `(?s)Up .*Down .*Down,Paused .*Down .*Up `)
 	s.shows("get outages shop --since 7d -o json", `(?s)"items": \[\s+\{[^{]*"duration": "[\d.]+s",\s+"endTime"[^{]*\]`)
-	s.shows("get checks --since 7d", `TIME +UPTIME +REASON\nshop .* \d\d?(\.\d+)?% \(down for \d+s\)`)
+	s.shows("get checks --since 7d", `TIME +UPTIME +REASON\nshop .* \d\d?(\.\d+)?% of \d+s \(down for \d+s\)`)
 	s.shows("get check shop --since 1h -o json", `"downtimeSeconds": \d`)
 	s.shows("probe history check/shop --since 1h --step 1d",
 		`^TIME +TARGET +ATTEMPTS +FAILED +MEAN +MAX\n[\d: -]+http\S+ +\d+ +[\d.]+% `)

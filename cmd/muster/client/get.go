@@ -143,9 +143,6 @@ func runGet(ctx context.Context, o *command.Options, g getFlags, args []string) 
 // parse validates and parses the flags, and configures p with them.
 func (g *getFlags) parse(p *output.Printer) (err error) {
 	p.Options.NoHeaders, p.Options.ShowLabels, p.Options.ColumnLabels = g.noHeaders, g.showLabels, g.labels
-	if g.since > 0 {
-		p.Headers = map[string]string{kind.UptimeColumn: "UPTIME"}
-	}
 	if len(g.labels) > output.MaxColumns {
 		return cli.Usagef("-L: %d labels, at most %d", len(g.labels), output.MaxColumns)
 	}

@@ -67,12 +67,13 @@ func (t *Table) Target(id TargetID, now time.Time) *check.TargetStatus {
 	state := target.current()
 	steadyNow := now.Add(-t.offset)
 	counted := check.TargetRecord{CreateTime: target.record.CreateTime.Add(-t.offset), Days: t.countDays(target.record.Days, state, now, 1)}
-	uptime, _ := counted.Uptime(startOf(dayOf(steadyNow)-uptimeDays+1), steadyNow)
+	recent := counted.Measure(startOf(dayOf(steadyNow)-uptimeDays+1), steadyNow)
 	result := &check.TargetStatus{
 		Check: id.Check, CheckUID: target.check.UID, Target: target.url, Node: target.node,
 		Verdict: state.Verdict, Reason: target.reason, Message: target.message, Since: target.shownSince(), Paused: state.Paused,
 		Votes: target.nodeVotes(now), Last: target.latestEvidence(state.Verdict),
-		Uptime: uptime, Flapping: t.flapping(target, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
+		Uptime: recent.Uptime(), UptimeStart: recent.Start.Add(t.offset), Measured: recent.Measured,
+		Flapping: t.flapping(target, now), FailureRatio: target.failureRatio(), LastHop: target.lastHop(),
 	}
 	if target.push != nil {
 		job := target.push.job
@@ -223,7 +224,8 @@ func Summarize(targets []*check.TargetStatus) (status check.Status) {
 	bestToWorst := []check.Verdict{check.Up, check.Unknown, check.Warning, check.Down}
 	counts := []*int32{&status.Up, &status.Unknown, &status.Warning, &status.Down}
 	var oldest time.Time
-	var uptimeSum, measured float64
+	// The measured times of 100,000 targets would overflow a time.Duration.
+	var uptimeSum, measured, measuredSeconds float64
 	for i, target := range targets {
 		rank := slices.Index(bestToWorst, target.Verdict)
 		*counts[rank]++
@@ -244,6 +246,10 @@ func Summarize(targets []*check.TargetStatus) (status check.Status) {
 			measured++
 			status.Uptime = new(uptimeSum / measured)
 		}
+		if i == 0 || target.UptimeStart.Before(status.UptimeStart) {
+			status.UptimeStart = target.UptimeStart
+		}
+		measuredSeconds += target.Measured.Seconds()
 		longerDown := status.Downtime != nil && target.Downtime != nil && *target.Downtime > *status.Downtime
 		if status.Downtime == nil || longerDown {
 			status.Downtime = target.Downtime
@@ -257,6 +263,7 @@ func Summarize(targets []*check.TargetStatus) (status check.Status) {
 			status.Duration = target.Last.Duration
 		}
 	}
+	status.Measured = time.Duration(measuredSeconds / max(1, measured) * float64(time.Second))
 	status.Duration /= time.Duration(max(1, status.PassingVotes))
 	return status
 }

@@ -2754,7 +2754,7 @@ type CheckStatus struct {
 	Node string `protobuf:"bytes,19,opt,name=node,proto3" json:"node,omitempty"`
 	// The start of the time that uptime covers. It is later than 30 days ago, or the filter's "since", if the check is younger.
 	UptimeStart *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=uptime_start,json=uptimeStart,proto3" json:"uptime_start,omitempty"`
-	// The mean measured time of the targets since uptime_start.
+	// The measured time since uptime_start, as the mean of the targets that have an uptime.
 	Measured      *durationpb.Duration `protobuf:"bytes,21,opt,name=measured,proto3" json:"measured,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -82,23 +82,44 @@ type Point struct {
 	Mean, Max   time.Duration
 }
 
-// Uptime covers the interval that starts at the parameter from and ends at the parameter now, but at most the last KeptDays days. It
-// returns the share of the measured time in which the target was not Down, and how long the target was Down. The share is nil if nothing
-// was measured. The record must be up to date until the end of the interval, as a record from GetCheckHistory is.
+// Measurement is what is known about a target in the time since Start.
+type Measurement struct {
+	Start time.Time
+	// Down is a part of Measured.
+	Measured, Down time.Duration
+}
+
+// Uptime returns the share of the measured time in which the target was not Down, or nil if nothing was measured.
+func (m Measurement) Uptime() *float64 {
+	if m.Measured <= 0 {
+		return nil
+	}
+	return new(max(0, 1-m.Down.Seconds()/m.Measured.Seconds()))
+}
+
+// Uptime returns the uptime and the downtime of the result of Measure.
+func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
+	m := r.Measure(from, now)
+	return m.Uptime(), m.Down
+}
+
+// Measure covers the interval that starts at the parameter from and ends at the parameter now. It starts later if the target is younger,
+// and covers at most the last KeptDays days. The record must be up to date until the end of the interval, as a record from
+// GetCheckHistory is.
 //
-// The daily counters are exact, but the interval can start in the middle of a day. Uptime computes the rest of that day
+// The daily counters are exact, but the interval can start in the middle of a day. Measure computes the rest of that day
 // from the transitions. If some of these transitions were dropped, it takes the downtime from the outages. Any time that is
 // still unknown counts as evenly spread over the day.
-func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Duration) {
+func (r *TargetRecord) Measure(from, now time.Time) Measurement {
 	from = spec.Later(from, r.CreateTime, now.Truncate(spec.Day).Add(-(KeptDays-1)*spec.Day))
-	// prorate spreads a total evenly over the time between start and end. It returns the part that lies in the interval of Uptime.
+	// prorate spreads a total evenly over the time between start and end. It returns the part that lies in the interval of Measure.
 	prorate := func(total time.Duration, start, end time.Time) time.Duration {
 		return time.Duration(float64(total) * (float64(spec.Overlap(start, end, from, now)) / float64(max(1, end.Sub(start)))))
 	}
 	measured := now.Sub(from)
 	// If the transitions of the first day are incomplete, the downtime of that day must be estimated. The variable estimate holds
 	// the result, and the variable most is its upper limit.
-	var estimate, most time.Duration
+	var down, estimate, most time.Duration
 	for _, day := range r.Days {
 		start := time.Unix(int64(day.Day)*int64(spec.Day/time.Second), 0)
 		end := spec.Earlier(start.Add(spec.Day), now)
@@ -126,9 +147,9 @@ func (r *TargetRecord) Uptime(from, now time.Time) (share *float64, down time.Du
 	}
 	down += max(0, min(estimate, most))
 	if measured <= 0 {
-		return nil, 0
+		return Measurement{Start: from}
 	}
-	return new(max(0, 1-down.Seconds()/measured.Seconds())), down
+	return Measurement{Start: from, Measured: measured, Down: down}
 }
 
 // Count returns how long the target was Down in an interval, and how long it was not measured. It reads the transitions, so the interval

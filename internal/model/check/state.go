@@ -293,7 +293,7 @@ type Status struct {
 	// Uptime is the mean uptime of the targets, and Downtime is the longest downtime of any target. Both may be nil.
 	Uptime   *float64
 	Downtime *time.Duration
-	// UptimeStart is the earliest TargetStatus.UptimeStart, and Measured is the mean of TargetStatus.Measured.
+	// UptimeStart is the earliest TargetStatus.UptimeStart, and Measured is the mean measured time of the targets that have an uptime.
 	UptimeStart time.Time
 	Measured    time.Duration
 	// FailureRatio is the highest TargetStatus.FailureRatio of the targets.

@@ -26,9 +26,6 @@ type (
 	outageProto = musterv1.Outage
 )
 
-// UptimeColumn is the header of the column that shows the uptime, in the table of checks and in the table of targets.
-const UptimeColumn = "30 DAYS"
-
 // Check probes services that muster does not run.
 var Check = declare(declaration[*check.Check, *checkProto]{
 	Info:      Info{Name: "Check", PluralName: "Checks", Namespaced: true, Family: "checks", Form: manifest.CheckForm, Roles: responderRoles},
@@ -53,9 +50,9 @@ var Check = declare(declaration[*check.Check, *checkProto]{
 		}},
 		{"SINCE", always, func(c *checkProto) string { return display.Age(c.GetStatus().GetSince()) }},
 		{"TIME", always, func(c *checkProto) string { return display.Latency(c.GetStatus().GetDuration()) }},
-		{UptimeColumn, always, func(c *checkProto) string {
+		{"UPTIME", always, func(c *checkProto) string {
 			s := cmp.Or(c.GetStatus(), &musterv1.CheckStatus{})
-			return uptimeCell(s.Uptime, s.GetDowntime(), s.GetFailureRatio())
+			return uptimeCell(s.Uptime, s.GetMeasured(), s.GetDowntime(), s.GetFailureRatio())
 		}},
 		{"CERTIFICATE", wide, func(c *checkProto) string { return display.DaysLeft(c.GetStatus().GetCertificateExpiry()) }},
 		{"PERIOD", wide, func(c *checkProto) string {
@@ -110,7 +107,9 @@ var CheckTarget = declareReadOnly(readOnly[*targetProto]{
 		}},
 		{"SINCE", always, func(t *targetProto) string { return display.Age(t.GetSince()) }},
 		{"TIME", always, func(t *targetProto) string { return display.Latency(t.GetLast().GetDuration()) }},
-		{UptimeColumn, always, func(t *targetProto) string { return uptimeCell(t.Uptime, t.GetDowntime(), t.GetFailureRatio()) }},
+		{"UPTIME", always, func(t *targetProto) string {
+			return uptimeCell(t.Uptime, t.GetMeasured(), t.GetDowntime(), t.GetFailureRatio())
+		}},
 		{"CERTIFICATE", wide, func(t *targetProto) string { return display.DaysLeft(t.GetLast().GetCertificateExpiry()) }},
 		{"REASON", always, func(t *targetProto) string { return display.CheckReason(t.GetReason(), t.GetMessage()) }},
 	},
@@ -123,8 +122,8 @@ func votesCell(target string, passing, all int) string {
 	return fmt.Sprintf("%d/%d", passing, all)
 }
 
-func uptimeCell(uptime *float64, downtime *durationpb.Duration, failureRatio float64) string {
-	text := display.Uptime(uptime)
+func uptimeCell(uptime *float64, measured, downtime *durationpb.Duration, failureRatio float64) string {
+	text := display.UptimeOf(uptime, measured)
 	if downtime.AsDuration() > 0 {
 		text += " (down for " + display.Duration(downtime.AsDuration()) + ")"
 	}

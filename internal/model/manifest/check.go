@@ -329,5 +329,6 @@ func EncodeCheck(c *check.Check, s *check.Status) JSON {
 		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry), "failureRatio": s.FailureRatio,
 		"downtimeSeconds": downtime, "pausedUntil": timestamp(s.PausedUntil), "pausedBy": s.PausedBy, "node": s.Node,
 		"responder": c.Responder,
+		"uptimeStart": timestamp(s.UptimeStart), "measuredSeconds": s.Measured.Seconds(),
 	})})
 }

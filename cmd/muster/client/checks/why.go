@@ -105,6 +105,9 @@ func targetNotes(t *musterv1.CheckTarget, outages []*musterv1.Outage) []string {
 	if expiry := t.GetLast().GetCertificateExpiry(); expiry != nil {
 		notes = append(notes, fmt.Sprintf("The certificate is valid until %s (%s).", clockTime(expiry), display.DaysLeft(expiry)))
 	}
+	if start := t.GetUptimeStart(); start != nil && t.Uptime != nil {
+		notes = append(notes, fmt.Sprintf("The uptime is %s measured since %s.", display.UptimeOf(t.Uptime, t.GetMeasured()), clockTime(start)))
+	}
 	return append(notes, outageNote(t, outages)...)
 }
 

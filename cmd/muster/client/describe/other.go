@@ -301,6 +301,7 @@ const diskPressure = "DiskPressure"
 
 // check writes the targets of a check, and its settings with the names that they have in a manifest.
 func (d *description) check(c *musterv1.Check) {
+	d.optional(0, "Uptime Since", display.LocalTime(c.GetStatus().GetUptimeStart()))
 	d.line(0, "URLs", c.GetSpec().GetTargets()...)
 	if push := c.GetSpec().GetProbe().GetPush(); push != nil {
 		d.line(0, "Ping path", fmt.Sprintf("/ping/$(muster get secret %s -n %s -o jsonpath='{.data.token}' | base64 -d)",

@@ -45,8 +45,6 @@ type Printer struct {
 	Options printers.PrintOptions
 	// WithKind prefixes the names in tables with their kind.
 	WithKind bool
-	// Headers maps the name of a column to the header that is printed instead.
-	Headers map[string]string
 	// table remembers the column widths of the current table. It is nil before the first row.
 	table *tabwriter.Writer
 }
@@ -200,7 +198,7 @@ func (p *Printer) rows(items []object.Item) error {
 func (p *Printer) standardRows(items []object.Item, options printers.PrintOptions) error {
 	var t metav1.Table
 	for _, c := range items[0].Kind.Columns {
-		column := metav1.TableColumnDefinition{Name: cmp.Or(p.Headers[c.Name], c.Name)}
+		column := metav1.TableColumnDefinition{Name: c.Name}
 		if c.Wide {
 			column.Priority = 1
 		}

@@ -70,6 +70,14 @@ func Uptime(share *float64) string {
 	return fmt.Sprint(math.Floor(*share*1e4)/100, "%")
 }
 
+// UptimeOf formats an uptime with the measured time that it covers, as in "99.95% of 29d". An older coordinator does not send that time.
+func UptimeOf(share *float64, measured *durationpb.Duration) string {
+	if share == nil || measured == nil {
+		return Uptime(share)
+	}
+	return Uptime(share) + " of " + Duration(measured.AsDuration())
+}
+
 // Failing formats the share of failed attempts of a target that fails only sometimes, as in " (20% fail now)". Callers append the text to
 // the target's uptime. Failing returns "" if the share is zero.
 func Failing(share float64) string {
