@@ -83,6 +83,7 @@ var methods = map[string]class{
 	"/muster.v1.AlertService/ListReceivers":     read,
 	"/muster.v1.AlertService/TestReceivers":     write,
 
+	"/muster.v1.CheckService/ListCheckReports":  read,
 	"/muster.v1.CheckService/ListCheckTargets":  read,
 	"/muster.v1.CheckService/WatchCheckTargets": read,
 	"/muster.v1.CheckService/GetCheckHistory":   read,

@@ -25,6 +25,7 @@ http:
     - {selector: muster.v1.CheckService.ListCheckTargets, get: "/api/v1/targets"}
     - {selector: muster.v1.CheckService.WatchCheckTargets, get: "/api/v1/watch/targets"}
     - {selector: muster.v1.CheckService.ListOutages, get: "/api/v1/outages"}
+    - {selector: muster.v1.CheckService.ListCheckReports, get: "/api/v1/reports"}
 
     - {selector: muster.v1.AlertService.ListAlerts, get: "/api/v1/alerts"}
     - {selector: muster.v1.AlertService.AcknowledgeAlerts, post: "/api/v1/alerts:acknowledge", body: "*"}

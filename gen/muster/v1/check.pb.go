@@ -3987,6 +3987,88 @@ func (x *CheckDay) GetNotMeasured() *durationpb.Duration {
 	return nil
 }
 
+// CheckMonth has the counters of a target for one UTC month. In the rest of the month, the target was Up or Warning, or did not exist.
+type CheckMonth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The month, counted from 1970-01.
+	Month int32 `protobuf:"varint,1,opt,name=month,proto3" json:"month,omitempty"`
+	// The number of outages with downtime in this month.
+	Outages int32 `protobuf:"varint,2,opt,name=outages,proto3" json:"outages,omitempty"`
+	// The time during which the target was Down.
+	Down *durationpb.Duration `protobuf:"bytes,3,opt,name=down,proto3" json:"down,omitempty"`
+	// The time during which it was paused, and a coordinator ran.
+	Paused *durationpb.Duration `protobuf:"bytes,4,opt,name=paused,proto3" json:"paused,omitempty"`
+	// The other time during which it was Unknown, or no coordinator ran.
+	Unknown       *durationpb.Duration `protobuf:"bytes,5,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckMonth) Reset() {
+	*x = CheckMonth{}
+	mi := &file_muster_v1_check_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckMonth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckMonth) ProtoMessage() {}
+
+func (x *CheckMonth) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckMonth.ProtoReflect.Descriptor instead.
+func (*CheckMonth) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *CheckMonth) GetMonth() int32 {
+	if x != nil {
+		return x.Month
+	}
+	return 0
+}
+
+func (x *CheckMonth) GetOutages() int32 {
+	if x != nil {
+		return x.Outages
+	}
+	return 0
+}
+
+func (x *CheckMonth) GetDown() *durationpb.Duration {
+	if x != nil {
+		return x.Down
+	}
+	return nil
+}
+
+func (x *CheckMonth) GetPaused() *durationpb.Duration {
+	if x != nil {
+		return x.Paused
+	}
+	return nil
+}
+
+func (x *CheckMonth) GetUnknown() *durationpb.Duration {
+	if x != nil {
+		return x.Unknown
+	}
+	return nil
+}
+
 // TargetRecord is the stored state of one target.
 type TargetRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4022,14 +4104,20 @@ type TargetRecord struct {
 	// How long the verdict has waited for evidence, so that the next leader can continue.
 	Waits *VerdictWaits `protobuf:"bytes,14,opt,name=waits,proto3" json:"waits,omitempty"`
 	// The target's node. It is empty unless the check has each_node.
-	Node          string `protobuf:"bytes,15,opt,name=node,proto3" json:"node,omitempty"`
+	Node string `protobuf:"bytes,15,opt,name=node,proto3" json:"node,omitempty"`
+	// Up to 26 months, oldest first. Only the store has this field and the next two; ListCheckReports has the totals.
+	Months []*CheckMonth `protobuf:"bytes,16,rep,name=months,proto3" json:"months,omitempty"`
+	// The start of the time that the months count. They end with the last transition.
+	MonthsSince *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=months_since,json=monthsSince,proto3" json:"months_since,omitempty"`
+	// The wall time minus the steady time, for the clock whose months these are.
+	MonthsOffset  *durationpb.Duration `protobuf:"bytes,18,opt,name=months_offset,json=monthsOffset,proto3" json:"months_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TargetRecord) Reset() {
 	*x = TargetRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4041,7 +4129,7 @@ func (x *TargetRecord) String() string {
 func (*TargetRecord) ProtoMessage() {}
 
 func (x *TargetRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[34]
+	mi := &file_muster_v1_check_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4054,7 +4142,7 @@ func (x *TargetRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TargetRecord.ProtoReflect.Descriptor instead.
 func (*TargetRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{34}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TargetRecord) GetCheckUid() string {
@@ -4163,6 +4251,27 @@ func (x *TargetRecord) GetNode() string {
 	return ""
 }
 
+func (x *TargetRecord) GetMonths() []*CheckMonth {
+	if x != nil {
+		return x.Months
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetMonthsSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.MonthsSince
+	}
+	return nil
+}
+
+func (x *TargetRecord) GetMonthsOffset() *durationpb.Duration {
+	if x != nil {
+		return x.MonthsOffset
+	}
+	return nil
+}
+
 // WatchedTime sums up consecutive states of a target. It leaves out pauses and the times in which no coordinator ran.
 type WatchedTime struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -4178,7 +4287,7 @@ type WatchedTime struct {
 
 func (x *WatchedTime) Reset() {
 	*x = WatchedTime{}
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4299,7 @@ func (x *WatchedTime) String() string {
 func (*WatchedTime) ProtoMessage() {}
 
 func (x *WatchedTime) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[35]
+	mi := &file_muster_v1_check_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4312,7 @@ func (x *WatchedTime) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedTime.ProtoReflect.Descriptor instead.
 func (*WatchedTime) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{35}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchedTime) GetTotal() *durationpb.Duration {
@@ -4244,7 +4353,7 @@ type VerdictWaits struct {
 
 func (x *VerdictWaits) Reset() {
 	*x = VerdictWaits{}
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4365,7 @@ func (x *VerdictWaits) String() string {
 func (*VerdictWaits) ProtoMessage() {}
 
 func (x *VerdictWaits) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[36]
+	mi := &file_muster_v1_check_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4378,7 @@ func (x *VerdictWaits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictWaits.ProtoReflect.Descriptor instead.
 func (*VerdictWaits) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{36}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *VerdictWaits) GetEvidence() *durationpb.Duration {
@@ -4329,7 +4438,7 @@ type PingRecord struct {
 
 func (x *PingRecord) Reset() {
 	*x = PingRecord{}
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4450,7 @@ func (x *PingRecord) String() string {
 func (*PingRecord) ProtoMessage() {}
 
 func (x *PingRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[37]
+	mi := &file_muster_v1_check_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4463,7 @@ func (x *PingRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingRecord.ProtoReflect.Descriptor instead.
 func (*PingRecord) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{37}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PingRecord) GetSince() *timestamppb.Timestamp {
@@ -4444,7 +4553,7 @@ type OpenRun struct {
 
 func (x *OpenRun) Reset() {
 	*x = OpenRun{}
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4456,7 +4565,7 @@ func (x *OpenRun) String() string {
 func (*OpenRun) ProtoMessage() {}
 
 func (x *OpenRun) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[38]
+	mi := &file_muster_v1_check_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4469,7 +4578,7 @@ func (x *OpenRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenRun.ProtoReflect.Descriptor instead.
 func (*OpenRun) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{38}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OpenRun) GetId() string {
@@ -4523,7 +4632,7 @@ type RunFailure struct {
 
 func (x *RunFailure) Reset() {
 	*x = RunFailure{}
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4535,7 +4644,7 @@ func (x *RunFailure) String() string {
 func (*RunFailure) ProtoMessage() {}
 
 func (x *RunFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[39]
+	mi := &file_muster_v1_check_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4548,7 +4657,7 @@ func (x *RunFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunFailure.ProtoReflect.Descriptor instead.
 func (*RunFailure) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{39}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RunFailure) GetTime() *timestamppb.Timestamp {
@@ -4632,7 +4741,7 @@ type Outage struct {
 
 func (x *Outage) Reset() {
 	*x = Outage{}
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4644,7 +4753,7 @@ func (x *Outage) String() string {
 func (*Outage) ProtoMessage() {}
 
 func (x *Outage) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[40]
+	mi := &file_muster_v1_check_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4657,7 +4766,7 @@ func (x *Outage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outage.ProtoReflect.Descriptor instead.
 func (*Outage) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{40}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Outage) GetNamespace() string {
@@ -4737,6 +4846,206 @@ func (x *Outage) GetNode() string {
 	return ""
 }
 
+// CheckReport sums up one check in one UTC month. Its times are whole seconds, and measured and excluded add up to the time from
+// start_time to end_time. With several targets, each duration is the mean of the targets.
+type CheckReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The check's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The check's name. A check that was deleted and created again has one report.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The annotation muster.dev/display-name, or empty.
+	DisplayName string `protobuf:"bytes,3,opt,name=display_name,json=displayName,proto3" json:"display_name,omitempty"`
+	// Whether the check no longer exists.
+	Deleted bool `protobuf:"varint,4,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// The start of the time that the report covers: that of the month, or a later time from which the check has a history.
+	StartTime *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
+	// The end of that time: that of the month, the check's deletion, or now.
+	EndTime *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=end_time,json=endTime,proto3" json:"end_time,omitempty"`
+	// The number of targets. If it has changed in the month, this is the mean, rounded up.
+	Targets int32 `protobuf:"varint,7,opt,name=targets,proto3" json:"targets,omitempty"`
+	// The share of the measured time that was not Down, from 0 to 1. It is unset if nothing was measured.
+	Uptime *float64 `protobuf:"fixed64,8,opt,name=uptime,proto3,oneof" json:"uptime,omitempty"`
+	// The time in which the verdict was Up, Warning or Down, and the check was not paused.
+	Measured *durationpb.Duration `protobuf:"bytes,9,opt,name=measured,proto3" json:"measured,omitempty"`
+	// The part of measured in which the verdict was Down. It is rounded up.
+	Downtime *durationpb.Duration `protobuf:"bytes,10,opt,name=downtime,proto3" json:"downtime,omitempty"`
+	// The time that counts for nothing: the check was paused or Unknown, no coordinator ran, or the check was deleted and came back.
+	Excluded *durationpb.Duration `protobuf:"bytes,11,opt,name=excluded,proto3" json:"excluded,omitempty"`
+	// The part of excluded in which a pause or a maintenance window applied.
+	Paused *durationpb.Duration `protobuf:"bytes,12,opt,name=paused,proto3" json:"paused,omitempty"`
+	// The last spec.objective that the check had in the month, as a percentage. 0 means none.
+	Objective float64 `protobuf:"fixed64,13,opt,name=objective,proto3" json:"objective,omitempty"`
+	// The downtime that the objective allows in the measured time, rounded down. It is unset without an objective or an uptime.
+	ErrorBudget *durationpb.Duration `protobuf:"bytes,14,opt,name=error_budget,json=errorBudget,proto3" json:"error_budget,omitempty"`
+	// error_budget minus downtime. It is negative if the uptime is below the objective, and unset if error_budget is.
+	ErrorBudgetLeft *durationpb.Duration `protobuf:"bytes,15,opt,name=error_budget_left,json=errorBudgetLeft,proto3" json:"error_budget_left,omitempty"`
+	// How often a target was Down in the month. This number is also right if the list is incomplete.
+	OutageCount int32 `protobuf:"varint,16,opt,name=outage_count,json=outageCount,proto3" json:"outage_count,omitempty"`
+	// Up to 100 outages, oldest first and cut at the borders of the month. They have no namespace, check and message.
+	Outages []*Outage `protobuf:"bytes,17,rep,name=outages,proto3" json:"outages,omitempty"`
+	// Whether the list lacks outages. The other fields still count them.
+	OutagesIncomplete bool `protobuf:"varint,18,opt,name=outages_incomplete,json=outagesIncomplete,proto3" json:"outages_incomplete,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *CheckReport) Reset() {
+	*x = CheckReport{}
+	mi := &file_muster_v1_check_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckReport) ProtoMessage() {}
+
+func (x *CheckReport) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckReport.ProtoReflect.Descriptor instead.
+func (*CheckReport) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *CheckReport) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CheckReport) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CheckReport) GetDisplayName() string {
+	if x != nil {
+		return x.DisplayName
+	}
+	return ""
+}
+
+func (x *CheckReport) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+func (x *CheckReport) GetStartTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.StartTime
+	}
+	return nil
+}
+
+func (x *CheckReport) GetEndTime() *timestamppb.Timestamp {
+	if x != nil {
+		return x.EndTime
+	}
+	return nil
+}
+
+func (x *CheckReport) GetTargets() int32 {
+	if x != nil {
+		return x.Targets
+	}
+	return 0
+}
+
+func (x *CheckReport) GetUptime() float64 {
+	if x != nil && x.Uptime != nil {
+		return *x.Uptime
+	}
+	return 0
+}
+
+func (x *CheckReport) GetMeasured() *durationpb.Duration {
+	if x != nil {
+		return x.Measured
+	}
+	return nil
+}
+
+func (x *CheckReport) GetDowntime() *durationpb.Duration {
+	if x != nil {
+		return x.Downtime
+	}
+	return nil
+}
+
+func (x *CheckReport) GetExcluded() *durationpb.Duration {
+	if x != nil {
+		return x.Excluded
+	}
+	return nil
+}
+
+func (x *CheckReport) GetPaused() *durationpb.Duration {
+	if x != nil {
+		return x.Paused
+	}
+	return nil
+}
+
+func (x *CheckReport) GetObjective() float64 {
+	if x != nil {
+		return x.Objective
+	}
+	return 0
+}
+
+func (x *CheckReport) GetErrorBudget() *durationpb.Duration {
+	if x != nil {
+		return x.ErrorBudget
+	}
+	return nil
+}
+
+func (x *CheckReport) GetErrorBudgetLeft() *durationpb.Duration {
+	if x != nil {
+		return x.ErrorBudgetLeft
+	}
+	return nil
+}
+
+func (x *CheckReport) GetOutageCount() int32 {
+	if x != nil {
+		return x.OutageCount
+	}
+	return 0
+}
+
+func (x *CheckReport) GetOutages() []*Outage {
+	if x != nil {
+		return x.Outages
+	}
+	return nil
+}
+
+func (x *CheckReport) GetOutagesIncomplete() bool {
+	if x != nil {
+		return x.OutagesIncomplete
+	}
+	return false
+}
+
 // CheckPoint sums up the attempts of all nodes at a target in one interval. Errored attempts, and those of suspect nodes, are left
 // out. The stored numbers have an error of 3%, and those of a whole hour 6%.
 type CheckPoint struct {
@@ -4759,7 +5068,7 @@ type CheckPoint struct {
 
 func (x *CheckPoint) Reset() {
 	*x = CheckPoint{}
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4771,7 +5080,7 @@ func (x *CheckPoint) String() string {
 func (*CheckPoint) ProtoMessage() {}
 
 func (x *CheckPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[41]
+	mi := &file_muster_v1_check_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4784,7 +5093,7 @@ func (x *CheckPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckPoint.ProtoReflect.Descriptor instead.
 func (*CheckPoint) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{41}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CheckPoint) GetTime() *timestamppb.Timestamp {
@@ -4846,7 +5155,7 @@ type CheckResult struct {
 
 func (x *CheckResult) Reset() {
 	*x = CheckResult{}
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4858,7 +5167,7 @@ func (x *CheckResult) String() string {
 func (*CheckResult) ProtoMessage() {}
 
 func (x *CheckResult) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[42]
+	mi := &file_muster_v1_check_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4871,7 +5180,7 @@ func (x *CheckResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResult.ProtoReflect.Descriptor instead.
 func (*CheckResult) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{42}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CheckResult) GetTarget() string {
@@ -4919,7 +5228,7 @@ type CheckFilter struct {
 
 func (x *CheckFilter) Reset() {
 	*x = CheckFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4931,7 +5240,7 @@ func (x *CheckFilter) String() string {
 func (*CheckFilter) ProtoMessage() {}
 
 func (x *CheckFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[43]
+	mi := &file_muster_v1_check_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4944,7 +5253,7 @@ func (x *CheckFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckFilter.ProtoReflect.Descriptor instead.
 func (*CheckFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{43}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CheckFilter) GetNamespace() string {
@@ -4997,7 +5306,7 @@ type CheckTargetFilter struct {
 
 func (x *CheckTargetFilter) Reset() {
 	*x = CheckTargetFilter{}
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5009,7 +5318,7 @@ func (x *CheckTargetFilter) String() string {
 func (*CheckTargetFilter) ProtoMessage() {}
 
 func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[44]
+	mi := &file_muster_v1_check_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5022,7 +5331,7 @@ func (x *CheckTargetFilter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTargetFilter.ProtoReflect.Descriptor instead.
 func (*CheckTargetFilter) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{44}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *CheckTargetFilter) GetNamespace() string {
@@ -5084,7 +5393,7 @@ type ListCheckTargetsRequest struct {
 
 func (x *ListCheckTargetsRequest) Reset() {
 	*x = ListCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5096,7 +5405,7 @@ func (x *ListCheckTargetsRequest) String() string {
 func (*ListCheckTargetsRequest) ProtoMessage() {}
 
 func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[45]
+	mi := &file_muster_v1_check_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5109,7 +5418,7 @@ func (x *ListCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{45}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -5153,7 +5462,7 @@ type ListCheckTargetsResponse struct {
 
 func (x *ListCheckTargetsResponse) Reset() {
 	*x = ListCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5165,7 +5474,7 @@ func (x *ListCheckTargetsResponse) String() string {
 func (*ListCheckTargetsResponse) ProtoMessage() {}
 
 func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[46]
+	mi := &file_muster_v1_check_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5178,7 +5487,7 @@ func (x *ListCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{46}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListCheckTargetsResponse) GetTargets() []*CheckTarget {
@@ -5208,7 +5517,7 @@ type WatchCheckTargetsRequest struct {
 
 func (x *WatchCheckTargetsRequest) Reset() {
 	*x = WatchCheckTargetsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5220,7 +5529,7 @@ func (x *WatchCheckTargetsRequest) String() string {
 func (*WatchCheckTargetsRequest) ProtoMessage() {}
 
 func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[47]
+	mi := &file_muster_v1_check_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5233,7 +5542,7 @@ func (x *WatchCheckTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{47}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *WatchCheckTargetsRequest) GetFilter() *CheckTargetFilter {
@@ -5263,7 +5572,7 @@ type WatchCheckTargetsResponse struct {
 
 func (x *WatchCheckTargetsResponse) Reset() {
 	*x = WatchCheckTargetsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5275,7 +5584,7 @@ func (x *WatchCheckTargetsResponse) String() string {
 func (*WatchCheckTargetsResponse) ProtoMessage() {}
 
 func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[48]
+	mi := &file_muster_v1_check_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5288,7 +5597,7 @@ func (x *WatchCheckTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckTargetsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{48}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *WatchCheckTargetsResponse) GetType() ChangeType {
@@ -5322,7 +5631,7 @@ type GetCheckHistoryRequest struct {
 
 func (x *GetCheckHistoryRequest) Reset() {
 	*x = GetCheckHistoryRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5334,7 +5643,7 @@ func (x *GetCheckHistoryRequest) String() string {
 func (*GetCheckHistoryRequest) ProtoMessage() {}
 
 func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[49]
+	mi := &file_muster_v1_check_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5347,7 +5656,7 @@ func (x *GetCheckHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{49}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetCheckHistoryRequest) GetNamespace() string {
@@ -5389,7 +5698,7 @@ type GetCheckHistoryResponse struct {
 
 func (x *GetCheckHistoryResponse) Reset() {
 	*x = GetCheckHistoryResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5401,7 +5710,7 @@ func (x *GetCheckHistoryResponse) String() string {
 func (*GetCheckHistoryResponse) ProtoMessage() {}
 
 func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[50]
+	mi := &file_muster_v1_check_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5414,7 +5723,7 @@ func (x *GetCheckHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{50}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *GetCheckHistoryResponse) GetHistory() *TargetRecord {
@@ -5446,7 +5755,7 @@ type GetCheckSeriesRequest struct {
 
 func (x *GetCheckSeriesRequest) Reset() {
 	*x = GetCheckSeriesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5458,7 +5767,7 @@ func (x *GetCheckSeriesRequest) String() string {
 func (*GetCheckSeriesRequest) ProtoMessage() {}
 
 func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[51]
+	mi := &file_muster_v1_check_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5471,7 +5780,7 @@ func (x *GetCheckSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{51}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GetCheckSeriesRequest) GetNamespace() string {
@@ -5529,7 +5838,7 @@ type GetCheckSeriesResponse struct {
 
 func (x *GetCheckSeriesResponse) Reset() {
 	*x = GetCheckSeriesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5541,7 +5850,7 @@ func (x *GetCheckSeriesResponse) String() string {
 func (*GetCheckSeriesResponse) ProtoMessage() {}
 
 func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[52]
+	mi := &file_muster_v1_check_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5554,7 +5863,7 @@ func (x *GetCheckSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckSeriesResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{52}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *GetCheckSeriesResponse) GetPoints() []*CheckPoint {
@@ -5586,7 +5895,7 @@ type ListOutagesRequest struct {
 
 func (x *ListOutagesRequest) Reset() {
 	*x = ListOutagesRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5598,7 +5907,7 @@ func (x *ListOutagesRequest) String() string {
 func (*ListOutagesRequest) ProtoMessage() {}
 
 func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[53]
+	mi := &file_muster_v1_check_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5611,7 +5920,7 @@ func (x *ListOutagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesRequest.ProtoReflect.Descriptor instead.
 func (*ListOutagesRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{53}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListOutagesRequest) GetFilter() *CheckTargetFilter {
@@ -5650,7 +5959,7 @@ type ListOutagesResponse struct {
 
 func (x *ListOutagesResponse) Reset() {
 	*x = ListOutagesResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5662,7 +5971,7 @@ func (x *ListOutagesResponse) String() string {
 func (*ListOutagesResponse) ProtoMessage() {}
 
 func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[54]
+	mi := &file_muster_v1_check_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5675,7 +5984,7 @@ func (x *ListOutagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOutagesResponse.ProtoReflect.Descriptor instead.
 func (*ListOutagesResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{54}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListOutagesResponse) GetOutages() []*Outage {
@@ -5693,6 +6002,170 @@ func (x *ListOutagesResponse) GetNextPageToken() string {
 }
 
 func (x *ListOutagesResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+// ListCheckReportsRequest is the request of ListCheckReports.
+type ListCheckReportsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The UTC month, such as "2026-11": the running one, which is the default, or one of the 25 before it.
+	Month string `protobuf:"bytes,1,opt,name=month,proto3" json:"month,omitempty"`
+	// The namespace. An empty string matches all namespaces.
+	Namespace string `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// A label selector in kubectl's syntax, at most 4 KiB. It sees a check's current labels, or the last ones of a deleted check.
+	LabelSelector string `protobuf:"bytes,3,opt,name=label_selector,json=labelSelector,proto3" json:"label_selector,omitempty"`
+	// The number of reports per page: by default 500, at most 5000. A page also ends after about 2 MiB.
+	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The next_page_token of the previous page.
+	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCheckReportsRequest) Reset() {
+	*x = ListCheckReportsRequest{}
+	mi := &file_muster_v1_check_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCheckReportsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCheckReportsRequest) ProtoMessage() {}
+
+func (x *ListCheckReportsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCheckReportsRequest.ProtoReflect.Descriptor instead.
+func (*ListCheckReportsRequest) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *ListCheckReportsRequest) GetMonth() string {
+	if x != nil {
+		return x.Month
+	}
+	return ""
+}
+
+func (x *ListCheckReportsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListCheckReportsRequest) GetLabelSelector() string {
+	if x != nil {
+		return x.LabelSelector
+	}
+	return ""
+}
+
+func (x *ListCheckReportsRequest) GetPageSize() int32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListCheckReportsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// ListCheckReportsResponse is the response of ListCheckReports.
+type ListCheckReportsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One page of reports.
+	Reports []*CheckReport `protobuf:"bytes,1,rep,name=reports,proto3" json:"reports,omitempty"`
+	// The token of the next page, or empty after the last.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// The month of the reports, such as "2026-11".
+	Month string `protobuf:"bytes,3,opt,name=month,proto3" json:"month,omitempty"`
+	// The running month, by the coordinator's clock.
+	RunningMonth string `protobuf:"bytes,4,opt,name=running_month,json=runningMonth,proto3" json:"running_month,omitempty"`
+	// Each page has a warning if deleted checks of this month may be missing, because too many checks were deleted.
+	Warnings      []string `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCheckReportsResponse) Reset() {
+	*x = ListCheckReportsResponse{}
+	mi := &file_muster_v1_check_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCheckReportsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCheckReportsResponse) ProtoMessage() {}
+
+func (x *ListCheckReportsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_v1_check_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCheckReportsResponse.ProtoReflect.Descriptor instead.
+func (*ListCheckReportsResponse) Descriptor() ([]byte, []int) {
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *ListCheckReportsResponse) GetReports() []*CheckReport {
+	if x != nil {
+		return x.Reports
+	}
+	return nil
+}
+
+func (x *ListCheckReportsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *ListCheckReportsResponse) GetMonth() string {
+	if x != nil {
+		return x.Month
+	}
+	return ""
+}
+
+func (x *ListCheckReportsResponse) GetRunningMonth() string {
+	if x != nil {
+		return x.RunningMonth
+	}
+	return ""
+}
+
+func (x *ListCheckReportsResponse) GetWarnings() []string {
 	if x != nil {
 		return x.Warnings
 	}
@@ -5719,7 +6192,7 @@ type ListCheckResultsRequest struct {
 
 func (x *ListCheckResultsRequest) Reset() {
 	*x = ListCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5731,7 +6204,7 @@ func (x *ListCheckResultsRequest) String() string {
 func (*ListCheckResultsRequest) ProtoMessage() {}
 
 func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[55]
+	mi := &file_muster_v1_check_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5744,7 +6217,7 @@ func (x *ListCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{55}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListCheckResultsRequest) GetNamespace() string {
@@ -5793,7 +6266,7 @@ type ListCheckResultsResponse struct {
 
 func (x *ListCheckResultsResponse) Reset() {
 	*x = ListCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +6278,7 @@ func (x *ListCheckResultsResponse) String() string {
 func (*ListCheckResultsResponse) ProtoMessage() {}
 
 func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[56]
+	mi := &file_muster_v1_check_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +6291,7 @@ func (x *ListCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*ListCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{56}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListCheckResultsResponse) GetResults() []*CheckResult {
@@ -5843,7 +6316,7 @@ type WatchCheckResultsRequest struct {
 
 func (x *WatchCheckResultsRequest) Reset() {
 	*x = WatchCheckResultsRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5855,7 +6328,7 @@ func (x *WatchCheckResultsRequest) String() string {
 func (*WatchCheckResultsRequest) ProtoMessage() {}
 
 func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[57]
+	mi := &file_muster_v1_check_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5868,7 +6341,7 @@ func (x *WatchCheckResultsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsRequest.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{57}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WatchCheckResultsRequest) GetNamespace() string {
@@ -5905,7 +6378,7 @@ type WatchCheckResultsResponse struct {
 
 func (x *WatchCheckResultsResponse) Reset() {
 	*x = WatchCheckResultsResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5917,7 +6390,7 @@ func (x *WatchCheckResultsResponse) String() string {
 func (*WatchCheckResultsResponse) ProtoMessage() {}
 
 func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[58]
+	mi := &file_muster_v1_check_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5930,7 +6403,7 @@ func (x *WatchCheckResultsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchCheckResultsResponse.ProtoReflect.Descriptor instead.
 func (*WatchCheckResultsResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{58}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WatchCheckResultsResponse) GetResults() []*CheckResult {
@@ -5966,7 +6439,7 @@ type RunCheckRequest struct {
 
 func (x *RunCheckRequest) Reset() {
 	*x = RunCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5978,7 +6451,7 @@ func (x *RunCheckRequest) String() string {
 func (*RunCheckRequest) ProtoMessage() {}
 
 func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[59]
+	mi := &file_muster_v1_check_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5991,7 +6464,7 @@ func (x *RunCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckRequest.ProtoReflect.Descriptor instead.
 func (*RunCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{59}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RunCheckRequest) GetCheck() *Check {
@@ -6040,7 +6513,7 @@ type RunCheckResponse struct {
 
 func (x *RunCheckResponse) Reset() {
 	*x = RunCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6052,7 +6525,7 @@ func (x *RunCheckResponse) String() string {
 func (*RunCheckResponse) ProtoMessage() {}
 
 func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[60]
+	mi := &file_muster_v1_check_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6065,7 +6538,7 @@ func (x *RunCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCheckResponse.ProtoReflect.Descriptor instead.
 func (*RunCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{60}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RunCheckResponse) GetResults() []*CheckResult {
@@ -6104,7 +6577,7 @@ type PingCheckRequest struct {
 
 func (x *PingCheckRequest) Reset() {
 	*x = PingCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6116,7 +6589,7 @@ func (x *PingCheckRequest) String() string {
 func (*PingCheckRequest) ProtoMessage() {}
 
 func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[61]
+	mi := &file_muster_v1_check_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6129,7 +6602,7 @@ func (x *PingCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckRequest.ProtoReflect.Descriptor instead.
 func (*PingCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{61}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PingCheckRequest) GetToken() string {
@@ -6204,7 +6677,7 @@ type PingCheckResponse struct {
 
 func (x *PingCheckResponse) Reset() {
 	*x = PingCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[62]
+	mi := &file_muster_v1_check_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6216,7 +6689,7 @@ func (x *PingCheckResponse) String() string {
 func (*PingCheckResponse) ProtoMessage() {}
 
 func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[62]
+	mi := &file_muster_v1_check_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6229,7 +6702,7 @@ func (x *PingCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PingCheckResponse.ProtoReflect.Descriptor instead.
 func (*PingCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{62}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{66}
 }
 
 // GetCheckRequest is the request of GetCheck.
@@ -6245,7 +6718,7 @@ type GetCheckRequest struct {
 
 func (x *GetCheckRequest) Reset() {
 	*x = GetCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[63]
+	mi := &file_muster_v1_check_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6730,7 @@ func (x *GetCheckRequest) String() string {
 func (*GetCheckRequest) ProtoMessage() {}
 
 func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[63]
+	mi := &file_muster_v1_check_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6743,7 @@ func (x *GetCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckRequest.ProtoReflect.Descriptor instead.
 func (*GetCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{63}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *GetCheckRequest) GetNamespace() string {
@@ -6298,7 +6771,7 @@ type GetCheckResponse struct {
 
 func (x *GetCheckResponse) Reset() {
 	*x = GetCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[64]
+	mi := &file_muster_v1_check_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6310,7 +6783,7 @@ func (x *GetCheckResponse) String() string {
 func (*GetCheckResponse) ProtoMessage() {}
 
 func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[64]
+	mi := &file_muster_v1_check_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6323,7 +6796,7 @@ func (x *GetCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCheckResponse.ProtoReflect.Descriptor instead.
 func (*GetCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{64}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *GetCheckResponse) GetCheck() *Check {
@@ -6348,7 +6821,7 @@ type ListChecksRequest struct {
 
 func (x *ListChecksRequest) Reset() {
 	*x = ListChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[65]
+	mi := &file_muster_v1_check_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6833,7 @@ func (x *ListChecksRequest) String() string {
 func (*ListChecksRequest) ProtoMessage() {}
 
 func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[65]
+	mi := &file_muster_v1_check_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6846,7 @@ func (x *ListChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksRequest.ProtoReflect.Descriptor instead.
 func (*ListChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{65}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListChecksRequest) GetFilter() *CheckFilter {
@@ -6412,7 +6885,7 @@ type ListChecksResponse struct {
 
 func (x *ListChecksResponse) Reset() {
 	*x = ListChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[66]
+	mi := &file_muster_v1_check_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6424,7 +6897,7 @@ func (x *ListChecksResponse) String() string {
 func (*ListChecksResponse) ProtoMessage() {}
 
 func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[66]
+	mi := &file_muster_v1_check_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6437,7 +6910,7 @@ func (x *ListChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChecksResponse.ProtoReflect.Descriptor instead.
 func (*ListChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{66}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ListChecksResponse) GetChecks() []*Check {
@@ -6474,7 +6947,7 @@ type WatchChecksRequest struct {
 
 func (x *WatchChecksRequest) Reset() {
 	*x = WatchChecksRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[67]
+	mi := &file_muster_v1_check_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6486,7 +6959,7 @@ func (x *WatchChecksRequest) String() string {
 func (*WatchChecksRequest) ProtoMessage() {}
 
 func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[67]
+	mi := &file_muster_v1_check_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6499,7 +6972,7 @@ func (x *WatchChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksRequest.ProtoReflect.Descriptor instead.
 func (*WatchChecksRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{67}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WatchChecksRequest) GetFilter() *CheckFilter {
@@ -6531,7 +7004,7 @@ type WatchChecksResponse struct {
 
 func (x *WatchChecksResponse) Reset() {
 	*x = WatchChecksResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[68]
+	mi := &file_muster_v1_check_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6543,7 +7016,7 @@ func (x *WatchChecksResponse) String() string {
 func (*WatchChecksResponse) ProtoMessage() {}
 
 func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[68]
+	mi := &file_muster_v1_check_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6556,7 +7029,7 @@ func (x *WatchChecksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchChecksResponse.ProtoReflect.Descriptor instead.
 func (*WatchChecksResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{68}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WatchChecksResponse) GetType() ChangeType {
@@ -6593,7 +7066,7 @@ type CreateCheckRequest struct {
 
 func (x *CreateCheckRequest) Reset() {
 	*x = CreateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[69]
+	mi := &file_muster_v1_check_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6605,7 +7078,7 @@ func (x *CreateCheckRequest) String() string {
 func (*CreateCheckRequest) ProtoMessage() {}
 
 func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[69]
+	mi := &file_muster_v1_check_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6618,7 +7091,7 @@ func (x *CreateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckRequest.ProtoReflect.Descriptor instead.
 func (*CreateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{69}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CreateCheckRequest) GetCheck() *Check {
@@ -6650,7 +7123,7 @@ type CreateCheckResponse struct {
 
 func (x *CreateCheckResponse) Reset() {
 	*x = CreateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[70]
+	mi := &file_muster_v1_check_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6662,7 +7135,7 @@ func (x *CreateCheckResponse) String() string {
 func (*CreateCheckResponse) ProtoMessage() {}
 
 func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[70]
+	mi := &file_muster_v1_check_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6675,7 +7148,7 @@ func (x *CreateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCheckResponse.ProtoReflect.Descriptor instead.
 func (*CreateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{70}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *CreateCheckResponse) GetCheck() *Check {
@@ -6714,7 +7187,7 @@ type UpdateCheckRequest struct {
 
 func (x *UpdateCheckRequest) Reset() {
 	*x = UpdateCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[71]
+	mi := &file_muster_v1_check_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6726,7 +7199,7 @@ func (x *UpdateCheckRequest) String() string {
 func (*UpdateCheckRequest) ProtoMessage() {}
 
 func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[71]
+	mi := &file_muster_v1_check_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6739,7 +7212,7 @@ func (x *UpdateCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckRequest.ProtoReflect.Descriptor instead.
 func (*UpdateCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{71}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UpdateCheckRequest) GetCheck() *Check {
@@ -6780,7 +7253,7 @@ type UpdateCheckResponse struct {
 
 func (x *UpdateCheckResponse) Reset() {
 	*x = UpdateCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[72]
+	mi := &file_muster_v1_check_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6792,7 +7265,7 @@ func (x *UpdateCheckResponse) String() string {
 func (*UpdateCheckResponse) ProtoMessage() {}
 
 func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[72]
+	mi := &file_muster_v1_check_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6805,7 +7278,7 @@ func (x *UpdateCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateCheckResponse.ProtoReflect.Descriptor instead.
 func (*UpdateCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{72}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *UpdateCheckResponse) GetCheck() *Check {
@@ -6853,7 +7326,7 @@ type DeleteCheckRequest struct {
 
 func (x *DeleteCheckRequest) Reset() {
 	*x = DeleteCheckRequest{}
-	mi := &file_muster_v1_check_proto_msgTypes[73]
+	mi := &file_muster_v1_check_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +7338,7 @@ func (x *DeleteCheckRequest) String() string {
 func (*DeleteCheckRequest) ProtoMessage() {}
 
 func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[73]
+	mi := &file_muster_v1_check_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +7351,7 @@ func (x *DeleteCheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckRequest.ProtoReflect.Descriptor instead.
 func (*DeleteCheckRequest) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{73}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DeleteCheckRequest) GetNamespace() string {
@@ -6920,7 +7393,7 @@ type DeleteCheckResponse struct {
 
 func (x *DeleteCheckResponse) Reset() {
 	*x = DeleteCheckResponse{}
-	mi := &file_muster_v1_check_proto_msgTypes[74]
+	mi := &file_muster_v1_check_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6932,7 +7405,7 @@ func (x *DeleteCheckResponse) String() string {
 func (*DeleteCheckResponse) ProtoMessage() {}
 
 func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_v1_check_proto_msgTypes[74]
+	mi := &file_muster_v1_check_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6945,7 +7418,7 @@ func (x *DeleteCheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteCheckResponse.ProtoReflect.Descriptor instead.
 func (*DeleteCheckResponse) Descriptor() ([]byte, []int) {
-	return file_muster_v1_check_proto_rawDescGZIP(), []int{74}
+	return file_muster_v1_check_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeleteCheckResponse) GetCheck() *Check {
@@ -7278,7 +7751,14 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\bCheckDay\x12\x10\n" +
 	"\x03day\x18\x01 \x01(\x05R\x03day\x12-\n" +
 	"\x04down\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x04down\x12<\n" +
-	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xdb\x05\n" +
+	"\fnot_measured\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\vnotMeasured\"\xd3\x01\n" +
+	"\n" +
+	"CheckMonth\x12\x14\n" +
+	"\x05month\x18\x01 \x01(\x05R\x05month\x12\x18\n" +
+	"\aoutages\x18\x02 \x01(\x05R\aoutages\x12-\n" +
+	"\x04down\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04down\x121\n" +
+	"\x06paused\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x06paused\x123\n" +
+	"\aunknown\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\aunknown\"\x89\a\n" +
 	"\fTargetRecord\x12\x1b\n" +
 	"\tcheck_uid\x18\x01 \x01(\tR\bcheckUid\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12;\n" +
@@ -7296,7 +7776,10 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\tlast_ping\x18\f \x01(\v2\x15.muster.v1.PingRecordR\blastPing\x120\n" +
 	"\aearlier\x18\r \x03(\v2\x16.muster.v1.WatchedTimeR\aearlier\x12-\n" +
 	"\x05waits\x18\x0e \x01(\v2\x17.muster.v1.VerdictWaitsR\x05waits\x12\x12\n" +
-	"\x04node\x18\x0f \x01(\tR\x04node\"\x9a\x01\n" +
+	"\x04node\x18\x0f \x01(\tR\x04node\x12-\n" +
+	"\x06months\x18\x10 \x03(\v2\x15.muster.v1.CheckMonthR\x06months\x12=\n" +
+	"\fmonths_since\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\vmonthsSince\x12>\n" +
+	"\rmonths_offset\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\fmonthsOffset\"\x9a\x01\n" +
 	"\vWatchedTime\x12/\n" +
 	"\x05total\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05total\x12+\n" +
 	"\x03bad\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03bad\x12-\n" +
@@ -7351,7 +7834,29 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x05count\x18\t \x01(\x05R\x05count\x12'\n" +
 	"\x0fprevious_target\x18\n" +
 	" \x01(\tR\x0epreviousTarget\x12\x12\n" +
-	"\x04node\x18\v \x01(\tR\x04node\"\x86\x02\n" +
+	"\x04node\x18\v \x01(\tR\x04node\"\xaa\x06\n" +
+	"\vCheckReport\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
+	"\fdisplay_name\x18\x03 \x01(\tR\vdisplayName\x12\x18\n" +
+	"\adeleted\x18\x04 \x01(\bR\adeleted\x129\n" +
+	"\n" +
+	"start_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\tstartTime\x125\n" +
+	"\bend_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\aendTime\x12\x18\n" +
+	"\atargets\x18\a \x01(\x05R\atargets\x12\x1b\n" +
+	"\x06uptime\x18\b \x01(\x01H\x00R\x06uptime\x88\x01\x01\x125\n" +
+	"\bmeasured\x18\t \x01(\v2\x19.google.protobuf.DurationR\bmeasured\x125\n" +
+	"\bdowntime\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\bdowntime\x125\n" +
+	"\bexcluded\x18\v \x01(\v2\x19.google.protobuf.DurationR\bexcluded\x121\n" +
+	"\x06paused\x18\f \x01(\v2\x19.google.protobuf.DurationR\x06paused\x12\x1c\n" +
+	"\tobjective\x18\r \x01(\x01R\tobjective\x12<\n" +
+	"\ferror_budget\x18\x0e \x01(\v2\x19.google.protobuf.DurationR\verrorBudget\x12E\n" +
+	"\x11error_budget_left\x18\x0f \x01(\v2\x19.google.protobuf.DurationR\x0ferrorBudgetLeft\x12!\n" +
+	"\foutage_count\x18\x10 \x01(\x05R\voutageCount\x12+\n" +
+	"\aoutages\x18\x11 \x03(\v2\x11.muster.v1.OutageR\aoutages\x12-\n" +
+	"\x12outages_incomplete\x18\x12 \x01(\bR\x11outagesIncompleteB\t\n" +
+	"\a_uptime\"\x86\x02\n" +
 	"\n" +
 	"CheckPoint\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12-\n" +
@@ -7417,7 +7922,20 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x13ListOutagesResponse\x12+\n" +
 	"\aoutages\x18\x01 \x03(\v2\x11.muster.v1.OutageR\aoutages\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\x8d\x01\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarnings\"\xb0\x01\n" +
+	"\x17ListCheckReportsRequest\x12\x14\n" +
+	"\x05month\x18\x01 \x01(\tR\x05month\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12%\n" +
+	"\x0elabel_selector\x18\x03 \x01(\tR\rlabelSelector\x12\x1b\n" +
+	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\xcb\x01\n" +
+	"\x18ListCheckReportsResponse\x120\n" +
+	"\areports\x18\x01 \x03(\v2\x16.muster.v1.CheckReportR\areports\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
+	"\x05month\x18\x03 \x01(\tR\x05month\x12#\n" +
+	"\rrunning_month\x18\x04 \x01(\tR\frunningMonth\x12\x1a\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"\x8d\x01\n" +
 	"\x17ListCheckResultsRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -7575,7 +8093,8 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x11PING_SIGNAL_START\x10\x03\x12\x13\n" +
 	"\x0fPING_SIGNAL_LOG\x10\x04\x12\x13\n" +
 	"\x0fPING_SIGNAL_GAP\x10\x05\x12\x17\n" +
-	"\x13PING_SIGNAL_REFUSED\x10\x062\xe2\t\n" +
+	"\x13PING_SIGNAL_REFUSED\x10\x062\xbf\n" +
+	"\n" +
 	"\fCheckService\x12C\n" +
 	"\bGetCheck\x12\x1a.muster.v1.GetCheckRequest\x1a\x1b.muster.v1.GetCheckResponse\x12I\n" +
 	"\n" +
@@ -7589,6 +8108,7 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0fGetCheckHistory\x12!.muster.v1.GetCheckHistoryRequest\x1a\".muster.v1.GetCheckHistoryResponse\x12U\n" +
 	"\x0eGetCheckSeries\x12 .muster.v1.GetCheckSeriesRequest\x1a!.muster.v1.GetCheckSeriesResponse\x12L\n" +
 	"\vListOutages\x12\x1d.muster.v1.ListOutagesRequest\x1a\x1e.muster.v1.ListOutagesResponse\x12[\n" +
+	"\x10ListCheckReports\x12\".muster.v1.ListCheckReportsRequest\x1a#.muster.v1.ListCheckReportsResponse\x12[\n" +
 	"\x10ListCheckResults\x12\".muster.v1.ListCheckResultsRequest\x1a#.muster.v1.ListCheckResultsResponse\x12`\n" +
 	"\x11WatchCheckResults\x12#.muster.v1.WatchCheckResultsRequest\x1a$.muster.v1.WatchCheckResultsResponse0\x01\x12C\n" +
 	"\bRunCheck\x12\x1a.muster.v1.RunCheckRequest\x1a\x1b.muster.v1.RunCheckResponse\x12F\n" +
@@ -7607,7 +8127,7 @@ func file_muster_v1_check_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_v1_check_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 77)
+var file_muster_v1_check_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_muster_v1_check_proto_goTypes = []any{
 	(AuthStyle)(0),                    // 0: muster.v1.AuthStyle
 	(CheckAddresses)(0),               // 1: muster.v1.CheckAddresses
@@ -7652,75 +8172,79 @@ var file_muster_v1_check_proto_goTypes = []any{
 	(*CheckTarget)(nil),               // 40: muster.v1.CheckTarget
 	(*CheckTransition)(nil),           // 41: muster.v1.CheckTransition
 	(*CheckDay)(nil),                  // 42: muster.v1.CheckDay
-	(*TargetRecord)(nil),              // 43: muster.v1.TargetRecord
-	(*WatchedTime)(nil),               // 44: muster.v1.WatchedTime
-	(*VerdictWaits)(nil),              // 45: muster.v1.VerdictWaits
-	(*PingRecord)(nil),                // 46: muster.v1.PingRecord
-	(*OpenRun)(nil),                   // 47: muster.v1.OpenRun
-	(*RunFailure)(nil),                // 48: muster.v1.RunFailure
-	(*Outage)(nil),                    // 49: muster.v1.Outage
-	(*CheckPoint)(nil),                // 50: muster.v1.CheckPoint
-	(*CheckResult)(nil),               // 51: muster.v1.CheckResult
-	(*CheckFilter)(nil),               // 52: muster.v1.CheckFilter
-	(*CheckTargetFilter)(nil),         // 53: muster.v1.CheckTargetFilter
-	(*ListCheckTargetsRequest)(nil),   // 54: muster.v1.ListCheckTargetsRequest
-	(*ListCheckTargetsResponse)(nil),  // 55: muster.v1.ListCheckTargetsResponse
-	(*WatchCheckTargetsRequest)(nil),  // 56: muster.v1.WatchCheckTargetsRequest
-	(*WatchCheckTargetsResponse)(nil), // 57: muster.v1.WatchCheckTargetsResponse
-	(*GetCheckHistoryRequest)(nil),    // 58: muster.v1.GetCheckHistoryRequest
-	(*GetCheckHistoryResponse)(nil),   // 59: muster.v1.GetCheckHistoryResponse
-	(*GetCheckSeriesRequest)(nil),     // 60: muster.v1.GetCheckSeriesRequest
-	(*GetCheckSeriesResponse)(nil),    // 61: muster.v1.GetCheckSeriesResponse
-	(*ListOutagesRequest)(nil),        // 62: muster.v1.ListOutagesRequest
-	(*ListOutagesResponse)(nil),       // 63: muster.v1.ListOutagesResponse
-	(*ListCheckResultsRequest)(nil),   // 64: muster.v1.ListCheckResultsRequest
-	(*ListCheckResultsResponse)(nil),  // 65: muster.v1.ListCheckResultsResponse
-	(*WatchCheckResultsRequest)(nil),  // 66: muster.v1.WatchCheckResultsRequest
-	(*WatchCheckResultsResponse)(nil), // 67: muster.v1.WatchCheckResultsResponse
-	(*RunCheckRequest)(nil),           // 68: muster.v1.RunCheckRequest
-	(*RunCheckResponse)(nil),          // 69: muster.v1.RunCheckResponse
-	(*PingCheckRequest)(nil),          // 70: muster.v1.PingCheckRequest
-	(*PingCheckResponse)(nil),         // 71: muster.v1.PingCheckResponse
-	(*GetCheckRequest)(nil),           // 72: muster.v1.GetCheckRequest
-	(*GetCheckResponse)(nil),          // 73: muster.v1.GetCheckResponse
-	(*ListChecksRequest)(nil),         // 74: muster.v1.ListChecksRequest
-	(*ListChecksResponse)(nil),        // 75: muster.v1.ListChecksResponse
-	(*WatchChecksRequest)(nil),        // 76: muster.v1.WatchChecksRequest
-	(*WatchChecksResponse)(nil),       // 77: muster.v1.WatchChecksResponse
-	(*CreateCheckRequest)(nil),        // 78: muster.v1.CreateCheckRequest
-	(*CreateCheckResponse)(nil),       // 79: muster.v1.CreateCheckResponse
-	(*UpdateCheckRequest)(nil),        // 80: muster.v1.UpdateCheckRequest
-	(*UpdateCheckResponse)(nil),       // 81: muster.v1.UpdateCheckResponse
-	(*DeleteCheckRequest)(nil),        // 82: muster.v1.DeleteCheckRequest
-	(*DeleteCheckResponse)(nil),       // 83: muster.v1.DeleteCheckResponse
-	nil,                               // 84: muster.v1.OAuth2.EndpointParamsEntry
-	nil,                               // 85: muster.v1.CheckFrom.NodeSelectorEntry
-	(*ObjectMeta)(nil),                // 86: muster.v1.ObjectMeta
-	(*durationpb.Duration)(nil),       // 87: google.protobuf.Duration
-	(*ExecAction)(nil),                // 88: muster.v1.ExecAction
-	(*timestamppb.Timestamp)(nil),     // 89: google.protobuf.Timestamp
-	(ProbeOutcome)(0),                 // 90: muster.v1.ProbeOutcome
-	(ChangeType)(0),                   // 91: muster.v1.ChangeType
-	(*WarningDetail)(nil),             // 92: muster.v1.WarningDetail
-	(WriteResult)(0),                  // 93: muster.v1.WriteResult
+	(*CheckMonth)(nil),                // 43: muster.v1.CheckMonth
+	(*TargetRecord)(nil),              // 44: muster.v1.TargetRecord
+	(*WatchedTime)(nil),               // 45: muster.v1.WatchedTime
+	(*VerdictWaits)(nil),              // 46: muster.v1.VerdictWaits
+	(*PingRecord)(nil),                // 47: muster.v1.PingRecord
+	(*OpenRun)(nil),                   // 48: muster.v1.OpenRun
+	(*RunFailure)(nil),                // 49: muster.v1.RunFailure
+	(*Outage)(nil),                    // 50: muster.v1.Outage
+	(*CheckReport)(nil),               // 51: muster.v1.CheckReport
+	(*CheckPoint)(nil),                // 52: muster.v1.CheckPoint
+	(*CheckResult)(nil),               // 53: muster.v1.CheckResult
+	(*CheckFilter)(nil),               // 54: muster.v1.CheckFilter
+	(*CheckTargetFilter)(nil),         // 55: muster.v1.CheckTargetFilter
+	(*ListCheckTargetsRequest)(nil),   // 56: muster.v1.ListCheckTargetsRequest
+	(*ListCheckTargetsResponse)(nil),  // 57: muster.v1.ListCheckTargetsResponse
+	(*WatchCheckTargetsRequest)(nil),  // 58: muster.v1.WatchCheckTargetsRequest
+	(*WatchCheckTargetsResponse)(nil), // 59: muster.v1.WatchCheckTargetsResponse
+	(*GetCheckHistoryRequest)(nil),    // 60: muster.v1.GetCheckHistoryRequest
+	(*GetCheckHistoryResponse)(nil),   // 61: muster.v1.GetCheckHistoryResponse
+	(*GetCheckSeriesRequest)(nil),     // 62: muster.v1.GetCheckSeriesRequest
+	(*GetCheckSeriesResponse)(nil),    // 63: muster.v1.GetCheckSeriesResponse
+	(*ListOutagesRequest)(nil),        // 64: muster.v1.ListOutagesRequest
+	(*ListOutagesResponse)(nil),       // 65: muster.v1.ListOutagesResponse
+	(*ListCheckReportsRequest)(nil),   // 66: muster.v1.ListCheckReportsRequest
+	(*ListCheckReportsResponse)(nil),  // 67: muster.v1.ListCheckReportsResponse
+	(*ListCheckResultsRequest)(nil),   // 68: muster.v1.ListCheckResultsRequest
+	(*ListCheckResultsResponse)(nil),  // 69: muster.v1.ListCheckResultsResponse
+	(*WatchCheckResultsRequest)(nil),  // 70: muster.v1.WatchCheckResultsRequest
+	(*WatchCheckResultsResponse)(nil), // 71: muster.v1.WatchCheckResultsResponse
+	(*RunCheckRequest)(nil),           // 72: muster.v1.RunCheckRequest
+	(*RunCheckResponse)(nil),          // 73: muster.v1.RunCheckResponse
+	(*PingCheckRequest)(nil),          // 74: muster.v1.PingCheckRequest
+	(*PingCheckResponse)(nil),         // 75: muster.v1.PingCheckResponse
+	(*GetCheckRequest)(nil),           // 76: muster.v1.GetCheckRequest
+	(*GetCheckResponse)(nil),          // 77: muster.v1.GetCheckResponse
+	(*ListChecksRequest)(nil),         // 78: muster.v1.ListChecksRequest
+	(*ListChecksResponse)(nil),        // 79: muster.v1.ListChecksResponse
+	(*WatchChecksRequest)(nil),        // 80: muster.v1.WatchChecksRequest
+	(*WatchChecksResponse)(nil),       // 81: muster.v1.WatchChecksResponse
+	(*CreateCheckRequest)(nil),        // 82: muster.v1.CreateCheckRequest
+	(*CreateCheckResponse)(nil),       // 83: muster.v1.CreateCheckResponse
+	(*UpdateCheckRequest)(nil),        // 84: muster.v1.UpdateCheckRequest
+	(*UpdateCheckResponse)(nil),       // 85: muster.v1.UpdateCheckResponse
+	(*DeleteCheckRequest)(nil),        // 86: muster.v1.DeleteCheckRequest
+	(*DeleteCheckResponse)(nil),       // 87: muster.v1.DeleteCheckResponse
+	nil,                               // 88: muster.v1.OAuth2.EndpointParamsEntry
+	nil,                               // 89: muster.v1.CheckFrom.NodeSelectorEntry
+	(*ObjectMeta)(nil),                // 90: muster.v1.ObjectMeta
+	(*durationpb.Duration)(nil),       // 91: google.protobuf.Duration
+	(*ExecAction)(nil),                // 92: muster.v1.ExecAction
+	(*timestamppb.Timestamp)(nil),     // 93: google.protobuf.Timestamp
+	(ProbeOutcome)(0),                 // 94: muster.v1.ProbeOutcome
+	(ChangeType)(0),                   // 95: muster.v1.ChangeType
+	(*WarningDetail)(nil),             // 96: muster.v1.WarningDetail
+	(WriteResult)(0),                  // 97: muster.v1.WriteResult
 }
 var file_muster_v1_check_proto_depIdxs = []int32{
-	86,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
+	90,  // 0: muster.v1.Check.meta:type_name -> muster.v1.ObjectMeta
 	10,  // 1: muster.v1.Check.spec:type_name -> muster.v1.CheckSpec
 	33,  // 2: muster.v1.Check.status:type_name -> muster.v1.CheckStatus
 	11,  // 3: muster.v1.CheckSpec.probe:type_name -> muster.v1.CheckProbe
 	19,  // 4: muster.v1.CheckSpec.from:type_name -> muster.v1.CheckFrom
-	87,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
-	87,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
-	87,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
-	87,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
+	91,  // 5: muster.v1.CheckSpec.alert_after:type_name -> google.protobuf.Duration
+	91,  // 6: muster.v1.CheckProbe.period:type_name -> google.protobuf.Duration
+	91,  // 7: muster.v1.CheckProbe.timeout:type_name -> google.protobuf.Duration
+	91,  // 8: muster.v1.CheckProbe.warn_after:type_name -> google.protobuf.Duration
 	3,   // 9: muster.v1.CheckProbe.ip_family:type_name -> muster.v1.IpFamily
 	20,  // 10: muster.v1.CheckProbe.tls:type_name -> muster.v1.CheckTls
 	21,  // 11: muster.v1.CheckProbe.http:type_name -> muster.v1.HttpCheck
 	26,  // 12: muster.v1.CheckProbe.tcp:type_name -> muster.v1.TcpCheck
 	28,  // 13: muster.v1.CheckProbe.dns:type_name -> muster.v1.DnsCheck
 	30,  // 14: muster.v1.CheckProbe.grpc:type_name -> muster.v1.GrpcCheck
-	88,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
+	92,  // 15: muster.v1.CheckProbe.exec:type_name -> muster.v1.ExecAction
 	31,  // 16: muster.v1.CheckProbe.websocket:type_name -> muster.v1.WebSocketCheck
 	29,  // 17: muster.v1.CheckProbe.icmp:type_name -> muster.v1.IcmpCheck
 	1,   // 18: muster.v1.CheckProbe.addresses:type_name -> muster.v1.CheckAddresses
@@ -7731,10 +8255,10 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	24,  // 23: muster.v1.CheckEnvVar.secret:type_name -> muster.v1.SecretKeyRef
 	21,  // 24: muster.v1.HttpStep.http:type_name -> muster.v1.HttpCheck
 	14,  // 25: muster.v1.HttpStep.extract:type_name -> muster.v1.Extraction
-	84,  // 26: muster.v1.OAuth2.endpoint_params:type_name -> muster.v1.OAuth2.EndpointParamsEntry
+	88,  // 26: muster.v1.OAuth2.endpoint_params:type_name -> muster.v1.OAuth2.EndpointParamsEntry
 	0,   // 27: muster.v1.OAuth2.auth_style:type_name -> muster.v1.AuthStyle
-	87,  // 28: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
-	85,  // 29: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
+	91,  // 28: muster.v1.PushCheck.grace:type_name -> google.protobuf.Duration
+	89,  // 29: muster.v1.CheckFrom.node_selector:type_name -> muster.v1.CheckFrom.NodeSelectorEntry
 	23,  // 30: muster.v1.HttpCheck.headers:type_name -> muster.v1.CheckHeader
 	25,  // 31: muster.v1.HttpCheck.json:type_name -> muster.v1.JsonAssertion
 	22,  // 32: muster.v1.HttpCheck.fail_if_header_matches:type_name -> muster.v1.HeaderMatch
@@ -7747,165 +8271,183 @@ var file_muster_v1_check_proto_depIdxs = []int32{
 	32,  // 39: muster.v1.WebSocketCheck.query_response:type_name -> muster.v1.WebSocketStep
 	4,   // 40: muster.v1.CheckStatus.verdict:type_name -> muster.v1.CheckVerdict
 	5,   // 41: muster.v1.CheckStatus.reason:type_name -> muster.v1.CheckReason
-	89,  // 42: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
-	87,  // 43: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
-	89,  // 44: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
-	89,  // 45: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
-	87,  // 46: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
-	89,  // 47: muster.v1.CheckStatus.uptime_start:type_name -> google.protobuf.Timestamp
-	87,  // 48: muster.v1.CheckStatus.measured:type_name -> google.protobuf.Duration
-	89,  // 49: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
-	87,  // 50: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
-	90,  // 51: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
+	93,  // 42: muster.v1.CheckStatus.since:type_name -> google.protobuf.Timestamp
+	91,  // 43: muster.v1.CheckStatus.duration:type_name -> google.protobuf.Duration
+	93,  // 44: muster.v1.CheckStatus.certificate_expiry:type_name -> google.protobuf.Timestamp
+	93,  // 45: muster.v1.CheckStatus.paused_until:type_name -> google.protobuf.Timestamp
+	91,  // 46: muster.v1.CheckStatus.downtime:type_name -> google.protobuf.Duration
+	93,  // 47: muster.v1.CheckStatus.uptime_start:type_name -> google.protobuf.Timestamp
+	91,  // 48: muster.v1.CheckStatus.measured:type_name -> google.protobuf.Duration
+	93,  // 49: muster.v1.CheckAttempt.time:type_name -> google.protobuf.Timestamp
+	91,  // 50: muster.v1.CheckAttempt.duration:type_name -> google.protobuf.Duration
+	94,  // 51: muster.v1.CheckAttempt.outcome:type_name -> muster.v1.ProbeOutcome
 	5,   // 52: muster.v1.CheckAttempt.reason:type_name -> muster.v1.CheckReason
-	89,  // 53: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
+	93,  // 53: muster.v1.CheckAttempt.certificate_expiry:type_name -> google.protobuf.Timestamp
 	36,  // 54: muster.v1.CheckAttempt.phases:type_name -> muster.v1.CheckPhases
 	6,   // 55: muster.v1.CheckAttempt.failed_phase:type_name -> muster.v1.CheckFailedPhase
 	35,  // 56: muster.v1.CheckAttempt.steps:type_name -> muster.v1.StepResult
-	87,  // 57: muster.v1.StepResult.duration:type_name -> google.protobuf.Duration
-	87,  // 58: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
-	87,  // 59: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
-	87,  // 60: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
-	87,  // 61: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
-	87,  // 62: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
+	91,  // 57: muster.v1.StepResult.duration:type_name -> google.protobuf.Duration
+	91,  // 58: muster.v1.CheckPhases.resolve:type_name -> google.protobuf.Duration
+	91,  // 59: muster.v1.CheckPhases.connect:type_name -> google.protobuf.Duration
+	91,  // 60: muster.v1.CheckPhases.tls:type_name -> google.protobuf.Duration
+	91,  // 61: muster.v1.CheckPhases.processing:type_name -> google.protobuf.Duration
+	91,  // 62: muster.v1.CheckPhases.transfer:type_name -> google.protobuf.Duration
 	7,   // 63: muster.v1.NodeVote.vote:type_name -> muster.v1.Vote
-	89,  // 64: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
+	93,  // 64: muster.v1.NodeVote.since:type_name -> google.protobuf.Timestamp
 	34,  // 65: muster.v1.NodeVote.cause:type_name -> muster.v1.CheckAttempt
 	38,  // 66: muster.v1.NodeVote.path:type_name -> muster.v1.Path
-	89,  // 67: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
+	93,  // 67: muster.v1.Path.time:type_name -> google.protobuf.Timestamp
 	39,  // 68: muster.v1.Path.hops:type_name -> muster.v1.PathHop
-	87,  // 69: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
+	91,  // 69: muster.v1.PathHop.rtt:type_name -> google.protobuf.Duration
 	4,   // 70: muster.v1.CheckTarget.verdict:type_name -> muster.v1.CheckVerdict
 	5,   // 71: muster.v1.CheckTarget.reason:type_name -> muster.v1.CheckReason
-	89,  // 72: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
+	93,  // 72: muster.v1.CheckTarget.since:type_name -> google.protobuf.Timestamp
 	37,  // 73: muster.v1.CheckTarget.votes:type_name -> muster.v1.NodeVote
 	34,  // 74: muster.v1.CheckTarget.last:type_name -> muster.v1.CheckAttempt
-	43,  // 75: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
-	89,  // 76: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
-	89,  // 77: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
-	87,  // 78: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
-	90,  // 79: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
-	89,  // 80: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
-	89,  // 81: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
-	89,  // 82: muster.v1.CheckTarget.uptime_start:type_name -> google.protobuf.Timestamp
-	87,  // 83: muster.v1.CheckTarget.measured:type_name -> google.protobuf.Duration
-	89,  // 84: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
+	44,  // 75: muster.v1.CheckTarget.history:type_name -> muster.v1.TargetRecord
+	93,  // 76: muster.v1.CheckTarget.history_time:type_name -> google.protobuf.Timestamp
+	93,  // 77: muster.v1.CheckTarget.paused_until:type_name -> google.protobuf.Timestamp
+	91,  // 78: muster.v1.CheckTarget.downtime:type_name -> google.protobuf.Duration
+	94,  // 79: muster.v1.CheckTarget.recent_outcomes:type_name -> muster.v1.ProbeOutcome
+	93,  // 80: muster.v1.CheckTarget.recent_since:type_name -> google.protobuf.Timestamp
+	93,  // 81: muster.v1.CheckTarget.ping_deadline:type_name -> google.protobuf.Timestamp
+	93,  // 82: muster.v1.CheckTarget.uptime_start:type_name -> google.protobuf.Timestamp
+	91,  // 83: muster.v1.CheckTarget.measured:type_name -> google.protobuf.Duration
+	93,  // 84: muster.v1.CheckTransition.time:type_name -> google.protobuf.Timestamp
 	4,   // 85: muster.v1.CheckTransition.verdict:type_name -> muster.v1.CheckVerdict
 	5,   // 86: muster.v1.CheckTransition.reason:type_name -> muster.v1.CheckReason
 	37,  // 87: muster.v1.CheckTransition.votes:type_name -> muster.v1.NodeVote
-	89,  // 88: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
-	87,  // 89: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
-	87,  // 90: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
-	89,  // 91: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
-	41,  // 92: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
-	42,  // 93: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
-	89,  // 94: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
-	49,  // 95: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
-	89,  // 96: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
-	89,  // 97: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
-	89,  // 98: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
-	46,  // 99: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
-	44,  // 100: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
-	45,  // 101: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
-	87,  // 102: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
-	87,  // 103: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
-	87,  // 104: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
-	87,  // 105: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
-	87,  // 106: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
-	87,  // 107: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
-	87,  // 108: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
-	89,  // 109: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
-	34,  // 110: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
-	89,  // 111: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 112: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
-	47,  // 113: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
-	48,  // 114: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
-	89,  // 115: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
-	89,  // 116: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 117: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
-	5,   // 118: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
-	89,  // 119: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 120: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
-	89,  // 121: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
-	89,  // 122: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
-	87,  // 123: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
-	5,   // 124: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
-	89,  // 125: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
-	87,  // 126: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
-	87,  // 127: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
-	87,  // 128: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
-	34,  // 129: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
-	38,  // 130: muster.v1.CheckResult.path:type_name -> muster.v1.Path
-	87,  // 131: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
-	4,   // 132: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
-	87,  // 133: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
-	53,  // 134: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	40,  // 135: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
-	53,  // 136: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	91,  // 137: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
-	40,  // 138: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
-	43,  // 139: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
-	87,  // 140: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
-	87,  // 141: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
-	50,  // 142: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
-	53,  // 143: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
-	49,  // 144: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
-	51,  // 145: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	51,  // 146: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
-	9,   // 147: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
-	51,  // 148: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
-	8,   // 149: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
-	87,  // 150: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
-	87,  // 151: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
-	9,   // 152: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
-	52,  // 153: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	9,   // 154: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
-	52,  // 155: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
-	91,  // 156: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
-	9,   // 157: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
-	9,   // 158: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 159: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
-	92,  // 160: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 161: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
-	9,   // 162: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
-	93,  // 163: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
-	92,  // 164: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
-	9,   // 165: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
-	72,  // 166: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
-	74,  // 167: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
-	76,  // 168: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
-	78,  // 169: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
-	80,  // 170: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
-	82,  // 171: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
-	54,  // 172: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
-	56,  // 173: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
-	58,  // 174: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
-	60,  // 175: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
-	62,  // 176: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
-	64,  // 177: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
-	66,  // 178: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
-	68,  // 179: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
-	70,  // 180: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
-	73,  // 181: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
-	75,  // 182: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
-	77,  // 183: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
-	79,  // 184: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
-	81,  // 185: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
-	83,  // 186: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
-	55,  // 187: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
-	57,  // 188: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
-	59,  // 189: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
-	61,  // 190: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
-	63,  // 191: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
-	65,  // 192: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
-	67,  // 193: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
-	69,  // 194: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
-	71,  // 195: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
-	181, // [181:196] is the sub-list for method output_type
-	166, // [166:181] is the sub-list for method input_type
-	166, // [166:166] is the sub-list for extension type_name
-	166, // [166:166] is the sub-list for extension extendee
-	0,   // [0:166] is the sub-list for field type_name
+	93,  // 88: muster.v1.CheckTransition.notify_time:type_name -> google.protobuf.Timestamp
+	91,  // 89: muster.v1.CheckDay.down:type_name -> google.protobuf.Duration
+	91,  // 90: muster.v1.CheckDay.not_measured:type_name -> google.protobuf.Duration
+	91,  // 91: muster.v1.CheckMonth.down:type_name -> google.protobuf.Duration
+	91,  // 92: muster.v1.CheckMonth.paused:type_name -> google.protobuf.Duration
+	91,  // 93: muster.v1.CheckMonth.unknown:type_name -> google.protobuf.Duration
+	93,  // 94: muster.v1.TargetRecord.create_time:type_name -> google.protobuf.Timestamp
+	41,  // 95: muster.v1.TargetRecord.transitions:type_name -> muster.v1.CheckTransition
+	42,  // 96: muster.v1.TargetRecord.days:type_name -> muster.v1.CheckDay
+	93,  // 97: muster.v1.TargetRecord.unsteady_since:type_name -> google.protobuf.Timestamp
+	50,  // 98: muster.v1.TargetRecord.outages:type_name -> muster.v1.Outage
+	93,  // 99: muster.v1.TargetRecord.outages_since:type_name -> google.protobuf.Timestamp
+	93,  // 100: muster.v1.TargetRecord.transitions_since:type_name -> google.protobuf.Timestamp
+	93,  // 101: muster.v1.TargetRecord.slot_time:type_name -> google.protobuf.Timestamp
+	47,  // 102: muster.v1.TargetRecord.last_ping:type_name -> muster.v1.PingRecord
+	45,  // 103: muster.v1.TargetRecord.earlier:type_name -> muster.v1.WatchedTime
+	46,  // 104: muster.v1.TargetRecord.waits:type_name -> muster.v1.VerdictWaits
+	43,  // 105: muster.v1.TargetRecord.months:type_name -> muster.v1.CheckMonth
+	93,  // 106: muster.v1.TargetRecord.months_since:type_name -> google.protobuf.Timestamp
+	91,  // 107: muster.v1.TargetRecord.months_offset:type_name -> google.protobuf.Duration
+	91,  // 108: muster.v1.WatchedTime.total:type_name -> google.protobuf.Duration
+	91,  // 109: muster.v1.WatchedTime.bad:type_name -> google.protobuf.Duration
+	91,  // 110: muster.v1.WatchedTime.down:type_name -> google.protobuf.Duration
+	91,  // 111: muster.v1.VerdictWaits.evidence:type_name -> google.protobuf.Duration
+	91,  // 112: muster.v1.VerdictWaits.undecided:type_name -> google.protobuf.Duration
+	91,  // 113: muster.v1.VerdictWaits.outvoted:type_name -> google.protobuf.Duration
+	91,  // 114: muster.v1.VerdictWaits.first_vote:type_name -> google.protobuf.Duration
+	93,  // 115: muster.v1.PingRecord.since:type_name -> google.protobuf.Timestamp
+	34,  // 116: muster.v1.PingRecord.attempt:type_name -> muster.v1.CheckAttempt
+	93,  // 117: muster.v1.PingRecord.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 118: muster.v1.PingRecord.gap_time:type_name -> google.protobuf.Timestamp
+	48,  // 119: muster.v1.PingRecord.open_runs:type_name -> muster.v1.OpenRun
+	49,  // 120: muster.v1.PingRecord.failures:type_name -> muster.v1.RunFailure
+	93,  // 121: muster.v1.PingRecord.pause_limit:type_name -> google.protobuf.Timestamp
+	93,  // 122: muster.v1.OpenRun.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 123: muster.v1.RunFailure.time:type_name -> google.protobuf.Timestamp
+	5,   // 124: muster.v1.RunFailure.reason:type_name -> muster.v1.CheckReason
+	93,  // 125: muster.v1.RunFailure.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 126: muster.v1.RunFailure.end_time:type_name -> google.protobuf.Timestamp
+	93,  // 127: muster.v1.Outage.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 128: muster.v1.Outage.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 129: muster.v1.Outage.duration:type_name -> google.protobuf.Duration
+	5,   // 130: muster.v1.Outage.reason:type_name -> muster.v1.CheckReason
+	93,  // 131: muster.v1.CheckReport.start_time:type_name -> google.protobuf.Timestamp
+	93,  // 132: muster.v1.CheckReport.end_time:type_name -> google.protobuf.Timestamp
+	91,  // 133: muster.v1.CheckReport.measured:type_name -> google.protobuf.Duration
+	91,  // 134: muster.v1.CheckReport.downtime:type_name -> google.protobuf.Duration
+	91,  // 135: muster.v1.CheckReport.excluded:type_name -> google.protobuf.Duration
+	91,  // 136: muster.v1.CheckReport.paused:type_name -> google.protobuf.Duration
+	91,  // 137: muster.v1.CheckReport.error_budget:type_name -> google.protobuf.Duration
+	91,  // 138: muster.v1.CheckReport.error_budget_left:type_name -> google.protobuf.Duration
+	50,  // 139: muster.v1.CheckReport.outages:type_name -> muster.v1.Outage
+	93,  // 140: muster.v1.CheckPoint.time:type_name -> google.protobuf.Timestamp
+	91,  // 141: muster.v1.CheckPoint.step:type_name -> google.protobuf.Duration
+	91,  // 142: muster.v1.CheckPoint.mean:type_name -> google.protobuf.Duration
+	91,  // 143: muster.v1.CheckPoint.max:type_name -> google.protobuf.Duration
+	34,  // 144: muster.v1.CheckResult.attempt:type_name -> muster.v1.CheckAttempt
+	38,  // 145: muster.v1.CheckResult.path:type_name -> muster.v1.Path
+	91,  // 146: muster.v1.CheckFilter.since:type_name -> google.protobuf.Duration
+	4,   // 147: muster.v1.CheckTargetFilter.verdict:type_name -> muster.v1.CheckVerdict
+	91,  // 148: muster.v1.CheckTargetFilter.since:type_name -> google.protobuf.Duration
+	55,  // 149: muster.v1.ListCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	40,  // 150: muster.v1.ListCheckTargetsResponse.targets:type_name -> muster.v1.CheckTarget
+	55,  // 151: muster.v1.WatchCheckTargetsRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	95,  // 152: muster.v1.WatchCheckTargetsResponse.type:type_name -> muster.v1.ChangeType
+	40,  // 153: muster.v1.WatchCheckTargetsResponse.target:type_name -> muster.v1.CheckTarget
+	44,  // 154: muster.v1.GetCheckHistoryResponse.history:type_name -> muster.v1.TargetRecord
+	91,  // 155: muster.v1.GetCheckSeriesRequest.since:type_name -> google.protobuf.Duration
+	91,  // 156: muster.v1.GetCheckSeriesRequest.step:type_name -> google.protobuf.Duration
+	52,  // 157: muster.v1.GetCheckSeriesResponse.points:type_name -> muster.v1.CheckPoint
+	55,  // 158: muster.v1.ListOutagesRequest.filter:type_name -> muster.v1.CheckTargetFilter
+	50,  // 159: muster.v1.ListOutagesResponse.outages:type_name -> muster.v1.Outage
+	51,  // 160: muster.v1.ListCheckReportsResponse.reports:type_name -> muster.v1.CheckReport
+	53,  // 161: muster.v1.ListCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	53,  // 162: muster.v1.WatchCheckResultsResponse.results:type_name -> muster.v1.CheckResult
+	9,   // 163: muster.v1.RunCheckRequest.check:type_name -> muster.v1.Check
+	53,  // 164: muster.v1.RunCheckResponse.results:type_name -> muster.v1.CheckResult
+	8,   // 165: muster.v1.PingCheckRequest.signal:type_name -> muster.v1.PingSignal
+	91,  // 166: muster.v1.PingCheckRequest.age:type_name -> google.protobuf.Duration
+	91,  // 167: muster.v1.PingCheckRequest.dropped_age:type_name -> google.protobuf.Duration
+	9,   // 168: muster.v1.GetCheckResponse.check:type_name -> muster.v1.Check
+	54,  // 169: muster.v1.ListChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	9,   // 170: muster.v1.ListChecksResponse.checks:type_name -> muster.v1.Check
+	54,  // 171: muster.v1.WatchChecksRequest.filter:type_name -> muster.v1.CheckFilter
+	95,  // 172: muster.v1.WatchChecksResponse.type:type_name -> muster.v1.ChangeType
+	9,   // 173: muster.v1.WatchChecksResponse.check:type_name -> muster.v1.Check
+	9,   // 174: muster.v1.CreateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 175: muster.v1.CreateCheckResponse.check:type_name -> muster.v1.Check
+	96,  // 176: muster.v1.CreateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 177: muster.v1.UpdateCheckRequest.check:type_name -> muster.v1.Check
+	9,   // 178: muster.v1.UpdateCheckResponse.check:type_name -> muster.v1.Check
+	97,  // 179: muster.v1.UpdateCheckResponse.result:type_name -> muster.v1.WriteResult
+	96,  // 180: muster.v1.UpdateCheckResponse.warning_details:type_name -> muster.v1.WarningDetail
+	9,   // 181: muster.v1.DeleteCheckResponse.check:type_name -> muster.v1.Check
+	76,  // 182: muster.v1.CheckService.GetCheck:input_type -> muster.v1.GetCheckRequest
+	78,  // 183: muster.v1.CheckService.ListChecks:input_type -> muster.v1.ListChecksRequest
+	80,  // 184: muster.v1.CheckService.WatchChecks:input_type -> muster.v1.WatchChecksRequest
+	82,  // 185: muster.v1.CheckService.CreateCheck:input_type -> muster.v1.CreateCheckRequest
+	84,  // 186: muster.v1.CheckService.UpdateCheck:input_type -> muster.v1.UpdateCheckRequest
+	86,  // 187: muster.v1.CheckService.DeleteCheck:input_type -> muster.v1.DeleteCheckRequest
+	56,  // 188: muster.v1.CheckService.ListCheckTargets:input_type -> muster.v1.ListCheckTargetsRequest
+	58,  // 189: muster.v1.CheckService.WatchCheckTargets:input_type -> muster.v1.WatchCheckTargetsRequest
+	60,  // 190: muster.v1.CheckService.GetCheckHistory:input_type -> muster.v1.GetCheckHistoryRequest
+	62,  // 191: muster.v1.CheckService.GetCheckSeries:input_type -> muster.v1.GetCheckSeriesRequest
+	64,  // 192: muster.v1.CheckService.ListOutages:input_type -> muster.v1.ListOutagesRequest
+	66,  // 193: muster.v1.CheckService.ListCheckReports:input_type -> muster.v1.ListCheckReportsRequest
+	68,  // 194: muster.v1.CheckService.ListCheckResults:input_type -> muster.v1.ListCheckResultsRequest
+	70,  // 195: muster.v1.CheckService.WatchCheckResults:input_type -> muster.v1.WatchCheckResultsRequest
+	72,  // 196: muster.v1.CheckService.RunCheck:input_type -> muster.v1.RunCheckRequest
+	74,  // 197: muster.v1.CheckService.PingCheck:input_type -> muster.v1.PingCheckRequest
+	77,  // 198: muster.v1.CheckService.GetCheck:output_type -> muster.v1.GetCheckResponse
+	79,  // 199: muster.v1.CheckService.ListChecks:output_type -> muster.v1.ListChecksResponse
+	81,  // 200: muster.v1.CheckService.WatchChecks:output_type -> muster.v1.WatchChecksResponse
+	83,  // 201: muster.v1.CheckService.CreateCheck:output_type -> muster.v1.CreateCheckResponse
+	85,  // 202: muster.v1.CheckService.UpdateCheck:output_type -> muster.v1.UpdateCheckResponse
+	87,  // 203: muster.v1.CheckService.DeleteCheck:output_type -> muster.v1.DeleteCheckResponse
+	57,  // 204: muster.v1.CheckService.ListCheckTargets:output_type -> muster.v1.ListCheckTargetsResponse
+	59,  // 205: muster.v1.CheckService.WatchCheckTargets:output_type -> muster.v1.WatchCheckTargetsResponse
+	61,  // 206: muster.v1.CheckService.GetCheckHistory:output_type -> muster.v1.GetCheckHistoryResponse
+	63,  // 207: muster.v1.CheckService.GetCheckSeries:output_type -> muster.v1.GetCheckSeriesResponse
+	65,  // 208: muster.v1.CheckService.ListOutages:output_type -> muster.v1.ListOutagesResponse
+	67,  // 209: muster.v1.CheckService.ListCheckReports:output_type -> muster.v1.ListCheckReportsResponse
+	69,  // 210: muster.v1.CheckService.ListCheckResults:output_type -> muster.v1.ListCheckResultsResponse
+	71,  // 211: muster.v1.CheckService.WatchCheckResults:output_type -> muster.v1.WatchCheckResultsResponse
+	73,  // 212: muster.v1.CheckService.RunCheck:output_type -> muster.v1.RunCheckResponse
+	75,  // 213: muster.v1.CheckService.PingCheck:output_type -> muster.v1.PingCheckResponse
+	198, // [198:214] is the sub-list for method output_type
+	182, // [182:198] is the sub-list for method input_type
+	182, // [182:182] is the sub-list for extension type_name
+	182, // [182:182] is the sub-list for extension extendee
+	0,   // [0:182] is the sub-list for field type_name
 }
 
 func init() { file_muster_v1_check_proto_init() }
@@ -7921,13 +8463,14 @@ func file_muster_v1_check_proto_init() {
 	file_muster_v1_check_proto_msgTypes[16].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[24].OneofWrappers = []any{}
 	file_muster_v1_check_proto_msgTypes[31].OneofWrappers = []any{}
+	file_muster_v1_check_proto_msgTypes[42].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_v1_check_proto_rawDesc), len(file_muster_v1_check_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   77,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -32,6 +32,7 @@ const (
 	CheckService_GetCheckHistory_FullMethodName   = "/muster.v1.CheckService/GetCheckHistory"
 	CheckService_GetCheckSeries_FullMethodName    = "/muster.v1.CheckService/GetCheckSeries"
 	CheckService_ListOutages_FullMethodName       = "/muster.v1.CheckService/ListOutages"
+	CheckService_ListCheckReports_FullMethodName  = "/muster.v1.CheckService/ListCheckReports"
 	CheckService_ListCheckResults_FullMethodName  = "/muster.v1.CheckService/ListCheckResults"
 	CheckService_WatchCheckResults_FullMethodName = "/muster.v1.CheckService/WatchCheckResults"
 	CheckService_RunCheck_FullMethodName          = "/muster.v1.CheckService/RunCheck"
@@ -68,6 +69,9 @@ type CheckServiceClient interface {
 	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter has the namespace and the name
 	// of a missing check.
 	ListOutages(ctx context.Context, in *ListOutagesRequest, opts ...grpc.CallOption) (*ListOutagesResponse, error)
+	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name. It includes deleted checks, and
+	// leaves out those that did not exist in that month. A month that is in the future, or is no longer kept, is INVALID_ARGUMENT.
+	ListCheckReports(ctx context.Context, in *ListCheckReportsRequest, opts ...grpc.CallOption) (*ListCheckReportsResponse, error)
 	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the coordinator restarts.
 	ListCheckResults(ctx context.Context, in *ListCheckResultsRequest, opts ...grpc.CallOption) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
@@ -216,6 +220,16 @@ func (c *checkServiceClient) ListOutages(ctx context.Context, in *ListOutagesReq
 	return out, nil
 }
 
+func (c *checkServiceClient) ListCheckReports(ctx context.Context, in *ListCheckReportsRequest, opts ...grpc.CallOption) (*ListCheckReportsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListCheckReportsResponse)
+	err := c.cc.Invoke(ctx, CheckService_ListCheckReports_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *checkServiceClient) ListCheckResults(ctx context.Context, in *ListCheckResultsRequest, opts ...grpc.CallOption) (*ListCheckResultsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListCheckResultsResponse)
@@ -295,6 +309,9 @@ type CheckServiceServer interface {
 	// Lists the outages of targets, newest first. It fails with NotFound (NOT_FOUND) if the filter has the namespace and the name
 	// of a missing check.
 	ListOutages(context.Context, *ListOutagesRequest) (*ListOutagesResponse, error)
+	// Lists the uptime and the outages of checks in one calendar month, sorted by namespace and name. It includes deleted checks, and
+	// leaves out those that did not exist in that month. A month that is in the future, or is no longer kept, is INVALID_ARGUMENT.
+	ListCheckReports(context.Context, *ListCheckReportsRequest) (*ListCheckReportsResponse, error)
 	// Returns the latest attempts of a check's nodes, merged by time. They are lost when the coordinator restarts.
 	ListCheckResults(context.Context, *ListCheckResultsRequest) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
@@ -347,6 +364,9 @@ func (UnimplementedCheckServiceServer) GetCheckSeries(context.Context, *GetCheck
 }
 func (UnimplementedCheckServiceServer) ListOutages(context.Context, *ListOutagesRequest) (*ListOutagesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListOutages not implemented")
+}
+func (UnimplementedCheckServiceServer) ListCheckReports(context.Context, *ListCheckReportsRequest) (*ListCheckReportsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListCheckReports not implemented")
 }
 func (UnimplementedCheckServiceServer) ListCheckResults(context.Context, *ListCheckResultsRequest) (*ListCheckResultsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListCheckResults not implemented")
@@ -565,6 +585,24 @@ func _CheckService_ListOutages_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _CheckService_ListCheckReports_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListCheckReportsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CheckServiceServer).ListCheckReports(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: CheckService_ListCheckReports_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CheckServiceServer).ListCheckReports(ctx, req.(*ListCheckReportsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _CheckService_ListCheckResults_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListCheckResultsRequest)
 	if err := dec(in); err != nil {
@@ -672,6 +710,10 @@ var CheckService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListOutages",
 			Handler:    _CheckService_ListOutages_Handler,
+		},
+		{
+			MethodName: "ListCheckReports",
+			Handler:    _CheckService_ListCheckReports_Handler,
 		},
 		{
 			MethodName: "ListCheckResults",

@@ -25,6 +25,12 @@ type TargetRecord struct {
 	// Days has the daily counters for the time before the last transition, for at most KeptDays. A day is left out if both counters are
 	// zero.
 	Days []DaySummary
+	// Months has the monthly counters for the time from MonthsSince to the last transition, oldest first. A month is left out if all its
+	// counters are zero. MonthsSince is zero in the record of an older build.
+	Months      []MonthSummary
+	MonthsSince time.Time
+	// MonthsOffset is the wall time minus the steady time, for the clock whose months these are.
+	MonthsOffset time.Duration
 	// Earlier sums up the time right before the oldest entry of Transitions, oldest first. It is set only while the target changes so
 	// often that Transitions does not cover the time that the alert rules look at.
 	Earlier []WatchedTime

@@ -42,6 +42,7 @@ func Validate(check *Check) []validation.FieldError {
 	if s.DependsOn != "" {
 		errs.Syntax("spec.dependsOn", s.DependsOn, validation.CheckSubdomain)
 	}
+	errs = append(errs, validateObjective(s.Objective)...)
 	errs.AtMost("spec.receivers", len(s.Receivers), MaxReceivers)
 	for i, name := range s.Receivers[:min(len(s.Receivers), MaxReceivers)] {
 		errs.Syntax(fmt.Sprintf("spec.receivers[%d]", i), name, validation.CheckDNSLabel)

@@ -838,6 +838,17 @@ func (c *decoding) pMusterv1CheckHeaderToCheckHeader(source *v11.CheckHeader) ch
 	}
 	return checkHeader
 }
+func (c *decoding) pMusterv1CheckMonthToCheckMonthSummary(source *v11.CheckMonth, context *parser) check.MonthSummary {
+	var checkMonthSummary check.MonthSummary
+	if source != nil {
+		checkMonthSummary.Month = check.Month((*source).Month)
+		checkMonthSummary.Outages = (*source).Outages
+		checkMonthSummary.Down = decodeDuration(context, (*source).Down)
+		checkMonthSummary.Paused = decodeDuration(context, (*source).Paused)
+		checkMonthSummary.Unknown = decodeDuration(context, (*source).Unknown)
+	}
+	return checkMonthSummary
+}
 func (c *decoding) pMusterv1CheckPhasesToCheckPhases(source *v11.CheckPhases, context *parser) check.Phases {
 	var checkPhases check.Phases
 	if source != nil {
@@ -2503,17 +2514,25 @@ func (c *decoding) targetRecord(context *parser, source *v11.TargetRecord) *chec
 				checkTargetRecord.Days[j] = c.pMusterv1CheckDayToCheckDaySummary((*source).Days[j], context)
 			}
 		}
+		if (*source).Months != nil {
+			checkTargetRecord.Months = make([]check.MonthSummary, len((*source).Months))
+			for k := 0; k < len((*source).Months); k++ {
+				checkTargetRecord.Months[k] = c.pMusterv1CheckMonthToCheckMonthSummary((*source).Months[k], context)
+			}
+		}
+		checkTargetRecord.MonthsSince = decodeTime(context, (*source).MonthsSince)
+		checkTargetRecord.MonthsOffset = decodeDuration(context, (*source).MonthsOffset)
 		if (*source).Earlier != nil {
 			checkTargetRecord.Earlier = make([]check.WatchedTime, len((*source).Earlier))
-			for k := 0; k < len((*source).Earlier); k++ {
-				checkTargetRecord.Earlier[k] = c.pMusterv1WatchedTimeToCheckWatchedTime((*source).Earlier[k], context)
+			for l := 0; l < len((*source).Earlier); l++ {
+				checkTargetRecord.Earlier[l] = c.pMusterv1WatchedTimeToCheckWatchedTime((*source).Earlier[l], context)
 			}
 		}
 		checkTargetRecord.Waits = c.pMusterv1VerdictWaitsToCheckVerdictWaits((*source).Waits, context)
 		if (*source).Outages != nil {
 			checkTargetRecord.Outages = make([]check.Outage, len((*source).Outages))
-			for l := 0; l < len((*source).Outages); l++ {
-				checkTargetRecord.Outages[l] = c.pMusterv1OutageToCheckOutage((*source).Outages[l], context)
+			for m := 0; m < len((*source).Outages); m++ {
+				checkTargetRecord.Outages[m] = c.pMusterv1OutageToCheckOutage((*source).Outages[m], context)
 			}
 		}
 		checkTargetRecord.OutagesSince = decodeTime(context, (*source).OutagesSince)
@@ -2809,6 +2828,15 @@ func (c *encoding) checkJSONAssertionToPMusterv1JsonAssertion(source check.JSONA
 	musterv1JsonAssertion.Absent = source.Absent
 	musterv1JsonAssertion.AllowMissing = source.AllowMissing
 	return &musterv1JsonAssertion
+}
+func (c *encoding) checkMonthSummaryToPMusterv1CheckMonth(source check.MonthSummary) *v11.CheckMonth {
+	var musterv1CheckMonth v11.CheckMonth
+	musterv1CheckMonth.Month = int32(source.Month)
+	musterv1CheckMonth.Outages = source.Outages
+	musterv1CheckMonth.Down = durationpb.New(source.Down)
+	musterv1CheckMonth.Paused = durationpb.New(source.Paused)
+	musterv1CheckMonth.Unknown = durationpb.New(source.Unknown)
+	return &musterv1CheckMonth
 }
 func (c *encoding) checkNodeVoteToPMusterv1NodeVote(source check.NodeVote) *v11.NodeVote {
 	var musterv1NodeVote v11.NodeVote
@@ -4983,6 +5011,14 @@ func (c *encoding) targetRecord(source *check.TargetRecord) *v11.TargetRecord {
 		}
 		musterv1TargetRecord.Waits = c.checkVerdictWaitsToPMusterv1VerdictWaits((*source).Waits)
 		musterv1TargetRecord.Node = (*source).Node
+		if (*source).Months != nil {
+			musterv1TargetRecord.Months = make([]*v11.CheckMonth, len((*source).Months))
+			for m := 0; m < len((*source).Months); m++ {
+				musterv1TargetRecord.Months[m] = c.checkMonthSummaryToPMusterv1CheckMonth((*source).Months[m])
+			}
+		}
+		musterv1TargetRecord.MonthsSince = encodeTime((*source).MonthsSince)
+		musterv1TargetRecord.MonthsOffset = durationpb.New((*source).MonthsOffset)
 		pMusterv1TargetRecord = &musterv1TargetRecord
 	}
 	return pMusterv1TargetRecord
