@@ -72,6 +72,7 @@ linters:
             - "${base-path}/coordinator/leader/workload/*.go"
             - "${base-path}/internal/model/check/*.go"
             - "${base-path}/internal/model/schedule/*.go"
+            - "${base-path}/internal/model/silence/*.go"
             - "${base-path}/internal/model/spec/*.go"
             - "${base-path}/internal/model/validation/*.go"
             - "${base-path}/cmd/muster/client/probelint/*.go"
@@ -242,7 +243,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

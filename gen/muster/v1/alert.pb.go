@@ -35,15 +35,15 @@ type Alert struct {
 	StartTime *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=start_time,json=startTime,proto3" json:"start_time,omitempty"`
 	// The receivers that have accepted the alert.
 	Delivered []string `protobuf:"bytes,5,rep,name=delivered,proto3" json:"delivered,omitempty"`
-	// The receivers that have not accepted it yet.
+	// The receivers that have not accepted it yet, without those that a silence keeps it from.
 	Waiting []string `protobuf:"bytes,6,rep,name=waiting,proto3" json:"waiting,omitempty"`
 	// The path and query of the alert's subject in "muster ui", or empty.
 	Page string `protobuf:"bytes,7,opt,name=page,proto3" json:"page,omitempty"`
 	// Identifies the alert from its start to its end. A later alert with the same labels has another id.
 	Id string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
-	// The silences that match the alert or some of its targets, including an acknowledgement.
+	// Up to 10 silences that match the alert or some of its targets, with its acknowledgement first. They have no labels and no status.
 	Silences []*Silence `protobuf:"bytes,9,rep,name=silences,proto3" json:"silences,omitempty"`
-	// Whether the silences stop all messages of the alert.
+	// Whether the silences match the whole alert, so that its messages and reminders stop.
 	Silenced bool `protobuf:"varint,10,opt,name=silenced,proto3" json:"silenced,omitempty"`
 	// The targets that the alert is about. It is empty for other subjects.
 	Targets       []*AlertTarget `protobuf:"bytes,11,rep,name=targets,proto3" json:"targets,omitempty"`
@@ -491,7 +491,7 @@ type AcknowledgeAlertsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The id of a firing alert.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Conditions on the labels of the alerts, as in a silence.
+	// Conditions on the labels of the alerts, as in a silence. If they match one target of an alert, the whole alert is acknowledged.
 	Matchers []*Matcher `protobuf:"bytes,2,rep,name=matchers,proto3" json:"matchers,omitempty"`
 	// A note for the others, as plain text of at most 1 KiB. It may be empty.
 	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
@@ -553,7 +553,7 @@ func (x *AcknowledgeAlertsRequest) GetReason() string {
 // AcknowledgeAlertsResponse is the response of AcknowledgeAlerts.
 type AcknowledgeAlertsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One silence for each alert.
+	// One silence for each alert. Its created_by names another user if that user was faster.
 	Silences      []*Silence `protobuf:"bytes,1,rep,name=silences,proto3" json:"silences,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

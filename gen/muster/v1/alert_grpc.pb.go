@@ -34,7 +34,8 @@ type AlertServiceClient interface {
 	// Lists the firing alerts of all namespaces, sorted by name.
 	ListAlerts(ctx context.Context, in *ListAlertsRequest, opts ...grpc.CallOption) (*ListAlertsResponse, error)
 	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It needs the role responder. It fails
-	// with NotFound (NOT_FOUND) if no such alert fires.
+	// with NotFound (NOT_FOUND) if no such alert fires. An alert that is already acknowledged keeps its silence, and causes no message.
+	// NotificationsFailing can't be acknowledged.
 	AcknowledgeAlerts(ctx context.Context, in *AcknowledgeAlertsRequest, opts ...grpc.CallOption) (*AcknowledgeAlertsResponse, error)
 	// Lists the receivers, including the heartbeats.
 	ListReceivers(ctx context.Context, in *ListReceiversRequest, opts ...grpc.CallOption) (*ListReceiversResponse, error)
@@ -99,7 +100,8 @@ type AlertServiceServer interface {
 	// Lists the firing alerts of all namespaces, sorted by name.
 	ListAlerts(context.Context, *ListAlertsRequest) (*ListAlertsResponse, error)
 	// Makes a silence for each selected firing alert, and tells its receivers who has taken it. It needs the role responder. It fails
-	// with NotFound (NOT_FOUND) if no such alert fires.
+	// with NotFound (NOT_FOUND) if no such alert fires. An alert that is already acknowledged keeps its silence, and causes no message.
+	// NotificationsFailing can't be acknowledged.
 	AcknowledgeAlerts(context.Context, *AcknowledgeAlertsRequest) (*AcknowledgeAlertsResponse, error)
 	// Lists the receivers, including the heartbeats.
 	ListReceivers(context.Context, *ListReceiversRequest) (*ListReceiversResponse, error)

@@ -178,13 +178,16 @@ const maxRoutingLabels = 16
 // notInRoutingLabel matches what Prometheus and Alertmanager refuse in the name of a label.
 var notInRoutingLabel = regexp.MustCompile(`^[0-9]|\W`)
 
+// RoutingLabelName returns the name that a check's label has in alerts and metrics.
+func RoutingLabelName(key string) string { return notInRoutingLabel.ReplaceAllString(key, "_") }
+
 // RoutingLabels returns the check's labels in the form that alerts and metrics use, in a new map. Characters that Prometheus does not allow
 // in a name become underscores. If two keys then have the same name, the key that sorts last wins.
 func (c *Check) RoutingLabels() map[string]string {
 	labels := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
 		if value := c.Labels[key]; value != "" && len(labels) < maxRoutingLabels {
-			labels[notInRoutingLabel.ReplaceAllString(key, "_")] = value
+			labels[RoutingLabelName(key)] = value
 		}
 	}
 	return labels

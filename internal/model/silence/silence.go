@@ -3,14 +3,24 @@ package silence
 
 import (
 	"cmp"
+	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// MaxDuration limits how far in the future a silence may end.
-const MaxDuration = 30 * 24 * time.Hour
+const (
+	// MaxDuration limits how far in the future a silence may end.
+	MaxDuration = 30 * 24 * time.Hour
+	// AcknowledgementDuration is the longest time for which an acknowledgement lasts.
+	AcknowledgementDuration = 24 * time.Hour
+	// MaxSilences limits the silences of a cluster. Acknowledgements have a separate limit of the same size.
+	MaxSilences = 1000
+	// maxReason limits a reason, in bytes.
+	maxReason = 1 << 10
+)
 
 // Silence stops the messages and reminders of the alerts that it matches. It has no namespace.
 type Silence struct {
@@ -35,37 +45,40 @@ type Acknowledgement struct {
 	AlertID, Title string
 }
 
-// MatchType is the comparison of a Matcher.
-type MatchType string
+// AcknowledgementName returns the name of the silence that acknowledges an alert. Each alert has only one, so the first of two users wins.
+func AcknowledgementName(alertID string) string { return "ack-" + alertID }
 
-// The comparisons, spelled as in Alertmanager.
-const (
-	Equal     MatchType = "="
-	NotEqual  MatchType = "!="
-	Regexp    MatchType = "=~"
-	NotRegexp MatchType = "!~"
-)
+// acknowledgementName matches all results of AcknowledgementName.
+var acknowledgementName = regexp.MustCompile(`^ack-[0-9a-f]{16}$`)
 
-// Matcher is a condition on one label of an alert. A missing label counts as empty.
-type Matcher struct {
-	Name      string
-	MatchType MatchType
-	Value     string
+// identifyingLabels are the labels that an acknowledgement shows as its matchers.
+var identifyingLabels = []string{"alertname", "namespace", "check", "instance", "kind", "workload", "node", "coordinator"}
+
+// NewAcknowledgement returns the silence with which a user takes an alert. Its matchers only describe the alert, and the ID selects it.
+func NewAcknowledgement(alert Acknowledgement, labels map[string]string, user, reason string, now time.Time) *Silence {
+	s := &Silence{
+		Meta: spec.Meta{Name: AcknowledgementName(alert.AlertID), CreateTime: now, Generation: 1},
+		Spec: Spec{Reason: reason, EndTime: EndAfter(now, AcknowledgementDuration), CreatedBy: user, Acknowledgement: &alert},
+	}
+	for _, name := range identifyingLabels {
+		if value := labels[name]; value != "" {
+			s.Spec.Matchers = append(s.Spec.Matchers, Matcher{name, Equal, value})
+		}
+	}
+	return s
 }
 
-// ForCheck returns the matchers for all alerts about the targets of a check.
-func ForCheck(check spec.ObjectName) []Matcher {
-	return []Matcher{{"namespace", Equal, check.Namespace}, {"check", Equal, check.Name}}
+// EndAfter returns the end of a silence that lasts for a duration. It is a whole second, because a manifest has no finer times.
+func EndAfter(now time.Time, duration time.Duration) time.Time {
+	return now.Add(duration).Truncate(time.Second).UTC()
 }
 
-// ForNode returns the matchers for the alerts about a node.
-func ForNode(node string) []Matcher {
-	return []Matcher{{"node", Equal, node}}
-}
-
-// ForWorkload returns the matchers for the alerts about a workload and its pods. kind is spelled as in manifests, such as "Deployment".
-func ForWorkload(kind string, workload spec.ObjectName) []Matcher {
-	return []Matcher{{"namespace", Equal, workload.Namespace}, {"kind", Equal, kind}, {"workload", Equal, workload.Name}}
+// LongestDuration returns how far in the future this silence may end.
+func (s *Silence) LongestDuration() time.Duration {
+	if s.Spec.Acknowledgement != nil {
+		return AcknowledgementDuration
+	}
+	return MaxDuration
 }
 
 // Default sets the defaults of unset fields.
@@ -76,11 +89,46 @@ func Default(s *Silence) {
 	}
 }
 
-// Validate validates a silence whose defaults have been applied.
+// Validate validates a silence that a user writes, after its defaults have been applied. [ValidateEnd] has the rules that need the time.
 func Validate(s *Silence) []validation.FieldError {
-	var errs validation.List
-	if len(s.Spec.Matchers) == 0 {
-		errs.Add("spec.matchers", validation.Required, nil, "at least one matcher")
+	meta := s.Meta
+	meta.Namespace = "default" // a silence has none, but ValidateMeta requires one
+	errs := spec.ValidateMeta(&meta)
+	if acknowledgementName.MatchString(s.Name) {
+		errs.Add("metadata.name", validation.Forbidden, nil, `belongs to an acknowledgement, which only "muster ack" can write`)
+	}
+	errs = append(errs, ValidateMatchers("spec.matchers", s.Spec.Matchers)...)
+	errs = append(errs, ValidateReason("spec.reason", s.Spec.Reason)...)
+	switch duration := s.Spec.Duration; {
+	case duration == 0 && s.Spec.EndTime.IsZero():
+		errs.Add("spec.duration", validation.Required, nil, "a silence needs a duration or spec.endTime")
+	case duration == 0:
+	case !s.Spec.EndTime.IsZero():
+		errs.Add("spec.duration", validation.Forbidden, nil, "may not be set together with spec.endTime")
+	case duration < time.Second || duration > MaxDuration:
+		errs.Add("spec.duration", validation.Invalid, duration.String(), "must be 1s to 720h (30 days)")
+	}
+	return errs
+}
+
+// ValidateEnd validates the end of a silence at the time of its write.
+func ValidateEnd(s *Silence, now time.Time) (errs validation.List) {
+	end := s.Spec.EndTime
+	clock := "; the coordinator's clock shows " + spec.FormatUTC(now)
+	switch {
+	case end.IsZero():
+	case !end.After(now):
+		errs.Add("spec.endTime", validation.Invalid, end.Format(time.RFC3339), "has passed"+clock)
+	case end.After(now.Add(MaxDuration)):
+		errs.Add("spec.endTime", validation.Invalid, end.Format(time.RFC3339), "must be within 30 days"+clock)
+	}
+	return errs
+}
+
+// ValidateReason validates the reason of a silence or an acknowledgement. The errors have the given path.
+func ValidateReason(path, reason string) (errs validation.List) {
+	if len(reason) > maxReason {
+		errs.Add(path, validation.TooLong, nil, fmt.Sprintf("at most %d bytes", maxReason))
 	}
 	return errs
 }
