@@ -4,7 +4,8 @@
 // Delivery is at least once. Each alert is stored with the state of its deliveries before it is sent, so the next leader loses no
 // notification (records.go). Each receiver has its own goroutine, so a broken one delays no other (queue.go, send.go). If delivery fails,
 // the other receivers get an alert, and the heartbeat stops (health.go). Alertmanager needs further steps, so that it passes each alert on
-// to a person (alertmanager.go). A new leader continues the waits for each receiver (takeover.go).
+// to a person (alertmanager.go). A new leader continues the waits for each receiver (takeover.go). Silences and acknowledgements stop
+// some messages (silences.go, withhold.go).
 //
 // The leader's Alerter can't report that there is no leader. So each coordinator runs a second Alerter for the alert NoLeader, also while
 // it does not lead (local.go).
@@ -24,11 +25,12 @@ import (
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/backlog"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// Committer is the part of store.Store that an Alerter uses. Its calls never overlap.
+// Committer is the part of store.Store that an Alerter uses. Its calls overlap only if Deps.Cache has silences.
 type Committer interface {
 	Commit(context.Context, store.Txn) (int64, error)
 }
@@ -37,11 +39,13 @@ type Committer interface {
 type Deps struct {
 	// Rules are called in this order once per second, even if there is no receiver. They may call the Alerter's methods.
 	Rules []func(*rules.Evaluation)
-	// Delivered is called with the alerts that a receiver has accepted. It is not called for reminders. It may be nil.
+	// Delivered is called with the alerts that a receiver has accepted, and with the ended ones that a silence has kept from it. It is
+	// not called for reminders. It may be nil.
 	Delivered func(map[rules.Key]*rules.Alert)
 	// Flush writes the facts that the rules have read to the store. It is called before alerts are stored. It may be nil.
 	Flush func(context.Context)
 	Store Committer
+	// Cache is nil for the Alerter of RunLocal, which knows no silences.
 	Cache *store.Cache
 	// Clock is the clock of the term, which the sources of the rules must share. If it is nil, the Alerter uses [clock.Runtime].
 	Clock *clock.Clock
@@ -77,6 +81,12 @@ type Alerter struct {
 	evaluated time.Time
 	// leaderFlaps is a copy of rules.Evaluation.LeaderFlaps.
 	leaderFlaps bool
+	// silences has the silences that have not ended. It is nil while there is none.
+	silences *silences
+	// unsettled is true if the silences have changed since the last call of settleSilencesLocked.
+	unsettled bool
+	// counts caches the results of Silenced. It is nil after a change.
+	counts map[string]int
 }
 
 // New returns an Alerter with the stored alerts. The cache must be ready. An invalid URL becomes a failing receiver.
@@ -125,6 +135,9 @@ func (a *Alerter) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	workers.Go(func() { a.backlog.Run(ctx) })
+	if a.deps.Cache != nil {
+		workers.Go(func() { a.tidySilences(ctx) })
+	}
 	for _, q := range a.queues {
 		work := a.deliver
 		if q.Kind == receiver.Heartbeat {
@@ -151,6 +164,7 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	now := a.deps.Clock.Read()
 	e.SetTime(now.Wall, now.Offset)
 	e.Restored = e.Now.Sub(e.TermStart) < a.startDelay
+	e.Silences = a.silencesForRules()
 	for _, rule := range a.deps.Rules {
 		rule(e)
 	}
@@ -167,12 +181,17 @@ func (a *Alerter) evaluate(e *rules.Evaluation, first bool) {
 	if first {
 		a.rerouteLocked()
 	}
+	a.settleSilencesLocked(e, first)
 	if first || len(e.Changed) > 0 {
-		for _, q := range a.queues {
-			wake.Notify(q.woken)
-		}
+		a.wakeQueues()
 	}
 	clear(e.Changed)
+}
+
+func (a *Alerter) wakeQueues() {
+	for _, q := range a.queues {
+		wake.Notify(q.woken)
+	}
 }
 
 // route returns the names of the existing receivers for an alert that asks for the given names. An unknown name is replaced by the default
@@ -214,7 +233,7 @@ func (a *Alerter) unsent(key rules.Key) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	r := a.records[key]
-	return r != nil && slices.ContainsFunc(a.queues, func(q *queue) bool { return r.Deliveries[q.id].Waiting && q.Error == "" })
+	return r != nil && slices.ContainsFunc(a.queues, func(q *queue) bool { return r.waitsFor(q) && q.Error == "" })
 }
 
 // Status is a firing alert.
@@ -224,21 +243,31 @@ type Status struct {
 	// Delivered lists the receivers that have accepted this state of the alert. Waiting lists those that still have to get it, and
 	// each Alertmanager that has never passed it on because of a silence or an inhibition.
 	Delivered, Waiting []string
+	// Silences has the silences that match the alert or some of its targets, with its acknowledgement first. Silenced is true if they match
+	// the whole alert. A receiver that lacks such an alert is in neither of the lists above.
+	Silences []*silence.Silence
+	Silenced bool
 }
 
 // Alerts returns the firing alerts, sorted by name and summary.
-func (a *Alerter) Alerts() (all []Status) {
+func (a *Alerter) Alerts() []Status { return a.alerts(func(*record) bool { return true }) }
+
+// alerts is like Alerts, but returns only the selected alerts. It calls selected with the lock held.
+func (a *Alerter) alerts(selected func(*record) bool) (all []Status) {
 	offset := a.clockOffset()
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.followSilencesLocked()
 	for _, r := range a.records {
-		if !r.Alert.Firing() {
+		if !r.Alert.Firing() || !selected(r) {
 			continue
 		}
-		status := Status{Alert: r.Alert.Shifted(offset), Key: r.Key}
+		m := a.matchLocked(r)
+		status := Status{Alert: r.Alert.Shifted(offset), Key: r.Key, Silences: m.silences, Silenced: m.All}
 		for _, q := range a.queues {
 			switch d, ok := r.Deliveries[q.id]; {
-			case d.Waiting:
+			case r.withholds(q) && !d.Begun:
+			case r.waitsFor(q):
 				status.Waiting = append(status.Waiting, q.String())
 			case d.Suppressed:
 				status.Waiting = append(status.Waiting, q.String()+", which has silenced or inhibited it")

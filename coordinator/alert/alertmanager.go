@@ -135,7 +135,9 @@ func (a *Alerter) restartHolds(q *queue, broken time.Time) (found bool) {
 	defer a.mu.Unlock()
 	for _, r := range a.records {
 		if state := r.Deliveries[q.id]; state.MayBeLost(broken) {
-			r.Deliveries[q.id] = state.Forget(a.now())
+			lost := state.Forget(a.now())
+			lost.InDoubt = true
+			r.Deliveries[q.id] = lost
 			a.markLocked(r)
 			found = true
 		}

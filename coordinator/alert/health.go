@@ -164,14 +164,17 @@ func (a *Alerter) heartbeatProblem() stopReason {
 	}
 	now := a.now()
 	for key, r := range a.records {
+		if r.Silenced.All && r.Alert.Firing() {
+			continue
+		}
 		// If no receiver is configured, any alert stops the heartbeat, because the alert reaches no person. The
 		// exception is NotificationsFailing, which can then only be about a failed heartbeat. Only a successful
 		// heartbeat ends that alert, so stopping the heartbeat would keep it firing forever.
 		if len(a.names) == 0 && key.Name != rules.NotificationsFailing {
 			return noReceiver
 		}
-		for _, d := range r.Deliveries {
-			if d.Waiting && now.Sub(d.Since) >= maxWait {
+		for _, q := range a.queues {
+			if r.waitsFor(q) && now.Sub(r.Deliveries[q.id].Since) >= maxWait {
 				return notificationsWait
 			}
 		}
@@ -205,7 +208,7 @@ func (a *Alerter) status(q *queue, name string) ReceiverStatus {
 
 func (a *Alerter) pendingLocked(q *queue) (count int) {
 	for _, r := range a.records {
-		if r.Deliveries[q.id].Waiting {
+		if r.waitsFor(q) {
 			count++
 		}
 	}

@@ -77,7 +77,7 @@ type notification struct {
 
 // alertFor returns the alert as a receiver gets it. The parameter offset turns a steady time into the wall time.
 func (n notification) alertFor(q *queue, offset time.Duration) *rules.Alert {
-	n.Alert = n.Alert.Shifted(offset)
+	n.Alert = n.audibleAlert(q).Shifted(offset)
 	n.Started = check.MoveBy(offset)(n.Started)
 	if q.Kind == receiver.Alertmanager {
 		return n.alertForAlertmanager()
@@ -102,6 +102,7 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 	wake.Sleep(ctx, max(a.startDelay, q.firstPause))
 	for ctx.Err() == nil {
 		wake.Clear(q.woken)
+		a.dropSilencedEnds(q)
 		changes, reminders, next := a.due(q)
 		if len(changes)+len(reminders) == 0 {
 			wake.WaitAtMost(ctx, q.woken, next.Sub(a.now()))
@@ -115,9 +116,7 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 			}
 		}
 		// Store the alerts first, so that the next leader knows them. If the store fails, they are still sent.
-		flushing, cancel := context.WithTimeout(ctx, maxFlush)
-		a.backlog.Flush(flushing)
-		cancel()
+		a.flush(ctx)
 
 		failure := a.attempt(ctx, q, changes, false)
 		if failure == nil || delivery.BlamesContent(failureOf(failure), q.backoff) {
@@ -131,6 +130,13 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 			a.pauseAfter(ctx, q, failure)
 		}
 	}
+}
+
+// flush writes the changed records to the store. It gives up after maxFlush.
+func (a *Alerter) flush(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, maxFlush)
+	defer cancel()
+	a.backlog.Flush(ctx)
 }
 
 // pauseAfter waits until the next attempt may begin. After a success, it returns at once.
@@ -165,8 +171,12 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 	var open []delivery.Notification
 	for _, r := range a.records {
 		state, ok := r.Deliveries[q.id]
-		if !ok || state.Finished {
+		if !ok || state.Finished || r.withholds(q) {
 			continue
+		}
+		// A silence stops the start of an alert. So a receiver that may have got the start gets only the end.
+		if r.Silenced.All && state.InDoubt && !to.Alertmanager {
+			state.Begun = true
 		}
 		n := delivery.Notification{State: state, Firing: r.Alert.Firing(), Changed: r.changed}
 		if n.HoldIsOver(now) {

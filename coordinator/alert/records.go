@@ -14,6 +14,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/delivery"
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 )
@@ -29,8 +30,16 @@ type record struct {
 	Alert *rules.Alert
 	// Deliveries has the receivers that get the alert's changes and its end, by queue.id.
 	Deliveries map[string]delivery.State
+	// Silenced is the effect of the silences on the deliveries. It is stored, so that the next leader notices the end of a silence.
+	Silenced silenced `json:",omitzero"`
+	// Untold has the silenced targets that the receivers with delivery.State.Partial have never got.
+	Untold []verdict.TargetID `json:",omitempty"`
 	// changed is when the alert last changed. For a loaded record it is an estimate.
 	changed time.Time
+	// announcements counts how often a silence or an acknowledgement has queued the alert again.
+	announcements int
+	// match caches the result of Alerter.matchLocked.
+	match *match
 }
 
 // isCritical reports whether the alert is important enough for reminders. CheckDown always is, whatever severity its check has set.
@@ -57,7 +66,11 @@ func (r *record) await(id string, now time.Time) {
 func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	r := a.recordLocked(key, state)
 	old := r.Alert
+	if old != nil && old.ID != state.ID {
+		r.forgetSilences(a.queues)
+	}
 	r.Alert = state
+	r.match = nil
 	begins := old == nil || !old.Firing()
 	// A job can fail with each ping. Its new count needs no write, because the next leader reads it from the check's record.
 	if !begins && onlyCountsRuns(old, state) {
@@ -68,12 +81,13 @@ func (a *Alerter) queueLocked(key rules.Key, state *rules.Alert) {
 	if begins || differs(old, state) || !slices.Equal(old.Receivers, state.Receivers) {
 		r.changed = a.now()
 	}
+	left := targetsThatLeft(old, state)
 	for id, d := range r.Deliveries {
 		switch {
 		case begins && !d.LacksEnd():
 			delete(r.Deliveries, id)
 		case differs(old, state):
-			r.await(id, a.now())
+			r.awaitChange(id, left, a.now())
 		}
 	}
 	if begins || state.Firing() {
@@ -221,10 +235,14 @@ func (a *Alerter) load(records iter.Seq[*spec.Blob]) {
 	}
 	for _, r := range a.records {
 		r.changed = lastChange
+		r.doubtWaiting(a.queues)
 	}
 }
 
 func (a *Alerter) loadAlert(s *stored) {
+	if s.Alert.ID == "" { // an older build has stored the alert
+		s.Alert.ID = rules.NewID(s.Key, s.Alert.StartsAt)
+	}
 	for id, d := range s.Deliveries {
 		// Under an older build or before a restore, a clock may have been ahead by an unknown amount. No wait must become longer for that.
 		if ahead := d.Since.Sub(a.now()); ahead > 0 && !d.HoldUntil.IsZero() {

@@ -96,7 +96,12 @@ func (a *Alerter) sendBatch(ctx context.Context, q *queue, batch []notification,
 		message.Alerts = append(message.Alerts, n.alertFor(q, offset))
 	}
 	slices.SortFunc(message.Alerts, compare)
-	return a.sendWatched(ctx, q, message)
+	failure := a.sendWatched(ctx, q, message)
+	mayHaveArrived := failure != nil && (failure.Uncertain || failure.Interrupted)
+	if mayHaveArrived {
+		a.noteDoubt(q, batch)
+	}
+	return failure
 }
 
 // recordAcceptance records that a receiver has accepted changes of alerts.
@@ -114,9 +119,17 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	q.LastSuccess = now
 	a.backlog.MarkLocked(healthKey)
 	for _, n := range accepted {
-		n.source.Deliveries[q.id] = n.Accept(delivery.Acceptance{
-			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: differs(n.source.Alert, n.Alert), Started: n.Started, Hold: q.hold,
+		changed := differs(n.source.Alert, n.Alert) || n.source.announcements != n.announcements
+		state := n.Accept(delivery.Acceptance{
+			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: changed, Started: n.Started, Hold: q.hold,
 		}, now)
+		recovered := len(n.source.Alert.Targets) < len(n.Alert.Targets)
+		state.PassesSilence = recovered || n.source.Silenced.Taken.replaces(n.Silenced.Taken)
+		if !n.Begun && len(n.Silenced.Targets) > 0 {
+			state.Partial = true
+			n.source.Untold = union(n.source.Untold, common(n.Silenced.Targets, n.source.Silenced.Targets))
+		}
+		n.source.Deliveries[q.id] = state
 		a.markLocked(n.source)
 	}
 }

@@ -56,7 +56,7 @@ var checkMutants = []mutant{
 	// Retry-After is ignored.
 	{"alerts", "coordinator/alert/delivery/retry.go", `max(p.Backoff, f.RetryAfter)`, `p.Backoff`},
 	// The heartbeat continues while notifications wait.
-	{"alerts", "coordinator/alert/health.go", `d.Waiting && now.Sub(d.Since) >= maxWait`, `d.Waiting && now.Sub(d.Since) >= 1000*maxWait`},
+	{"alerts", "coordinator/alert/health.go", `.Since) >= maxWait`, `.Since) >= 1000*maxWait`},
 
 	// Each connection of an outpost has a budget of its own.
 	{"outposts", "coordinator/dispatch/accounts.go", `= owner.budget`, `= rate.NewLimiter(outpostRate, outpostRate)`},

@@ -4,6 +4,7 @@
 // the state, makes the requests and waits.
 //
 //   - [Expire] decides whether a receiver still needs anything about an alert.
+//   - [Withholds] decides whether a silence stops a notification (silence.go).
 //   - [Due] decides which notifications a receiver gets now (due.go).
 //   - [SendsFiring] decides whether a receiver still gets an ended alert as firing, so that a person learns of it (hold.go).
 //   - [Split] decides how a refused message is divided, and [Retry] when the next attempt follows (retry.go).
@@ -42,6 +43,13 @@ type State struct {
 	HoldUntil time.Time `json:",omitzero"`
 	// Suppressed means that Alertmanager has silenced or inhibited the alert ever since it has got it.
 	Suppressed bool `json:",omitempty"`
+
+	// InDoubt means that the receiver may have the alert although Begun is false, for example after a request without a response.
+	InDoubt bool `json:",omitempty"`
+	// PassesSilence means that the waiting change is sent in spite of a silence. It is an acknowledgement, or the end for some targets.
+	PassesSilence bool `json:",omitempty"`
+	// Partial means that the receiver's first message has left out silenced targets.
+	Partial bool `json:",omitempty"`
 }
 
 // Await returns the state after a change of the alert. If an earlier change already waits, its time is kept.
@@ -60,6 +68,8 @@ type Notification struct {
 	State
 	// Firing means that the alert has not ended.
 	Firing bool
+	// Silenced means that silences match the whole alert.
+	Silenced bool
 	// WantsReminders means that the alert is critical, and is still routed to this receiver.
 	WantsReminders bool
 	// Changed is when the alert last changed.

@@ -73,6 +73,7 @@ func (s State) Accept(a Acceptance, now time.Time) State {
 	endFollows := a.SentFiring && a.Ended && s.HoldUntil.IsZero()
 	s.Waiting = a.Changed || endFollows
 	s.Begun = s.Begun || a.SentFiring
+	s.InDoubt = false
 	s.Since = now
 	return s
 }

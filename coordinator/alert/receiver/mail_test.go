@@ -33,7 +33,7 @@ func TestOnlyTheReplyToTheContentAcceptsAMail(t *testing.T) {
 			}
 		}
 		n.reply = func(string) string { return strings.Repeat("220-more\r\n", maxResponseBytes) }
-		n.mustFail(r, Error{})
+		n.mustFail(r, Error{Interrupted: true})
 	})
 }
 

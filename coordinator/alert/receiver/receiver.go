@@ -13,11 +13,13 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/url"
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
@@ -97,6 +99,8 @@ type Error struct {
 	Unreachable bool
 	// Uncertain means that the receiver did not answer in time. The message may have arrived.
 	Uncertain bool
+	// Interrupted means that the connection has broken before the response. The message may have arrived.
+	Interrupted bool
 	// Refused is true if the receiver refuses the content of this message. The receiver may
 	// still accept a message with only some of the alerts.
 	Refused bool
@@ -174,7 +178,8 @@ func (r *Receiver) Send(ctx context.Context, message Message) error {
 	if err == nil {
 		return nil
 	}
-	failure := &Error{quote: err.Error()}
+	interrupted := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+	failure := &Error{quote: err.Error(), Interrupted: interrupted}
 	if !errors.As(err, &failure) && ctx.Err() != nil {
 		return &Error{Text: "no response in time: the message may have arrived", Uncertain: true}
 	}

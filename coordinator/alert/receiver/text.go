@@ -28,12 +28,16 @@ const (
 const (
 	critical = iota
 	warning
+	acknowledged
 	ended
 )
 
 func urgencyOf(alert *rules.Alert) int {
 	if !alert.Firing() && !isReport(alert) {
 		return ended
+	}
+	if alert.Annotations[rules.AcknowledgedBy] != "" {
+		return acknowledged
 	}
 	if slices.Contains([]string{rules.Warning, "info", "none"}, alert.Labels["severity"]) {
 		return warning
@@ -62,7 +66,9 @@ func (n note) titled() string { return n.title + "\n" + n.text }
 
 // priority selects the priority of the message. levels has the service's values for critical, warning and ended. A priority in the URL
 // overrides them.
-func (n note) priority(levels ...string) string { return cmp.Or(n.fixedPriority, levels[n.urgency]) }
+func (n note) priority(levels ...string) string {
+	return cmp.Or(n.fixedPriority, levels[min(n.urgency, len(levels)-1)])
+}
 
 // part is a piece of a message. If not all parts fit, those with the lowest rank are kept.
 type part struct {
@@ -84,6 +90,10 @@ func compose(m Message, limit int, style style) note {
 	})
 	worst := alerts[0]
 	n := note{title: titleOf(worst, m.Reminder), urgency: urgencyOf(worst), link: m.link(worst.Page)}
+	// An acknowledgement needs no action, so it is as quiet as an end.
+	if n.urgency == acknowledged {
+		n.urgency = ended
+	}
 	if len(alerts) > 1 {
 		n.title += " and more" + countOf(alerts, m.Reminder)
 	}
@@ -102,7 +112,7 @@ func compose(m Message, limit int, style style) note {
 		kind := fmt.Sprint(alert.Labels["alertname"], alert.Firing())
 		turn := turns[kind]
 		turns[kind]++
-		headline := &part{text: "\n" + headlineOf(alert, m.Reminder), rank: turn, unit: "alerts"}
+		headline := &part{text: "\n" + takenBy(alert, style) + headlineOf(alert, m.Reminder), rank: turn, unit: "alerts"}
 		details := style.reason(alert.Annotations["description"], reasonLimit)
 		if details != "" && urgencyOf(alert) == ended {
 			details = ". The cause was" + details
@@ -138,7 +148,7 @@ const minJoined = 3
 func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	groups := map[string][]*rules.Alert{}
 	routerOf := func(alert *rules.Alert) string {
-		if alert.Labels["alertname"] != rules.CheckDown || !alert.Firing() {
+		if alert.Labels["alertname"] != rules.CheckDown || !alert.Firing() || urgencyOf(alert) == acknowledged {
 			return ""
 		}
 		return alert.Annotations[rules.LastHop]
@@ -204,6 +214,8 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	switch {
 	case reminder:
 		title = "Reminder: " + title
+	case urgencyOf(alert) == acknowledged:
+		title = "Acknowledged by " + alert.Annotations[rules.AcknowledgedBy] + ": " + title
 	case alert.Unseen && !isGap(alert):
 		title += " (ended)"
 	case urgencyOf(alert) != ended:
@@ -215,18 +227,38 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	return excerpt.Truncate(safeName(title), maxTitle)
 }
 
-// countOf returns the end of a title, such as " (2 new, 1 resolved)". The alerts must be sorted by urgency.
+// countOf returns the end of a title, such as " (2 new, 1 resolved)".
 func countOf(alerts []*rules.Alert, reminder bool) string {
-	problems := slices.IndexFunc(alerts, func(alert *rules.Alert) bool { return urgencyOf(alert) == ended })
+	counts := map[int]int{}
+	for _, alert := range alerts {
+		counts[urgencyOf(alert)]++
+	}
+	problems := counts[critical] + counts[warning]
 	switch {
 	case reminder:
 		return fmt.Sprintf(" (%d problems)", len(alerts))
-	case problems < 0:
-		return fmt.Sprintf(" (%d new problems)", len(alerts))
-	case problems == 0:
-		return fmt.Sprintf(" (%d resolved)", len(alerts))
+	case problems == len(alerts):
+		return fmt.Sprintf(" (%d new problems)", problems)
 	}
-	return fmt.Sprintf(" (%d new, %d resolved)", problems, len(alerts)-problems)
+	var texts []string
+	add := func(count int, state string) {
+		if count > 0 {
+			texts = append(texts, fmt.Sprint(count, " ", state))
+		}
+	}
+	add(problems, "new")
+	add(counts[acknowledged], "acknowledged")
+	add(counts[ended], "resolved")
+	return " (" + strings.Join(texts, ", ") + ")"
+}
+
+// takenBy returns the line that precedes an acknowledged alert. It returns "" for other alerts.
+func takenBy(alert *rules.Alert, style style) string {
+	if urgencyOf(alert) != acknowledged {
+		return ""
+	}
+	user := safeName(alert.Annotations[rules.AcknowledgedBy])
+	return user + " has taken this" + style.reason(alert.Annotations[rules.AcknowledgedReason], minReason) + "\n"
 }
 
 // headlineOf returns the sentence that names an alert's subject and its state.

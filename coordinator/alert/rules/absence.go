@@ -43,7 +43,7 @@ func (c *Cluster) isLost(p problem) bool {
 		margin = p.wait
 	}
 	series := &c.waits[p.key].Absences
-	if p.covered || c.Firing[p.key] != nil {
+	if p.covered || c.covers(p.key.Name, p.key.Subject) {
 		*series = Absences{}
 		return longAway
 	}
@@ -54,7 +54,7 @@ func (c *Cluster) isLost(p problem) bool {
 		series.Back += lastBreak
 	}
 	series.Away += c.step
-	mostlyAway := series.Away >= p.wait && series.Away >= series.Back+margin
+	mostlyAway := series.Away >= p.wait && series.Away >= series.Back+margin && c.Firing[p.key] == nil
 	return longAway || mostlyAway
 }
 
@@ -82,7 +82,7 @@ func (c *Cluster) judgeAbsences() {
 		key := flappingKey(lost)
 		alert := describeAbsences(key, series, c.Now.Add(-w.Good))
 		// Each leader that dies is away for a moment. LeaderFlapping already reports that.
-		explained := key.Name == CoordinatorFlapping && c.fires(LeaderFlapping, "")
+		explained := key.Name == CoordinatorFlapping && c.covers(LeaderFlapping, "")
 		if explained || c.Firing[key] != nil || c.facts.Resolution(key, alert) != "" {
 			continue
 		}

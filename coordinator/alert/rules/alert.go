@@ -4,10 +4,12 @@
 //
 // checks.go and target.go have the rules about targets, badtime.go the measure that they use, and run.go the rule for the runs of jobs.
 // cluster.go, absence.go, network.go and terms.go have the rules about machines, and drain.go their planned work. workload.go and
-// pods.go have the rules about pods. wait.go has the waits of the rules about machines and pods.
+// pods.go have the rules about pods. wait.go has the waits of the rules about machines and pods. silence.go has what silences change.
 package rules
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"time"
 
@@ -68,6 +70,8 @@ type Key struct {
 
 // Alert is one state of an alert. It is stored as JSON, and never modified after [Evaluation.Fire].
 type Alert struct {
+	// ID is the same in all states of an alert. A later alert with the same labels has another one. [Evaluation.Fire] sets it.
+	ID string `json:"id,omitempty"`
 	// Labels has at least "alertname" and "severity". They are the same in all states of an alert.
 	Labels map[string]string `json:"labels"`
 	// Annotations has the texts. All of them may quote a target, a node or a pod, so a receiver must escape them.
@@ -83,6 +87,8 @@ type Alert struct {
 	//	targets      one line for each target that an alert about several targets still names
 	//	recovered    one line for each target that has left such an alert
 	//	resolution   why the alert has ended, such as "now Up", "paused" or "resolved"
+	//
+	// A message about an acknowledged alert also has the annotations AcknowledgedBy and AcknowledgedReason.
 	Annotations map[string]string `json:"annotations"`
 	StartsAt    time.Time         `json:"startsAt"`
 	// EndsAt is zero while the alert fires.
@@ -95,6 +101,10 @@ type Alert struct {
 	Receivers []string `json:"receivers,omitempty"`
 	// Targets is set in an alert about a group of targets. It has the same targets as the annotation "targets".
 	Targets []verdict.TargetID `json:"targets,omitempty"`
+	// Reasons says for the first of these targets why they are not Up. It is empty in alerts that an older build has stored.
+	Reasons []string `json:"reasons,omitempty"`
+	// Nodes has the nodes that an alert without the label "node" is about. The alert is silenced if each of them is.
+	Nodes []string `json:"nodes,omitempty"`
 	// Node is the node of the alert's only target, if its check has eachNode. In other alerts, the label "node" may be the check's own.
 	Node string `json:"node,omitempty"`
 	// Paused is true while all targets of the alert are in a recurring maintenance window. The alert then gets no reminder.
@@ -112,6 +122,12 @@ func New(name, severity string, since time.Time, title, summary, description str
 		Annotations: map[string]string{"title": title, "summary": summary, "description": description},
 		StartsAt:    since,
 	}
+}
+
+// NewID returns the ID for an alert that begins at a steady time.
+func NewID(key Key, begin time.Time) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %d",
+		key.Name, key.Target.Check, key.Target.URL, key.Target.Node, key.Subject, begin.UnixNano())))
 }
 
 // Firing reports whether the alert has not ended.
@@ -145,6 +161,8 @@ type Evaluation struct {
 	Route func(receivers []string) []string
 	// Unsent reports whether a receiver that is not failing still waits for the latest state of an alert. It may be nil.
 	Unsent func(Key) bool
+	// Silences is nil while there is no silence.
+	Silences Silences
 	// Drained has the nodes whose missing votes are planned. A node that was away during its drain stays in it for a while after the drain:
 	// until an alert names the node, or until it has been back for flapHold. [Cluster.Evaluate] sets it.
 	Drained map[string]bool
@@ -159,6 +177,11 @@ type Evaluation struct {
 // Fire begins an alert, or updates it if it already fires. After an update, the receivers get the new texts. If only Alert.Receivers has
 // changed, only the added receivers get a message.
 func (e *Evaluation) Fire(key Key, alert *Alert) {
+	if old := e.Firing[key]; old != nil && maps.Equal(old.Labels, alert.Labels) {
+		alert.ID = old.ID
+	} else {
+		alert.ID = NewID(key, e.SteadyNow())
+	}
 	e.Firing[key] = alert
 	e.Changed[key] = alert
 }

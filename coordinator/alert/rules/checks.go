@@ -29,8 +29,16 @@ type checkEvaluation struct {
 	table *verdict.Table
 	// named maps each target to the rules of the firing alerts that include it.
 	named map[verdict.TargetID][]*targetRule
-	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires.
+	// withheld has the entries of named whose alerts cover no other; see [Silences.Withholds].
+	withheld map[naming]bool
+	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires, and is not withheld.
 	failingChecks map[spec.ObjectName]bool
+}
+
+// naming is one target in the alert of one rule.
+type naming struct {
+	target verdict.TargetID
+	rule   *targetRule
 }
 
 // Checks begins and ends the alerts about targets, and about suspect nodes (nodes that fail many targets
@@ -40,7 +48,7 @@ func Checks(e *Evaluation, table *verdict.Table) {
 	if table.ClockOffset() != e.ClockOffset {
 		return
 	}
-	c := &checkEvaluation{e, table, map[verdict.TargetID][]*targetRule{}, map[spec.ObjectName]bool{}}
+	c := &checkEvaluation{e, table, map[verdict.TargetID][]*targetRule{}, map[naming]bool{}, map[spec.ObjectName]bool{}}
 	for key, alert := range e.Firing {
 		c.index(key, alert)
 	}
@@ -64,7 +72,7 @@ func MarkNotified(table *verdict.Table, alerts map[Key]*Alert, now time.Time) {
 		if len(alert.Targets) == 0 {
 			state = check.Verdict(strings.TrimPrefix(key.Name, "Check"))
 		}
-		for _, id := range targetsOf(key, alert) {
+		for _, id := range TargetsOf(key, alert) {
 			if alert.Firing() {
 				table.SetNotified(id, state, now)
 			}
@@ -72,7 +80,8 @@ func MarkNotified(table *verdict.Table, alerts map[Key]*Alert, now time.Time) {
 	}
 }
 
-func targetsOf(key Key, alert *Alert) []verdict.TargetID {
+// TargetsOf returns the targets that an alert is about. It is empty for other subjects.
+func TargetsOf(key Key, alert *Alert) []verdict.TargetID {
 	if key.Target.URL != "" {
 		return []verdict.TargetID{key.Target}
 	}
@@ -84,9 +93,11 @@ func (c *checkEvaluation) index(key Key, alert *Alert) {
 	if rule == nil {
 		return
 	}
-	for _, id := range targetsOf(key, alert) {
+	for _, id := range TargetsOf(key, alert) {
 		c.named[id] = append(c.named[id], rule)
-		if key.Name == CheckDown || key.Name == ChecksUnconfirmed {
+		if c.Silences != nil && c.Silences.Withholds(key, alert, id) {
+			c.withheld[naming{id, rule}] = true
+		} else if key.Name == CheckDown || key.Name == ChecksUnconfirmed {
 			c.failingChecks[id.Check] = true
 		}
 	}
@@ -97,10 +108,19 @@ func (c *checkEvaluation) names(target *verdict.Facts, alerts ...string) bool {
 	return slices.ContainsFunc(c.named[target.ID], func(rule *targetRule) bool { return slices.Contains(alerts, rule.name) })
 }
 
+// coveredBy is like names, but it skips the alerts that a silence withholds.
+func (c *checkEvaluation) coveredBy(target *verdict.Facts, alerts ...string) bool {
+	return slices.ContainsFunc(c.named[target.ID], func(rule *targetRule) bool {
+		return slices.Contains(alerts, rule.name) && !c.withheld[naming{target.ID, rule}]
+	})
+}
+
 // groupKey identifies the targets that may share one alert.
 type groupKey struct {
 	rule             *targetRule
 	cause, receivers string
+	// silences keeps silenced targets out of the alerts about other targets.
+	silences string
 }
 
 func (c *checkEvaluation) beginAlerts() {
@@ -121,7 +141,7 @@ func (c *checkEvaluation) beginAlerts() {
 		if decided != begins && decided != awaitsGroup {
 			continue
 		}
-		group := groupKey{rule, groupCauseOf(target), fmt.Sprint(rule.receivers(target))}
+		group := groupKey{rule, groupCauseOf(target), fmt.Sprint(rule.receivers(target)), c.silencesOf(rule, target)}
 		groups[group] = append(groups[group], target)
 		if decided == begins {
 			due[group] = true
@@ -147,7 +167,7 @@ func (c *checkEvaluation) beginAlerts() {
 // node for months, and would otherwise go Down without a warning about its certificate.
 func (c *checkEvaluation) beginHiddenCertificate(target *verdict.Facts) {
 	isHidden := hasFailuresWarning(target) && !target.ExpiringCertificate.IsZero()
-	isNamed := slices.Contains(c.named[target.ID], certificateRule) || c.names(target, certificateRule.replacedBy...)
+	isNamed := slices.Contains(c.named[target.ID], certificateRule) || c.coveredBy(target, certificateRule.replacedBy...)
 	if !isHidden || isNamed {
 		return
 	}
@@ -174,14 +194,12 @@ func groupCauseOf(target *verdict.Facts) string {
 func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 	rule := group.rule
 	alert := c.describe(rule, targets)
-	alert.Labels = labelsOf(rule, targets[0])
+	alert.Labels = labelsOf(rule, targets[0].ID, targets[0].Check)
 	for _, target := range targets[1:] {
-		own := labelsOf(rule, target)
+		own := labelsOf(rule, target.ID, target.Check)
 		maps.DeleteFunc(alert.Labels, func(name, value string) bool { return own[name] != value })
 	}
-	if rule.severity == Warning || alert.Labels["severity"] == "" {
-		alert.Labels["severity"] = rule.severity
-	}
+	alert.Labels["severity"] = cmp.Or(alert.Labels["severity"], rule.severity)
 	key := Key{Name: rule.name, Target: targets[0].ID, Subject: rule.cause}
 	if rule.cause != "" {
 		alert.Labels["cause"] = rule.cause
@@ -198,14 +216,14 @@ func (c *checkEvaluation) begin(group groupKey, targets []*verdict.Facts) {
 }
 
 // updateAlert updates a firing alert about targets. It ends the alert if all targets have recovered. Otherwise it removes the recovered
-// targets, or applies a change of the receivers, of Alert.Paused or of the annotation last_hop (the last router that answers on the path
-// to the target).
+// targets, or applies a higher severity, or a change of the receivers, of Alert.Paused or of the annotation last_hop (the last router
+// that answers on the path to the target).
 func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	var remaining []*verdict.Facts
 	var recovered []string
 	last := ending{resolution: "resolved", since: c.Now}
 	due, longOverdue := false, false
-	for _, id := range targetsOf(key, alert) {
+	for _, id := range TargetsOf(key, alert) {
 		target := c.table.Facts(id)
 		end := c.decideEnd(rule, target)
 		if end.resolution == "" {
@@ -222,6 +240,7 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 	}
 	stillBad := func(target *verdict.Facts) bool { return rule.continues(target.State) }
 	paused := c.allInRecurringWindows(remaining)
+	raised := rule.raisedSeverity(alert, remaining)
 	switch receivers := rule.receivers(remaining...); {
 	case len(remaining) == 0:
 		c.End(key, last.resolution, last.since)
@@ -230,6 +249,13 @@ func (c *checkEvaluation) updateAlert(rule *targetRule, key Key, alert *Alert) {
 		next.Labels, next.StartsAt = alert.Labels, alert.StartsAt
 		next.Annotations["recovered"] = strings.TrimSpace(strings.Join(recovered, "\n") + "\n" + alert.Annotations["recovered"])
 		c.Fire(key, next)
+	case raised != "":
+		// Receivers route by the severity, and an acknowledgement must end. So a new alert replaces this one.
+		next := *alert
+		next.Labels = maps.Clone(alert.Labels)
+		next.Labels["severity"] = raised
+		next.Receivers = receivers
+		c.Fire(key, &next)
 	case !slices.Equal(receivers, alert.Receivers) || paused != alert.Paused:
 		next := *alert
 		next.Receivers = receivers
@@ -282,48 +308,70 @@ func explain(target *verdict.Facts) string {
 // a label. It can change during an outage, and receivers would take a changed label for a second alert.
 func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *Alert {
 	first := targets[0]
-	id := first.ID
-	subject := check.TargetName(id.Check.Name, id.Node)
-	summary := fmt.Sprintf("%s is %s (check/%s)", id.Name(), rule.adjective, id.Check.Name)
-	description := explain(first)
-	page := pageOf(id)
-	if past := measure(first, rule.begins, c.Now); rule.begins(first.State) && past.flapping() {
-		description += " (flapping: " + past.describeFlapping() + ")"
-	}
-	if len(targets) > 1 {
-		subject = fmt.Sprint(len(targets), " targets")
-		summary = subject + " are " + rule.adjective
-		description = "For example check/" + id.Check.Name + ": " + description
-		page = "/checks"
+	var ids []verdict.TargetID
+	var reasons []string
+	for i, target := range targets {
+		ids = append(ids, target.ID)
+		if i < explainedTargets {
+			reasons = append(reasons, explain(target))
+		}
 	}
 	since := c.Now
 	if rule.begins(first.State) {
 		since = first.State.Time
 	}
-	alert := New(rule.name, rule.severity, since, rule.title+": "+subject, summary, description)
-	alert.Page = page
+	alert := New(rule.name, rule.severity, since, "", "", "")
+	rule.nameTargets(alert, ids, reasons)
+	if past := measure(first, rule.begins, c.Now); rule.begins(first.State) && past.flapping() {
+		alert.Annotations["description"] += " (flapping: " + past.describeFlapping() + ")"
+	}
 	alert.Receivers = rule.receivers(targets...)
-	if !rule.grouped {
-		alert.Annotations["reason"] = string(first.State.Reason)
-		alert.Node = id.Node
-		if first.Check.Spec.Probe.Push == nil && id.Node == "" {
-			alert.Annotations["votes"] = describeVotes(first)
-		}
-		if first.LastHop != "" {
-			alert.Annotations[LastHop] = first.LastHop
-		}
+	if rule.grouped {
 		return alert
 	}
+	alert.Annotations["reason"] = string(first.State.Reason)
+	alert.Node = first.ID.Node
+	if first.Check.Spec.Probe.Push == nil && first.ID.Node == "" {
+		alert.Annotations["votes"] = describeVotes(first)
+	}
+	if first.LastHop != "" {
+		alert.Annotations[LastHop] = first.LastHop
+	}
+	return alert
+}
+
+// nameTargets sets the texts and the page of an alert for one or more targets. reasons explains the first of them, and may be empty.
+func (r *targetRule) nameTargets(alert *Alert, ids []verdict.TargetID, reasons []string) {
+	id := ids[0]
+	subject := check.TargetName(id.Check.Name, id.Node)
+	summary := fmt.Sprintf("%s is %s (check/%s)", id.Name(), r.adjective, id.Check.Name)
+	alert.Page = pageOf(id)
+	example := ""
+	if len(ids) > 1 {
+		subject = fmt.Sprint(len(ids), " targets")
+		summary = subject + " are " + r.adjective
+		example = "For example check/" + id.Check.Name + ": "
+		alert.Page = "/checks"
+	}
+	alert.Annotations["title"] = r.title + ": " + subject
+	alert.Annotations["summary"] = summary
+	alert.Annotations["description"] = ""
+	if len(reasons) > 0 {
+		alert.Annotations["description"] = example + reasons[0]
+	}
+	if !r.grouped {
+		return
+	}
 	var lines []string
-	for i, target := range targets {
-		alert.Targets = append(alert.Targets, target.ID)
-		lines = append(lines, label(target.ID))
-		if i < explainedTargets && explain(target) != explain(first) {
-			lines[i] += ": " + explain(target)
+	for i, id := range ids {
+		lines = append(lines, label(id))
+		if i < len(reasons) && reasons[i] != reasons[0] {
+			lines[i] += ": " + reasons[i]
 		}
 	}
+	alert.Targets = ids
+	alert.Reasons = reasons
 	alert.Annotations["targets"] = strings.Join(lines, "\n")
-	return alert
 }
 
 // pageOf returns Alert.Page for an alert about one target.
@@ -346,21 +394,51 @@ func describeVotes(target *verdict.Facts) string {
 	return text
 }
 
-func labelsOf(rule *targetRule, target *verdict.Facts) map[string]string {
-	labels := target.Check.RoutingLabels()
+// labelsOf returns the labels that a target gives to a rule's alert.
+func labelsOf(rule *targetRule, id verdict.TargetID, of *check.Check) map[string]string {
+	labels := of.RoutingLabels()
 	labels["alertname"] = rule.name
-	labels["namespace"] = target.ID.Check.Namespace
-	labels["check"] = target.ID.Check.Name
-	labels["instance"] = target.ID.URL
-	if target.ID.Node == "" {
+	labels["namespace"] = id.Check.Namespace
+	labels["check"] = id.Check.Name
+	labels["instance"] = id.URL
+	if rule.severity == Warning || labels["severity"] == "" {
+		labels["severity"] = rule.severity
+	}
+	if id.Node == "" {
 		return labels
 	}
 	// The check may have its own label "node". That label gets the same name as in the metrics.
 	if own := labels["node"]; own != "" {
 		labels["exported_node"] = own
 	}
-	labels["node"] = target.ID.Node
+	labels["node"] = id.Node
 	return labels
+}
+
+// mildSeverities has the severities that are not critical, lowest first.
+var mildSeverities = []string{"none", "info", Warning}
+
+// severityRank orders severities. Each value that a check may set is critical, unless it is one of mildSeverities.
+func severityRank(severity string) int {
+	if i := slices.Index(mildSeverities, severity); i >= 0 {
+		return i
+	}
+	return len(mildSeverities)
+}
+
+// raisedSeverity returns the highest severity that the targets' checks now set, if it is higher than the alert's. Otherwise it returns "".
+func (r *targetRule) raisedSeverity(alert *Alert, targets []*verdict.Facts) (raised string) {
+	if r.severity == Warning {
+		return ""
+	}
+	rank := severityRank(alert.Labels["severity"])
+	for _, target := range targets {
+		if own := cmp.Or(target.Check.Labels["severity"], r.severity); severityRank(own) > rank {
+			raised = own
+			rank = severityRank(own)
+		}
+	}
+	return raised
 }
 
 // updateSuspects keeps one alert firing for each suspect node, which is a node that fails many targets that other nodes reach. These alerts

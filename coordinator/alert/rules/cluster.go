@@ -192,22 +192,27 @@ func (e *Evaluation) reportsNode(name string) bool {
 	return e.Firing[keyOf(NodeLost, name)] != nil || e.Firing[keyOf(NodePartitioned, name)] != nil
 }
 
+// coversNode is like reportsNode, but it skips the alerts that a silence withholds.
+func (e *Evaluation) coversNode(name string) bool {
+	return e.covers(NodeLost, name) || e.covers(NodePartitioned, name)
+}
+
 // explainsPodsOn reports whether the pods on a node need no alert of their own, because the node is the cause. That is so while an alert
 // says that the node is not Ready. It is also so while a drained or flapping node is away.
 func (c *Cluster) explainsPodsOn(node string) bool {
 	if c.facts.Nodes[node] == nil {
-		return c.reportsNode(node)
+		return c.coversNode(node)
 	}
 	// A series of absences counts before its alert begins, because it either stays short or leads to such an alert.
 	w := c.waits[keyOf(NodeLost, node)]
-	awayAgain := w != nil && w.Absences.Count > 1
-	return awayAgain || c.fires(NodeFlapping, node) || c.facts.Drains.hasNode(node) || c.reportsNode(node)
+	awayAgain := w != nil && w.Absences.Count > 1 && !c.withholds(NodeLost, node) && !c.withholds(NodeFlapping, node)
+	return awayAgain || c.covers(NodeFlapping, node) || c.facts.Drains.hasNode(node) || c.coversNode(node)
 }
 
 // lossIsCovered reports whether the alert NodeLost is unnecessary for a node that is not Ready. That is the case if a user
 // has drained the node, or if the node gets the alert NodePartitioned instead.
 func (c *Cluster) lossIsCovered(name string) bool {
-	return c.facts.Drains.hasNode(name) || c.isPartitioned(name)
+	return c.facts.Drains.hasNode(name) || c.partitionCovers(name)
 }
 
 // explainPods returns a sentence for each of the first maxNamedPods pods, such as "Pod web waits: …". explained is false while the cause
@@ -281,7 +286,7 @@ func (c *Cluster) judgeControl() {
 	if key := keyOf(StoreAlmostFull, "/writes"); f.StoreError != nil && c.due(problem{key: key, wait: clusterWait}) {
 		c.begin(key, Critical, "Store is read-only", "The store accepts no writes", f.StoreError.Error())
 	}
-	space := problem{key: keyOf(StoreAlmostFull, ""), wait: effectWait, covered: c.fires(StoreAlmostFull, "/writes")}
+	space := problem{key: keyOf(StoreAlmostFull, ""), wait: effectWait, covered: c.covers(StoreAlmostFull, "/writes")}
 	if f.StoreShare > fullShare && c.due(space) {
 		c.begin(space.key, Warning, "Store almost full", "The store is almost full",
 			fmt.Sprintf("It uses %.0f%% of its quota. Delete objects that you don't need.", 100*f.StoreShare))
@@ -306,18 +311,25 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 	}
 	if coordinator.Absence != "" {
 		w := c.waits[keyOf(CoordinatorUnreachable, name)]
-		named := w != nil && c.fires(NodeLost, w.NamedBy)
+		named := w != nil && c.covers(NodeLost, w.NamedBy)
+		var lostWithIt []string
 		for nodeName, node := range c.facts.Nodes {
-			willBeNamed := coordinator.runsAt(node.Host) && !c.lossIsCovered(nodeName) && !c.fires(NodeLost, nodeName)
+			if !coordinator.runsAt(node.Host) {
+				continue
+			}
+			lostWithIt = append(lostWithIt, nodeName)
+			willBeNamed := !c.lossIsCovered(nodeName) && !c.fires(NodeLost, nodeName)
 			named = named || willBeNamed
 		}
 		if key := keyOf(CoordinatorUnreachable, name); c.isLost(problem{key: key, wait: effectWait, covered: named || drained}) {
 			summary := "Coordinator " + name + " is unreachable"
-			c.beginLoss(key, summary, summary, coordinator.Absence+". "+c.quorumText()).Labels["coordinator"] = name
+			alert := c.beginLoss(key, summary, summary, coordinator.Absence+". "+c.quorumText())
+			alert.Labels["coordinator"] = name
+			alert.Nodes = lostWithIt
 		}
 	}
 	if coordinator.DiskFull {
-		report(StoreAlmostFull, c.fires(StoreAlmostFull, "/writes"), Critical, "has a full disk", "Free some space for its data directory.")
+		report(StoreAlmostFull, c.covers(StoreAlmostFull, "/writes"), Critical, "has a full disk", "Free some space for its data directory.")
 	}
 	if c.expires(coordinator.Expiry, coordinatorNotice) {
 		report(CertificateExpiring, coordinator.Expiry.Equal(c.facts.CAExpiry), Warning, "has not renewed its certificate",

@@ -34,13 +34,27 @@ func (c *Cluster) isPartitioned(name string) bool {
 	return hasVerdict || c.fires(NodePartitioned, name)
 }
 
+// partitionCovers reports whether NodePartitioned takes the place of the other alerts about a node's network.
+func (c *Cluster) partitionCovers(name string) bool {
+	return c.isPartitioned(name) && !c.withholds(NodePartitioned, name)
+}
+
 // judgePartition is the rule for NodePartitioned. It is called for each node that is not Ready. Once the alert fires, it continues until
 // the node is Ready again, even if the verdict changes in between.
 func (c *Cluster) judgePartition(name string, node *Node) {
 	key := keyOf(NodePartitioned, name)
-	if !c.isPartitioned(name) || !c.due(problem{key: key, wait: partitionWait, covered: c.facts.Drains.hasNode(name)}) {
-		return
+	if c.isPartitioned(name) && c.due(problem{key: key, wait: partitionWait, covered: c.facts.Drains.hasNode(name)}) {
+		c.beginPartition(key, name, node)
 	}
+	replacesLoss := c.Changed[key] != nil || c.fires(NodeLost, name)
+	if replacesLoss && c.covers(NodePartitioned, name) {
+		lost := keyOf(NodeLost, name)
+		c.End(lost, "now partitioned", c.Now)
+		delete(c.waits, lost)
+	}
+}
+
+func (c *Cluster) beginPartition(key Key, name string, node *Node) {
 	sentences, explained := c.explainPods(node.Staying, "stays")
 	if !explained {
 		return
@@ -53,10 +67,6 @@ func (c *Cluster) judgePartition(name string, node *Node) {
 	alert := c.begin(key, Critical, "Node partitioned: "+name, summary, strings.Join(sentences, ". "))
 	alert.Page = "/node?name=" + name
 	alert.Labels["node"] = name
-
-	lost := keyOf(NodeLost, name)
-	c.End(lost, "now partitioned", c.Now)
-	delete(c.waits, lost)
 }
 
 func (c *Cluster) judgeSplit() {
@@ -72,14 +82,15 @@ func (c *Cluster) judgeSplit() {
 func (c *Cluster) withoutPartitioned(nodes []BlockedNode) []BlockedNode {
 	// The alert about a split of the cluster into groups may fire while the groups are unknown, because a new leader needs some seconds
 	// to find them again. Any node could then be part of the split, so remove all nodes.
-	if c.facts.SplitGroups == "" && c.Firing[SplitKey] != nil {
+	if c.facts.SplitGroups == "" && c.covers(SplitKey.Name, SplitKey.Subject) {
 		return nil
 	}
 	inSplit := map[string]bool{}
+	splitCovers := !c.withholds(SplitKey.Name, SplitKey.Subject)
 	for _, name := range c.facts.SplitNodes {
-		inSplit[name] = true
+		inSplit[name] = splitCovers
 	}
-	return slices.DeleteFunc(slices.Clone(nodes), func(n BlockedNode) bool { return inSplit[n.Name] || c.isPartitioned(n.Name) })
+	return slices.DeleteFunc(slices.Clone(nodes), func(n BlockedNode) bool { return inSplit[n.Name] || c.partitionCovers(n.Name) })
 }
 
 // judgeBlocked is the rule for NodeNetworkBlocked. All given nodes are blocked for the same
@@ -94,19 +105,22 @@ func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	if !anyReady {
 		return
 	}
-	summary, description := describeBlocked(nodes)
+	nodes = c.withoutSilenced(cause, nodes)
+	summary, description, named := describeBlocked(nodes)
 	if due {
 		alert := c.begin(key, Warning, "Network blocked", summary, description)
 		alert.Page = "/nodes"
 		alert.Labels["paths"] = cause
+		alert.Nodes = named
 		return
 	}
 	alert := c.Firing[key]
 	if alert == nil {
 		return
 	}
-	if alert.Annotations["summary"] != summary || alert.Annotations["description"] != description {
+	if alert.Annotations["summary"] != summary || alert.Annotations["description"] != description || !slices.Equal(alert.Nodes, named) {
 		next := *alert
+		next.Nodes = named
 		next.Annotations = maps.Clone(alert.Annotations)
 		next.Annotations["summary"] = summary
 		next.Annotations["description"] = description
@@ -114,20 +128,34 @@ func (c *Cluster) judgeBlocked(cause string, nodes []BlockedNode) {
 	}
 }
 
-// describeBlocked returns the texts of NodeNetworkBlocked. The description has the message of the first node. It also names that node,
-// because the others may use different ports.
-func describeBlocked(nodes []BlockedNode) (summary, description string) {
-	first := nodes[0]
-	if len(nodes) == 1 {
-		return "The network is blocked for node " + first.Name, first.Message
+// withoutSilenced returns the nodes that NodeNetworkBlocked names. If all nodes are silenced, it returns all: the alert is then silenced.
+func (c *Cluster) withoutSilenced(cause string, nodes []BlockedNode) []BlockedNode {
+	if c.Silences == nil {
+		return nodes
 	}
-	var names []string
+	others := slices.DeleteFunc(slices.Clone(nodes), func(n BlockedNode) bool {
+		labels := map[string]string{"alertname": NodeNetworkBlocked, "severity": Warning, "paths": cause, "node": n.Name}
+		return len(c.Silences.Matching(labels)) > 0
+	})
+	if len(others) == 0 {
+		return nodes
+	}
+	return others
+}
+
+// describeBlocked returns the texts of NodeNetworkBlocked, and the nodes that they name. The description has the message of the first
+// node. It also names that node, because the others may use different ports.
+func describeBlocked(nodes []BlockedNode) (summary, description string, names []string) {
 	for _, node := range nodes[:min(len(nodes), maxNamedNodes)] {
 		names = append(names, node.Name)
+	}
+	first := nodes[0]
+	if len(nodes) == 1 {
+		return "The network is blocked for node " + first.Name, first.Message, names
 	}
 	summary = "The network is blocked for the nodes " + strings.Join(names, ", ")
 	if more := len(nodes) - len(names); more > 0 {
 		summary += fmt.Sprintf(" and %d more", more)
 	}
-	return summary, "On " + first.Name + ": " + first.Message
+	return summary, "On " + first.Name + ": " + first.Message, names
 }

@@ -34,9 +34,9 @@ type Rollout struct {
 
 // reportsCause reports whether a firing alert already names the reason why a pod is not ready.
 func (c *Cluster) reportsCause(subject string, p Pod) bool {
-	crashes := p.Restarted && c.fires(PodCrashLooping, subject)
-	waits := p.Waits && c.fires(FailoverWaiting, subject)
-	blocked := p.BlockedByProbe && c.fires(ProbeErrored, subject)
+	crashes := p.Restarted && c.covers(PodCrashLooping, subject)
+	waits := p.Waits && c.covers(FailoverWaiting, subject)
+	blocked := p.BlockedByProbe && c.covers(ProbeErrored, subject)
 	return crashes || waits || blocked || c.explainsPodsOn(p.Node)
 }
 
@@ -46,7 +46,7 @@ func (c *Cluster) warnsAboutPod(subject string, w *Workload, hasProblem func(Pod
 	for _, name := range []string{DaemonSetPodNotReady, RolloutStuck} {
 		alert := c.Firing[keyOf(name, subject)]
 		isNamed := func(p Pod) bool { return p.Name.Name == alert.Labels["pod"] && hasProblem(p) }
-		if alert != nil && slices.ContainsFunc(w.Pods, isNamed) {
+		if c.covers(name, subject) && slices.ContainsFunc(w.Pods, isNamed) {
 			return true
 		}
 	}
@@ -59,11 +59,11 @@ func (c *Cluster) judgeProbes(subject string, w *Workload) {
 		return
 	}
 	isBlocked := func(p Pod) bool { return p.BlockedByProbe }
-	blockedAreReported := c.fires(WorkloadUnavailable, subject) || c.warnsAboutPod(subject, w, isBlocked)
+	blockedAreReported := c.covers(WorkloadUnavailable, subject) || c.warnsAboutPod(subject, w, isBlocked)
 	var cause *Pod
 	for i, p := range w.ErroredPods {
 		// A probe also can't run if its container crashes during the attempt.
-		crashes := p.Restarted && c.fires(PodCrashLooping, subject)
+		crashes := p.Restarted && c.covers(PodCrashLooping, subject)
 		reported := p.BlockedByProbe && blockedAreReported
 		if p.NodeIsAway || crashes || reported {
 			continue
@@ -119,7 +119,8 @@ func (c *Cluster) judgeDaemonPods(subject string, w *Workload) {
 	node := overdue[0]
 	nodeWait := c.waits[nodeKey(node)]
 	// A DaemonSet without any ready pod gets WorkloadUnavailable, which has the same wait.
-	unavailable := w.Unavailable || c.fires(WorkloadUnavailable, subject)
+	getsOutage := w.Unavailable && !c.withholds(WorkloadUnavailable, subject)
+	unavailable := getsOutage || c.covers(WorkloadUnavailable, subject)
 	rolloutIsReported := c.warnsAboutPod(subject, w, func(p Pod) bool { return p.Node == node })
 	if !c.due(problem{key: key, hold: nodeWait.Hold, covered: unavailable || rolloutIsReported, version: w.Version}) {
 		return
@@ -159,7 +160,7 @@ func (c *Cluster) judgeRollout(subject string, w *Workload) {
 		}
 	}
 	podsAreReported := len(w.Pods) > 0 && cause == nil
-	covered := podsAreReported || c.fires(WorkloadUnavailable, subject) || c.fires(DaemonSetPodNotReady, subject)
+	covered := podsAreReported || c.covers(WorkloadUnavailable, subject) || c.covers(DaemonSetPodNotReady, subject)
 	due := c.due(problem{key: key, wait: cmp.Or(r.Deadline, deadlineWait), covered: covered, version: r.Revision})
 	c.waits[key].Updated = max(c.waits[key].Updated, r.Updated)
 	if !due {

@@ -170,7 +170,10 @@ func (c *checkEvaluation) ownNodeIsAway(target *verdict.Facts) bool {
 	if target.ID.Node == "" {
 		return false
 	}
-	return c.allNodesLost(target) || c.Now.Sub(target.NodeAway) < verdict.Grace+unknownRule.groupWait(target)
+	if c.allNodesLost(target) {
+		return c.coversNode(target.ID.Node)
+	}
+	return c.Now.Sub(target.NodeAway) < verdict.Grace+unknownRule.groupWait(target)
 }
 
 // decideStart decides whether a rule's alert about a target begins now.
@@ -183,7 +186,7 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 	switch {
 	case isMuted(target.Check, c.Now):
 		return muted
-	case slices.Contains(c.named[target.ID], rule) || c.names(target, rule.replacedBy...):
+	case slices.Contains(c.named[target.ID], rule) || c.coveredBy(target, rule.replacedBy...):
 		return alreadyNamed
 	case slices.ContainsFunc(mayCover, func(dependency *check.Check) bool { return c.failingChecks[dependency.Key()] }):
 		return covered
@@ -263,14 +266,14 @@ func (c *checkEvaluation) lasted(rule *targetRule, target *verdict.Facts, extra 
 	own := measure(target, rule.begins, until)
 	// A flaky target fails some of its attempts, so it has short outages by chance. The alert CheckWarning already reports that. So CheckDown
 	// begins only if the target is Down for at least half of the time.
-	if rule.name == CheckDown && isFlaky(target) && c.names(target, CheckWarning) {
+	if rule.name == CheckDown && isFlaky(target) && c.coveredBy(target, CheckWarning) {
 		return own.mostlyBad(wait + extra)
 	}
 	if own.due(wait, extra) {
 		return true
 	}
 	longUnwell := false
-	if len(c.named[target.ID]) == 0 {
+	if !c.coveredBy(target, CheckDown, ChecksUnconfirmed, CheckWarning, ChecksUnknown) {
 		if rule != unknownRule && measure(target, isFailingOrWarning, until).oftenBad(extra) {
 			return true
 		}
@@ -316,7 +319,7 @@ func (c *checkEvaluation) decideEnd(rule *targetRule, target *verdict.Facts) end
 		return ending{resolution: "no longer checked", since: c.Now}
 	case isMuted(target.Check, c.Now) && !inRecurringWindow(target.Check, c.Now):
 		return ending{resolution: "paused", since: c.Now}
-	case c.names(target, rule.replacedBy...):
+	case c.coveredBy(target, rule.replacedBy...):
 		return ending{resolution: resolutionFor(target.State.Verdict), since: c.Now}
 	case rule == certificateRule && isRenewedBehindFailures(target):
 		return ending{resolution: "resolved", since: c.Now}

@@ -81,7 +81,7 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	if !w.MissedSince.IsZero() && c.Now.Sub(w.MissedSince) > maxRunDelay-catchUpWait {
 		report(CronJobMissed, problem{wait: catchUpWait}, "has missed a run", func(p Pod) bool { return w.Waiting == "" && !p.Failed })
 	}
-	reported := c.fires(WorkloadUnavailable, subject) || c.fires(JobFailed, subject)
+	reported := c.covers(WorkloadUnavailable, subject) || c.covers(JobFailed, subject)
 
 	backsOff := func(p Pod) bool { return p.BacksOff }
 	if i := slices.IndexFunc(w.Pods, backsOff); i >= 0 {
@@ -105,7 +105,7 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	// The alert WorkloadUnavailable is left out if another alert already reports the cause, but only if that alert is critical. A warning
 	// about some pods must not hide the loss of all pods.
 	critical := func(name string) bool {
-		return c.fires(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
+		return c.covers(name, subject) && c.Firing[keyOf(name, subject)].Labels["severity"] == Critical
 	}
 	unreported := func(p Pod) bool {
 		loops := p.Restarted && critical(PodCrashLooping)
@@ -116,7 +116,7 @@ func (c *Cluster) judgeWorkload(subject string, w *Workload) {
 	allMuted := w.HasMutedPod && len(w.Pods) == 0
 	if w.Unavailable && !allMuted {
 		allReported := len(w.Pods) > 0 && !slices.ContainsFunc(w.Pods, unreported)
-		covered := allReported || c.fires(JobFailed, subject) || critical(RolloutStuck)
+		covered := allReported || c.covers(JobFailed, subject) || critical(RolloutStuck)
 		report(WorkloadUnavailable, problem{wait: unavailableWait, covered: covered}, "has no ready pod", unreported)
 	}
 }

@@ -1,0 +1,347 @@
+package alert
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/alert/rules"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/silence"
+	"github.com/musterhq/muster/internal/wake"
+)
+
+// This file finds the silences that match each alert, and deletes those that are over. withhold.go applies them to the deliveries.
+
+// clockMargin is how far the end of a silence may lie beyond its limit before it is moved back. Two leaders' clocks differ a little.
+const clockMargin = time.Minute
+
+// silences is the set of silences at one time. It is never modified.
+type silences struct {
+	// plain is sorted by name. acknowledgements has the other silences, by the ID of their alert.
+	plain            []compiledSilence
+	acknowledgements map[string]*silence.Silence
+	// stored and checks are the parts of the store from which the set and its matches follow. firstEnd is when a silence ends next.
+	stored, checks *store.View
+	firstEnd       time.Time
+}
+
+type compiledSilence struct {
+	*silence.Silence
+	filter silence.Filter
+}
+
+// readSilences returns the silences that have not ended at a wall time, or nil if there is none. It reuses the filters of old.
+func readSilences(view *store.View, now time.Time, old *silences) *silences {
+	filters := map[*silence.Silence]silence.Filter{}
+	if old != nil {
+		for _, s := range old.plain {
+			filters[s.Silence] = s.filter
+		}
+	}
+	set := &silences{acknowledgements: map[string]*silence.Silence{}, stored: view.Only(store.Silences), checks: view.Only(store.Checks)}
+	for s := range store.AllOf[*silence.Silence](view, store.Silences) {
+		if !now.Before(s.Spec.EndTime) {
+			continue
+		}
+		if set.firstEnd.IsZero() || s.Spec.EndTime.Before(set.firstEnd) {
+			set.firstEnd = s.Spec.EndTime
+		}
+		if s.Spec.Acknowledgement != nil {
+			set.acknowledgements[s.Spec.Acknowledgement.AlertID] = s
+			continue
+		}
+		filter := filters[s]
+		if filter == nil {
+			filter, _ = silence.Compile(s.Spec.Matchers) // the API has validated them
+		}
+		if len(filter) > 0 {
+			set.plain = append(set.plain, compiledSilence{s, filter})
+		}
+	}
+	if set.firstEnd.IsZero() {
+		return nil
+	}
+	slices.SortFunc(set.plain, func(a, b compiledSilence) int { return cmp.Compare(a.Name, b.Name) })
+	return set
+}
+
+// isCurrent reports whether readSilences would return a set with the same matches. The set may be nil.
+func (s *silences) isCurrent(view *store.View, now time.Time) bool {
+	if s == nil {
+		return view.Len(store.Silences) == 0
+	}
+	for range view.Since(s.stored, store.Silences) {
+		return false
+	}
+	if len(s.plain) > 0 {
+		for range view.Since(s.checks, store.Checks) {
+			return false
+		}
+	}
+	return now.Before(s.firstEnd)
+}
+
+// subject is a part of an alert that silences match on its own: a target, a node, or the whole alert.
+type subject struct {
+	labels map[string]string
+	// target is set only in an alert about a group of targets. deleted is true if the subject is a target whose check is gone.
+	target  verdict.TargetID
+	deleted bool
+}
+
+// subjectsOf returns the subjects of an alert. There is at least one.
+func subjectsOf(key rules.Key, alert *rules.Alert, checks *store.View) (subjects []subject) {
+	for _, id := range rules.TargetsOf(key, alert) {
+		of, _, found := store.Get[*check.Check](checks, store.Key{Family: store.Checks, Namespace: id.Check.Namespace, Name: id.Check.Name})
+		s := subject{labels: rules.LabelsAlone(key, alert, id, cmp.Or(of, &check.Check{})), deleted: !found}
+		if len(alert.Targets) > 0 {
+			s.target = id
+		}
+		subjects = append(subjects, s)
+	}
+	for _, node := range alert.Nodes {
+		labels := maps.Clone(alert.Labels)
+		labels["node"] = node
+		subjects = append(subjects, subject{labels: labels})
+	}
+	if len(subjects) == 0 {
+		return []subject{{labels: alert.Labels}}
+	}
+	return subjects
+}
+
+// match is the result of matching a set of silences with one state of an alert. It is never modified.
+type match struct {
+	silenced
+	set *silences
+	// silences is Status.Silences. targets has the elements of silenced.Targets.
+	silences []*silence.Silence
+	targets  map[verdict.TargetID]bool
+}
+
+// noMatch is the match of all alerts while there is no silence.
+var noMatch = &match{}
+
+// match returns what the silences do to an alert. The set may be nil. before is what they have done to its earlier states.
+func (s *silences) match(key rules.Key, alert *rules.Alert, before silenced) *match {
+	if s == nil || !silence.CanSilence(key.Name) {
+		return noMatch
+	}
+	m := &match{set: s}
+	if len(s.plain) > 0 {
+		s.matchPlain(m, subjectsOf(key, alert, s.checks), before)
+	}
+	if taken := s.acknowledgements[alert.ID]; taken != nil {
+		m.All = true
+		m.Taken = acknowledgement{UID: taken.UID, User: taken.Spec.CreatedBy, Reason: taken.Spec.Reason}
+		m.silences = slices.Insert(m.silences, 0, taken)
+	}
+	return m
+}
+
+func (s *silences) matchPlain(m *match, subjects []subject, before silenced) {
+	m.All = true
+	used := make([]bool, len(s.plain))
+	for _, subject := range subjects {
+		// A deleted check has no labels to match. Its targets stay silenced for the moment until their alert ends.
+		matched := subject.deleted && before.includes(subject.target)
+		for i, candidate := range s.plain {
+			if candidate.filter.Matches(subject.labels) {
+				matched = true
+				used[i] = true
+			}
+		}
+		m.All = m.All && matched
+		if matched && subject.target.URL != "" {
+			m.Targets = append(m.Targets, subject.target)
+		}
+	}
+	m.targets = setOf(m.Targets)
+	for i, candidate := range s.plain {
+		if used[i] {
+			m.silences = append(m.silences, candidate.Silence)
+		}
+	}
+}
+
+// matchLocked returns what the current silences do to a record's alert.
+func (a *Alerter) matchLocked(r *record) *match {
+	if r.match == nil || r.match.set != a.silences {
+		r.match = a.silences.match(r.Key, r.Alert, r.Silenced)
+	}
+	return r.match
+}
+
+// followSilencesLocked reads the silences again if they have changed. A new silence stops messages at once. The end of a silence takes
+// effect only in settleSilencesLocked, because the rules must first end the alerts that a withheld one replaces.
+func (a *Alerter) followSilencesLocked() {
+	if a.deps.Cache == nil {
+		return
+	}
+	view, now := a.deps.Cache.View(), a.deps.Clock.Read()
+	if a.silences.isCurrent(view, now.Wall) {
+		return
+	}
+	a.silences = readSilences(view, now.Wall, a.silences)
+	a.unsettled = true
+	a.counts = nil
+	for _, r := range a.records {
+		if m := a.matchLocked(r); !r.losesSilence(m) {
+			a.applyLocked(r, m)
+		}
+	}
+}
+
+// settleSilencesLocked applies the silences after a run of the rules.
+func (a *Alerter) settleSilencesLocked(e *rules.Evaluation, first bool) {
+	if len(e.Changed) > 0 {
+		a.counts = nil
+	}
+	if first || a.unsettled {
+		a.unsettled = false
+		for _, r := range a.records {
+			a.applyLocked(r, a.matchLocked(r))
+		}
+		return
+	}
+	for key := range e.Changed {
+		if r := a.records[key]; r != nil {
+			a.applyLocked(r, a.matchLocked(r))
+		}
+	}
+}
+
+// ruleSilences implements rules.Silences for one evaluation.
+type ruleSilences struct {
+	alerter *Alerter
+	set     *silences
+	// begun caches the matches of the alerts that have no record yet.
+	begun map[*rules.Alert]*match
+}
+
+// silencesForRules returns the value of rules.Evaluation.Silences.
+func (a *Alerter) silencesForRules() rules.Silences {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.followSilencesLocked()
+	if a.silences == nil {
+		return nil
+	}
+	return &ruleSilences{a, a.silences, map[*rules.Alert]*match{}}
+}
+
+// Matching implements rules.Silences.
+func (s *ruleSilences) Matching(labels map[string]string) (names []string) {
+	for _, candidate := range s.set.plain {
+		if candidate.filter.Matches(labels) {
+			names = append(names, candidate.Name)
+		}
+	}
+	return names
+}
+
+// Withholds implements rules.Silences. An acknowledged alert is never withheld, because a person knows it.
+func (s *ruleSilences) Withholds(key rules.Key, alert *rules.Alert, target verdict.TargetID) bool {
+	a := s.alerter
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r := a.records[key]
+	if r == nil || r.Alert.ID != alert.ID {
+		if s.begun[alert] == nil {
+			s.begun[alert] = s.set.match(key, alert, silenced{})
+		}
+		return s.begun[alert].stops(target)
+	}
+	if !a.matchLocked(r).stops(target) {
+		return false
+	}
+	for _, d := range r.Deliveries {
+		if !r.hasTold(d, target) {
+			return true
+		}
+	}
+	return len(r.Deliveries) == 0
+}
+
+// stops reports whether a target, or with the zero target the whole alert, is silenced without an acknowledgement.
+func (m *match) stops(target verdict.TargetID) bool {
+	isSilenced := m.All || m.targets[target]
+	return isSilenced && m.Taken.UID == ""
+}
+
+// Silenced returns the number of firing alerts that the silence with this name matches, in whole or in part.
+func (a *Alerter) Silenced(name string) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.followSilencesLocked()
+	if a.counts != nil {
+		return a.counts[name]
+	}
+	a.counts = map[string]int{}
+	for _, r := range a.records {
+		if !r.Alert.Firing() {
+			continue
+		}
+		for _, s := range a.matchLocked(r).silences {
+			a.counts[s.Name]++
+		}
+	}
+	return a.counts[name]
+}
+
+// Select returns the firing alerts that a user wants to acknowledge, sorted like those of Alerts. They have the ID unless it is empty, and
+// the valid matchers match at least one of their targets or nodes. Select waits up to 2 s until the alerts are stored, so that the next
+// leader knows them by the same IDs.
+func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matcher) []Status {
+	filter, err := silence.Compile(matchers)
+	if err != nil {
+		return nil
+	}
+	view := a.deps.Cache.View()
+	selected := a.alerts(func(r *record) bool {
+		if id != "" && id != r.Alert.ID {
+			return false
+		}
+		return slices.ContainsFunc(subjectsOf(r.Key, r.Alert, view), func(s subject) bool { return filter.Matches(s.labels) })
+	})
+	a.flush(ctx)
+	return selected
+}
+
+// tidySilences deletes the silences that are over, until ctx ends. A failed write is repeated after a second.
+func (a *Alerter) tidySilences(ctx context.Context) {
+	for wake.Sleep(ctx, time.Second) {
+		changes := a.silenceChanges()
+		if len(changes) == 0 {
+			continue
+		}
+		// Store the ends of alerts first. Otherwise the next leader might find such an alert without its acknowledgement, and send it again.
+		a.flush(ctx)
+		for _, txn := range changes {
+			_, _ = a.deps.Store.Commit(ctx, txn)
+		}
+	}
+}
+
+// silenceChanges returns a transaction for each silence that is over, or that a wrong clock has made too long.
+func (a *Alerter) silenceChanges() (changes []store.Txn) {
+	now := a.deps.Clock.Read().Wall
+	for stored := range a.deps.Cache.View().All(store.Silences) {
+		s := stored.Value.(*silence.Silence)
+		alertEnded := s.Spec.Acknowledgement != nil && a.Silenced(s.Name) == 0
+		switch {
+		case alertEnded || !now.Before(s.Spec.EndTime):
+			changes = append(changes, store.Swap(stored.Key, stored.Revision, nil))
+		case s.Spec.EndTime.Sub(now) > s.LongestDuration()+clockMargin:
+			shorter := *s
+			shorter.Spec.EndTime = silence.EndAfter(now, s.LongestDuration())
+			changes = append(changes, store.Swap(stored.Key, stored.Revision, &shorter))
+		}
+	}
+	return changes
+}
