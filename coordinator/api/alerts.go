@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -26,6 +27,8 @@ import (
 // Alerter is the part of alert.Alerter that the API uses.
 type Alerter interface {
 	Alerts() []alert.Status
+	Select(ctx context.Context, id string, matchers []silence.Matcher) []alert.Status
+	Silenced(name string) int
 	Receivers() []alert.ReceiverStatus
 	Test(ctx context.Context, name string) []alert.ReceiverStatus
 	Warnings() []alert.Warning
@@ -34,6 +37,7 @@ type Alerter interface {
 type alertService struct {
 	musterv1.UnimplementedAlertServiceServer
 	Alerter
+	api *API
 }
 
 func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsRequest) (*musterv1.ListAlertsResponse, error) {
@@ -65,9 +69,17 @@ func (s *alertService) ListAlerts(_ context.Context, req *musterv1.ListAlertsReq
 		return &musterv1.Alert{
 			Name: a.Key.Name, Labels: a.Labels, Annotations: texts, StartTime: timestamppb.New(a.StartsAt),
 			Delivered: a.Delivered, Waiting: a.Waiting, Page: a.Page,
+			Id: a.ID, Silences: silencesOfAlert(a), Silenced: a.Silenced, Targets: targetsOfAlert(a),
 		}
 	})
 	return &musterv1.ListAlertsResponse{Alerts: alerts, NextPageToken: next}, err
+}
+
+func targetsOfAlert(a alert.Status) (targets []*musterv1.AlertTarget) {
+	for _, id := range rules.TargetsOf(a.Key, a.Alert) {
+		targets = append(targets, &musterv1.AlertTarget{Namespace: id.Check.Namespace, Check: id.Check.Name, Target: id.URL, Node: id.Node})
+	}
+	return targets
 }
 
 func (s *alertService) ListReceivers(context.Context, *musterv1.ListReceiversRequest) (*musterv1.ListReceiversResponse, error) {

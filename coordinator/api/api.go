@@ -197,7 +197,7 @@ func (a *API) Register(s grpc.ServiceRegistrar) {
 			s.RegisterService(k.ServiceDesc(h, grpc.ServiceDesc{}), nil)
 		}
 	}
-	musterv1.RegisterAlertServiceServer(s, &alertService{Alerter: a.deps.Alerter})
+	musterv1.RegisterAlertServiceServer(s, &alertService{Alerter: a.deps.Alerter, api: a})
 	musterv1.RegisterImageServiceServer(s, &imageService{API: a})
 	musterv1.RegisterProbeServiceServer(s, &probeService{API: a})
 	musterv1.RegisterPlacementServiceServer(s, &placementService{API: a})
@@ -232,6 +232,8 @@ func (a *API) handlers(k *kind.Kind) kind.Handlers {
 		return a.checks().handlers()
 	case kind.Notice:
 		return a.notices().handlers()
+	case kind.Silence:
+		return a.silenceHandlers()
 	case kind.Service:
 		return a.services().handlers()
 	}

@@ -1223,3 +1223,4 @@ type noReceivers struct{ Alerter }
 
 func (noReceivers) Receivers() []alert.ReceiverStatus { return nil }
 func (noReceivers) Warnings() []alert.Warning         { return nil }
+func (noReceivers) Silenced(string) int               { return 0 }

@@ -12,6 +12,7 @@ import (
 	"github.com/musterhq/muster/coordinator/alert/receiver"
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -23,6 +24,12 @@ type fixedAlerter struct {
 
 func (f fixedAlerter) Alerts() []alert.Status            { return f.alerts }
 func (f fixedAlerter) Receivers() []alert.ReceiverStatus { return f.receivers }
+
+func (f fixedAlerter) Silenced(string) int { return 0 }
+
+func (f fixedAlerter) Select(context.Context, string, []silence.Matcher) []alert.Status {
+	return f.alerts
+}
 
 func (f fixedAlerter) Warnings() (warnings []alert.Warning) {
 	for _, r := range f.receivers {
