@@ -185,12 +185,7 @@ func podParts(p *pod, container string) parts {
 			d.Diagnosis = r.GetDiagnosis()
 			return err
 		},
-		"Probes": func(ctx context.Context, c *client.Client, d *details) error {
-			filter := &musterv1.ProbeFilter{Namespace: namespace, Pod: name}
-			r, err := c.Probes.ListProbes(ctx, &musterv1.ListProbesRequest{Filter: filter, IncludeRecent: true})
-			d.Probes = r.GetProbes()
-			return err
-		},
+		"Probes": probesOf(&musterv1.ProbeFilter{Namespace: namespace, Pod: name}),
 		"Attempts": func(ctx context.Context, c *client.Client, d *details) error {
 			r, err := c.Probes.ListProbeResults(ctx, &musterv1.ListProbeResultsRequest{Namespace: namespace, Pod: name, Limit: 200})
 			d.Attempts = r.GetResults()

@@ -15,6 +15,9 @@ import (
 // minGroupRows is the smallest number of rows that a group gets in this division.
 const maxGroups, minGroupRows = 24, 6
 
+// maxUnfolded is the largest number of targets for which the overview folds no group, because they all fit on a screen.
+const maxUnfolded = 12
+
 // group has the rows whose checks have the same label "group".
 type group[R hasRow] struct {
 	// Label and Title are empty for the rows without a group.
@@ -23,6 +26,8 @@ type group[R hasRow] struct {
 	Counts []count
 	Total  int
 	Rows   []R
+	// Folded is true if the view shows only the heading at first.
+	Folded bool
 }
 
 func (r *row) group() string { return r.meta.GetLabels()[check.LabelGroup] }
@@ -65,10 +70,11 @@ func grouped[R hasRow](list []R) (groups []*group[R]) {
 }
 
 // overviewGroups returns the groups for the overview, at most maxGroups. If there are more
-// than pageRows targets, each group keeps only its first rows.
-func overviewGroups(list []*target) []*group[*target] {
+// than pageRows targets, each group keeps only its first rows. If mayFold is true, the groups without a problem are folded.
+func overviewGroups(list []*target, mayFold bool) []*group[*target] {
 	groups := first(grouped(list), maxGroups)
 	for _, g := range groups {
+		g.Folded = mayFold && len(groups) > 1 && !g.Counts[0].State.IsProblem()
 		if len(list) > pageRows {
 			g.Rows = first(g.Rows, max(minGroupRows, pageRows/len(groups)))
 		}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/protobuf/proto"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -22,10 +24,10 @@ func TestGroupsHaveTitlesAndCountsAndProblemsComeFirst(t *testing.T) {
 		f.addCheck("c", pair("labels", "group", "moved")+pair("annotations", "group", "Former group"), "url")
 		f.addCheck("d", pair("labels", "group", "moved-too"), "url")
 		s := f.start(t, Config{})
-		wantWords(t, s, "", "Other 1 Down moved 1 Up moved-too 1 Up My Shop 2 Up", "b - · 100% Wish list", "!Former")
+		wantWords(t, s, "", "Other 1 Down n000", "moved 1 Up c", "moved-too 1 Up d", "My Shop 2 Up b - Wish list", "!Former")
 		wantWords(t, s, "checks?q=group%3Dmoved", "moved 1 Up", "!moved-too", "!n000")
 		wantWords(t, s, "checks?q=group%3D", "n000", "!moved")
-		wantWords(t, s, "checks?q=wish", "My-Shop 1 Up Up Wish list")
+		wantWords(t, s, "checks?q=wish", "My-Shop 1 Up", "Up Wish list")
 		wantWords(t, f.start(t, Config{Public: true}), "", "My Shop 2 Up b Up", "Wish list Up")
 	})
 }
@@ -64,5 +66,38 @@ func TestNodesShowTheirTargetsAndEmptyViewsAreHidden(t *testing.T) {
 		wantWords(t, s, "nodes", "n000 no targets", "n001 2 targets 1 failing vote", "!Pods", "!Failovers")
 		wantWords(t, s, "node?name=n001", "Fail n000 refused refused Down", "Pass n001", "!Pods")
 		wantWords(t, s, "checks?q=node%3Dn001", "n000", "n001")
+	})
+}
+
+func TestOverviewFoldsHealthyGroupsUnlessItIsShortOrFiltered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(1, "x")
+		for i := range maxUnfolded - 1 {
+			f.addCheck(fmt.Sprint("c", i), pair("labels", "group", "fine"), "url")
+		}
+		wantText(t, f.start(t, Config{}), "", `id="group-fine" open>`)
+		f.addCheck("more", pair("labels", "group", "fine"), "url")
+		s := f.start(t, Config{})
+		wantText(t, s, "", `id="group-fine">`)
+		wantText(t, s, "", `id="group-" open>`)
+		wantText(t, s, "?q=more", `id="group-fine" open>`)
+	})
+}
+
+func TestListsHaveTheFactsOfNodesAndTheWorkloadsAndProbesOfPods(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(2, "x")
+		proto.Merge(f.responses["WatchNodes"][0], parse[musterv1.WatchNodesResponse](`node {meta {%s}
+			info {address: "10.0.0.1" version: "1.2" capacity {milli_cpu: 4000 memory_bytes: 0x200000000}}}`, pair("labels", labelZone, "eu")))
+		proto.Merge(f.responses["WatchPods"][0], parse[musterv1.WatchPodsResponse](`pod {meta {owner {kind: "Deployment" name: "web"}}}`))
+		f.responses["ListNodeUsages"] = []proto.Message{parse[musterv1.ListNodeUsagesResponse](
+			`nodes {name: "n000" machine {micro_cpu: 1000000 memory_bytes: 0x100000000}}`)}
+		f.responses["ListProbes"] = []proto.Message{parse[musterv1.ListProbesResponse](
+			`probes {pod {namespace: "default" name: "n000"} recent [{outcome: PROBE_OUTCOME_FAILURE}, {outcome: PROBE_OUTCOME_SUCCESS}]}`)}
+		s := f.start(t, Config{})
+		wantWords(t, s, "nodes", "n000 eu 10.0.0.1 1.2 25% of 4 cores 50% of 8 GiB")
+		wantWords(t, s, "pods?q=workload%3Ddeployment/web", "deployment/web 1 Ready", "!n001")
+		wantText(t, s, "pods", "1 of 2 recent attempts failed")
+		wantText(t, s, "node?name=n000", "1 of 2 recent attempts failed")
 	})
 }

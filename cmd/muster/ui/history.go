@@ -11,10 +11,14 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 )
+
+// maxAttemptStep is the longest interval that the plot computes from single attempts. The stored intervals are as good for longer ones.
+const maxAttemptStep = 2 * time.Minute
 
 // timeRange is a period that ends now. Name is its value in a URL, and Text is its description on the page.
 type timeRange struct {
@@ -51,11 +55,20 @@ type outage struct {
 	Link string
 }
 
+// outageTable is the data of the template "outage rows". Quote formats their reasons.
+type outageTable struct {
+	Rows  []*outage
+	Quote func(string) quote
+}
+
+// OutageTable prepares outages for the template "outage rows".
+func (v *view) OutageTable(rows []*outage) outageTable { return outageTable{rows, v.Once} }
+
 // outagesSince returns the outages that are ongoing or ended after the given time, newest first.
 func (s *snapshot) outagesSince(from time.Time) (list []*outage) {
 	for _, o := range s.outages {
 		if t := s.targets[key(o.GetNamespace(), o.GetCheck(), display.Target(o))]; t != nil && endOf(o, s.Time).After(from) {
-			list = append(list, &outage{o, row{Title: t.Title, meta: t.meta}, t.Link()})
+			list = append(list, &outage{Outage: o, row: row{Title: t.Title, meta: t.meta}, Link: t.Link()})
 		}
 	}
 	return list
@@ -86,12 +99,12 @@ type history struct {
 	Changes []change
 }
 
-// tile is a box on a target's page with the uptime in one time range. Uptime is nil if nothing was
-// measured in that range. Down is how long the target was Down.
+// tile has the uptime of a target in one time range.
 type tile struct {
 	timeRange
-	Uptime *float64
-	Down   time.Duration
+	check.Measurement
+	// Whole is false if the target is younger than the range.
+	Whole bool
 }
 
 // newTiles returns a tile for each of timeRanges.
@@ -101,10 +114,41 @@ func newTiles(pb *musterv1.TargetRecord, now time.Time) (tiles []tile, err error
 		return nil, err
 	}
 	for _, r := range timeRanges {
-		share, down := record.Uptime(now.Add(-r.Length), now)
-		tiles = append(tiles, tile{r, share, down})
+		from := now.Add(-r.Length)
+		tiles = append(tiles, tile{r, record.Measure(from, now), !record.CreateTime.After(from)})
 	}
 	return tiles, nil
+}
+
+// Uptimes returns the tiles for a target's page. It leaves out the hour, and the ranges that would repeat the whole life of a young target.
+func (d *details) Uptimes() (tiles []tile) {
+	for _, t := range d.Tiles {
+		if t.Length < day {
+			continue
+		}
+		tiles = append(tiles, t)
+		if !t.Whole {
+			break
+		}
+	}
+	return tiles
+}
+
+// UptimeOf returns the uptime of a target in the view's range, with the time that was measured, as in "99.9% of 24h".
+func (v *view) UptimeOf(t *target) string {
+	// The API has the uptime of the longest range.
+	if v.Range == timeRanges[len(timeRanges)-1] || t.GetHistory() == nil {
+		return display.UptimeOf(t.Uptime, t.GetMeasured())
+	}
+	record, err := wire.StoredTargetRecordFromProto(t.GetHistory())
+	if err != nil {
+		return display.Uptime(nil)
+	}
+	now := t.GetHistoryTime().AsTime()
+	// The history in a list of targets has no outages.
+	record.OutagesSince = now
+	m := record.Measure(now.Add(-v.Range.Length), now)
+	return display.UptimeOf(m.Uptime(), durationpb.New(m.Measured))
 }
 
 // change is a transition of the verdict. Lasted is the time until the next transition, or zero for the current verdict.
@@ -130,8 +174,8 @@ func unix(t time.Time) float64              { return float64(t.UnixMilli()) / 10
 func millis(d *durationpb.Duration) float64 { return float64(d.AsDuration().Microseconds()) / 1000 }
 
 // newHistory converts the details of a target for its page. It returns nil if the target's record has not been read
-// yet.
-func newHistory(d *details, selected timeRange) (*history, error) {
+// yet. The parameter period is the time between two attempts of one node.
+func newHistory(d *details, selected timeRange, period *durationpb.Duration) (*history, error) {
 	if d.Record == nil {
 		return nil, nil
 	}
@@ -157,6 +201,15 @@ func newHistory(d *details, selected timeRange) (*history, error) {
 		}
 	}
 	h.addPoints(p, d.Series.GetPoints())
+	if h.HasAttempts {
+		p.refine(d.Results, 2*period.AsDuration())
+	}
+	for _, o := range d.Record.GetOutages() {
+		// A flapping target has also passed during its outage.
+		if o.GetCount() <= 1 {
+			p.interrupt(unix(o.GetStartTime().AsTime()), unix(endOf(o, d.Time)))
+		}
+	}
 	text, err := json.Marshal(p)
 	h.Plot = string(text)
 	return h, err
@@ -181,4 +234,68 @@ func (h *history) addPoints(p *plot, points []*musterv1.CheckPoint) {
 	if passed > 0 {
 		h.Mean = durationpb.New(time.Duration(sum / passed))
 	}
+}
+
+// interrupt ends the line at the start of an outage, and begins it again at the end. The mean of a stored interval comes from its passing
+// attempts, and would otherwise be drawn across the part of the interval in which the target was Down.
+func (p *plot) interrupt(from, to float64) {
+	var points [][5]float64
+	for _, point := range p.Points {
+		start, end, mean, longest := point[0], min(point[1], p.To), point[2], point[3]
+		downStart, downEnd := max(start, from), min(end, to)
+		if downStart >= downEnd || mean == 0 {
+			points = append(points, point)
+			continue
+		}
+		down, failedTime := downEnd-downStart, point[4]*(end-start)
+		// The failed attempts belong to the outage as far as they fit into it.
+		failedOutside := max(0, failedTime-down) / max(1, end-start-down)
+		if start < downStart {
+			points = append(points, [5]float64{start, downStart, mean, longest, failedOutside})
+		}
+		points = append(points, [5]float64{downStart, downEnd, 0, 0, min(1, failedTime/down)})
+		if downEnd < end {
+			points = append(points, [5]float64{downEnd, end, mean, longest, failedOutside})
+		}
+	}
+	p.Points = points
+}
+
+// refine replaces the newest points with intervals of the given step, as far as the attempts reach back. The attempts are sorted oldest
+// first. A stored interval has 5 minutes, which is most of the life of a young check.
+func (p *plot) refine(attempts []*musterv1.CheckResult, step time.Duration) {
+	if len(attempts) == 0 || step <= 0 || step > maxAttemptStep {
+		return
+	}
+	var fine [][5]float64
+	var passed, failed, sum, longest float64
+	for _, r := range attempts {
+		a := r.GetAttempt()
+		level := outcomeLevel(a.GetOutcome())
+		if level == unknown {
+			continue
+		}
+		start := unix(a.GetTime().AsTime().Truncate(step))
+		if len(fine) == 0 || start > fine[len(fine)-1][0] {
+			fine = append(fine, [5]float64{start, start + step.Seconds()})
+			passed, failed, sum, longest = 0, 0, 0, 0
+		}
+		if level == failing {
+			failed++
+		} else {
+			passed++
+			sum += millis(a.GetDuration())
+			longest = max(longest, millis(a.GetDuration()))
+		}
+		last := &fine[len(fine)-1]
+		last[2], last[3], last[4] = sum/max(1, passed), longest, failed/(passed+failed)
+	}
+	if len(fine) == 0 {
+		return
+	}
+	p.Points = slices.DeleteFunc(p.Points, func(point [5]float64) bool { return point[0] >= fine[0][0] })
+	if n := len(p.Points); n > 0 {
+		p.Points[n-1][1] = min(p.Points[n-1][1], fine[0][0])
+	}
+	p.Points = append(p.Points, fine...)
 }

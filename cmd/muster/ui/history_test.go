@@ -2,6 +2,7 @@ package ui
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"html"
 	"regexp"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -63,7 +65,7 @@ func TestTargetsPageSaysWhenItWasSlowAndForHowLongItWasDown(t *testing.T) {
 		})
 		s := f.start(t, Config{})
 		const view = "target?name=n000&target=x"
-		wantWords(t, s, view, "24 hours 100% never down", "7 days 99.4% down for 60m", "mean 120ms",
+		wantWords(t, s, view, "24h 100% never down in 24h", "7d 99.4% 60m down in 7d", "mean 120ms",
 			"highest mean 420ms at 1999-12-31T23:00:00Z", "asked for 24h", "60m refused", "Down 60m", "are no longer stored")
 		wantWords(t, s, view+"&range=7d", "asked for 168h", "down for 60m .")
 		wantWords(t, s, view+"&range=bad", "asked for 24h")
@@ -122,5 +124,66 @@ func TestTargetPageShowsTheErrorOfAMissingPart(t *testing.T) {
 		f.unknown = []string{"GetCheckSeries"}
 		s := f.start(t, Config{})
 		wantWords(t, s, "target?name=n000&target=x", "Not available: unknown method", "!The data below is old")
+	})
+}
+
+func TestTargetsPageHasABodyOnceAndAsCode(t *testing.T) {
+	const body = `{"error":"the pool is exhausted"}`
+	for _, message := range []string{"got 503, want 2xx: " + body, "the body lacks a: " + body + " (after a redirect to https://a.test/)"} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newCluster(1, "x")
+			vote := fmt.Sprintf("votes {vote: VOTE_FAIL cause {message: %q}}", message)
+			f.changeFirst("message: %q %s %[2]s", message, vote)
+			f.responses["GetCheckHistory"] = []proto.Message{parse[musterv1.GetCheckHistoryResponse](
+				`history {transitions {message: %q %s} outages {message: %q}}`, message, vote, message[:40]+"…")}
+			s := f.start(t, Config{})
+			if page := words(s, "target?name=n000&target=x"); strings.Count(page, `{"error"`) != 1 {
+				t.Errorf("want the body once:\n%s", page)
+			}
+			wantText(t, s, "target?name=n000&target=x", `<code class="body">`+html.EscapeString(body)+"</code>")
+		})
+	}
+}
+
+func TestPlotHasNoLineDuringAnOutage(t *testing.T) {
+	at := func(second int) string { return fmt.Sprintf("{seconds: %d}", 6000+second) }
+	d := &details{
+		Time:   time.Unix(6290, 0),
+		Record: parse[musterv1.TargetRecord]("create_time %s outages {start_time %s}", at(0), at(60)),
+		Series: parse[musterv1.GetCheckSeriesResponse](
+			"points {time %s step {seconds: 300} attempts: 30 failed_ratio: 0.8 mean {nanos: 9000000}}", at(0)),
+	}
+	attempts := parse[musterv1.ListCheckResultsResponse](`results [{attempt {time %s outcome: 1 duration {nanos: 5000000}}},
+		{attempt {time %s outcome: 1 duration {nanos: 7000000}}}]`, at(25), at(45)).Results
+	for want, results := range map[string][]*musterv1.CheckResult{"[[0 60 9]]": nil, "[[0 20 9] [20 40 5] [40 60 7]]": attempts} {
+		d.Results = results
+		h, _ := newHistory(d, timeRanges[0], durationpb.New(10*time.Second))
+		var p plot
+		json.Unmarshal([]byte(h.Plot), &p)
+		var line [][3]float64
+		for _, point := range p.Points {
+			if point[2] > 0 {
+				line = append(line, [3]float64{point[0] - 6000, point[1] - 6000, point[2]})
+			}
+		}
+		if fmt.Sprint(line) != want {
+			t.Errorf("got %v, want %s", line, want)
+		}
+	}
+}
+
+func TestOnlyTheTeamSeesTheDescriptionAndOnlyAWebLinkAsRunbook(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(0, "x")
+		f.addCheck("a", pair("annotations", "description", "Call Ann.")+pair("annotations", "runbook_url", "https://wiki.test/a"), "url")
+		f.addCheck("b", pair("annotations", "runbook_url", "javascript:alert(1)"), "url")
+		team, public := f.start(t, Config{}), f.start(t, Config{Public: true})
+		wantText(t, team, "target?name=a", `Call Ann. <a href="https://wiki.test/a"`)
+		wantWords(t, team, "target?name=b", "!Runbook")
+		for _, view := range []string{"", jsonPath, feedPath} {
+			if body := get(public, view).Body.String(); strings.Contains(body, "Call Ann") || strings.Contains(body, "wiki.test") {
+				t.Errorf("%q leaks:\n%s", view, body)
+			}
+		}
 	})
 }

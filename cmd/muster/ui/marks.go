@@ -13,16 +13,9 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/model/spec"
 )
 
 const (
-	// barDays is the largest number of UTC days in an uptime bar. The coordinator keeps the history of the same number of days.
-	barDays = 90
-	day     = spec.Day
-	// minorOutage separates warnings from failures in a bar. A day on which less than this share of the measured time
-	// was Down is drawn as a warning.
-	minorOutage = 0.01
 	// lanePeriods is the length of a lane, in periods of the probe or check. A lane is a time axis with one mark for
 	// each attempt. The coordinator keeps the same number of attempts per node.
 	lanePeriods = 20
@@ -36,12 +29,16 @@ type mark struct {
 	// X is the horizontal position of the mark on a time axis, in percent of the axis. It is not used in an uptime bar.
 	X     float64
 	Title string
+	// Hollow is true for a run that a job has missed.
+	Hollow bool
 }
 
 // strip is a row of marks, with a description for screen readers.
 type strip struct {
 	Marks []mark
 	Label string
+	// Axis is set if each mark stands for a fixed time.
+	Axis axis
 }
 
 // HTML returns the marks of a bar as HTML. It builds the text directly, because a page has thousands of marks, and a
@@ -50,6 +47,9 @@ func (s strip) HTML() template.HTML {
 	var b strings.Builder
 	for _, m := range s.Marks {
 		b.WriteString(`<i class="` + m.Level.String())
+		if m.Hollow {
+			b.WriteString(" hollow")
+		}
 		if m.Title != "" {
 			b.WriteString(`" title="` + template.HTMLEscapeString(m.Title))
 		}
@@ -58,80 +58,19 @@ func (s strip) HTML() template.HTML {
 	return template.HTML(b.String())
 }
 
-// firstAdded returns the time at which the oldest of the targets was added. Without targets, it returns the parameter now.
-func firstAdded(now time.Time, targets ...*musterv1.CheckTarget) time.Time {
-	oldest := now
-	for _, t := range targets {
-		if created := t.GetHistory().GetCreateTime(); created != nil {
-			oldest = spec.Earlier(oldest, created.AsTime())
+// failures counts the failing marks.
+func (s strip) failures() (n int) {
+	for _, m := range s.Marks {
+		if m.Level == failing {
+			n++
 		}
 	}
-	return oldest
-}
-
-// barLength returns the number of days to draw in a bar, from 1 to barDays. It counts from the day when the oldest
-// target was added, so the bars of a new cluster are not mostly empty.
-func barLength(now time.Time, targets ...*musterv1.CheckTarget) int {
-	return min(barDays, int(now.Sub(firstAdded(now, targets...).Truncate(day))/day)+1)
-}
-
-// dayBar draws an uptime bar for one or more targets, with one mark per day, up to today. The parameter days must not exceed barDays.
-func dayBar(now time.Time, days int, targets ...*musterv1.CheckTarget) (bar strip) {
-	start := now.Truncate(day).Add(-time.Duration(days-1) * day)
-	var measured, down [barDays]time.Duration
-	for _, t := range targets {
-		r := t.GetHistory()
-		first := max(0, r.GetCreateTime().AsTime().Sub(start))
-		last := t.GetHistoryTime().AsTime().Sub(start)
-		for i := first / day; i < barDays && i*day < last; i++ {
-			measured[i] += min(last, (i+1)*day) - max(first, i*day)
-		}
-		for _, d := range r.GetDays() {
-			if i := int64(d.GetDay()) - start.Unix()/int64(day.Seconds()); i >= 0 && i < barDays {
-				measured[i] -= d.GetNotMeasured().AsDuration()
-				down[i] += d.GetDown().AsDuration()
-			}
-		}
-	}
-	marks := map[level]int{}
-	for i := range days {
-		m := mark{Level: ok, Title: "no outage"}
-		if down[i] > 0 {
-			share := down[i].Seconds() / max(measured[i], down[i]).Seconds()
-			m.Level, m.Title = failing, display.Uptime(new(1-share))+" up"
-			if share < minorOutage {
-				m.Level = warning
-			}
-		} else if measured[i] < time.Millisecond {
-			// A measured time below 1 ms counts as not measured. The coordinator computes the unmeasured time with the monotonic clock, so
-			// subtracting that time from the length of a day can leave a small remainder.
-			m.Level, m.Title = unknown, "not measured"
-		}
-		m.Title = start.Add(time.Duration(i)*day).UTC().Format("Jan 2: ") + m.Title
-		marks[m.Level]++
-		bar.Marks = append(bar.Marks, m)
-	}
-	bar.Label = fmt.Sprintf("outages on %d of %d measured days", marks[warning]+marks[failing], days-marks[unknown])
-	return bar
-}
-
-// recentBar draws the last attempts of all nodes at a target.
-func recentBar(t *musterv1.CheckTarget) (bar strip) {
-	for _, outcome := range t.GetRecentOutcomes() {
-		bar.Marks = append(bar.Marks, mark{Level: outcomeLevel(outcome)})
-	}
-	return bar.ofAttempts()
+	return n
 }
 
 // ofAttempts returns the strip with a label that counts the failed attempts.
 func (s strip) ofAttempts() strip {
-	failed := 0
-	for _, m := range s.Marks {
-		if m.Level == failing {
-			failed++
-		}
-	}
-	s.Label = fmt.Sprintf("%d of %d recent attempts failed", failed, len(s.Marks))
+	s.Label = fmt.Sprintf("%d of %d recent attempts failed", s.failures(), len(s.Marks))
 	return s
 }
 
@@ -150,7 +89,7 @@ func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, d
 		age := end.Sub(a.GetTime().AsTime()).Seconds() / max(lanePeriods*period.AsDuration(), 1).Seconds()
 		x = min(x-markWidth, (1-age)*(100-markWidth))
 		if x >= 0 {
-			s.Marks = append(s.Marks, mark{outcomeLevel(a.GetOutcome()), x, describe(a)})
+			s.Marks = append(s.Marks, mark{Level: outcomeLevel(a.GetOutcome()), X: x, Title: describe(a)})
 		}
 	}
 	return s.ofAttempts()

@@ -28,6 +28,8 @@ const (
 	contactTimeout = 3 * time.Second
 	// listTimeout limits one poll of the status, alerts, notices, outages or uptime.
 	listTimeout = time.Minute
+	// usageInterval is the time between two polls of the usage of nodes. Their agents measure it as often.
+	usageInterval = 15 * time.Second
 	// buildInterval is the shortest time between two snapshots.
 	buildInterval = 100 * time.Millisecond
 	// maxExplained limits the number of pods for which the mirror keeps a diagnosis (the result of "muster why").
@@ -69,7 +71,8 @@ type copied struct {
 	pods         map[string]*musterv1.Pod
 	deployments  map[string]*musterv1.Deployment
 	jobs         map[string]*musterv1.Job
-	diagnoses    map[string]diagnosis // by the pod's UID
+	diagnoses    map[string]diagnosis       // by the pod's UID
+	usages       map[string]*musterv1.Usage // by the node's name
 	coordinators *musterv1.ListCoordinatorsResponse
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
@@ -143,6 +146,7 @@ func (m *mirror) run(ctx context.Context) {
 		start("jobs", follow(m, &m.jobs, &musterv1.WatchJobsRequest{}, objectKey))
 		start("status", m.pollStatus)
 		start("alerts", m.pollAlerts)
+		start("usages", m.pollUsages)
 		group.Go(func() { m.diagnose(ctx) })
 	}
 	start(contactSource, m.pollCoordinators)
@@ -304,6 +308,20 @@ func (m *mirror) pollAlerts(ctx context.Context, _ string) (time.Duration, error
 	}
 	m.update(func() { m.alerts = list })
 	return 2*time.Second + time.Duration(len(list.Alerts)+len(list.Silences))*3*time.Millisecond, nil
+}
+
+// pollUsages reads the CPU and memory usage of the nodes. After an error, the page shows only their capacity, and is not stale.
+func (m *mirror) pollUsages(ctx context.Context, _ string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	usages := map[string]*musterv1.Usage{}
+	for node, err := range client.List[*musterv1.NodeUsage](ctx, m.client, &musterv1.ListNodeUsagesRequest{PageSize: 5000}) {
+		if err == nil {
+			usages[node.GetName()] = node.GetMachine()
+		}
+	}
+	m.update(func() { m.usages = usages })
+	return usageInterval, nil
 }
 
 // pollNotices reads the notices (maintenances and incidents), and returns the pause until the next poll. The coordinator counts the

@@ -16,13 +16,19 @@ import (
 // shows an incident after its end. maxNotices limits the number of notices on a page.
 const noticeLead, incidentAge, maxNotices = 7 * day, 14 * day, 50
 
+// closingTime is how long before the end of an incident an update counts as its closing text. shownUpdates limits the texts of a notice
+// that are not folded.
+const closingTime, shownUpdates = 10 * time.Second, 4
+
 // notice is a maintenance or an incident as a page shows it, with one start time and one
 // end time. The fields with tags appear in the public JSON.
 type notice struct {
 	Type string `json:"type"`
 	// Phase is "Active", "Planned" or "Resolved". A page shows the phases in this order.
-	Phase   string    `json:"phase"`
+	Phase string `json:"phase"`
+	// Updates has all texts of the notice, oldest first. Message is the last of them.
 	Message string    `json:"message"`
+	Updates []update  `json:"updates"`
 	Start   time.Time `json:"startTime"`
 	End     time.Time `json:"endTime,omitzero"`
 	// About says what the notice applies to. On the public page, it has the names of the checks. On the private page,
@@ -35,12 +41,40 @@ type notice struct {
 	updated time.Time
 }
 
+// update is a dated text of a notice.
+type update struct {
+	Time    time.Time `json:"time"`
+	Message string    `json:"message"`
+}
+
+// addUpdates sets the texts of a notice whose phase and times are set. The texts of a resolved incident end with its resolution.
+func (n *notice) addUpdates(pb *musterv1.Notice) {
+	posted := spec.Earlier(n.Start, plainTime(pb.GetMeta().GetCreateTime()))
+	n.Updates = []update{{cmp.Or(posted, n.Start), pb.GetSpec().GetMessage()}}
+	for _, u := range pb.GetSpec().GetUpdates() {
+		n.Updates = append(n.Updates, update{plainTime(u.GetTime()), u.GetMessage()})
+	}
+	last := n.Updates[len(n.Updates)-1]
+	hasClosingText := len(n.Updates) > 1 && n.End.Sub(last.Time) <= closingTime
+	if n.Phase == "Resolved" && !hasClosingText {
+		last = update{n.End, "This incident is resolved."}
+		n.Updates = append(n.Updates, last)
+	}
+	n.Message = last.Message
+}
+
+// Earlier returns the texts that a page folds.
+func (n *notice) Earlier() []update { return n.Updates[:max(0, len(n.Updates)-shownUpdates)] }
+
+// Latest returns the texts that a page always shows.
+func (n *notice) Latest() []update { return n.Updates[len(n.Earlier()):] }
+
 // currentNotices returns the notices to show, sorted by phase. In each phase, the notice whose start is nearest to the current time comes
 // first. The callback about returns the value for the field About, or nil to leave the notice out.
 func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.Notice) []string) (list []*notice) {
 	for _, pb := range all {
 		s := pb.GetSpec()
-		n := &notice{Type: wire.Text(s.GetType()), Message: s.GetMessage(), uid: pb.GetMeta().GetUid()}
+		n := &notice{Type: wire.Text(s.GetType()), uid: pb.GetMeta().GetUid()}
 		n.Meta = pb.GetMeta()
 		start, end := pb.GetStatus().GetStartTime(), pb.GetStatus().GetEndTime()
 		switch {
@@ -56,6 +90,7 @@ func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.
 		}
 		n.Start, n.End, n.About = plainTime(start), plainTime(end), about(pb)
 		if n.About != nil {
+			n.addUpdates(pb)
 			list = append(list, n)
 		}
 	}

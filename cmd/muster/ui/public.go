@@ -13,6 +13,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -25,9 +27,8 @@ const (
 	jsonPath, feedPath = "status.json", "feed.atom"
 	// publicOutages limits the outages that the public page lists. feedOutages limits the outages in the page's JSON and Atom feed.
 	publicOutages, feedOutages = 10, 100
-	// youngDays is the number of days for which the uptime bars use a finer scale. While the oldest target is
-	// not older than this, each mark in a bar stands for less than a day.
-	youngDays = 7
+	// feedTexts limits the entries of one notice in the feed.
+	feedTexts = 10
 	// maxLogo limits the size of a logo's file, in bytes.
 	maxLogo = 256 << 10
 )
@@ -36,10 +37,8 @@ const (
 // template can't reveal them by mistake.
 type publicLists struct {
 	Checks []*publicCheck
-	// Days is the number of days in an uptime bar. Young is the time at which the oldest target was added, and is set only in the first week
-	// after that time. While Young is set, a bar does not show days, but divides the time since Young into equal parts.
-	Days  int
-	Young time.Time
+	// hasAllTransitions is false if the oldest changes of some target are no longer stored.
+	hasAllTransitions bool
 	// PastOutages is sorted newest first. OutagesOmitted is true if some outages are missing from that list.
 	PastOutages    []*publicOutage
 	OutagesOmitted bool
@@ -48,37 +47,18 @@ type publicLists struct {
 // publicCheck is a row of the public page.
 type publicCheck struct {
 	row
-	Uptime       *float64
+	// Uptime and Measured are the means of the targets that were measured. uptimeStart is the start of the time that they cover.
+	Uptime      *float64
+	Measured    *durationpb.Duration
+	uptimeStart time.Time
+	// FailureRatio is the highest share of failed attempts among the targets that fail often.
 	FailureRatio float64
+	// Recovering is true if the check has its warning only for failures that have stopped.
+	Recovering bool
 	// name is the check's name as it appears in the URL of the check's badge.
 	name    string
 	targets []*musterv1.CheckTarget
 	outages []*publicOutage
-}
-
-// Bar draws the uptime bar of a public check. Normally, each mark stands for one day. In the first week after the oldest target was added,
-// Bar instead divides the time into barDays equal parts. With one mark per day, a short outage would colour most of such a short bar.
-func (s *snapshot) Bar(c *publicCheck) strip {
-	if s.Young.IsZero() {
-		return dayBar(s.Time, s.Days, c.targets...)
-	}
-	bar := strip{Label: fmt.Sprint("outages: ", len(c.outages))}
-	bar.Marks = slices.Repeat([]mark{{Level: unknown}}, barDays)
-	step := s.Time.Sub(s.Young) / barDays
-	for _, t := range c.targets {
-		record, err := wire.StoredTargetRecordFromProto(cmp.Or(t.GetHistory(), &musterv1.TargetRecord{}))
-		for i := 0; err == nil && i < barDays; i++ {
-			start := s.Young.Add(time.Duration(i) * step)
-			switch part := record.Count(start, start.Add(step)); {
-			case s.Stale != nil && start.After(s.Contact):
-			case part.Down > 0:
-				bar.Marks[i].Level = failing
-			case part.NotMeasured < step/2 && bar.Marks[i].Level == unknown:
-				bar.Marks[i].Level = ok
-			}
-		}
-	}
-	return bar
 }
 
 // publicOutage is a period in which at least one target of a check was Down. The fields with tags appear in the public
@@ -102,11 +82,8 @@ func (s *snapshot) addPublic(c *copied) {
 	}
 	byKey, checks := rows(c.checks, func(pb *musterv1.Check) *publicCheck { return newCheck(pb, targets[objectKey(pb)]) })
 	all := slices.Collect(maps.Values(c.targets))
-	s.Checks, s.Days = checks, barLength(s.Time, all...)
 	incomplete := func(t *musterv1.CheckTarget) bool { return t.GetHistory().GetTransitionsSince() != nil }
-	if s.Days <= youngDays && !slices.ContainsFunc(all, incomplete) {
-		s.Young = firstAdded(s.Time, all...)
-	}
+	s.Checks, s.hasAllTransitions = checks, !slices.ContainsFunc(all, incomplete)
 	s.Notices = currentNotices(c.notices, s.Time, s.selectedBy)
 	outages := mergeOutages(c.outages.outages, byKey, s.Time)
 	s.PastOutages = first(outages, feedOutages)
@@ -131,22 +108,50 @@ func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck 
 	ch := &publicCheck{name: title(meta.GetNamespace(), meta.GetName()), targets: targets}
 	ch.row = checkRow(meta.GetNamespace(), meta.GetName(), meta, verdictState(pb.GetStatus().GetVerdict(), false))
 	ch.State.Since = pb.GetStatus().GetSince()
-	var sum, measured float64
 	// Discovery pauses single targets. That must not hide the state of the others.
 	allPaused := !slices.ContainsFunc(targets, func(t *musterv1.CheckTarget) bool { return !t.GetPaused() })
+	troubled := func(t *musterv1.CheckTarget) bool {
+		return t.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_UP && !isRecovering(t)
+	}
+	switch {
+	case allPaused && len(targets) > 0:
+		ch.State = state{Level: paused, Word: "Maintenance", Until: targets[0].GetPausedUntil(), claim: "is under maintenance"}
+	case ch.State.Level == warning && slices.ContainsFunc(targets, isRecovering) && !slices.ContainsFunc(targets, troubled):
+		ch.Recovering = true
+		ch.State.Word, ch.State.claim = "Recovering", "is recovering"
+	}
 	for _, t := range targets {
-		if allPaused {
-			ch.State = state{Level: paused, Word: "Maintenance", Until: t.GetPausedUntil(), claim: "is under maintenance"}
-		}
-		ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
-		if t.Uptime != nil {
-			sum += t.GetUptime()
-			measured++
-			ch.Uptime = new(sum / measured)
+		if !isRecovering(t) {
+			ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
 		}
 	}
+	ch.addUptime()
 	return ch
 }
+
+func (c *publicCheck) addUptime() {
+	var n, shares, seconds float64
+	for _, t := range c.targets {
+		if t.Uptime == nil {
+			continue
+		}
+		n++
+		shares += t.GetUptime()
+		seconds += t.GetMeasured().AsDuration().Seconds()
+		if start := plainTime(t.GetUptimeStart()); c.uptimeStart.IsZero() || start.Before(c.uptimeStart) {
+			c.uptimeStart = start
+		}
+	}
+	if n > 0 {
+		c.Uptime = new(shares / n)
+	}
+	if seconds > 0 {
+		c.Measured = durationpb.New(time.Duration(seconds / n * float64(time.Second)))
+	}
+}
+
+// Failures returns a text such as " (20% fail now)" for a check that fails often, or "".
+func (c *publicCheck) Failures() string { return display.Failing(c.FailureRatio) }
 
 // selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is private.
 func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {
@@ -200,21 +205,30 @@ func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now ti
 // publicJSON returns the value of status.json; see docs/page.md.
 func publicJSON(v *view) any {
 	type jsonCheck struct {
-		Name   string    `json:"name"`
-		Title  string    `json:"displayName"`
-		Group  string    `json:"group,omitempty"`
-		Status string    `json:"status"`
-		Since  time.Time `json:"since,omitzero"`
-		Until  time.Time `json:"until,omitzero"`
-		Uptime *float64  `json:"uptime"`
+		Name        string    `json:"name"`
+		Title       string    `json:"displayName"`
+		Group       string    `json:"group,omitempty"`
+		Status      string    `json:"status"`
+		Since       time.Time `json:"since,omitzero"`
+		Until       time.Time `json:"until,omitzero"`
+		Uptime      *float64  `json:"uptime"`
+		UptimeStart time.Time `json:"uptimeStart,omitzero"`
+		Measured    int64     `json:"measuredSeconds"`
+		Recovering  bool      `json:"recovering,omitempty"`
 	}
 	checks := []jsonCheck{}
 	for _, c := range v.Checks {
-		s := c.State
-		if v.Stale != nil {
-			s = state{Word: "Unknown"}
+		s, recovering := c.State, c.Recovering
+		switch {
+		case v.Stale != nil:
+			s, recovering = state{Word: "Unknown"}, false
+		case recovering:
+			s.Word = string(check.Warning)
 		}
-		checks = append(checks, jsonCheck{c.name, c.Title, c.groupTitle(), s.Word, plainTime(s.Since), plainTime(s.Until), c.Uptime})
+		checks = append(checks, jsonCheck{
+			Name: c.name, Title: c.Title, Group: c.groupTitle(), Status: s.Word, Since: plainTime(s.Since), Until: plainTime(s.Until),
+			Uptime: c.Uptime, UptimeStart: c.uptimeStart, Measured: c.Measured.GetSeconds(), Recovering: recovering,
+		})
 	}
 	top := v.Top()
 	return map[string]any{
@@ -246,8 +260,8 @@ type feedLink struct {
 	Href string `xml:"href,attr"`
 }
 
-// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the notice or outage ends. A notice with a
-// changed message gets a new ID, so that feed readers show it again. The parameter external is the page's URL, and may be nil.
+// publicFeed returns the feed of notices and outages, newest first. An entry keeps its ID when the outage ends. Each text of a notice has
+// its own entry and ID, so that feed readers show it as new. The parameter external is the page's URL, and may be nil.
 func publicFeed(v *view, external *url.URL) *feed {
 	page := feedLink{cmp.Or(external, &url.URL{Path: "./"}).String()}
 	f := &feed{ID: "urn:muster:" + url.QueryEscape(v.Site), Title: v.Site, Author: v.Site, Updated: time.Unix(0, 0).UTC(), Link: page}
@@ -262,8 +276,22 @@ func publicFeed(v *view, external *url.URL) *feed {
 		f.Updated = spec.Later(f.Updated, updated)
 	}
 	for _, n := range v.Notices {
-		title := fmt.Sprintf("%s %s: %s", n.Phase, strings.ToLower(n.Type), strings.Join(n.About, ", "))
-		add(fmt.Sprintf("%s:%x", n.uid, crc32.ChecksumIEEE([]byte(n.Message))), title, n.Message, n.Start, n.End, n.updated)
+		about := strings.Join(n.About, ", ")
+		for i, u := range slices.Backward(n.Updates) {
+			title, end, updated := n.Type+": "+about, time.Time{}, u.Time
+			if i == len(n.Updates)-1 {
+				title = fmt.Sprintf("%s %s: %s", n.Phase, strings.ToLower(n.Type), about)
+				end, updated = n.End, spec.Later(n.updated, u.Time)
+			}
+			id := fmt.Sprintf("%s:%x", n.uid, crc32.ChecksumIEEE([]byte(u.Message)))
+			// An update may repeat an earlier text.
+			if i > 0 {
+				id += fmt.Sprint(":", u.Time.Unix())
+			}
+			if i >= len(n.Updates)-feedTexts {
+				add(id, title, u.Message, n.Start, end, updated)
+			}
+		}
 	}
 	for _, o := range v.PastOutages {
 		if o.Ongoing {
@@ -301,7 +329,7 @@ type badge struct {
 
 func newBadge(c *publicCheck, stale error) badge {
 	level := c.State.Level
-	value := strings.TrimSuffix(c.State.Word+" "+display.Uptime(c.Uptime), " -")
+	value := strings.TrimSuffix(c.State.Word+" "+display.UptimeOf(c.Uptime, c.Measured), " -")
 	if stale != nil {
 		level, value = unknown, "Unknown"
 	}

@@ -108,11 +108,11 @@ func TestTheBarOfTheFirstWeekIsGreenOnlyWhereItWasMeasured(t *testing.T) {
 		for i, state := range []string{"verdict: 1", "verdict: 3", "verdict: 3 paused: true", "verdict: 1", "verdict: 4", "verdict: 1"} {
 			history += fmt.Sprintf("transitions {time %s %s} ", ago(time.Duration(80-10*i)*time.Minute), state)
 		}
-		s := &snapshot{Time: time.Now(), Stale: errors.New("unreachable"), Contact: time.Now().Add(-10 * time.Minute)}
-		s.Young = s.Time.Add(-90 * time.Minute)
+		s := &view{snapshot: &snapshot{Time: time.Now(), Stale: errors.New("unreachable"), Contact: time.Now().Add(-10 * time.Minute)}}
+		s.Axis = s.longAxis(s.Time.Add(-89*time.Minute), true)
 		var got []string
 		target := parse[musterv1.CheckTarget]("history {%s}", history)
-		for _, m := range slices.Compact(s.Bar(&publicCheck{targets: []*musterv1.CheckTarget{target}}).Marks) {
+		for _, m := range slices.Compact(s.Bar(&publicCheck{targets: []*musterv1.CheckTarget{target}}).Marks[:s.Axis.N]) {
 			got = append(got, m.Level.String())
 		}
 		if want := "[unknown ok failing unknown ok unknown ok unknown]"; fmt.Sprint(got) != want {
@@ -123,7 +123,8 @@ func TestTheBarOfTheFirstWeekIsGreenOnlyWhereItWasMeasured(t *testing.T) {
 
 func TestANewTextOfANoticeIsANewEntryOfTheFeed(t *testing.T) {
 	id := func(message string) string {
-		return publicFeed(&view{snapshot: &snapshot{Notices: []*notice{{Message: message}}}}, nil).Entries[0].ID
+		n := &notice{Updates: []update{{Message: message}}}
+		return publicFeed(&view{snapshot: &snapshot{Notices: []*notice{n}}}, nil).Entries[0].ID
 	}
 	if id("We are looking into it") == id("We have found the cause") {
 		t.Error("both texts have the same ID")
@@ -152,6 +153,37 @@ func TestLogoMustBeASmallPictureAndRunsNoScript(t *testing.T) {
 			if !strings.HasPrefix(h.Get("Content-Type"), want) || !strings.HasSuffix(h.Get("Content-Security-Policy"), "sandbox") {
 				t.Errorf("%.20q has the headers %v", content, h)
 			}
+		})
+	}
+}
+
+func TestIncidentHasItsDatedUpdatesAndEndsWithItsResolution(t *testing.T) {
+	for end, lastText := range map[time.Duration]string{time.Hour: "This incident is resolved.", 2 * time.Hour: "We have a fix."} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newCluster(1, "x")
+			f.responses["ListNotices"] = []proto.Message{parse[musterv1.ListNoticesResponse](`notices {meta {namespace: "default" create_time %s}
+				spec {type: 2 public: true all_checks: true message: "We are looking." updates {time %s message: "We have a fix."} end_time %s}}`,
+				ago(3*time.Hour), ago(2*time.Hour), ago(end))}
+			team, public := f.start(t, Config{}), f.start(t, Config{Public: true})
+			for _, s := range []*Server{team, public} {
+				wantWords(t, s, "", "1999-12-31T21:00:00Z We are looking. 1999-12-31T22:00:00Z We have a fix.", lastText)
+			}
+			wantWords(t, public, jsonPath, `"message":"`+lastText+`","updates":[{"time":"1999-12-31T21:00:00Z","message":"We are looking."}`)
+			wantWords(t, public, feedPath, "Resolved incident: n000 "+lastText, "Incident: n000 We are looking.")
+		})
+	}
+}
+
+func TestFlakyServiceIsRecoveringOnceItsAttemptsPass(t *testing.T) {
+	for oldest, want := range map[string][]string{"WARNING": {"n000 Recovering", "!fail now"}, "FAILURE": {"n000 Warning", "20% fail now"}} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newCluster(1, "x")
+			f.responses["WatchChecks"][0].(*musterv1.WatchChecksResponse).Check.Status.Verdict = musterv1.CheckVerdict_CHECK_VERDICT_WARNING
+			f.changeFirst("verdict: CHECK_VERDICT_WARNING reason: CHECK_REASON_FLAKY recent_outcomes: PROBE_OUTCOME_%s %s", oldest,
+				strings.Repeat("recent_outcomes: PROBE_OUTCOME_WARNING ", recoveryAttempts-1))
+			s := f.start(t, Config{Public: true})
+			wantWords(t, s, "", want...)
+			wantWords(t, s, jsonPath, `"status":"Warning"`)
 		})
 	}
 }

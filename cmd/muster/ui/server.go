@@ -258,6 +258,9 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 		query = nil
 	case v.Public && isPublicView:
 		v.Name = cmp.Or(path, "status")
+		if u := s.cfg.ExternalURL; u != nil {
+			v.Feed = u.JoinPath(feedPath).String()
+		}
 		// Reduce the query to a valid page number. The query is part of the cache key, so anonymous visitors could
 		// otherwise bypass the cache.
 		page, _ := strconv.Atoi(query.Get("page"))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/url"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -24,6 +26,8 @@ const (
 	publicGrace = 10 * time.Second
 	// maxRendered limits the number of rendered HTTP responses that a snapshot caches.
 	maxRendered = 128
+	// labelZone is the label that has the zone of a node.
+	labelZone = "topology.kubernetes.io/zone"
 )
 
 // snapshot is the cluster's state at one moment, prepared for display. It has everything that the views show, except the data in the type
@@ -36,6 +40,8 @@ type snapshot struct {
 	Stale       error
 	Unreachable bool
 	Contact     time.Time
+	// Began is when the oldest target was added, or zero.
+	Began time.Time
 
 	Problems     []*problem
 	Notices      []*notice
@@ -99,6 +105,10 @@ type (
 		Bound []*pod
 		// Failing has the targets that fail when this node probes them. Others has the remaining targets that this node probes.
 		Failing, Others []nodeTarget
+		// Outvoted counts the targets in Failing that are not Down, and pass on another node.
+		Outvoted int
+		// Usage is the usage of the whole machine. It is nil without a recent measurement.
+		Usage *musterv1.Usage
 	}
 	nodeTarget struct {
 		*target
@@ -120,6 +130,8 @@ type problem struct {
 	Count int
 	// Link is the URL of the first object's view. Others is the URL of a view that lists all objects of this line.
 	Link, Others string
+	// Runbook is the URL of the check's runbook, or "".
+	Runbook string
 	// object is the first object, or nil for a problem of the whole cluster.
 	object any
 }
@@ -145,6 +157,50 @@ func (t *target) Link() string {
 
 // Name returns the target's URL, and its node if the check has eachNode.
 func (t *target) Name() string { return display.Target(t) }
+
+// Guide returns the description and the runbook of the target's check.
+func (t *target) Guide() check.Guide { return check.GuideOf(t.meta.GetAnnotations()) }
+
+// Failures returns a text such as " (20% fail now)" for a target that fails often, or "".
+func (t *target) Failures() string {
+	if isRecovering(t.CheckTarget) {
+		return ""
+	}
+	return display.Failing(t.GetFailureRatio())
+}
+
+// Zone returns the node's zone, or "".
+func (n *node) Zone() string {
+	return cmp.Or(n.meta.GetLabels()[labelZone], n.GetInfo().GetLabels()[labelZone])
+}
+
+// CPU returns a text such as "12% of 4 cores", or "" if the node has never connected.
+func (n *node) CPU() string {
+	cores := float64(n.GetInfo().GetCapacity().GetMilliCpu()) / 1000
+	unit := "cores"
+	if cores == 1 {
+		unit = "core"
+	}
+	return share(float64(n.Usage.GetMicroCpu())/1e6, cores, unit)
+}
+
+// Memory returns a text such as "40% of 7.8 GiB", or "" if the node has never connected.
+func (n *node) Memory() string {
+	const gibibyte = 1 << 30
+	return share(float64(n.Usage.GetMemoryBytes())/gibibyte, float64(n.GetInfo().GetCapacity().GetMemoryBytes())/gibibyte, "GiB")
+}
+
+// share formats a usage with its capacity. Without a measurement, used is 0, and the text has only the capacity.
+func share(used, capacity float64, unit string) string {
+	if capacity == 0 {
+		return ""
+	}
+	text := fmt.Sprint(math.Round(10*capacity)/10, " ", unit)
+	if used == 0 {
+		return text
+	}
+	return fmt.Sprintf("%.0f%% of %s", 100*used/capacity, text)
+}
 
 func (n *node) Link() string { return link("node", "name", n.Title) }
 func (p *pod) Link() string {
@@ -187,7 +243,7 @@ func rows[M any, R hasRow](objects map[string]M, convert func(M) R) (map[string]
 }
 
 func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
-	s := &snapshot{Time: now, Contact: c.contact, Coordinators: c.coordinators}
+	s := &snapshot{Time: now, Contact: c.contact, Began: firstAdded(c.targets), Coordinators: c.coordinators}
 	s.rendered, _ = lru.New[string, *response](maxRendered) // fails only for a size below 1
 	if err := c.behind[contactSource]; err != nil && !errors.Is(err, errConnecting) {
 		s.Stale, s.Unreachable = err, true
@@ -212,7 +268,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		return &target{t, r, check.GetSpec()}
 	})
 	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
-		return &node{Node: n, row: newRow(n.GetMeta(), nodeState(n))}
+		return &node{Node: n, row: newRow(n.GetMeta(), nodeState(n)), Usage: c.usages[n.GetMeta().GetName()]}
 	})
 	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
 		state := podState(p, now)
@@ -248,6 +304,10 @@ func (s *snapshot) addVotes() {
 			case n == nil:
 			case v.GetVote() == musterv1.Vote_VOTE_FAIL:
 				n.Failing = append(n.Failing, nodeTarget{t, v})
+				passing := display.CountVotes(t.CheckTarget, musterv1.Vote_VOTE_PASS, musterv1.Vote_VOTE_WARN)
+				if passing > 0 && t.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_DOWN {
+					n.Outvoted++
+				}
 			default:
 				n.Others = append(n.Others, nodeTarget{t, v})
 			}
@@ -328,6 +388,7 @@ func (s *snapshot) addProblems(c *copied) {
 		add(len(s.Targets), problem{
 			Kind: "target", Title: t.Title, URL: t.Name(), Of: "check " + name, State: t.State,
 			Link: t.Link(), Others: link("checks", "q", "check="+name), object: t,
+			Runbook: t.Guide().RunbookURL,
 		})
 	}
 	for _, p := range problemsOf(s.Pods) {

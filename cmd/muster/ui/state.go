@@ -12,6 +12,7 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
+	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -24,6 +25,9 @@ const readyTime, startTime = 10 * time.Second, 5 * time.Minute
 
 // restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing would look healthy most of the time.
 const restartTime = 2 * time.Minute
+
+// recoveryAttempts is how many attempts in a row a flaky target must pass to count as recovering. The API has no more than these.
+const recoveryAttempts = 50
 
 // level says how much attention something needs. Its name is a class in the style sheet, which gives it a colour and a shape.
 type level int
@@ -90,24 +94,38 @@ func targetState(t *musterv1.CheckTarget) state {
 	return s
 }
 
-func voteState(v *musterv1.NodeVote) state {
-	s := state{Word: wire.Text(v.GetVote()), Reason: display.CheckAttempt(v.GetCause()), Since: v.GetSince()}
-	switch v.GetVote() {
+func voteLevel(v musterv1.Vote) level {
+	switch v {
 	case musterv1.Vote_VOTE_PASS:
-		// A pass needs no explanation, unless another URL has given it.
-		if !v.GetCause().GetRedirected() {
-			s.Reason = ""
-		}
+		return ok
 	case musterv1.Vote_VOTE_WARN:
-		s.Level = warning
+		return warning
 	case musterv1.Vote_VOTE_FAIL:
-		s.Level = failing
-	default:
-		s.Level = unknown
-		s.Word = "No vote"
-		s.Reason = v.GetMissing()
+		return failing
+	}
+	return unknown
+}
+
+func voteState(v *musterv1.NodeVote) state {
+	s := state{Level: voteLevel(v.GetVote()), Word: wire.Text(v.GetVote()), Reason: display.CheckAttempt(v.GetCause()), Since: v.GetSince()}
+	switch {
+	case s.Level == unknown:
+		s.Word, s.Reason = "No vote", v.GetMissing()
+	case s.Level == ok && !v.GetCause().GetRedirected():
+		// A pass needs no explanation, unless another URL has given it.
+		s.Reason = ""
 	}
 	return s
+}
+
+// isRecovering reports whether a target has its warning only for failures that have stopped.
+func isRecovering(t *musterv1.CheckTarget) bool {
+	// A lost echo request is no failed attempt, so the recent attempts of an ICMP target don't show whether the losses have stopped.
+	if t.GetReason() != musterv1.CheckReason_CHECK_REASON_FLAKY || check.HandlerOf(t.GetTarget()) == check.HandlerICMP {
+		return false
+	}
+	recent := t.GetRecentOutcomes()
+	return len(recent) >= recoveryAttempts && !slices.Contains(recent, musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE)
 }
 
 func outcomeLevel(o musterv1.ProbeOutcome) level {

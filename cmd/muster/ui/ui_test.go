@@ -301,15 +301,9 @@ func TestPageListsAlertsAndReceiversOrWarnsOfNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shows := func(f *fakeCluster, texts ...string) {
 			s := f.start(t, Config{})
-			for _, view := range []string{"", "alerts"} {
-				for _, want := range texts {
-					if body := get(s, view).Body.String(); !strings.Contains(body, want) {
-						t.Errorf("%q lacks %q:\n%s", view, want, body)
-					}
-				}
-			}
+			wantWords(t, s, "alerts", texts...)
 		}
-		shows(newCluster(1, "x"), "NodeLost", "Waits for x", ">ops<")
+		shows(newCluster(1, "x"), "NodeLost", "Waits for x", " ops ")
 		none := newCluster(1, "x")
 		none.responses["GetStatus"][0] = &musterv1.GetStatusResponse{
 			Writable: true, Warnings: []string{display.NoReceiver},
@@ -323,7 +317,7 @@ func TestShareOfFailuresFollowsTheUptime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for view, public := range map[string]bool{"": true, "checks": false, "target?namespace=default&name=n000&target=x": false} {
 			body := get(newCluster(1, "x").start(t, Config{Public: public}), view).Body.String()
-			if !strings.Contains(strings.ReplaceAll(body, "<small>", ""), "0% (20% fail now)") {
+			if !strings.Contains(body, " (20% fail now)") {
 				t.Errorf("%q:\n%s", view, body)
 			}
 		}
@@ -545,6 +539,13 @@ func TestHeadlineNamesFailuresAndOtherwiseWarnings(t *testing.T) {
 	step("node", 1, nodeState(parse[musterv1.Node]("status {verdict: NODE_VERDICT_LOST}")), "2 of 140 targets are down; 1 node is lost")
 }
 
+// barOf draws the bar of a check with the given targets, without the mark for the present.
+func barOf(now time.Time, a axis, targets ...*musterv1.CheckTarget) strip {
+	bar := (&view{snapshot: &snapshot{Time: now}, Axis: a}).Bar(&publicCheck{targets: targets})
+	bar.Marks = bar.Marks[:a.N]
+	return bar
+}
+
 func TestDayBarTellsOutagesFromUnmeasuredDays(t *testing.T) {
 	now := time.Date(2026, 6, 30, 6, 0, 0, 0, time.FixedZone("", -5*3600))
 	on := func(daysAgo int, down, notMeasured time.Duration) *musterv1.CheckDay {
@@ -555,7 +556,7 @@ func TestDayBarTellsOutagesFromUnmeasuredDays(t *testing.T) {
 		on(200, day, 0), on(5, 0, day), on(4, time.Minute, 0), on(3, time.Hour, 22*time.Hour), on(0, 11*time.Hour, 0), on(-1, day, 0),
 	}}
 	target := &musterv1.CheckTarget{HistoryTime: timestamppb.New(now), History: history}
-	bar := dayBar(now, barLength(now, nil, target), nil, target)
+	bar := barOf(now, newAxis(now, now.Add(-9*day), barDays*day, barDays, day), nil, target)
 	var got []string
 	for _, m := range bar.Marks {
 		got = append(got, fmt.Sprint(m.Level, " ", m.Title))
@@ -564,17 +565,15 @@ func TestDayBarTellsOutagesFromUnmeasuredDays(t *testing.T) {
 		"ok Jun 21: no outage", "ok Jun 22: no outage", "ok Jun 23: no outage", "ok Jun 24: no outage", "unknown Jun 25: not measured",
 		"warning Jun 26: 99.93% up", "failing Jun 27: 50% up", "ok Jun 28: no outage", "ok Jun 29: no outage", "failing Jun 30: 0% up",
 	}
-	if old, young := barLength(now.Add(100*day), target), barLength(now); old != barDays || young != 1 {
-		t.Errorf("the bars of an old target and of none have %d and %d days", old, young)
-	}
-	if !slices.Equal(got, want) || bar.Label != "outages on 3 of 9 measured days" {
+	if !slices.Equal(got, want) || bar.Label != "3 of 9 measured periods had an outage or a warning" {
 		t.Errorf("%s: %q\nwant %q", bar.Label, got, want)
 	}
 }
 
 func TestDayBarCountsNoTimeAfterTheHistoryWasRead(t *testing.T) {
 	read := time.Date(2026, 6, 30, 6, 0, 0, 0, time.UTC)
-	bar := dayBar(read.Add(time.Minute), 1, &musterv1.CheckTarget{HistoryTime: timestamppb.New(read), History: &musterv1.TargetRecord{
+	today := axis{read.Truncate(day), day, 1}
+	bar := barOf(read.Add(time.Minute), today, &musterv1.CheckTarget{HistoryTime: timestamppb.New(read), History: &musterv1.TargetRecord{
 		CreateTime: timestamppb.New(read.Add(-time.Hour)),
 		Days:       []*musterv1.CheckDay{{Day: int32(read.Unix() / 86400), NotMeasured: durationpb.New(time.Hour)}},
 	}})

@@ -70,7 +70,7 @@ func assets() map[string]*response {
 func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
 		"voteState": voteState, "probeState": probeState, "coordinatorState": coordinatorState, "verdictState": verdictState,
-		"dayBar": dayBar, "barLength": barLength, "recentBar": recentBar, "history": newHistory,
+		"runBar": runBar, "history": newHistory, "quote": quoteOf,
 		"nodeLane": nodeLane, "probeLane": probeLane, "laneStart": laneStart, "stack": stack,
 		"pathPicture": newPathPicture, "pathText": display.PathText,
 		"attemptScale": func(votes []*musterv1.NodeVote) time.Duration {
@@ -79,7 +79,7 @@ func parseTemplates() *template.Template {
 		"failoverScale": func(list []*musterv1.Failover) time.Duration { return longest(list, display.FailoverDuration) },
 
 		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
-		"latency": display.Latency, "uptime": display.Uptime, "failing": display.Failing,
+		"latency": display.Latency, "uptime": display.Uptime, "uptimeOf": display.UptimeOf,
 		"summary": display.TargetSummary, "notes": display.TargetNotes,
 		"certificate": certificate, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
 
@@ -103,7 +103,9 @@ func parseTemplates() *template.Template {
 }
 
 // views has the paths of the views other than the overview.
-var views = []string{"checks", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents"}
+var views = []string{
+	"checks", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents",
+}
 
 // message returns the cause of a failed call.
 func message(err error) string {
@@ -131,8 +133,12 @@ type view struct {
 	Filter          string
 	Range           timeRange
 	Pager           pager
+	// Axis is the time axis of the view's bars.
+	Axis axis
+	// Feed is the full URL of the public page's feed, or "" if only the browser knows it.
+	Feed string
 
-	// Groups has groups of targets, or of the checks of the public page.
+	// Groups has groups of targets, of pods, or of the checks of the public page.
 	Groups  any
 	Outages []*outage
 	Votes   []nodeTarget
@@ -140,6 +146,8 @@ type view struct {
 	Object    any
 	Container string
 	Details   *details
+	// bodies has the bodies of responses that the view has shown so far; see Once.
+	bodies []string
 
 	visit
 	// path is that of the request, without its first slash. formIDs is the state of newFormID.
@@ -212,17 +220,22 @@ func filtered[R hasRow](list []R, filter string, more func(R) string) []R {
 	})
 }
 
-// targetWords returns more text in which the filter searches for a target: its URL, check, group and nodes. For a target without a
-// group, the text has the word "group=", so that a user can search for such targets.
+// targetWords returns more text in which the filter searches for a target: its URL, check, group, nodes and zones. For a target
+// without a group, the text has the word "group=", so that a user can search for such targets.
 func targetWords(t *target) string {
 	words := []string{t.GetTarget(), "check=" + title(t.GetNamespace(), t.GetCheck()), "group=" + t.group()}
 	if t.GetNode() != "" {
 		words = append(words, "node="+t.GetNode())
 	}
 	for _, v := range t.GetVotes() {
-		words = append(words, "node="+v.GetNode())
+		words = append(words, "node="+v.GetNode(), "zone="+v.GetZone())
 	}
 	return strings.Join(words, " ")
+}
+
+// nodeWords returns more text in which the filter searches for a node.
+func nodeWords(n *node) string {
+	return n.GetInfo().GetAddress() + " " + n.GetInfo().GetVersion() + " zone=" + n.Zone()
 }
 
 func first[T any](list []T, n int) []T { return list[:min(n, len(list))] }
@@ -236,21 +249,29 @@ func (v *view) selectRows(query url.Values) {
 	switch v.Name {
 	case "status":
 		v.Groups = pagedGroups(v, v.Checks)
+		v.Range = selectRange(nil, "30d")
+		v.Axis = v.longAxis(v.Began, v.hasAllTransitions)
 		v.PastOutages = first(v.PastOutages, publicOutages)
 	case "overview":
 		v.Problems = paged(v, v.Problems, pageRows/2)
-		v.Groups = overviewGroups(v.Targets)
-		v.Alerts = first(v.Alerts, 3)
+		targets := filtered(v.Targets, v.Filter, targetWords)
+		v.Groups = overviewGroups(targets, v.Filter == "" && len(targets) > maxUnfolded)
+		v.selectAxis()
 		v.Nodes, v.Failovers = first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
 		v.Groups = pagedGroups(v, filtered(v.Targets, v.Filter, targetWords))
+		v.selectAxis()
+	case "target":
+		history := v.Object.(*target).GetHistory()
+		v.Axis = v.longAxis(plainTime(history.GetCreateTime()), history.GetTransitionsSince() == nil)
 	case "outages":
 		v.Range = selectRange(query, "30d")
 		v.Outages = paged(v, filtered(v.outagesSince(v.Time.Add(-v.Range.Length)), v.Filter, outageWords), pageRows/2)
 	case "nodes":
-		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, func(n *node) string { return n.GetInfo().GetAddress() }), nodesPerPage)
+		v.Nodes = paged(v, filtered(v.Nodes, v.Filter, nodeWords), nodesPerPage)
 	case "pods":
-		v.Pods = paged(v, filtered(v.Pods, v.Filter, (*pod).GetNode), pageRows)
+		pods := filtered(v.Pods, v.Filter, podWords)
+		v.Groups, v.Pods = workloads(pods), paged(v, pods, pageRows)
 	case "alerts":
 		v.Alerts = paged(v, v.Alerts, pageRows/2)
 	case "failovers":
@@ -263,6 +284,34 @@ func (v *view) selectRows(query url.Values) {
 	case "pod":
 		v.selectFailovers(func(f *musterv1.Failover) bool { return f.GetUid() == v.Object.(*pod).GetMeta().GetUid() })
 	}
+}
+
+// selectAxis sets the range and the axis of a list of targets.
+func (v *view) selectAxis() {
+	v.Range = selectRange(v.query, "24h")
+	v.Axis = newAxis(v.Time, v.Began, v.Range.Length, rowMarks, markSteps...)
+}
+
+// longAxis returns the axis of a wide bar, which has the whole history. Only complete transitions can fill marks below a day.
+func (v *view) longAxis(began time.Time, hasAllTransitions bool) axis {
+	if !hasAllTransitions {
+		return newAxis(v.Time, began, barDays*day, barDays, day)
+	}
+	return newAxis(v.Time, began, barDays*day, barDays, markSteps...)
+}
+
+// IsYoung reports whether the oldest target is younger than the view's range.
+func (v *view) IsYoung() bool { return v.Time.Sub(v.Began) < v.Range.Length }
+
+// Kept returns the parameters of the view that its filter must keep.
+func (v *view) Kept() map[string]string {
+	kept := map[string]string{}
+	for _, name := range []string{"range", "by", "zone"} {
+		if value := v.query.Get(name); value != "" {
+			kept[name] = value
+		}
+	}
+	return kept
 }
 
 func (v *view) selectFailovers(match func(*musterv1.Failover) bool) {
@@ -298,7 +347,12 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 		query.Set("q", cmp.Or(query.Get("q"), "check="+title(namespace, name)))
 	case v.Name == "node" && n != nil:
 		needs := parts{"Events": eventsOf(&musterv1.EventFilter{Kind: "Node", Name: name})}
+		if len(n.Bound) > 0 {
+			needs["Probes"] = probesOf(&musterv1.ProbeFilter{Node: name})
+		}
 		v.Object, v.Details = n, get("node "+name, n.State, needs)
+	case v.Name == "pods" && len(v.Pods) > 0 && len(v.Pods) <= maxProbedPods:
+		v.Details = get("pods", state{}, parts{"Probes": probesOf(nil)})
 	case v.Name == "pod" && p != nil:
 		v.Container = query.Get("container")
 		if !slices.Contains(containers(p), v.Container) {

@@ -37,8 +37,16 @@
       const time = Date.parse(element.dateTime);
       setText(element, element.className === "age" ? age(Date.now() + clockOffset - time) : clock(time, element.className !== "minute"));
     }
-    for (const bar of root.querySelectorAll("[data-since]")) bar.title = `${bar.ariaLabel}, since ${clock(Date.parse(bar.dataset.since))}`;
+    for (const link of root.querySelectorAll("a.address")) setText(link, new URL(link.getAttribute("href"), location).href);
   }
+
+  // A mark that stands for less than a day gets its time when the pointer reaches it, because only the browser knows the time zone.
+  addEventListener("pointerover", ({target}) => {
+    if (!target.matches?.("[data-step] > i:not(:last-child)")) return;
+    const bar = target.parentElement, step = 1000 * bar.dataset.step;
+    const start = Date.parse(bar.dataset.start) + [...bar.children].indexOf(target) * step;
+    target.title = `${clock(start, step < 60000)} to ${clock(start + step, step < 60000)}`;
+  });
 
   // folds has the sections that the visitor has opened or closed, by their IDs. Without storage, it lasts until the next load.
   let folds = {};
