@@ -96,7 +96,7 @@ func TestPageSaysWhatIsWrongAndWhy(t *testing.T) {
 		{"a healthy cluster has no problems", testHealthyPage},
 		{"the keyboard reaches the filter and a pod, and an update keeps the focus", testPageWithKeyboard},
 		{"it works behind a proxy below a path", testPageBehindProxy},
-		{"the first screen has every problem and group of thirty checks", testGroupsOnPage},
+		{"the first screen has every problem of thirty checks, and healthy groups are folded", testGroupsOnPage},
 		{"an alert's link shows the outage, also after an edit of the URL", testAlertLink},
 		{"faults show without a reload", testLivePage},
 		{"the plot still shows the outage after the takeover", testPlotAfterTakeover},
@@ -152,7 +152,7 @@ func (w *watchedCluster) inspect(state string, views ...string) {
 func (w *watchedCluster) lists() []string {
 	return []string{
 		"overview", w.base, "checks", w.base + "checks", "nodes", w.base + "nodes", "pods", w.base + "pods", "failovers", w.base + "failovers",
-		"outages", w.base + "outages", "alerts", w.base + "alerts",
+		"places", w.base + "places", "outages", w.base + "outages", "alerts", w.base + "alerts",
 	}
 }
 
@@ -161,7 +161,7 @@ func (w *watchedCluster) targetURL(check, target string) string {
 }
 
 func testEmptyPage(t *testing.T, w *watchedCluster) {
-	w.tab.await("There are no checks or pods yet", "muster create check", "No node has joined", "coordinator-1", "!Pods", "!Failovers")
+	w.tab.await("There are no checks or pods yet", "muster create check", "No node has joined", "!Pods", "!Failovers")
 	if address := eval[string](w.tab, "location.href"); address != w.base {
 		t.Errorf("the address bar has %s, want no token", address)
 	}
@@ -216,9 +216,11 @@ spec:
 			"{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node-4]}]}}]}},"))
 	w.Muster("label", "check", "shop", "api", "public=true")
 	w.tab.open(w.base)
-	w.tab.await("Nothing is wrong", "4 Up", "4 Ready", "coordinator-3", "The quorum is safe")
+	w.tab.await("Nothing is wrong", "4 Up", "4 Ready", "Targets by place")
+	w.tab.open(w.base + "nodes")
+	w.tab.await("coordinator-3", "The quorum is safe", "% of ")
 	w.tab.open(w.base + "pods")
-	w.tab.await("7 Ready")
+	w.tab.await("7 Ready", "deployment/web 6 Ready", "readiness")
 	w.tab.open(w.targetURL("api", secure))
 	w.tab.await("3 of 3 nodes pass", "certificate has 79 days", "tls ", "public=true", "The status is 2xx", "never down")
 	w.tab.awaitTrue(`document.querySelectorAll(".lane svg:has(rect.ok)").length === 3`)
@@ -275,21 +277,24 @@ func testGroupsOnPage(t *testing.T, w *watchedCluster) {
 	}
 	w.Apply(manifests)
 	w.tab.open(w.base)
-	w.tab.await("3 of 31 targets are down", "Service 2 3 of 3 nodes fail: got 503", "Databases 1 of 12 Down", "Shop 7 Up",
+	w.tab.await("3 of 31 targets are down", "Service 2 3 of 3 nodes fail: got 503", "Databases 1 Down 11 Up", "Shop 7 Up",
 		"!Unknown", "!Warning")
-	visible := eval[[2]int](w.tab, `[".problems tbody tr", ".chips a"].map(selector =>
-		[...document.querySelectorAll(selector)].filter(e => e.getBoundingClientRect().bottom <= innerHeight).length)`)
-	if reasons := strings.Count(w.tab.text(), "got 503"); visible != [2]int{3, 5} || reasons != 3 {
-		t.Errorf("the first screen has %d problems and %d groups, and the page has %d reasons", visible[0], visible[1], reasons)
+	visible := eval[int](w.tab, `[...document.querySelectorAll(".problems tbody tr")]
+		.filter(e => e.getBoundingClientRect().bottom <= innerHeight).length`)
+	folded := eval[int](w.tab, `document.querySelectorAll(".groups > :not([open])").length`)
+	if reasons := strings.Count(w.tab.text(), "got 503"); visible != 3 || folded != 2 || reasons != 3 {
+		t.Errorf("the first screen has %d problems, and the page has %d folded groups and %d reasons", visible, folded, reasons)
 	}
 	w.inspect("groups", "overview", w.base, "checks", w.base+"checks")
 
 	w.tab.open(w.base)
 	eval[any](w.tab, `document.querySelector("#group-Tools summary").click()`)
 	w.Muster("delete", "check", "many-3")
-	w.tab.await("3 of 30 targets are down", "Service 4", "!Service 10")
+	w.tab.await("3 of 30 targets are down")
+	const staysOpen = `document.getElementById("group-Tools").open`
+	w.tab.awaitTrue(staysOpen)
 	w.tab.open(w.base)
-	w.tab.await("Service 4", "!Service 10")
+	w.tab.awaitTrue(staysOpen)
 	w.Muster("delete", "checks", "-l", "many")
 }
 
@@ -377,10 +382,11 @@ func testLivePage(t *testing.T, w *watchedCluster) {
 		}
 		return next != "" && next != coordinatorName(leader)
 	}, "1 of 3 coordinators is unreachable", "coordinator "+coordinatorName(leader), "AT RISK", "!The data below is old")
-	w.tab.await("Leader " + next)
 	if !eval[bool](w.tab, "window.sameDocument === true") {
 		t.Error("the page was loaded again")
 	}
+	w.tab.open(w.base + "nodes")
+	w.tab.await("Leader " + next)
 }
 
 func testTroubledPage(_ *testing.T, w *watchedCluster) {
@@ -397,10 +403,12 @@ func testTroubledPage(_ *testing.T, w *watchedCluster) {
 	w.tab.await("coordinators is unreachable", "nodes is lost", "4 of 10 targets are down", "got 503", "and 2 more of check replicas",
 		"connection refused", "search took", "certificate expires", "office", "CrashLoopBackOff", "code 3", "still warming up",
 		"Unschedulable", "nodeSelector", "pod migration")
-	w.tab.awaitTrue(`["shop", "office", "api", "search"].map(name => document.querySelector(".cells [href*='name=" + name + "&'] .recent")
-		.lastChild?.className).join() === "failing,,ok,warning"`)
+	w.tab.awaitTrue(`["shop", "office", "api", "search"].map(name => document.querySelector(".cells [href*='name=" + name + "&'] .marks")
+		.lastChild.className).join() === "failing,unknown,ok,warning"`)
 	w.tab.open(w.base + "nodes")
 	w.tab.await("failing vote")
+	w.tab.open(w.base + "places")
+	w.tab.await("node-4 Lost", "fails: 503")
 	w.tab.open(w.base + "failovers")
 	w.tab.await("db from node-4", "class fenced fence detect ")
 	w.inspect("trouble", append(w.lists(), "target", w.targetURL("shop", w.site+"/shop"), "pod", w.base+"pod?name=cache",
@@ -452,7 +460,8 @@ func testPublicPage(t *testing.T, w *watchedCluster) {
 	w.inspect("healthy", "public", link)
 	w.tab.mustHaveCleanConsole()
 	w.tab.open(link + "badge/api.svg")
-	if text := eval[string](w.tab, `[...document.querySelectorAll("text")].map(e => e.textContent).join()`); text != "api,Up 100%" {
+	text := eval[string](w.tab, `[...document.querySelectorAll("text")].map(e => e.textContent).join()`)
+	if !strings.HasPrefix(text, "api,Up 100% of ") {
 		t.Errorf("the badge has %q", text)
 	}
 	w.tab.open(w.base)

@@ -58,7 +58,7 @@ func measurePage(t *testing.T, nodes, podsPerNode, targets int) map[string]pageC
 	tab := startBrowser(t).newTab(link)
 	g.Eventually(3*time.Minute, "all targets are Up", func() bool { return strings.Contains(tab.text(), fmt.Sprint(targets, " Up")) })
 	views := map[string]string{"overview": base + "?", "target": base + "target?name=many-0&target=" + url.QueryEscape(urls[0])}
-	for _, list := range []string{"checks", "nodes", "pods", "failovers"} {
+	for _, list := range []string{"checks", "places", "nodes", "pods", "failovers"} {
 		views[list] = base + list + "?"
 	}
 	tab.open(base + "pods")

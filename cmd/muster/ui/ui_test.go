@@ -221,7 +221,7 @@ func get(s *Server, view string, headers ...string) *httptest.ResponseRecorder {
 
 func allViews(target string) []string {
 	return []string{
-		"", "checks", "nodes", "pods", "failovers", "alerts", "outages",
+		"", "checks", "nodes", "pods", "failovers", "alerts", "outages", "places",
 		"node?name=n000", "pod?name=n000", "target?name=n000&target=" + url.QueryEscape(target),
 	}
 }

@@ -104,7 +104,7 @@ func parseTemplates() *template.Template {
 
 // views has the paths of the views other than the overview.
 var views = []string{
-	"checks", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents",
+	"checks", "places", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents",
 }
 
 // message returns the cause of a failed call.
@@ -140,6 +140,7 @@ type view struct {
 
 	// Groups has groups of targets, of pods, or of the checks of the public page.
 	Groups  any
+	Grid    *grid
 	Outages []*outage
 	Votes   []nodeTarget
 	// Object is the row that the view is about, if any.
@@ -257,10 +258,17 @@ func (v *view) selectRows(query url.Values) {
 		targets := filtered(v.Targets, v.Filter, targetWords)
 		v.Groups = overviewGroups(targets, v.Filter == "" && len(targets) > maxUnfolded)
 		v.selectAxis()
+		v.Grid = newGrid(targets, v.Nodes, "", "")
+		v.Grid.sortRows(overviewRows)
+		v.Grid.show(first(v.Grid.Rows, overviewRows))
 		v.Nodes, v.Failovers = first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
 		v.Groups = pagedGroups(v, filtered(v.Targets, v.Filter, targetWords))
 		v.selectAxis()
+	case "places":
+		v.Grid = newGrid(filtered(v.Targets, v.Filter, targetWords), v.Nodes, query.Get("by"), query.Get("zone"))
+		v.Grid.sortRows(pageRows)
+		v.Grid.show(paged(v, v.Grid.Rows, pageRows))
 	case "target":
 		history := v.Object.(*target).GetHistory()
 		v.Axis = v.longAxis(plainTime(history.GetCreateTime()), history.GetTransitionsSince() == nil)
