@@ -22,6 +22,9 @@ import (
 // ErrDenied means that the caller is not authorized.
 var ErrDenied = errors.New("denied")
 
+// ErrNoCredentials is a special case of ErrDenied: the call has neither a certificate nor an API token.
+var ErrNoCredentials = fmt.Errorf(`%w: a client certificate is needed, or a token from "muster token create --api"`, ErrDenied)
+
 // class is the level of access that a method requires. The zero value denies everyone.
 type class int
 
@@ -50,7 +53,7 @@ const (
 	// coordinatorsOnly is the class of methods that need the certificate of a coordinator.
 	coordinatorsOnly
 	// pings is the class of the method PingCheck, which delivers a job's report (a ping) to a push check. Editors, admins and coordinators may
-	// call it. These calls are not audited, because anyone can cause them by sending a ping to a coordinator.
+	// call it. A coordinator's calls are not audited, because anyone can cause them by sending a ping to it.
 	pings
 )
 
@@ -141,6 +144,16 @@ var rank = map[identity.Role]class{
 	identity.RoleViewer: read, identity.RoleResponder: respond, identity.RoleEditor: write, identity.RoleAdmin: administer,
 }
 
+// Outranks reports whether a user with the first role may do more than one with the second role. Every role of users outranks "".
+func Outranks(role, other identity.Role) bool { return rank[role] > rank[other] }
+
+// audited reports whether each call of this class by p belongs in the audit log. That is so for all calls that change something or
+// reveal a secret.
+func (c class) audited(p identity.Principal) bool {
+	isUsersPing := c == pings && p.Kind == identity.KindUser
+	return c == public || c == respond || c == write || c == administer || isUsersPing
+}
+
 // kindMethods returns the required level of access for the standard methods, such as Get and List, of all object kinds.
 var kindMethods = sync.OnceValue(func() map[string]class {
 	classes := map[string]class{}
@@ -173,10 +186,12 @@ func Allow(p identity.Principal, method string) error {
 	switch {
 	case c == 0:
 		return fmt.Errorf("%s: %w: no role may call this method", method, ErrDenied)
+	case c == public && p.Token != "":
+		return errAPIToken
 	case c == public, c == harmless:
 		return nil
 	case p.Kind == "":
-		return fmt.Errorf("%s: %w: a client certificate is needed", method, ErrDenied)
+		return fmt.Errorf("%s: %w", method, ErrNoCredentials)
 	case c == authenticated,
 		c == nodesOnly && p.Kind == identity.KindNode && p.Role != identity.RoleOutpost,
 		c == agentsOnly && p.Kind == identity.KindNode,
@@ -191,8 +206,8 @@ func Allow(p identity.Principal, method string) error {
 
 type principalKey struct{}
 
-// Principal returns the caller's identity, or the zero value if the caller has no certificate. The interceptors returned by
-// Access store this identity in ctx.
+// Principal returns the caller's identity, or the zero value if the caller has no certificate or token. The interceptors returned
+// by Access store this identity in ctx.
 func Principal(ctx context.Context) identity.Principal {
 	p, _ := ctx.Value(principalKey{}).(identity.Principal)
 	return p
@@ -255,9 +270,32 @@ type forwardedKey struct{}
 // Forwarded reports whether another coordinator has forwarded the call.
 func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
 
+// tokenHeader is the key of the gRPC metadata that carries an API token.
+const tokenHeader = "authorization"
+
+// authenticate returns the sender of a call. If the call has an API token, that token alone decides. A user's certificate then adds no
+// rights, and can't make up for a wrong token. The certificate of a server has other limits than a user, so it must not carry a token.
+func authenticate(ctx context.Context, users *Users) (identity.Principal, error) {
+	holder := principal(ctx)
+	headers := metadata.ValueFromIncomingContext(ctx, tokenHeader)
+	if len(headers) == 0 {
+		return holder, nil
+	}
+	if holder.Kind != "" && holder.Kind != identity.KindUser {
+		return holder, fmt.Errorf("%w: the certificate of a server can't be used with a token", ErrDenied)
+	}
+	if err := users.check(holder); err != nil {
+		return holder, err
+	}
+	return users.bearer(headers)
+}
+
 // authorize checks that the caller may call method, and returns a context with its principal.
 func authorize(ctx context.Context, method string, users *Users) (context.Context, error) {
-	p := principal(ctx)
+	p, err := authenticate(ctx, users)
+	if err != nil {
+		return ctx, err
+	}
 	if named := metadata.ValueFromIncomingContext(ctx, callerKey); len(named) > 0 {
 		if p.Kind != identity.KindCoordinator {
 			return ctx, fmt.Errorf("%s: %w: only a coordinator may name another caller", method, ErrDenied)
@@ -276,31 +314,39 @@ func authorize(ctx context.Context, method string, users *Users) (context.Contex
 	return ctx, Allow(p, method)
 }
 
-// Screen returns a function that checks a call before gRPC reads its first message. The function refuses revoked certificates, and the
-// calls that a node may not make. The forbidden calls of users pass this check, and [Access] refuses them later. The reason is that the
-// audit log needs the name of the object, which is in the first message.
+// Screen returns a function that checks a call before gRPC reads its first message, and returns the sender. The function refuses revoked
+// certificates, invalid API tokens, and the calls that a node or a stranger may not make. The forbidden calls of users pass this check, and
+// [Access] refuses them later. The reason is that the audit log needs the name of the object, which is in the first message.
 func Screen(log *slog.Logger, users *Users) func(ctx context.Context, method string) (identity.Principal, error) {
 	refused := &telemetry.LineLimiter{}
 	return func(ctx context.Context, method string) (identity.Principal, error) {
-		p := principal(ctx)
-		// An agent first calls GetLeader, and then connects to the leader. Only the error of that second call tells the agent that its
-		// node was deleted. So GetLeader must also work with a revoked certificate.
-		if method == "/muster.v1.CoordinatorService/GetLeader" {
-			return p, nil
-		}
-		err := users.CheckRevoked(p)
-		if err == nil && p.Kind == identity.KindNode {
-			_, err = authorize(ctx, method, users)
+		p, err := authenticate(ctx, users)
+		if err == nil {
+			err = screen(ctx, p, method, users)
 		}
 		if err != nil {
-			refused.Write(func(leftOut int) { Audit(ctx, log.With("left_out", leftOut), method, nil, err) })
+			refused.Write(func(leftOut int) { Audit(WithPrincipal(ctx, p), log.With("left_out", leftOut), method, nil, err) })
 		}
 		return p, err
 	}
 }
 
+func screen(ctx context.Context, p identity.Principal, method string, users *Users) error {
+	// An agent first calls GetLeader, and then connects to the leader. Only the error of that second call tells the agent that its
+	// node was deleted. So GetLeader must also work with a revoked certificate.
+	if p.Kind == identity.KindNode && method == "/muster.v1.CoordinatorService/GetLeader" {
+		return nil
+	}
+	err := users.CheckRevoked(p)
+	isNodeOrStranger := p.Kind == identity.KindNode || p.Kind == ""
+	if err == nil && isNodeOrStranger {
+		_, err = authorize(ctx, method, users)
+	}
+	return err
+}
+
 // Access returns interceptors that authorize every call. They write joins, logins and denied calls to the audit log. They also
-// log calls that need the editor or admin role. A stream ends when its user is revoked.
+// log calls that need more than the role viewer. A stream ends when its user is revoked, or its token expires.
 //
 // They return ErrDenied as a plain Go error. Chain them after the interceptors that convert errors to gRPC statuses.
 func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.StreamServerInterceptor) {
@@ -318,7 +364,7 @@ func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.S
 		switch c := classOf(info.FullMethod); {
 		case c == public && err != nil:
 			failed(ctx, info.FullMethod, req, err)
-		case c == public || c == respond || c == write || c == administer:
+		case c.audited(Principal(ctx)):
 			Audit(ctx, log, info.FullMethod, req, err)
 		}
 		return resp, err
@@ -330,7 +376,7 @@ func Access(log *slog.Logger, users *Users) (grpc.UnaryServerInterceptor, grpc.S
 			return err
 		}
 		// For a client stream, the handler calls Audit itself. The target of the call is known only after the first message has arrived.
-		if c := classOf(info.FullMethod); !info.IsClientStream && (c == write || c == administer) {
+		if !info.IsClientStream && classOf(info.FullMethod).audited(Principal(ctx)) {
 			Audit(ctx, log, info.FullMethod, nil, nil)
 		}
 		handle := func(ctx context.Context) error { return handler(srv, &stream{ss, ctx}) }

@@ -9,16 +9,22 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/musterhq/muster/internal/identity"
 )
 
 // Audit logs the caller, its address, the method, the object's name and the error of a call. It never logs the object's content.
-// ctx must be the handler's context, and req may be nil.
+// If the caller has used an API token, the attribute "api_token" has its ID. ctx must be the handler's context, and req may be nil.
 func Audit(ctx context.Context, log *slog.Logger, method string, req any, err error) {
 	who := "anonymous"
-	if p := principal(ctx); p.Kind != "" {
+	p := principal(ctx)
+	if p.Kind != "" {
 		who = p.String()
 	}
 	attrs := []slog.Attr{slog.String("who", who)}
+	if p.Token != "" {
+		attrs = append(attrs, slog.String("api_token", p.Token))
+	}
 	if remote, ok := peer.FromContext(ctx); ok && Forwarded(ctx) {
 		attrs = append(attrs, slog.Any("remote", ctx.Value(forwardedKey{})), slog.String("via", remote.Addr.String()))
 	} else if ok {
@@ -55,6 +61,9 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 			case f == nil || !m.Has(f) || f.Message() != nil:
 			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // an unknown enum value has no name
 				attrs = append(attrs, slog.String(string(name), string(f.Enum().Values().ByNumber(m.Get(f).Enum()).Name())))
+			// A user may have pasted an API token into the wrong field.
+			case f.Kind() == protoreflect.StringKind && strings.Contains(m.Get(f).String(), identity.APITokenPrefix):
+				attrs = append(attrs, slog.String(string(name), identity.APITokenPrefix+"…"))
 			// The request is not validated yet, so a string can be as large as a whole message. Log only its beginning.
 			case f.Kind() == protoreflect.StringKind:
 				attrs = append(attrs, slog.String(string(name), fmt.Sprintf("%.512s", m.Get(f))))

@@ -98,6 +98,7 @@ func Revocation(v *store.View, node string, now time.Time) (store.Write, error) 
 func (a *Authority) Follow(users *Users) { a.users = users }
 
 // CheckRevoked returns an error if the certificate of p is revoked. The error is ErrRevoked for a node, and identity.ErrRevoked for a user.
+// It also returns an error if p is the user of an API token that has ended.
 func (u *Users) CheckRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode {
 		return u.check(p)

@@ -119,7 +119,7 @@ func (a *Authority) Create(
 	}
 	switch {
 	case !role.Valid():
-		return "", fmt.Errorf("%w: role %q: want node, outpost, coordinator, viewer, editor or admin", ErrTokenBounds, role)
+		return "", fmt.Errorf("%w: role %q: want node, outpost, coordinator, viewer, responder, editor or admin", ErrTokenBounds, role)
 	case ttl < MinTTL || ttl > maxTTL:
 		return "", fmt.Errorf("%w: ttl %v: want %v to %v", ErrTokenBounds, ttl, MinTTL, maxTTL)
 	case uses < 1 || uses > MaxUses:
@@ -299,7 +299,7 @@ func (a *Authority) Login(ctx context.Context, tokenID, secret string, csr []byt
 		return a.updateUser(ctx, name, t, func(u *User) {
 			p.Series = u.Series
 			u.CA = a.generation()
-			if rank[p.Role] > rank[u.Role] {
+			if Outranks(p.Role, u.Role) {
 				u.Role = p.Role
 			}
 		})
@@ -390,6 +390,9 @@ func (a *Authority) redeem(
 	ctx context.Context, id, secret, who string, csr *x509.CertificateRequest, fits func(identity.Role) bool,
 	extend func(*tokenRecord, *store.Txn) error,
 ) error {
+	if identity.IsAPIToken(id) || identity.IsAPIToken(secret) {
+		return errAPIToken
+	}
 	return a.updateToken(ctx, id, func(r *tokenRecord, t *store.Txn) (bool, error) {
 		if err := a.checkToken(r, secret); err != nil {
 			return false, err

@@ -1,13 +1,14 @@
 // Package trust is the cluster's certificate authority and access control. It issues certificates to coordinators, nodes and
-// users (trust.go), manages tokens (tokens.go), revokes certificates (nodes.go, users.go), replaces the CA (rotation.go), authorizes
-// and logs calls (access.go, audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate encodes
-// an identity.
+// users (trust.go), manages tokens (tokens.go, apitokens.go), revokes certificates (nodes.go, users.go), replaces the CA (rotation.go),
+// authorizes and logs calls (access.go, audit.go), and encrypts Secrets (secretkey.go). internal/identity defines how a certificate
+// encodes an identity.
 //
 // The package stores these records under store.Config:
 //   - "ca" has the CA's certificate and key, and the gossip key.
 //   - "token.ID" has a token with the hash of its secret.
 //   - "node.NAME" determines which of a node's certificates are revoked.
 //   - "users" does the same for all users.
+//   - "apitokens" has the hashes of all named tokens for the API.
 //
 // Read access to the store's files therefore gives full control of the cluster.
 //
@@ -328,7 +329,7 @@ func (a *Authority) IssueUser(name string, role identity.Role) (*identity.Creden
 		return nil, err
 	}
 	if !role.ForUsers() {
-		return nil, fmt.Errorf("%w: role %q: want viewer, editor or admin", ErrRequest, role)
+		return nil, fmt.Errorf("%w: role %q: want viewer, responder, editor or admin", ErrRequest, role)
 	}
 	p := identity.Principal{Kind: identity.KindUser, Name: name, Role: role, Series: a.users.All()[name].Series}
 	return a.issue(p, userTemplate(), userLife)
@@ -384,13 +385,16 @@ func checkNodeName(name string) error {
 	return nil
 }
 
+// userNameRule describes the names that checkUserName allows.
+var userNameRule = fmt.Sprintf("want 1 to %d letters, digits and -_.@+", maxName)
+
 // checkUserName allows only names that are safe to print and log.
 func checkUserName(name string) error {
 	ok := func(r rune) bool {
 		return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("-_.@+", r)
 	}
 	if name == "" || len(name) > maxName || strings.ContainsFunc(name, func(r rune) bool { return !ok(r) }) {
-		return fmt.Errorf("%w: the name %.80q: want 1 to %d letters, digits and -_.@+", ErrRequest, name, maxName)
+		return fmt.Errorf("%w: the name %.80q: %s", ErrRequest, name, userNameRule)
 	}
 	return nil
 }

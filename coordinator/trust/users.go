@@ -19,6 +19,10 @@ import (
 // maxUsers limits the number of user names with unexpired certificates, because all of them are stored in one record.
 const maxUsers = 1000
 
+// expiryPause is the time between two searches for streams whose API token has expired. A timer for each stream would miss changes of the
+// wall clock.
+const expiryPause = 500 * time.Millisecond
+
 var usersKey = store.Key{Family: store.Config, Name: "users"}
 
 // User describes all certificates that were issued for one name.
@@ -59,10 +63,11 @@ func parseUsers(rec *store.Record) *userTable {
 	return t
 }
 
-// Users tracks which certificates are revoked, and ends the gRPC streams of revoked users. It is safe for concurrent use.
+// Users tracks which certificates and API tokens are valid, and ends the gRPC streams of the others. It is safe for concurrent use.
 type Users struct {
-	view   func() *store.View
-	latest atomic.Pointer[userTable]
+	view         func() *store.View
+	latest       atomic.Pointer[userTable]
+	latestTokens atomic.Pointer[apiTokenTable]
 	// streams has an entry for each open stream of a user. The key is a channel, and an error sent to it ends the stream. The value is
 	// the caller's identity.Principal.
 	streams sync.Map
@@ -113,16 +118,21 @@ func (u *Users) Revocations() (identity.Revocations, int64) {
 	return t.revoked, t.revision
 }
 
-// check returns identity.ErrRevoked if p is a user with a revoked certificate.
+// check returns identity.ErrRevoked if p is a user with a revoked certificate. For the user of an API token, it returns the
+// error of APIToken.
 func (u *Users) check(p identity.Principal) error {
 	if p.Kind != identity.KindUser {
 		return nil
+	}
+	if p.Token != "" {
+		_, err := u.APIToken(p.Token)
+		return err
 	}
 	t := u.table()
 	return errors.Join(t.err, t.revoked.Check(p))
 }
 
-// serveStream runs the handler of a user's stream, and returns identity.ErrRevoked as soon as the user is revoked. In that case it does
+// serveStream runs the handler of a user's stream, and fails as soon as the user is revoked or the token expires. In that case it does
 // not wait for the handler. The handler may be blocked in a send to a stalled client, and only the end of the stream unblocks it.
 func (u *Users) serveStream(ctx context.Context, handle func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -143,25 +153,38 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 	}
 }
 
-// Run ends the streams of revoked users until ctx is canceled. It signals the channel notify after each change of the stored
-// record "users". It fails if that record is damaged.
+// Run ends the streams of revoked users and expired tokens until ctx is canceled. It signals the channel notify after each change of
+// the stored record "users". It fails if that record is damaged.
 func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{}) error {
+	ticker := time.NewTicker(expiryPause)
+	defer ticker.Stop()
 	for seen := int64(0); ; {
 		changed := cache.Changed()
-		if t := u.table(); t.err != nil {
+		t := u.table()
+		if t.err != nil {
 			return t.err
-		} else if t.revision != seen {
+		}
+		if t.revision != seen {
 			seen = t.revision
-			for stream, p := range u.streams.Range {
-				if err := t.revoked.Check(p.(identity.Principal)); err != nil {
-					u.streams.Delete(stream)
-					stream.(chan error) <- err
-				}
-			}
+			u.endStreams()
 			wake.Notify(notify)
 		}
-		if !wake.Wait(ctx, changed) {
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-changed:
+		case <-ticker.C:
+			u.endStreams()
+		}
+	}
+}
+
+// endStreams ends the streams whose certificate or token is no longer valid.
+func (u *Users) endStreams() {
+	for stream, p := range u.streams.Range {
+		if err := u.check(p.(identity.Principal)); err != nil {
+			u.streams.Delete(stream)
+			stream.(chan error) <- err
 		}
 	}
 }
@@ -187,9 +210,9 @@ func (a *Authority) updateUser(ctx context.Context, name string, t *store.Txn, c
 	return err
 }
 
-// RevokeUser revokes all certificates that were issued for a name so far, and returns the revision of that write. It also accepts a name
-// that is not in the list of users. The reason is that the list is incomplete. It lacks the admin certificates that coordinators write to
-// client.yaml. After a restore, it also lacks the certificates that were issued since the snapshot.
+// RevokeUser revokes all certificates and API tokens that were issued for a name so far, and returns the revision of that write. It also
+// accepts a name that is not in the list of users. The reason is that the list is incomplete. It lacks the admin certificates that
+// coordinators write to client.yaml. After a restore, it also lacks the certificates that were issued since the snapshot.
 func (a *Authority) RevokeUser(ctx context.Context, name string) (revision int64, err error) {
 	if err := checkUserName(name); err != nil {
 		return 0, err

@@ -1,6 +1,6 @@
 // Package identity authenticates agents, coordinators and users to each other. It defines the identity in a certificate
-// (identity.go), credentials files (credentials.go), TLS configurations (tls.go) and the join token format (token.go). Signing,
-// token storage and authorization are in coordinator/trust.
+// (identity.go), credentials files (credentials.go), TLS configurations (tls.go) and the formats of tokens (token.go, apitoken.go).
+// Signing, token storage and authorization are in coordinator/trust.
 //
 // A certificate identifies its subject with one URI: muster://coordinator/NAME, muster://node/NAME or
 // muster://user/NAME?role=ROLE. Keys are ECDSA (P-256 or P-384) or Ed25519. All connections use TLS 1.3.
@@ -88,17 +88,19 @@ func (r Role) ForUsers() bool {
 	return r == RoleViewer || r == RoleResponder || r == RoleEditor || r == RoleAdmin
 }
 
-// Principal is the coordinator, node or user that a certificate identifies.
+// Principal is the coordinator, node or user that a certificate or an API token identifies.
 type Principal struct {
 	Kind Kind
 	Name string
-	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, it is RoleViewer, RoleEditor or RoleAdmin.
+	// Role is RoleNode or RoleOutpost for nodes, and empty for coordinators. For users, see Role.ForUsers.
 	Role Role
 	// Series is a number in a node's or user's certificate that is used for revocation, or 0 if unset. To revoke all certificates of a name,
 	// package coordinator/trust raises the minimum Series that it accepts for that name.
 	Series int64
 	// CA is the number of CA rotations that had started when the certificate was issued.
 	CA int
+	// Token is the public ID of the API token that identifies a user. It is empty if a certificate does.
+	Token string
 }
 
 // Revocations maps the name of a user to the lowest Principal.Series that is valid.
@@ -120,11 +122,14 @@ func (p Principal) String() string {
 	return string(p.Kind) + "/" + p.Name
 }
 
-// URI returns the URI that represents p in a certificate.
+// URI returns the URI that represents p in a certificate, or in a call that a coordinator forwards.
 func (p Principal) URI() *url.URL {
 	query := url.Values{}
 	if p.Kind == KindUser || p.Role == RoleOutpost {
 		query.Set("role", string(p.Role))
+	}
+	if p.Token != "" {
+		query.Set("token", p.Token)
 	}
 	for key, n := range map[string]int64{"series": p.Series, "ca": int64(p.CA)} {
 		if n != 0 {
@@ -165,6 +170,7 @@ func FromURI(u *url.URL) (Principal, error) {
 		}
 	case KindUser:
 		p.Role = Role(u.Query().Get("role"))
+		p.Token = u.Query().Get("token")
 		ok = ok && p.Role.ForUsers()
 	default:
 		ok = false

@@ -29,6 +29,9 @@ func (t Token) String() string { return tokenPrefix + t.CAHash + ":" + t.ID + ":
 // ParseToken parses a token, ignoring surrounding white space. Errors never quote the input, because it may contain a secret.
 func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
+	if strings.HasPrefix(text, APITokenPrefix) {
+		return Token{}, fmt.Errorf(`%w: it is for the API; want one from "muster token create" without --api`, ErrToken)
+	}
 	rest, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok {
 		if strings.HasPrefix(text, "muster:") {
