@@ -36,7 +36,7 @@ const (
 	ErrCertificateRevoked Reason = "CERTIFICATE_REVOKED"  // an admin has revoked the caller's certificate
 	ErrDeadlineExceeded   Reason = "DEADLINE_EXCEEDED"    // the deadline expired on the server
 	ErrDeleting           Reason = "DELETING"             // the object is being deleted
-	ErrDenied             Reason = "DENIED"               // the caller has no certificate, or its role does not allow the call
+	ErrDenied             Reason = "DENIED"               // the caller's role does not allow the call
 	ErrDisruptionBudget   Reason = "DISRUPTION_BUDGET"    // a disruption budget forbids the eviction for now
 	ErrFinished           Reason = "FINISHED"             // the pod has finished, so it can't be moved or evicted
 	ErrImageFailed        Reason = "IMAGE_FAILED"         // an image operation failed on the node
@@ -45,6 +45,7 @@ const (
 	ErrInternal           Reason = "INTERNAL"             // an unexpected error
 	ErrInvalid            Reason = "INVALID"              // the request is invalid
 	ErrLocalData          Reason = "LOCAL_DATA"           // the eviction would leave the pod's data on its node, and needs the field "force"
+	ErrNoCredentials      Reason = "NO_CREDENTIALS"       // the call has neither a certificate nor a token
 	ErrNodeInUse          Reason = "NODE_IN_USE"          // the node is connected or has pods, so it can't be deleted
 	ErrNodeUnreachable    Reason = "NODE_UNREACHABLE"     // the call needs the node's agent, which is not connected
 	ErrNotBound           Reason = "NOT_BOUND"            // the pod has no node yet
@@ -72,7 +73,7 @@ const (
 	ErrTokenUnknown       Reason = "TOKEN_UNKNOWN"        // the token does not exist
 	ErrTokenUsed          Reason = "TOKEN_USED"           // the token has no uses left
 	ErrTooLarge           Reason = "TOO_LARGE"            // the object is too large to store
-	ErrTooManyRequests    Reason = "TOO_MANY_REQUESTS"    // too many snapshots, or too many calls to one node, are running
+	ErrTooManyRequests    Reason = "TOO_MANY_REQUESTS"    // too many snapshots, connections, or calls to one node
 	ErrTooManyTokens      Reason = "TOO_MANY_TOKENS"      // the limit of tokens is reached
 	ErrUnsupported        Reason = "UNSUPPORTED"          // the node does not support the request
 	ErrWatchTooSlow       Reason = "WATCH_TOO_SLOW"       // the client read the events of its watch too slowly
@@ -105,18 +106,22 @@ func (e callError) Unwrap() error {
 	return errors.Join(causes...)
 }
 
+// isRead reports whether a unary method changes nothing.
+func isRead(method string) bool {
+	return strings.HasPrefix(path.Base(method), "Get") || strings.HasPrefix(path.Base(method), "List")
+}
+
 // unaryErrors is an interceptor that adds the Reason to errors. It also repeats a failed call up to three times, but only if the call
 // has certainly changed nothing. That is true in two cases: the server has answered NOT_LEADER, or the connection broke during a
 // read. If the connection broke during a write, the write may have happened, so the error is ErrOutcomeUnknown.
 func unaryErrors(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
 	opts ...grpc.CallOption) error {
-	reads := strings.HasPrefix(path.Base(method), "Get") || strings.HasPrefix(path.Base(method), "List")
 	for retries := 0; ; retries++ {
 		// gRPC fills in the server's address only if it has sent the request.
 		var server peer.Peer
 		err := invoke(ctx, method, req, reply, cc, append(slices.Clip(opts), grpc.Peer(&server))...)
 		broke := server.Addr != nil && status.Code(err) == codes.Unavailable && reason.Of(err) == ""
-		if broke && !reads {
+		if broke && !isRead(method) {
 			// WithDetails cannot fail for these arguments.
 			s, _ := status.Newf(codes.Unavailable, "the connection to %s broke during the call", server.Addr).
 				WithDetails(&errdetails.ErrorInfo{Reason: string(ErrOutcomeUnknown), Domain: reason.Domain})

@@ -4,21 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
-
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/coordinator/cluster/peers"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/model/kind/display"
-	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
 )
@@ -65,7 +60,7 @@ func pendingMembers(members []peers.Member, stored *trust.Authority) []peers.Mem
 
 // credentialService implements CredentialService for one term (one period in which this coordinator is the leader).
 type credentialService struct {
-	musterv1.UnimplementedCredentialServiceServer
+	musterv1.UnsafeCredentialServiceServer
 	// id identifies this coordinator in the stored list of coordinators.
 	id        string
 	cache     *store.Cache
@@ -73,32 +68,6 @@ type credentialService struct {
 	tokens    *trust.Authority
 	peers     *peers.Peers
 	followers *peers.Followers
-}
-
-func (s credentialService) ListUsers(context.Context, *musterv1.ListUsersRequest) (*musterv1.ListUsersResponse, error) {
-	return &musterv1.ListUsersResponse{Users: s.listUsers()}, nil
-}
-
-func (s credentialService) listUsers() (list []*musterv1.User) {
-	all := s.users.All()
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if u := all[name]; u.Expires.After(time.Now()) {
-			list = append(list, &musterv1.User{
-				Name: name, Role: wire.Enum[musterv1.Role](u.Role), ExpireTime: timestamppb.New(u.Expires),
-				OldCa: u.Role != "" && !s.tokens.HasCurrentCA(identity.Principal{CA: u.CA}),
-			})
-		}
-	}
-	return list
-}
-
-func (s credentialService) RevokeUser(ctx context.Context, req *musterv1.RevokeUserRequest) (*musterv1.RevokeUserResponse, error) {
-	_, known := s.users.All()[req.GetName()]
-	revision, err := s.tokens.RevokeUser(ctx, req.GetName())
-	if err != nil {
-		return nil, err
-	}
-	return &musterv1.RevokeUserResponse{Known: known || req.GetName() == adminName}, s.cache.Wait(ctx, revision)
 }
 
 func (s credentialService) GetRotation(context.Context, *musterv1.GetRotationRequest) (*musterv1.GetRotationResponse, error) {
@@ -138,16 +107,17 @@ func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.Fin
 	*musterv1.FinishRotationResponse, error,
 ) {
 	var oldUsers []string
-	for _, u := range s.listUsers() {
-		if u.GetOldCa() {
-			oldUsers = append(oldUsers, u.GetName())
+	for name, u := range s.users.All() {
+		if s.hasOnlyOldCertificates(u) {
+			oldUsers = append(oldUsers, name)
 		}
 	}
+	slices.Sort(oldUsers)
 	progress, err := s.rotation()
 	switch {
 	case err != nil || !progress.GetStarted():
 	case !s.tokens.HasCurrentCA(trust.Principal(ctx)):
-		err = fmt.Errorf("%w: your certificate is from the old CA, and would stop working: use a coordinator's client.yaml, "+
+		err = fmt.Errorf("%w: your certificate or token is from the old CA, and would stop working: use a coordinator's client.yaml, "+
 			`or get a new one with "muster config export --role admin DIR"`, trust.ErrRotationBlocked)
 	case len(progress.GetPendingNodes()) > 0 && !req.GetForce():
 		err = fmt.Errorf("%w: these nodes have no new certificate yet: %s: start their agents, or pass --force and give them new tokens later",

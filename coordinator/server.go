@@ -29,18 +29,28 @@ const (
 	stopTimeout = time.Second
 	// flowControlWindow is the HTTP/2 receive window in bytes, both per stream and per connection.
 	flowControlWindow = 1 << 20
+	// maxUserMessage limits a user's request, in bytes.
+	maxUserMessage = 4 << 20
+	// maxUserStreams limits the concurrent calls on a user's connection. Each watch and each port-forward connection uses one stream.
+	maxUserStreams = 1000
+	// maxUnauthIdle is how long a connection without a valid certificate stays open without a call that passes trust.Screen.
+	maxUnauthIdle = 10 * time.Second
+	// keepaliveTime is how long a connection may be silent before the server sends a ping, and keepaliveTimeout limits the response.
+	keepaliveTime, keepaliveTimeout = 15 * time.Second, 10 * time.Second
 )
 
 // server serves the API and the agent sessions. Separate gRPC servers with tight limits handle outposts (agents that
-// only probe the targets of checks), and clients that have no valid client certificate. The limits are needed because
-// gRPC reads a whole message into memory before a handler can refuse it.
+// only probe the targets of checks), clients without a certificate, and revoked certificates. The limits are needed
+// because gRPC reads a whole message into memory before a handler can refuse it.
 type server struct {
-	handshakes                               *dispatch.Handshakes
-	authenticated, outposts, unauthenticated *grpc.Server
+	handshakes                                        *dispatch.Handshakes
+	authenticated, outposts, unauthenticated, revoked *grpc.Server
 }
 
 // newServer builds the gRPC servers. The callback registers the services on each server.
-func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log *slog.Logger, register func(*grpc.Server)) *server {
+func newServer(
+	cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log *slog.Logger, register func(reflection.GRPCServer),
+) *server {
 	// Limit how long a connection waits for its TLS handshake. An agent must be able to reconnect well before its lease expires,
 	// and before its connection attempt times out.
 	s := &server{handshakes: dispatch.NewHandshakes(cfg, min(leaseTTL/5, dispatch.ConnectionTimeout), users.CheckRevoked)}
@@ -58,6 +68,9 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 				if server == s.outposts {
 					s.handshakes.ChargeCall(caller)
 				}
+				if err == nil && server == s.unauthenticated {
+					ctx, err = s.handshakes.AdmitGuestCall(ctx, caller)
+				}
 				if err != nil {
 					return ctx, api.Status(err).Err()
 				}
@@ -70,18 +83,15 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 			// Write buffers are shared.
 			grpc.ReadBufferSize(0), grpc.WriteBufferSize(8 << 10),
 			grpc.ConnectionTimeout(dispatch.ConnectionTimeout),
-			grpc.KeepaliveParams(keepalive.ServerParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
+			grpc.KeepaliveParams(keepalive.ServerParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 		}
 		server = grpc.NewServer(append(defaults, options...)...)
-		register(server)
 		return server
 	}
 	s.authenticated = build(
 		grpc.Creds(s.handshakes),
-		grpc.MaxRecvMsgSize(4<<20), grpc.MaxHeaderListSize(64<<10),
-		// Each watch and each port-forward connection uses one stream.
-		grpc.MaxConcurrentStreams(1000),
+		grpc.MaxRecvMsgSize(maxUserMessage), grpc.MaxHeaderListSize(64<<10), grpc.MaxConcurrentStreams(maxUserStreams),
 		// Use static flow control windows. With dynamic windows, gRPC sends a ping for each received message, which more than
 		// doubles the cost of a lease renewal. The static windows are large enough for any agent response, and they limit the
 		// amount of unread data.
@@ -94,18 +104,29 @@ func newServer(cfg *tls.Config, leaseTTL time.Duration, users *trust.Users, log 
 		grpc.StaticStreamWindowSize(256<<10), grpc.StaticConnWindowSize(flowControlWindow),
 		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // its replacement applies to the whole process
 	)
-	// Unauthenticated clients can only join the cluster or log in. Each takes one request of less than 2 KiB, so the limits are low.
+	// A client without a certificate may have an API token. So this server has the limits of users, and dispatch.Handshakes applies
+	// those of strangers until it has seen a valid token.
 	s.unauthenticated = build(
-		grpc.MaxRecvMsgSize(16<<10), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(4),
+		grpc.MaxRecvMsgSize(maxUserMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(maxUserStreams),
+		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(flowControlWindow),
+		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // its replacement applies to the whole process
+		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: maxUnauthIdle, Time: keepaliveTime, Timeout: keepaliveTimeout}),
+	)
+	// A client with a revoked certificate can only learn that, and ask for the leader.
+	s.revoked = build(
+		grpc.MaxRecvMsgSize(dispatch.MaxAnonymousMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(dispatch.MaxAnonymousCalls),
 		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
 		// Close connections gracefully before they reach the age at which dispatch.Handshakes closes them by force.
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: 10 * time.Second, MaxConnectionAge: 40 * time.Second}),
+		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: maxUnauthIdle, MaxConnectionAge: 40 * time.Second}),
 	)
+	for _, one := range []reflection.GRPCServer{s.authenticated, s.outposts, dispatch.GuestServer{GRPCServer: s.unauthenticated}, s.revoked} {
+		register(one)
+	}
 	return s
 }
 
-// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that decompressor, an
-// outpost (an agent that only probes checks) could send 1 KiB that expands to 1 MiB, and so get around its rate limit.
+// refuseGzip rejects compressed messages. The OTLP exporter registers a gzip decompressor for the whole process. With that decompressor, a
+// stranger or an outpost (an agent that only probes checks) could send 1 KiB that expands to 1 MiB, and so get around its limits.
 type refuseGzip struct{}
 
 func (refuseGzip) Type() string                 { return "gzip" }
@@ -113,7 +134,7 @@ func (refuseGzip) Do(io.Reader) ([]byte, error) { return nil, errors.ErrUnsuppor
 
 // serve accepts connections on the API's port.
 func (r *run) serve() error {
-	s := newServer(r.serverTLS(), r.cfg.LeaseTTL, r.users, r.log, func(s *grpc.Server) {
+	s := newServer(r.serverTLS(), r.cfg.LeaseTTL, r.users, r.log, func(s reflection.GRPCServer) {
 		r.router.Register(s)
 		healthv1.RegisterHealthServer(s, health.NewServer())
 		reflection.Register(s)
@@ -139,6 +160,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, members http.Handler
 	})
 	listeners := map[*grpc.Server]net.Listener{
 		s.authenticated: l, s.outposts: s.handshakes.Outposts(), s.unauthenticated: s.handshakes.Unauthenticated(),
+		s.revoked: s.handshakes.Revoked(),
 	}
 	for server, from := range listeners {
 		g.Go(func() error {

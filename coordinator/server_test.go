@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/coordinator/dispatch"
@@ -70,7 +71,8 @@ func serveStore(t *testing.T, kept store.Store, view func() *store.View) (addres
 	holder := &identity.Holder{}
 	holder.Set(creds.TLS())
 	users := trust.NewUsers(view)
-	s := newServer(identity.ServerTLS(holder, authority.CA()), 10*time.Second, users, slog.New(slog.DiscardHandler), func(s *grpc.Server) {
+	log := slog.New(slog.DiscardHandler)
+	s := newServer(identity.ServerTLS(holder, authority.CA()), 10*time.Second, users, log, func(s reflection.GRPCServer) {
 		musterv1.RegisterPodServiceServer(s, pods{})
 		agentv1.RegisterAgentServiceServer(s, agents{})
 		musterv1.RegisterCoordinatorServiceServer(s, musterv1.UnimplementedCoordinatorServiceServer{})

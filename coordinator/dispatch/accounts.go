@@ -65,12 +65,14 @@ func (h *Handshakes) ChargeCall(outpost identity.Principal) {
 	}
 }
 
-// Sweep closes the connections whose certificate has been revoked, and forgets unused accounts, until ctx ends.
+// Sweep closes the connections whose certificate has been revoked or whose API tokens have all ended, and forgets unused accounts,
+// until ctx ends.
 func (h *Handshakes) Sweep(ctx context.Context) {
 	for {
 		if !wake.Sleep(ctx, sweepPause) {
 			return
 		}
+		h.trusted.sweep(h.checkRevoked)
 		for _, conn := range h.openConns() {
 			if h.checkRevoked(conn.principal) != nil {
 				// Wait a second, so that the connection's streams can first end with an error that explains the reason.
@@ -128,7 +130,7 @@ func (c *peerConn) Close() error {
 
 func (c *peerConn) closed() bool { return c.ctx.Err() != nil }
 
-// Diverted returns the credentials for a gRPC server that accepts connections from Unauthenticated or Outposts.
+// Diverted returns the credentials for a gRPC server that accepts connections from Unauthenticated, Revoked or Outposts.
 func (h *Handshakes) Diverted() credentials.TransportCredentials {
 	return diverted{h.TransportCredentials}
 }
@@ -140,5 +142,8 @@ type diverted struct {
 
 // ServerHandshake returns the result of the completed handshake.
 func (diverted) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	if g, ok := conn.(*guest); ok {
+		return conn, guestInfo{g.info, g}, nil
+	}
 	return conn, conn.(*peerConn).info, nil
 }

@@ -27,7 +27,7 @@ const (
 	ConnectionTimeout = 20 * time.Second
 	// maxAgents limits the size of Handshakes.agents. It is larger than the number of nodes in any supported cluster.
 	maxAgents = 20_000
-	// maxUnauthAge limits the lifetime of a connection that has no valid client certificate.
+	// maxUnauthAge limits the lifetime of a connection that has no valid client certificate, and has carried no valid API token.
 	maxUnauthAge = time.Minute
 	// raftWriteTimeout limits a write to another member of the embedded etcd. It is the value that etcd uses.
 	raftWriteTimeout = 5 * time.Second
@@ -43,10 +43,10 @@ const (
 	unauthCost = 64 << 10
 )
 
-// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a valid client certificate to the listener
+// Handshakes implements the TLS credentials of the gRPC server. It diverts peers without a client certificate to the listener
 // returned by Unauthenticated, outposts to Outposts, and the connections of the embedded etcd to Raft.
 //
-// Peers with a revoked certificate go to Unauthenticated too, and do not get a TLS alert. An alert cannot explain the refusal,
+// Peers with a revoked certificate go to Revoked, and do not get a TLS alert. An alert cannot explain the refusal,
 // and the agent of a deleted node must learn the reason before it can join again.
 //
 // Each handshake costs about 1 ms of CPU time, so thousands of reconnecting agents would delay user requests. Only a limited
@@ -68,16 +68,18 @@ type Handshakes struct {
 	knownSlots slots
 	// unknownSlots limits the concurrent handshakes of agents that are new to this server. After waiting for maxWait, a handshake usually
 	// proceeds without a slot. It keeps waiting only if many nodes have connected in that time (see awaitSlot).
-	unknownSlots           slots
-	maxWait                time.Duration
-	unauth, outposts, raft *connListener
-	raftTLS                *tls.Config
+	unknownSlots                    slots
+	maxWait                         time.Duration
+	unauth, revoked, outposts, raft *connListener
+	raftTLS                         *tls.Config
 	// completed counts the successful handshakes of nodes.
 	completed atomic.Int64
 	// Stop aborts all handshakes and closes their connections. Without it, a silent peer could delay the shutdown of
 	// the gRPC server by ConnectionTimeout.
 	Stop context.CancelFunc
 	life context.Context // canceled by Stop
+
+	trusted trustedGuests
 
 	checkRevoked func(identity.Principal) error
 	mu           sync.Mutex
@@ -106,6 +108,8 @@ func NewHandshakes(cfg *tls.Config, maxWait time.Duration, checkRevoked func(ide
 		unknownSlots:         make(slots, maxHandshakes),
 		maxWait:              maxWait,
 		unauth:               newConnListener(),
+		revoked:              newConnListener(),
+		trusted:              trustedGuests{tokens: map[*guest]map[identity.Principal]struct{}{}, perUser: map[string]int{}},
 		raft:                 newConnListener(),
 		outposts:             newConnListener(),
 		checkRevoked:         checkRevoked,
@@ -127,18 +131,19 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 		return nil, nil, err
 	}
 	peer := &peerConn{Conn: secure, info: info}
+	peer.ctx, peer.abort = context.WithCancel(h.life)
+	context.AfterFunc(peer.ctx, func() { conn.Close() })
 	peer.principal, err = identity.FromTLS(&info.State)
-	if err != nil || h.checkRevoked(peer.principal) != nil {
-		conn.Charge(unauthCost)
-		// Use a timer instead of conn.SetDeadline, because gRPC clears the connection's deadline.
-		peer.ctx, peer.abort = context.WithTimeout(h.life, maxUnauthAge)
-		context.AfterFunc(peer.ctx, func() { conn.Close() })
-		h.unauth.offer(peer)
+	if err != nil {
+		h.unauth.offer(&guest{peerConn: peer, limited: conn, expiry: limitStranger(peer, conn)})
+		return nil, nil, credentials.ErrConnDispatched
+	}
+	if h.checkRevoked(peer.principal) != nil {
+		limitStranger(peer, conn)
+		h.revoked.offer(peer)
 		return nil, nil, credentials.ErrConnDispatched
 	}
 	conn.Release()
-	peer.ctx, peer.abort = context.WithCancel(h.life)
-	context.AfterFunc(peer.ctx, func() { conn.Close() })
 	h.track(peer)
 	if peer.principal.Role != identity.RoleOutpost {
 		if peer.principal.Kind == identity.KindNode {
@@ -151,6 +156,15 @@ func (h *Handshakes) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthIn
 	// server names, and push all real agents out of that cache.
 	h.outposts.offer(peer)
 	return nil, nil, credentials.ErrConnDispatched
+}
+
+// limitStranger limits the memory and the age of a connection without a valid certificate. It returns the timer that closes the
+// connection. A deadline would not work, because gRPC clears the connection's deadline.
+func limitStranger(peer *peerConn, limited *connlimit.Conn) *time.Timer {
+	limited.Charge(unauthCost)
+	expiry := time.AfterFunc(maxUnauthAge, peer.abort)
+	context.AfterFunc(peer.ctx, func() { expiry.Stop() })
+	return expiry
 }
 
 func (h *Handshakes) handshake(conn *connlimit.Conn) (net.Conn, credentials.TLSInfo, error) {
@@ -237,9 +251,12 @@ func (b *peekedConn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Unauthenticated returns a listener for connections without a valid client certificate. These connections have already completed the
-// TLS handshake, so serve them with the credentials from Diverted.
+// Unauthenticated returns a listener for connections without a client certificate. These connections have already completed the TLS
+// handshake, so serve them with the credentials from Diverted. Their server must use AdmitGuestCall and GuestServer.
 func (h *Handshakes) Unauthenticated() net.Listener { return h.unauth }
+
+// Revoked returns a listener for connections with a revoked certificate. Serve them with the credentials from Diverted.
+func (h *Handshakes) Revoked() net.Listener { return h.revoked }
 
 // Outposts returns a listener for the connections of outposts, the agents that only probe checks. These connections have already completed
 // the TLS handshake, so serve them with the credentials from Diverted.
