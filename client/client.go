@@ -12,6 +12,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -27,6 +29,8 @@ const minBackoff, maxBackoff = 100 * time.Millisecond, 2 * time.Second
 // Client is a connection to a cluster. It is safe for concurrent use. Call Close to release it.
 type Client struct {
 	*grpc.ClientConn
+	// connection chooses the coordinator.
+	connection *clientconfig.Connection
 
 	Alerts                 musterv1.AlertServiceClient
 	Checks                 musterv1.CheckServiceClient
@@ -67,8 +71,12 @@ type Config struct {
 	Learned func(coordinators []string)
 	// CA is the PEM-encoded certificate of the cluster's CA.
 	CA []byte
-	// Certificate and Key are the client's PEM-encoded certificate and private key.
+	// Certificate and Key are the client's PEM-encoded certificate and private key. Both are empty if the client uses tokens.
 	Certificate, Key []byte
+	// Token is a named API token, as "muster token create --api" prints it. All calls carry it, unless [WithToken] gives another one.
+	// A client with neither a certificate nor a Token can't ask for the leader. It then leaves a coordinator only when its connection
+	// fails, and knows only the addresses above.
+	Token string
 	// File is the path of the client config that has these credentials, and Context is the name of their context in that file.
 	// Both are optional. If the cluster refuses the credentials, the client reads them again from the file. The program can
 	// therefore use a renewed certificate without a restart.
@@ -133,14 +141,18 @@ func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
 	if cfg.Server == "" {
 		return nil, errors.New("server: required")
 	}
+	if cfg.Token != "" {
+		opts = append(slices.Clip(opts), grpc.WithPerRPCCredentials(defaultToken(strings.TrimSpace(cfg.Token))))
+	}
 	return dial(clientconfig.Context{
 		Server: cfg.Server, Coordinators: cfg.Coordinators, Learned: cfg.Learned, File: cfg.File, Name: cfg.Context,
 		CA: string(cfg.CA), Certificate: string(cfg.Certificate), Key: string(cfg.Key),
+		NoCertificate: len(cfg.Certificate) == 0 && len(cfg.Key) == 0,
 	}, opts)
 }
 
 func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) {
-	conn, err := target.Dial(append([]grpc.DialOption{
+	connection, err := target.Open(append([]grpc.DialOption{
 		grpc.WithChainUnaryInterceptor(unaryErrors), grpc.WithChainStreamInterceptor(streamErrors),
 		// By default, gRPC waits up to 120 s between attempts to connect, and fails all calls during that time.
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -151,8 +163,13 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 	if err != nil {
 		return nil, err
 	}
+	return newClient(connection.Conn, connection), nil
+}
+
+func newClient(conn *grpc.ClientConn, connection *clientconfig.Connection) *Client {
 	return &Client{
 		ClientConn:             conn,
+		connection:             connection,
 		Alerts:                 musterv1.NewAlertServiceClient(conn),
 		Checks:                 musterv1.NewCheckServiceClient(conn),
 		Cluster:                musterv1.NewClusterServiceClient(conn),
@@ -179,5 +196,5 @@ func dial(target clientconfig.Context, opts []grpc.DialOption) (*Client, error) 
 		Jobs:                   musterv1.NewJobServiceClient(conn),
 		CronJobs:               musterv1.NewCronJobServiceClient(conn),
 		Usage:                  musterv1.NewUsageServiceClient(conn),
-	}, nil
+	}
 }

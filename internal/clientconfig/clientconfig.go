@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/resolver"
 
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
@@ -67,6 +68,8 @@ type Context struct {
 	Certificate string `yaml:"certificate"`
 	// Key is the client's PEM-encoded private key.
 	Key string `yaml:"key"`
+	// NoCertificate is true if the client has no Certificate and Key, because its calls carry API tokens. A file can't set it.
+	NoCertificate bool `json:"-" yaml:"-"`
 }
 
 // Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
@@ -180,15 +183,14 @@ func (c *Context) TLS() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ca: %w", err)
 	}
-	// A client without a certificate identifies itself with a token in each call.
-	if c.Certificate == "" && c.Key == "" {
-		return identity.ClientTLS(nil, ca), nil
+	holder := &identity.Holder{}
+	if c.NoCertificate {
+		return identity.ClientTLS(holder, ca), nil
 	}
 	pair, err := tls.X509KeyPair([]byte(c.Certificate), []byte(c.Key))
 	if err != nil {
 		return nil, fmt.Errorf("certificate and key: %w", err)
 	}
-	holder := &identity.Holder{}
 	holder.Set(&pair)
 	return identity.ClientTLS(holder, ca), nil
 }
@@ -201,6 +203,23 @@ const window = 4 << 20
 // RPCs fail if the server is silent for 25 s. If a certificate is rejected, their errors match ErrCertificate. The caller must
 // close the connection.
 func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
+	connection, err := c.Open(opts...)
+	if err != nil {
+		return nil, err
+	}
+	return connection.Conn, nil
+}
+
+// Connection is a connection to a cluster, from which a second one can be derived.
+type Connection struct {
+	Conn     *grpc.ClientConn
+	server   string
+	opts     []grpc.DialOption
+	switcher *switcher
+}
+
+// Open is like Dial. The caller must close the field Conn of the result.
+func (c *Context) Open(opts ...grpc.DialOption) (*Connection, error) {
 	conf, err := c.TLS()
 	if err != nil {
 		return nil, err
@@ -214,13 +233,19 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(opts), grpc.WithTransportCredentials(creds.TransportCredentials))...)
 		},
 	})}
-	s.conn, err = grpc.NewClient(s.Scheme()+":///"+c.Server, slices.Concat([]grpc.DialOption{
-		grpc.WithTransportCredentials(creds), grpc.WithResolvers(s),
+	s.choice.Store(&choice{replaced: make(chan struct{})})
+	s.conn, err = newConn(c.Server, s, creds, opts)
+	return &Connection{Conn: s.conn, server: c.Server, opts: opts, switcher: s}, err
+}
+
+// newConn returns a connection that gets its addresses from a resolver of this package.
+func newConn(server string, addresses resolver.Builder, creds *observedTLS, opts []grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient(scheme+":///"+server, slices.Concat([]grpc.DialOption{
+		grpc.WithTransportCredentials(creds), grpc.WithResolvers(addresses),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64 << 20)),
 		// With the default window of 64 KiB, the round-trip time would limit the throughput of large watches.
 		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window),
 		// Without keepalives, a watch would never notice that the server or the network is down.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 15 * time.Second, Timeout: 10 * time.Second}),
 	}, opts, creds.interceptors())...)
-	return s.conn, err
 }

@@ -32,6 +32,10 @@ func (r *renewable) tls() *tls.Config {
 func (r *renewable) reload() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// A client without a certificate must never gain the rights of the certificate in the file.
+	if r.context.NoCertificate {
+		return false
+	}
 	file, err := Load(r.context.File)
 	if err != nil {
 		return false

@@ -180,7 +180,7 @@ func (l *Locator) Replace(ctx context.Context, term string) bool {
 
 // Follow watches the coordinator at the other end of conn, and learns the addresses of all coordinators from it. It
 // returns true when that coordinator is silent or has no leader, and another one works. It returns false when ctx ends,
-// or if the server does not implement GetLeader.
+// if the server does not implement GetLeader, or if the client has no valid credentials for that call.
 func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) bool {
 	var state *musterv1.GetLeaderResponse
 	for {
@@ -202,7 +202,7 @@ func (l *Locator) Follow(ctx context.Context, conn grpc.ClientConnInterface) boo
 		if err == nil || keepWaiting {
 			continue
 		}
-		if status.Code(err) == codes.Unimplemented {
+		if code := status.Code(err); code == codes.Unimplemented || code == codes.Unauthenticated {
 			return false
 		}
 		// Limit the search, because the current coordinator may recover.

@@ -47,6 +47,10 @@ func (f ConfigFlags) Target(env Env) (clientconfig.Context, error) {
 	if err != nil {
 		return target, fmt.Errorf("%s: %w", path, err)
 	}
+	// Package client accepts a config without a certificate, but the commands have no token to use instead.
+	if target.Certificate == "" && target.Key == "" {
+		return target, fmt.Errorf(`%s: context %q: certificate and key: required: "muster config export" writes them`, path, target.Name)
+	}
 	target.File, target.Learned = path, clientconfig.SaveCoordinators(path, target.Name)
 	return target, nil
 }

@@ -115,7 +115,7 @@ func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *s
 	if cfg.Public {
 		return s, nil
 	}
-	s.visitors, err = client.New(client.Config{Server: cluster.Server, Coordinators: cluster.Coordinators, CA: []byte(cluster.CA)})
+	s.visitors, err = c.WithoutCertificate()
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
@@ -137,6 +137,9 @@ func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Lo
 // Run serves until ctx ends. It returns an error only if the port fails.
 func (s *Server) Run(ctx context.Context) error {
 	defer s.mirror.client.Close()
+	if s.visitors != nil {
+		defer s.visitors.Close()
+	}
 	var mirroring sync.WaitGroup
 	defer mirroring.Wait()
 	defer s.details.running.Wait()
