@@ -157,7 +157,7 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"drain":                         "requires at least 1 arg(s)",
 		"drain n1 --grace-period -2":    "at least 0, or -1",
 		"drain n1 --dry-run=client":     "want server",
-		"token create --role king":      "want node, outpost, coordinator, viewer, editor or admin",
+		"token create --role king":      "want node, outpost, coordinator, viewer, responder, editor or admin",
 		"probe history a --limit 10001": "--limit",
 		"status --timeout -1s":          "must not be negative",
 	} {
@@ -234,7 +234,7 @@ func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 		t.Errorf("config view: %s", out)
 	}
 	dir := filepath.Join(t.TempDir(), "pem")
-	if a := s.run("config", "export", "--role", "node", dir); a.status != 2 || !strings.Contains(a.stderr, "want viewer, editor or admin") {
+	if a := s.run("config", "export", "--role", "node", dir); a.status != 2 || !strings.Contains(a.stderr, "want viewer, responder, editor or admin") {
 		t.Errorf("a node's certificate is exported: %+v", a)
 	}
 	out := s.ok("config", "export", dir)

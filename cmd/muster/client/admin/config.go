@@ -107,7 +107,7 @@ A colleague copies client.yaml to ~/.config/muster/config.yaml. Other programs u
 			return err
 		},
 	}
-	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, editor or admin")
+	export.Flags().StringVar(&role, "role", "", "issue a new one-year certificate with this role: viewer, responder, editor or admin")
 	export.Flags().StringVar(&user, "user", "", `name in the new certificate, by which "muster user revoke" revokes it (default: the role)`)
 	for _, c := range []*cobra.Command{view, contexts, use, export} {
 		o.ConfigFlags(c)

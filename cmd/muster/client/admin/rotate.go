@@ -33,7 +33,7 @@ The command fails if a server makes no progress for 30s. The rotation continues,
 				return err
 			}
 			return awaitRotation(ctx, o, c, "all servers use the new CA: replace the certificates of users and programs "+
-				`with "muster config export --role ROLE --user NAME DIR", then run "muster rotate finish"`)
+				`with "muster config export --role ROLE --user NAME DIR", replace their tokens, and then run "muster rotate finish"`)
 		}),
 	}
 	req := &musterv1.FinishRotationRequest{}

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -22,20 +23,30 @@ import (
 
 func tokenCommand(o *command.Options) *cobra.Command {
 	role := "node"
-	ttl := time.Hour
+	var ttl time.Duration
+	api, name := false, ""
 	uses := int32(1)
 	command, ephemeral := false, false
 	var labelPairs []string
 	create := &cobra.Command{
 		Use: "create", Args: cobra.NoArgs, Short: "Create a token and print it",
+		Long: `Create a token and print it. The cluster keeps only its hash, so it can't show the token again.
+With --api, the token names a person or program, who can use it for the API and the page. "muster user revoke NAME" ends it.
+Without --api, the token lets a server join. With a user's role, it is only for metrics, or for the exchange for a certificate.`,
 		Example: `  muster token create   # lets one agent join within an hour
   muster token create --role coordinator --uses 2 --print-join-command
   muster token create --role outpost --labels topology.kubernetes.io/zone=home
-  muster token create --role viewer --ttl 24h`,
+  muster token create --api --role responder --name ada   # for the API and the page, for 90 days`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n := wire.Enum[musterv1.Role](strings.ToLower(role))
+			if api {
+				return createAPIToken(cmd, o, &musterv1.CreateApiTokenRequest{Name: name, Role: n, Ttl: durationpb.New(ttl)})
+			}
+			if name != "" {
+				return cli.Usagef("--name needs --api: only a token for the API has a name")
+			}
 			if n <= 0 {
-				return cli.Usagef("--role %s: want node, outpost, coordinator, viewer, editor or admin", role)
+				return cli.Usagef("--role %s: want node, outpost, coordinator, viewer, responder, editor or admin", role)
 			}
 			if uses < 1 || uses > 1000 {
 				return cli.Usagef("--uses %d: want 1 to 1000", uses)
@@ -58,7 +69,7 @@ func tokenCommand(o *command.Options) *cobra.Command {
 					}
 				}
 				r, err := c.Cluster.CreateToken(ctx, &musterv1.CreateTokenRequest{
-					Role: n, Ttl: durationpb.New(ttl), Uses: uses, Labels: labels, Ephemeral: ephemeral,
+					Role: n, Ttl: durationpb.New(cmp.Or(ttl, time.Hour)), Uses: uses, Labels: labels, Ephemeral: ephemeral,
 				})
 				if err != nil {
 					return err
@@ -68,8 +79,11 @@ func tokenCommand(o *command.Options) *cobra.Command {
 			})
 		},
 	}
-	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, editor or admin")
-	create.Flags().DurationVar(&ttl, "ttl", ttl, "time until the token expires, 1m to 720h, or to 87600h with --ephemeral")
+	create.Flags().StringVar(&role, "role", role, "role that the token grants: node, outpost, coordinator, viewer, responder, editor or admin")
+	cli.DurationFlag(create.Flags(), &ttl, "ttl",
+		"`duration` until the token expires: 1m to 30d, or to 3650d with --ephemeral (default 1h); with --api up to 365d (default 90d)")
+	create.Flags().BoolVar(&api, "api", false, "create a named token for the API and the page; needs --role and --name")
+	create.Flags().StringVar(&name, "name", "", "with --api: the user's name, which the log and acknowledgements show")
 	create.Flags().Int32Var(&uses, "uses", uses, "number of times that the token can be used, 1 to 1000")
 	create.Flags().StringSliceVar(&labelPairs, "labels", nil, "labels (KEY=VALUE) of each outpost that joins with the token")
 	create.Flags().BoolVar(&ephemeral, "ephemeral", false, "for outposts without a lasting disk: the token may replace an Unreachable "+
@@ -77,6 +91,7 @@ func tokenCommand(o *command.Options) *cobra.Command {
 	create.Flags().BoolVar(&command, "print-join-command", false, "print the whole command for the new machine, and not only the token")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens without their secrets", Args: cobra.NoArgs,
+		Long:    `List the tokens without their secrets. Tokens for the API belong to users, so "muster user list" shows those.`,
 		Example: "  muster token list",
 		RunE:    o.Run(func(ctx context.Context, c *object.Client, _ []string) error { return listTokens(ctx, o, c) }),
 	}
@@ -87,7 +102,7 @@ func tokenCommand(o *command.Options) *cobra.Command {
 		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
 			_, err := c.Cluster.RevokeToken(ctx, &musterv1.RevokeTokenRequest{Id: args[0]})
 			if reason.Of(err) == reason.NotFound {
-				return fmt.Errorf(`no token %q: "muster token list" shows the ids`, args[0])
+				return fmt.Errorf(`no token %q: "muster token list" shows the ids, and "muster user revoke NAME" ends a token for the API`, args[0])
 			}
 			if err == nil {
 				fmt.Fprintf(o.Env.Stdout, "token %s revoked\n", args[0])
@@ -99,6 +114,29 @@ func tokenCommand(o *command.Options) *cobra.Command {
 		o.ConnectFlags(c)
 	}
 	return cli.Parent("token", "Manage join and access tokens", create, list, revoke)
+}
+
+// createAPIToken runs "muster token create --api".
+func createAPIToken(cmd *cobra.Command, o *command.Options, req *musterv1.CreateApiTokenRequest) error {
+	for _, flag := range []string{"uses", "labels", "ephemeral", "print-join-command"} {
+		if cmd.Flags().Changed(flag) {
+			return cli.Usagef("--%s cannot be used with --api", flag)
+		}
+	}
+	if !identity.Role(wire.Text(req.GetRole())).ForUsers() {
+		return cli.Usagef("--api needs --role with viewer, responder, editor or admin")
+	}
+	if req.GetName() == "" {
+		return cli.Usagef("--api needs --name with the name of the person or program")
+	}
+	return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error {
+		r, err := c.Credentials.CreateApiToken(ctx, req)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(o.Env.Stdout, r.GetToken())
+		return nil
+	})
 }
 
 // joinCommand returns the command with which a machine joins in the given role. The caller appends the token.

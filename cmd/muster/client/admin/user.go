@@ -19,8 +19,9 @@ import (
 
 func userCommand(o *command.Options) *cobra.Command {
 	list := &cobra.Command{
-		Use: "list", Short: "List the names that have a user's certificate", Args: cobra.NoArgs,
-		Long: `List the names for which "muster config export --role" has issued certificates, with their highest role.
+		Use: "list", Short: "List the names that have a certificate or an API token", Args: cobra.NoArgs,
+		Long: `List the names that have certificates from "muster config export --role" or tokens from "muster token create --api".
+Each name has its highest role, and the time until its last certificate or token expires.
 The certificates in the coordinators' client.yaml are not listed. Their name is admin.`,
 		Example: "  muster user list",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, _ []string) error {
@@ -42,9 +43,9 @@ The certificates in the coordinators' client.yaml are not listed. Their name is 
 		}),
 	}
 	revoke := &cobra.Command{
-		Use: "revoke NAME", Args: cobra.ExactArgs(1), Short: "Revoke all certificates of a user",
-		Long: `Revoke all certificates that were issued for a name so far. Their open watches, logs and execs end.
-Later certificates with this name are valid. After "muster user revoke admin", each coordinator writes a new client.yaml.`,
+		Use: "revoke NAME", Args: cobra.ExactArgs(1), Short: "Revoke all certificates and API tokens of a user",
+		Long: `Revoke all certificates and API tokens that were issued for a name so far. Their open watches, logs and execs end.
+Later ones with this name are valid. After "muster user revoke admin", each coordinator writes a new client.yaml.`,
 		Example: "  muster user revoke ada",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, args []string) error {
 			r, err := c.Credentials.RevokeUser(ctx, &musterv1.RevokeUserRequest{Name: args[0]})
@@ -52,7 +53,7 @@ Later certificates with this name are valid. After "muster user revoke admin", e
 				return err
 			}
 			if !r.GetKnown() {
-				return fmt.Errorf(`the name %q is revoked, but no certificate was known for it: "muster user list" shows the names`, args[0])
+				return fmt.Errorf(`the name %q is revoked, but no certificate or token was known for it: "muster user list" shows the names`, args[0])
 			}
 			fmt.Fprintf(o.Env.Stdout, "user %s revoked\n", args[0])
 			return nil
@@ -60,5 +61,5 @@ Later certificates with this name are valid. After "muster user revoke admin", e
 	}
 	o.ConnectFlags(list)
 	o.ConnectFlags(revoke)
-	return cli.Parent("user", "List and revoke the certificates of users", list, revoke)
+	return cli.Parent("user", "List and revoke the certificates and API tokens of users", list, revoke)
 }

@@ -19,7 +19,7 @@ func (c *Client) IssueContext(ctx context.Context, role, user string) (clientcon
 	target := c.Target
 	n := wire.Enum[musterv1.Role](strings.ToLower(role))
 	if !identity.Role(strings.ToLower(role)).ForUsers() {
-		return target, cli.Usagef("--role %s: want viewer, editor or admin", role)
+		return target, cli.Usagef("--role %s: want viewer, responder, editor or admin", role)
 	}
 	key, err := identity.NewKey()
 	if err != nil {
