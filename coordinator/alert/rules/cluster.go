@@ -271,7 +271,7 @@ func (c *Cluster) judgeNode(name string, node *Node) {
 
 func (c *Cluster) quorumText() string {
 	if c.facts.FailuresTolerated > 0 {
-		return fmt.Sprintf("The quorum survives the loss of %d more", c.facts.FailuresTolerated)
+		return fmt.Sprintf("The cluster survives the loss of %d more of its coordinators", c.facts.FailuresTolerated)
 	}
 	return "The quorum is at risk: one more lost coordinator stops the cluster"
 }

@@ -248,7 +248,7 @@ func (t *targetState) whyUnconfirmed() string {
 	failing := t.count((*voteState).fails)
 	obstacle := fmt.Sprintf("%d are needed", t.quorum())
 	if failing >= t.quorum() {
-		obstacle = "they are all in one zone, and another zone was lost with the target or has no vote yet"
+		obstacle = "they are all in one zone, and another zone was lost with the target or has no result yet"
 	}
 	if passing := t.find((*voteState).passes); passing != nil {
 		obstacle = "the outpost " + passing.node.Name + " passes"

@@ -133,7 +133,7 @@ func (v *voteState) missing(check *checkState, now time.Time) string {
 	case v.cause != nil && now.Sub(v.counted.Time) <= check.voteLifetime():
 		return ""
 	case v.last != v.counted:
-		return cmp.Or(v.last.Message, "the attempt is errored")
+		return cmp.Or(v.last.Message, "the node could not run the attempt")
 	case v.cause == nil:
 		return "no result yet"
 	}

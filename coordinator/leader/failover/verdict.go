@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
@@ -11,6 +10,13 @@ import (
 // Silent reports whether a node has stopped responding without closing its session. This suggests a power or network failure,
 // because an agent that merely restarts would close its session. It is false if a poll has reached the node's guard or agent.
 func Silent(s *spec.NodeStatus) bool { return s.UnreachableReason == spec.RenewalsLate }
+
+// These causes appear in several verdicts. Alerts quote a cause, so each says what has happened to the machine, and not how muster knows.
+const (
+	causeAgentDown   = "its agent is down, but the machine is up"
+	causeNothingLeft = "the machine is up, but no agent or pod is running on it"
+	causeStarting    = "its agent is starting"
+)
 
 // node is the Tracker's state for one node.
 type node struct {
@@ -95,7 +101,7 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 	n.graceExpired = verdict == spec.VerdictAgentDown &&
 		in.Now-max(n.lastSeen, n.lastSeenRunning, in.isolatedAt) >= in.AgentGrace && s.RestartGrace == 0
 	if n.graceExpired {
-		return spec.VerdictLost, cause + " for longer than the agent grace"
+		return spec.VerdictLost, "its agent has been down for longer than --agent-grace allows"
 	}
 	return verdict, cause
 }
@@ -105,9 +111,9 @@ func (n *node) judge(s *Signals, in *Input) (spec.Verdict, string) {
 // AgentDown verdict.
 func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string, known bool) {
 	reason := spec.SessionDown
-	why := "session down"
+	why := "its agent is not connected"
 	if s.Connected {
-		reason, why = spec.RenewalsLate, "renewals late"
+		reason, why = spec.RenewalsLate, "its agent does not answer"
 	}
 	silent := 0
 	domains := map[string]bool{}
@@ -116,9 +122,9 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 		switch {
 		case w.Guard == GuardAgentDown:
 			n.lastSeenDown = in.Now
-			return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
+			return spec.VerdictAgentDown, causeAgentDown, true
 		case w.Guard == GuardNothingLeft:
-			return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
+			return spec.VerdictLost, causeNothingLeft, true
 		case w.Silent():
 			silent++
 			domains[w.Domain] = true
@@ -138,41 +144,55 @@ func (n *node) judgeAbsent(s *Signals, in *Input) (v spec.Verdict, cause string,
 	switch {
 	case s.Guard == GuardAgentDown:
 		n.lastSeenDown = in.Now
-		return spec.VerdictAgentDown, why + ", the guard reports that the agent is down", true
+		return spec.VerdictAgentDown, causeAgentDown, true
 	case s.Guard == GuardNothingLeft:
-		return spec.VerdictLost, why + ", the guard reports that no agent or pod is running", true
+		return spec.VerdictLost, causeNothingLeft, true
 	case s.Guard == GuardRefused:
-		return spec.VerdictLost, why + ", the machine is up but muster is not running on it", true
+		return spec.VerdictLost, "the machine is up, but muster is not running on it", true
 	case silentAfterExit && hasGrace && n.lastSeenDown > n.lastSeen:
 		// The node's guard process does not respond now, but it has responded since the agent exited. So no firewall blocks it, and the machine
 		// may really be off. The verdict Unreachable leaves the pods on the node, but takes them out of their Services.
 		n.reason = reason
-		return spec.VerdictUnreachable, why + ", the agent is down and its guard no longer responds", true
+		return spec.VerdictUnreachable, "its agent is down, and the machine no longer answers", true
 	case silentAfterExit && hasGrace:
-		return spec.VerdictAgentDown, why + ", the agent has ended and its guard does not respond", true
+		return spec.VerdictAgentDown, "its agent has stopped, and the machine is off or behind a firewall", true
 	case !cutOff && s.Guard == GuardSilent && witnessed && !sharesOverload && !s.SilenceIsVoid:
-		return spec.VerdictLost, fmt.Sprintf("%s, no response to the coordinator or its witnesses (%d)", why, silent), true
+		return spec.VerdictLost, n.describeSilence(s.Node, silent, in.Wall), true
 	case s.LeaseExpired && !delayed && s.Guard != GuardUnknown && in.Now-in.impairedAt >= in.LeaseTTL+reconnectWait:
 		if starting && (n.verdict != spec.VerdictLost || n.graceExpired) {
 			// The lease has expired while the agent was down. The agent is starting again, so do not declare the node Lost.
-			return spec.VerdictAgentDown, why + ", the agent is starting", true
+			return spec.VerdictAgentDown, causeStarting, true
 		}
-		return spec.VerdictLost, why + ", its lease has expired", true
+		return spec.VerdictLost, why + ", and its lease has expired", true
 	case starting && n.verdict == spec.VerdictAgentDown:
 		n.lastSeenRunning = in.Now
-		return spec.VerdictAgentDown, why + ", the agent is starting", true
+		return spec.VerdictAgentDown, causeStarting, true
 	case cutOff:
 		n.lastSeenRunning, n.reason = in.Now, spec.CutOff
-		return spec.VerdictUnreachable, why + ", cut off from us", true
+		return spec.VerdictUnreachable, "it is running, but cut off from the coordinator", true
 	}
 	switch { // without new information, a node that is Lost or AgentDown does not recover
 	case n.graceExpired:
-		return spec.VerdictAgentDown, why + ", the guard last reported that the agent is down", true
+		return spec.VerdictAgentDown, "its agent was down when the machine last answered", true
 	case n.verdict == spec.VerdictLost, n.verdict == spec.VerdictAgentDown && !silentAfterExit:
 		return n.verdict, n.cause, false
 	}
 	n.reason = reason
 	return spec.VerdictUnreachable, why, true
+}
+
+// describeSilence returns the cause for a node that answers neither the coordinator nor the given number of witnesses. A node gets that
+// verdict within seconds, so the verdict's time is exact enough. A new leader knows that time too.
+func (n *node) describeSilence(name string, witnesses int, now time.Time) string {
+	since := now
+	if n.verdict == spec.VerdictLost {
+		since = n.wall
+	}
+	cause := name + " has not answered since " + spec.FormatMinute(since)
+	if witnesses > 0 {
+		cause += ", and other nodes can't reach it either"
+	}
+	return cause
 }
 
 // needsWrite reports whether the stored status is out of date. That may also be the result of an earlier write that has
