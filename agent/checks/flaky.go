@@ -3,6 +3,7 @@ package checks
 import (
 	"cmp"
 	"fmt"
+	"time"
 
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
@@ -51,6 +52,9 @@ type flakiness struct {
 	failures, passes int
 	// lastFailure is the message of the latest failure.
 	lastFailure string
+	// recovering is the message while a flaky target has passed for half of the window or longer, and otherwise "". It is written once, so
+	// that it stays the same from one attempt to the next.
+	recovering string
 }
 
 // loss is an attempt that has failed, or that has lost some of its ICMP echo requests.
@@ -87,7 +91,8 @@ func flakyRuleOf(probe *check.Probe, requests int) flakyRule {
 	}
 }
 
-// judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning.
+// judge counts an attempt, and sets its FailureRatio. While the target is flaky, it turns a pass into a warning. The
+// FailureRatio of a recovering target is 0, because none of its attempts fail now.
 func (f *flakiness) judge(attempt *check.Attempt, probe *check.Probe) {
 	rule := flakyRuleOf(probe, int(max(1, cmp.Or(probe.ICMP, &check.ICMP{}).Count)))
 	passed := attempt.Outcome == spec.OutcomeSuccess || attempt.Outcome == spec.OutcomeWarning
@@ -99,13 +104,21 @@ func (f *flakiness) judge(attempt *check.Attempt, probe *check.Probe) {
 	if failed {
 		f.lastFailure = attempt.Message
 	}
+	isRecovering := f.flaky && f.passes >= rule.window/2
+	if !isRecovering {
+		f.recovering = ""
+	} else if f.recovering == "" {
+		end := attempt.Time.Add(time.Duration(f.passesLeft(rule)) * probe.Period)
+		f.recovering = "Recovering; ends at about " + spec.FormatMinute(end.Round(time.Minute))
+	}
 	if !passed || !f.flaky {
 		return
 	}
 	message := fmt.Sprintf("%d of the last %d attempts failed: %s", lost, sent, f.lastFailure)
 	switch {
-	case f.passes >= rule.window/2:
-		message = fmt.Sprintf("the last %d attempts have passed, and %d in a row end this warning", f.passes, f.recovery(rule))
+	case isRecovering:
+		message = f.recovering
+		attempt.FailureRatio = 0
 	case rule.requests > 1:
 		message = fmt.Sprintf("%d of the last %d echo requests were lost", lost, sent)
 	}
@@ -114,6 +127,18 @@ func (f *flakiness) judge(attempt *check.Attempt, probe *check.Probe) {
 	}
 	attempt.Outcome, attempt.Reason = spec.OutcomeWarning, check.ReasonFlaky
 	attempt.Message = excerpt.Head(message, check.MaxMessage)
+}
+
+// passesLeft returns after how many further passes the target is steady again.
+func (f *flakiness) passesLeft(rule flakyRule) (passes int) {
+	// A pass only shortens the window, so the copy can share it.
+	future := *f
+	for future.flaky {
+		future.record(rule, false, 0)
+		future.decide(rule)
+		passes++
+	}
+	return passes
 }
 
 // record adds one attempt to the window. A failed attempt counts as only one lost request, even if it has sent several.

@@ -332,3 +332,35 @@ func TestScatteredLossesCountWithoutFailedAttempt(t *testing.T) {
 		}
 	}
 }
+
+func TestRecoveringTargetNamesOneEndAndKeepsIt(t *testing.T) {
+	for _, period := range []time.Duration{10 * time.Second, time.Hour} {
+		var f flakiness
+		probe := &check.Probe{Period: period, FailureThreshold: 3}
+		now := lossyStart
+		next := func(outcome spec.Outcome) *check.Attempt {
+			now = now.Add(period)
+			attempt := &check.Attempt{Time: now, Outcome: outcome}
+			f.judge(attempt, probe)
+			return attempt
+		}
+		// The second round interrupts the first recovery.
+		var messages []string
+		for _, passes := range []int{40, 1000} {
+			for range 20 {
+				next(spec.OutcomeSuccess)
+				next(spec.OutcomeFailure)
+			}
+			messages = nil
+			for i := 1; i <= passes && f.flaky; i++ {
+				if attempt := next(spec.OutcomeSuccess); i >= usualWindow/2 && f.flaky {
+					messages = append(messages, fmt.Sprint(attempt.Message, ", ", attempt.FailureRatio))
+				}
+			}
+		}
+		want := "Recovering; ends at about " + spec.FormatMinute(now.Round(time.Minute)) + ", 0"
+		if got := slices.Compact(messages); !slices.Equal(got, []string{want}) {
+			t.Errorf("period %v: got %q, want only %q", period, got, want)
+		}
+	}
+}

@@ -74,6 +74,7 @@ type Attempt struct {
 	CertificateExpiry time.Time
 	Phases            Phases
 	// FailureRatio is the share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
+	// It is 0 while a flaky target recovers.
 	FailureRatio float64
 	// Requests and LostRequests count the ICMP echo requests of this attempt.
 	Requests, LostRequests int32
