@@ -2963,6 +2963,7 @@ type CheckAttempt struct {
 	// The parts of the duration.
 	Phases *CheckPhases `protobuf:"bytes,11,opt,name=phases,proto3" json:"phases,omitempty"`
 	// The share of the node's recent attempts that failed, from 0 to 1. For ICMP, it is the share of lost requests.
+	// It is 0 while a flaky target recovers.
 	FailureRatio float64 `protobuf:"fixed64,12,opt,name=failure_ratio,json=failureRatio,proto3" json:"failure_ratio,omitempty"`
 	// The number of ICMP echo requests of this attempt, or 0.
 	Requests int32 `protobuf:"varint,13,opt,name=requests,proto3" json:"requests,omitempty"`

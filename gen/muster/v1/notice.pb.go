@@ -147,7 +147,7 @@ type NoticeSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The default is MAINTENANCE.
 	Type NoticeType `protobuf:"varint,1,opt,name=type,proto3,enum=muster.v1.NoticeType" json:"type,omitempty"`
-	// Selects checks in the notice's namespace. It must not be empty.
+	// Selects checks in the notice's namespace by their labels. An empty selector counts as unset.
 	Selector *LabelSelector `protobuf:"bytes,2,opt,name=selector,proto3" json:"selector,omitempty"`
 	// Plain text of at most 4 KiB.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
@@ -167,7 +167,7 @@ type NoticeSpec struct {
 	Checks []string `protobuf:"bytes,10,rep,name=checks,proto3" json:"checks,omitempty"`
 	// Selects all checks in the notice's namespace.
 	AllChecks bool `protobuf:"varint,11,opt,name=all_checks,json=allChecks,proto3" json:"all_checks,omitempty"`
-	// Up to 50 later texts, oldest first. The newest one describes the present state.
+	// Up to 50 later texts, which the coordinator sorts by their times. The newest one describes the present state.
 	Updates       []*NoticeUpdate `protobuf:"bytes,12,rep,name=updates,proto3" json:"updates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -290,7 +290,8 @@ func (x *NoticeSpec) GetUpdates() []*NoticeUpdate {
 // NoticeUpdate is a dated text that follows the message of a notice.
 type NoticeUpdate struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When the text was posted. The default is the time of the write, by the coordinator's clock.
+	// When the text was posted. The default is the time of the write, by the coordinator's clock. If the stored notice has the same
+	// message, and the request does not repeat it with its time, the default is that time. So a repeated request changes nothing.
 	Time *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"`
 	// Plain text of at most 4 KiB. Required.
 	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`

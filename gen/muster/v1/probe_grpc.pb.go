@@ -33,6 +33,7 @@ const (
 // ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceClient interface {
 	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if no agent is connected.
+	// Only pods have probes. For checks, use CheckService.ListCheckTargets.
 	ListProbes(ctx context.Context, in *ListProbesRequest, opts ...grpc.CallOption) (*ListProbesResponse, error)
 	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since, cause, errored_reason,
 	// node or stale field changes. If the client falls behind, several changes of a probe may be merged.
@@ -131,6 +132,7 @@ type ProbeService_WatchProbeResultsClient = grpc.ServerStreamingClient[WatchProb
 // ProbeService reports the verdicts and attempts of probes.
 type ProbeServiceServer interface {
 	// Lists the state of every matching probe. Verdicts are stored, so the list is complete even if no agent is connected.
+	// Only pods have probes. For checks, use CheckService.ListCheckTargets.
 	ListProbes(context.Context, *ListProbesRequest) (*ListProbesResponse, error)
 	// Sends every matching probe, then a SYNCED message, and then each probe whose verdict, since, cause, errored_reason,
 	// node or stale field changes. If the client falls behind, several changes of a probe may be merged.
