@@ -122,6 +122,7 @@ func compose(m Message, limit int, style style) note {
 		}
 		details += "\n" + votesAndTimes(alert)
 		parts = append(parts, headline, &part{text: details, rank: 1 + 4*turn, headline: headline})
+		parts = append(parts, guideParts(alert, headline, 2+4*turn)...)
 		for _, list := range []string{"targets", "recovered"} {
 			if len(alert.Targets) == 1 && list == "targets" { // the headline names the only target
 				continue
@@ -220,7 +221,7 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 		title += " (ended)"
 	case urgencyOf(alert) != ended:
 	case alert.Annotations["resolution"] == rules.NowUp && alert.Labels["check"] != "":
-		title = "Up: " + check.TargetName(alert.Labels["check"], alert.Node)
+		title = "Up: " + check.TargetName(cmp.Or(alert.Annotations[rules.DisplayName], alert.Labels["check"]), alert.Node)
 	default:
 		title = "Ended: " + title
 	}

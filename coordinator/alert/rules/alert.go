@@ -84,6 +84,9 @@ type Alert struct {
 	//	last_hop     the router after which the paths of the failing nodes end. A change of it causes no message.
 	//	failed_runs  how many runs of a job have failed or were overdue during the alert. A change of it causes no message.
 	//	last_failure the cause of the last of those runs, unless "description" is about the same run. It causes no message either.
+	//	runbook_url  the check's annotation of that name. Like the next two, it is set only if all targets of the alert agree in it.
+	//	check_description  the check's annotation "description"
+	//	display_name the check's display name
 	//	targets      one line for each target that an alert about several targets still names
 	//	recovered    one line for each target that has left such an alert
 	//	resolution   why the alert has ended, such as "now Up", "paused" or "resolved"

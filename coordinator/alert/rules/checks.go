@@ -321,6 +321,7 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 		since = first.State.Time
 	}
 	alert := New(rule.name, rule.severity, since, "", "", "")
+	maps.Copy(alert.Annotations, guideOf(targets))
 	rule.nameTargets(alert, ids, reasons)
 	if past := measure(first, rule.begins, c.Now); rule.begins(first.State) && past.flapping() {
 		alert.Annotations["description"] += " (flapping: " + past.describeFlapping() + ")"
@@ -343,7 +344,7 @@ func (c *checkEvaluation) describe(rule *targetRule, targets []*verdict.Facts) *
 // nameTargets sets the texts and the page of an alert for one or more targets. reasons explains the first of them, and may be empty.
 func (r *targetRule) nameTargets(alert *Alert, ids []verdict.TargetID, reasons []string) {
 	id := ids[0]
-	subject := check.TargetName(id.Check.Name, id.Node)
+	subject := check.TargetName(cmp.Or(alert.Annotations[DisplayName], id.Check.Name), id.Node)
 	summary := fmt.Sprintf("%s is %s (check/%s)", id.Name(), r.adjective, id.Check.Name)
 	alert.Page = pageOf(id)
 	example := ""
@@ -389,7 +390,7 @@ func describeVotes(target *verdict.Facts) string {
 		text = fmt.Sprintf("%d of %d nodes fail", target.Failing, target.Nodes)
 	}
 	if missing := target.Nodes - target.Passing - target.Failing; missing > 0 {
-		text += fmt.Sprintf(" (%d without a vote)", missing)
+		text += fmt.Sprintf(" (%d without a result)", missing)
 	}
 	return text
 }
@@ -461,7 +462,7 @@ func (c *checkEvaluation) updateSuspects() {
 	for node, since := range c.table.Suspects() {
 		if key := (Key{Name: CheckNodeSuspect, Subject: node}); c.Firing[key] == nil && !c.Drained[node] {
 			alert := New(CheckNodeSuspect, Warning, since, "Suspect: "+node,
-				"Node "+node+" fails many targets that other nodes reach", "Its votes don't count until it recovers. Look at its network.")
+				"Node "+node+" fails many targets that other nodes reach", "Its results don't count until it recovers. Look at its network.")
 			alert.Labels["node"] = node
 			alert.Page = "/node?name=" + node
 			c.Fire(key, alert)
