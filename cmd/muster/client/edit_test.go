@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/manifest"
@@ -33,8 +34,11 @@ var editable = map[string][2]string{
 	"Secret":                {"v1", `stringData: {a: b}`},
 	"Service":               {"v1", `spec: {ports: [{port: 80}]}`},
 	"ServiceAccount":        {"v1", `automountServiceAccountToken: false`},
+	"Silence":               {"muster.dev/v1", `spec: {matchers: [{name: check, value: x}], endTime: ` + tomorrow + `}`},
 	"StatefulSet":           {"apps/v1", editedWorkload},
 }
+
+var tomorrow = time.Now().Add(24 * time.Hour).Format(time.RFC3339)
 
 const editedWorkload = `spec: {selector: {matchLabels: {app: x}}, template: {metadata: {labels: {app: x}}, spec: ` + editedPod + `}}`
 

@@ -52,7 +52,10 @@ func planPruning(ctx context.Context, o *command.Options, c *object.Client, in i
 // namespaces returns the sorted namespaces of all objects.
 func (in input) namespaces() (names []string) {
 	for _, x := range slices.Concat(in.Objects, in.unselected) {
-		names = append(names, x.Namespace)
+		// An object such as a silence has no namespace. A list for the empty name would have the objects of all namespaces.
+		if x.Kind.Namespaced {
+			names = append(names, x.Namespace)
+		}
 	}
 	slices.Sort(names)
 	return slices.Compact(names)

@@ -92,7 +92,10 @@ func (r *repository) wantNoDeletion() {
 
 // meddle labels a stored object, as another client would. Unlike a command, it works inside of intercept.
 func (r *repository) meddle(k *kind.Kind, name string) {
-	key := store.Key{Family: store.Family(k.Family), Namespace: "default", Name: name}
+	key := store.Key{Family: store.Family(k.Family), Name: name}
+	if k.Namespaced {
+		key.Namespace = "default"
+	}
 	stored, _, _ := store.Get[spec.Object](r.cluster.cache.View(), key)
 	m := proto.CloneOf(k.ToProto(stored))
 	m.GetMeta().Labels["other"] = "writer"
@@ -104,7 +107,7 @@ func TestEveryKindIsPrunedOrOnlyNamed(t *testing.T) {
 		t.Skip("starts a cluster for each kind")
 	}
 	for _, k := range kind.All() {
-		if k.Form == nil {
+		if k.Form == nil || !k.Namespaced {
 			continue
 		}
 		r := newRepository(t)
@@ -129,6 +132,14 @@ func TestEveryKindIsPrunedOrOnlyNamed(t *testing.T) {
 			t.Errorf("%s: diff after pruning: %+v", ref, got)
 		}
 	}
+}
+
+func TestSilenceIsNeverPrunedAndWidensNoPruning(t *testing.T) {
+	r := newRepository(t)
+	r.applyElsewhere(ours("Silence", "gone"), ours("Check", "x, namespace: other"))
+	r.write("x.yaml", ours("Silence", "x"))
+	r.want(r.sync("apply"), 0, "silence/x created", "!pruned")
+	r.wantNoDeletion()
 }
 
 func TestPruningSaysWhichHistoryIsLost(t *testing.T) {
@@ -300,7 +311,7 @@ func TestPruningLeavesAnObjectThatChangesAfterTheList(t *testing.T) {
 		t.Skip("starts a cluster for each kind")
 	}
 	for _, k := range kind.All() {
-		if k.Form == nil || k == kind.PersistentVolumeClaim || k == kind.StatefulSet || k == kind.Pod {
+		if k.Form == nil || !k.Namespaced || k == kind.PersistentVolumeClaim || k == kind.StatefulSet || k == kind.Pod {
 			continue
 		}
 		r := newRepository(t)
