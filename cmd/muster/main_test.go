@@ -134,6 +134,12 @@ func TestHelpAndCompletionPrintOutput(t *testing.T) {
 	}
 }
 
+func TestVersionFlagNeedsNoCluster(t *testing.T) {
+	if got := newShell(t).ok("--version"); !strings.HasPrefix(got, "muster version ") {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestEveryCommandHasAnExample(t *testing.T) {
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {

@@ -15,6 +15,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/musterhq/muster/internal/version"
 )
 
 // Env is the process environment of a command. Tests replace it to run commands in-process.
@@ -68,6 +70,9 @@ when a quorum of them agrees. It also runs and probes pods, which leave a dead m
 
 To get started, run "muster dev". In another terminal, run "muster create check NAME URL" or "muster apply -f FILE".
 For a cluster of real machines, start with "muster init".`
+	root.Version = version.Version
+	// Declare the flag here, because cobra's own would also take -v.
+	root.Flags().Bool("version", false, `print the version of this program; "muster version" also shows the cluster's`)
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		// For "muster aply -f x", cobra reports the unknown flag -f. The real mistake is the misspelled command, so report that.

@@ -33,12 +33,9 @@ import (
 
 type applyFlags struct {
 	inputFlags
-	dryRun  string
+	dryRun  cli.DryRun
 	replace bool
 }
-
-// dryRunSuffixes maps each value of --dry-run to the text that follows a result.
-var dryRunSuffixes = map[string]string{"none": "", "server": " (server dry run)", "client": " (dry run)"}
 
 func applyCommand(o *command.Options) *cobra.Command {
 	var a applyFlags
@@ -63,7 +60,7 @@ You can apply the output of "muster get -o yaml". The status and other server-se
 	}
 	f := cmd.Flags()
 	a.declare(cmd, o)
-	f.StringVar(&a.dryRun, "dry-run", "none", "none, server (validate, default and schedule without storing) or client (validate locally)")
+	cli.DryRunFlag(f, &a.dryRun, "store nothing: client (validate locally), server (also default and schedule) or none")
 	f.BoolVar(&a.replace, "replace", false, "delete and recreate an object if an immutable field has changed")
 	o.ConnectFlags(cmd)
 	o.NamespaceFlag(cmd)
@@ -74,9 +71,6 @@ func runApply(ctx context.Context, o *command.Options, a applyFlags) error {
 	selector, err := a.validate()
 	if err != nil {
 		return err
-	}
-	if _, known := dryRunSuffixes[a.dryRun]; !known {
-		return cli.Usagef("--dry-run=%s: want none, server or client", a.dryRun)
 	}
 	return o.WithClient(ctx, func(ctx context.Context, c *object.Client) error {
 		in, err := a.read(ctx, o, selector)
@@ -159,7 +153,7 @@ func printOutcome(o *command.Options, x *object.Manifest, a applyFlags, r outcom
 	if r.done != "unchanged" {
 		warnOfProbes(o, x)
 	}
-	r.done += dryRunSuffixes[a.dryRun]
+	r.done += a.dryRun.Suffix()
 	if r.node != "" {
 		fmt.Fprintf(o.Env.Stderr, "%s: %s: would run on node %s\n", x.Source, x.Ref(), r.node)
 	}
@@ -222,12 +216,12 @@ func applyOnce(ctx context.Context, x object.Manifest, c *object.Client, a apply
 	}
 	var r outcome
 	switch {
-	case a.dryRun == "client" && live == nil:
+	case a.dryRun == cli.ClientDryRun && live == nil:
 		r = clientDryRunCreate(x)
-	case a.dryRun == "client":
+	case a.dryRun == cli.ClientDryRun:
 		// Only the coordinator can say whether the object would change.
 		r, _ = updateObject(ctx, x, live, c, true)
-	case a.dryRun == "server":
+	case a.dryRun == cli.ServerDryRun:
 		r, _ = serverDryRun(ctx, x, live, c, a.replace)
 		if r.err == nil && r.node == "" {
 			r.node, r.err = place(ctx, x, c)

@@ -1,7 +1,7 @@
 // Package client lists the commands that use a cluster, and implements those that work alike for every kind, such as apply and get.
 // Commands turn arguments into API calls and responses into text. The coordinator decides what happens to the objects.
 //
-// The packages checks, discover, workloads, describe and admin have the other commands. All commands build on three packages:
+// The packages alerts, checks, discover, workloads, describe and admin have the other commands. All commands build on three packages:
 //   - command: the shared flags
 //   - object: TYPE/NAME arguments and API calls
 //   - output: tables and the formats of -o
@@ -47,6 +47,6 @@ func Commands(env cli.Env) []*cobra.Command {
 
 // Apply runs "muster apply" for the given manifest files with the given client config.
 func Apply(ctx context.Context, env cli.Env, configFile string, files []string) error {
-	flags := applyFlags{inputFlags: inputFlags{files: files}, dryRun: "none"}
+	flags := applyFlags{inputFlags: inputFlags{files: files}}
 	return runApply(ctx, &command.Options{Env: env, Config: cli.ConfigFlags{File: configFile}}, flags)
 }

@@ -156,8 +156,8 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"rollout undo deployments":      "want deployment/NAME",
 		"drain":                         "requires at least 1 arg(s)",
 		"drain n1 --grace-period -2":    "at least 0, or -1",
-		"drain n1 --dry-run=client":     "want server",
 		"token create --role king":      "want node, outpost, coordinator, viewer, responder, editor or admin",
+		"drain n1 --dry-run=maybe":      "want none, server or client",
 		"probe history a --limit 10001": "--limit",
 		"status --timeout -1s":          "must not be negative",
 	} {

@@ -106,3 +106,75 @@ func TestEachWayToWriteAScheduleOffersThePlainFormOnce(t *testing.T) {
 		wantOffer("", append([]string{"create", "check", "b", "push://b", "-o", "json", "--schedule", schedule}, dryRun...)...)
 	}
 }
+
+func TestNoticeSelectsNamedChecksOrAllFromItsStart(t *testing.T) {
+	t.Parallel()
+	s := realShell(t)
+	s.applyChecks("", "alert: false")
+	s.shows("create notice one --check check/a,c --for 1h", `(?s)^notice/one created\n.*checks\[1\].*"c" does not exist.*exit 0`)
+	s.shows("create notice later --all --start 2099-01-31T22:00 --time-zone Europe/Berlin --for 2h", `2099-01-31T22:00:00\+01:00\nexit 0`)
+	s.shows("get notice later -o jsonpath={.spec.startTime},{.spec.endTime}", `^2099-01-31T21:00:00Z,2099-01-31T23:00:00Z`)
+	s.shows("get notices -o wide", `later .*false .* 2 .*all checks.*\none .*true .* 1 .*check/a,check/c`)
+	s.ok("wait", "--for=jsonpath={.status.pausedBy}=one", "check/a", "--timeout", "1m")
+	s.shows("resume check/b", `is not paused`)
+	s.shows("resume notice/one", `ended`)
+	s.shows("create notice now --all --for 1h", `created`)
+	s.ok("wait", "--for=jsonpath={.status.pausedBy}=now", "check/b", "--timeout", "1m")
+	for flags, want := range map[string]string{
+		"--all -l a": "one of --check", "--all --check a": "one of --check", "--all --start tonight": "--start",
+		"--all --start 2099-01-31T22:00 --schedule @daily": "--start and", "--all --start 2099-01-31T22:00 --time-zone Mars": "--time-zone",
+	} {
+		s.shows("create notice bad --for 1h "+flags, `(?s)`+want+`.*exit 2`)
+	}
+}
+
+func TestApplyKeepsThePostedUpdatesAndTheEndOfAnIncident(t *testing.T) {
+	t.Parallel()
+	s := realShell(t)
+	apply := func(fields, want string) {
+		t.Helper()
+		if a := s.runWith(noticeManifest("cards", "type: Incident, "+fields), "apply", "-f", "-"); a.stdout != "notice/cards "+want+"\n" {
+			t.Errorf("%s: got %+v, want %s", fields, a, want)
+		}
+	}
+	const messages = "get notice cards -o jsonpath={.spec.updates[*].message},{.status.active}"
+	apply("updates: [{message: Looking}]", "created")
+	s.shows("get notice cards -o jsonpath={.spec.updates[0].time}", `^20\d\d-`)
+	s.shows("create update notice/cards --message Looking", `^notice/cards updated\nexit 0`)
+	s.shows("create update cards --message Fixed --resolve", `^notice/cards updated, and ended\nexit 0`)
+	apply("updates: [{message: Looking}]", "unchanged")
+	s.shows(messages, `^Looking Looking Fixed,false`)
+	s.shows("get notices", `Fixed\n`)
+	// What a manifest has written leaves with it.
+	apply("endTime: 2099-01-01T00:00:00Z", "configured")
+	apply("message: Again", "configured")
+	s.shows(messages, `^Looking Fixed,true`)
+	s.shows("create update notice/other --message a", `(?s)not found.*exit 1`)
+	s.shows("create update notice/cards", `(?s)--message.*exit 2`)
+}
+
+func TestEveryCommandTakesTheSameValuesOfDryRun(t *testing.T) {
+	t.Parallel()
+	s := realShell(t)
+	for flag, want := range map[string]string{
+		"--dry-run": " (dry run)", "--dry-run=client": " (dry run)", "--dry-run=server": " (server dry run)",
+	} {
+		for _, command := range []string{
+			"apply -f -", "create check a http://x/", "create check a push://a", "create notice a --all --for 1h", "create secret generic a",
+		} {
+			a := s.runWith(noticeManifest("a", "type: Incident"), strings.Fields(command+" "+flag)...)
+			if a.status != 0 || !strings.HasSuffix(a.stdout, "/a created"+want+"\n") {
+				t.Errorf("%s %s: got %+v", command, flag, a)
+			}
+		}
+	}
+	s.shows("get checks,notices,secrets", `^no checks`)
+}
+
+func TestCreateCheckTakesADescriptionAndARunbook(t *testing.T) {
+	t.Parallel()
+	s := realShell(t)
+	const create = "create check a http://x/ --dry-run -o yaml "
+	s.shows(create+"--description Shop --runbook-url https://wiki.test/", `description: Shop\n +runbook_url: https://wiki.test/`)
+	s.shows(create+"--runbook-url wiki.test", `(?s)^--runbook-url must be an http.*exit 2`)
+}

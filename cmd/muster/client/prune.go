@@ -90,14 +90,13 @@ func listLive(ctx context.Context, c *object.Client, namespaces []string) (live 
 	return live, nil
 }
 
-// prune deletes the objects of the plan, and prints the results. It does not wait until pods have stopped. dryRun is the value of
-// --dry-run.
-func prune(ctx context.Context, o *command.Options, c *object.Client, in input, plan applied.Plan, dryRun string) error {
+// prune deletes the objects of the plan, and prints the results. It does not wait until pods have stopped.
+func prune(ctx context.Context, o *command.Options, c *object.Client, in input, plan applied.Plan, dryRun cli.DryRun) error {
 	namesNamespace := len(in.namespaces()) > 1
 	for _, objects := range [][]applied.Object{plan.Delete, plan.DeleteLast} {
 		failed := false
 		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) error {
-			if dryRun != "none" {
+			if dryRun != cli.NoDryRun {
 				return nil
 			}
 			return deleteUnchanged(ctx, c, objects[i])
@@ -109,7 +108,7 @@ func prune(ctx context.Context, o *command.Options, c *object.Client, in input, 
 				return true
 			}
 			warnOfLostHistory(o, title, objects[i])
-			fmt.Fprintf(o.Env.Stdout, "%s pruned%s\n", title, dryRunSuffixes[dryRun])
+			fmt.Fprintf(o.Env.Stdout, "%s pruned%s\n", title, dryRun.Suffix())
 			return true
 		})
 		// An object that was not deleted may still need its Secrets and ConfigMaps.

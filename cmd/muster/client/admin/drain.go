@@ -31,7 +31,7 @@ import (
 const drainInterval = time.Second
 
 type drainFlags struct {
-	dryRun   string
+	dryRun   cli.DryRun
 	duration time.Duration
 	emptyDir bool
 	force    bool
@@ -60,9 +60,6 @@ and exits with status 1.`,
 			if f.grace < -1 {
 				return cli.Usagef("--grace-period %d: must be at least 0, or -1 for each pod's grace period", f.grace)
 			}
-			if f.dryRun != "none" && f.dryRun != "server" {
-				return cli.Usagef("--dry-run=%s: want server", f.dryRun)
-			}
 			if err := spec.ValidateDrainTime(f.duration); err != nil {
 				return cli.Usagef("--for %v: %v", f.duration, err)
 			}
@@ -70,8 +67,7 @@ and exits with status 1.`,
 		},
 	}
 	fl := cmd.Flags()
-	fl.StringVar(&f.dryRun, "dry-run", "none", "none, or server to show which pods would be evicted without changing anything")
-	fl.Lookup("dry-run").NoOptDefVal = "server"
+	cli.DryRunFlag(fl, &f.dryRun, "only ask the cluster which pods would be evicted: client or server (both do the same), or none")
 	fl.BoolVar(&f.emptyDir, "delete-emptydir-data", false, "also evict pods with emptyDir volumes, whose data is lost")
 	cli.DurationFlag(fl, &f.duration, "for", "`duration` for which the machine may be away without an alert, from 1s to 30d (default 30m)")
 	fl.Int64Var(&f.grace, "grace-period", -1, "seconds between SIGTERM and SIGKILL for deleted pods, not moved ones; -1 uses the pod's value")
@@ -122,7 +118,7 @@ type evicted struct {
 }
 
 func (d *drain) cordon(ctx context.Context) error {
-	if d.flags.dryRun == "none" {
+	if d.flags.dryRun == cli.NoDryRun {
 		_, err := setCordon(ctx, d.o, d.c, d.node, "cordon", true)
 		return err
 	}
@@ -164,11 +160,11 @@ func (d *drain) run(ctx context.Context) error {
 		now, err := d.evictAll(ctx)
 		if err == nil {
 			last = now
-		} else if ctx.Err() != nil || status.Code(err) != codes.Unavailable || d.flags.dryRun != "none" {
+		} else if ctx.Err() != nil || status.Code(err) != codes.Unavailable || d.flags.dryRun != cli.NoDryRun {
 			return d.timedOut(ctx, last, err)
 		}
 		switch {
-		case d.flags.dryRun != "none":
+		case d.flags.dryRun != cli.NoDryRun:
 			if n := len(last.refused) + len(last.stuck); n > 0 {
 				return cli.ErrReported
 			}
@@ -336,7 +332,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	m := p.GetMeta()
 	name := fullName(p)
 	req := &musterv1.EvictPodRequest{Namespace: m.GetNamespace(), Name: m.GetName(), Uid: m.GetUid(), Node: d.node,
-		ValidateOnly: d.flags.dryRun != "none", Force: d.flags.force}
+		ValidateOnly: d.flags.dryRun != cli.NoDryRun, Force: d.flags.force}
 	if d.flags.grace >= 0 {
 		req.Grace = durationpb.New(time.Duration(d.flags.grace) * time.Second)
 	}
@@ -366,7 +362,7 @@ func (d *drain) evict(ctx context.Context, p *musterv1.Pod, l remaining) error {
 	}
 	text := cli.Explain(err)
 	again := ""
-	if why == reason.DisruptionBudget && d.flags.dryRun == "none" {
+	if why == reason.DisruptionBudget && d.flags.dryRun == cli.NoDryRun {
 		again = " (will retry)"
 	}
 	if d.lastError[m.GetUid()] != text {
@@ -381,7 +377,7 @@ func (d *drain) markLeaving(p *musterv1.Pod, how musterv1.Eviction, l remaining)
 	m := p.GetMeta()
 	name := fullName(p)
 	dry := ""
-	if d.flags.dryRun != "none" {
+	if d.flags.dryRun != cli.NoDryRun {
 		dry = " (server dry run)"
 	}
 	l.leaving[name] = "pod " + name + " is stopping"

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
 	"slices"
@@ -32,6 +33,9 @@ import (
 // long enough for a target that refuses connections to become Down.
 const firstVerdictWait = 6 * time.Second
 
+// dryRunUsage is the help for --dry-run of the commands that create one object.
+const dryRunUsage = "store nothing: client (validate without a cluster), server (validate in the cluster) or none"
+
 // flagNames replaces the paths of fields in an error message with the flags that set these fields.
 var flagNames = strings.NewReplacer(
 	"spec.http.validStatusCodes", "--status", "spec.http.failIfBodyNotMatchesRegexp", "--keyword", "spec.http:", "--status or --keyword:",
@@ -52,7 +56,8 @@ type createFlags struct {
 	statusCodes   []int32
 	keywords      []string
 	displayName   string
-	dryRun        string
+	guide         check.Guide
+	dryRun        cli.DryRun
 	try, insecure bool
 }
 
@@ -80,7 +85,7 @@ with a token, unless that exists. Its last line has the path that the job must r
 			if err := r.complete(o, cmd.Flags(), args); err != nil {
 				return err
 			}
-			if r.dryRun == "client" {
+			if r.dryRun == cli.ClientDryRun {
 				return r.validate(o)
 			}
 			err := o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
@@ -108,12 +113,13 @@ with a token, unless that exists. Its last line has the path that the job must r
 	f.StringSliceVar(&s.Probe.Nameservers, "nameserver", nil, "`IP[:PORT]` of a name server to use instead of the node's (may be repeated)")
 	f.StringToStringVar(&r.check.Labels, "label", nil, "label of the check, as `KEY=VALUE` (may be repeated)")
 	f.StringVar(&r.displayName, "display-name", "", "`text` that the page shows instead of the name, such as \"My Shop\"")
+	f.StringVar(&r.guide.Description, "description", "", "`text` about the service, which the messages of its alerts show")
+	f.StringVar(&r.guide.RunbookURL, "runbook-url", "", "`URL` of the instructions for an outage, which the messages of its alerts link to")
 	f.Int32SliceVar(&r.statusCodes, "status", nil, "HTTP status `codes` that pass, such as 200,401; a 3xx code turns off redirects")
 	f.StringArrayVar(&r.keywords, "keyword", nil, "`text` that the body of the HTTP response must contain (may be repeated)")
 	f.BoolVar(&r.insecure, "insecure-skip-verify", false, "accept any certificate, such as a self-signed one")
 	f.BoolVar(&r.try, "try", false, "only make one attempt from each node that would probe; exit with 1 if one fails or none passes")
-	f.StringVar(&r.dryRun, "dry-run", "none", "none, or client (only validate, without a cluster)")
-	f.Lookup("dry-run").NoOptDefVal = "client"
+	cli.DryRunFlag(f, &r.dryRun, dryRunUsage)
 	o.OutputFlag(cmd, "json", "yaml")
 	o.ConfigFlags(cmd)
 	o.NamespaceFlag(cmd)
@@ -127,7 +133,7 @@ with a token, unless that exists. Its last line has the path that the job must r
 func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []string) error {
 	s := &r.check.Spec
 	hasScheduleFlag := f.Changed("schedule") || f.Changed("time-zone")
-	conflictsWithTry := r.dryRun != "none" || o.Output == "yaml"
+	conflictsWithTry := r.dryRun != cli.NoDryRun || o.Output == "yaml"
 	switch {
 	case s.From.Nodes == 0:
 		// The API would silently replace 0 with its default.
@@ -144,8 +150,6 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		return cli.Usagef("--schedule is empty, or --time-zone is used without it")
 	case !slices.Contains([]check.Addresses{"", check.AnyAddress, check.AllAddresses}, s.Probe.Addresses):
 		return cli.Usagef("--addresses must be Any or All")
-	case r.dryRun != "none" && r.dryRun != "client":
-		return cli.Usagef("--dry-run=%s: want none or client; --try asks the cluster", r.dryRun)
 	case slices.Contains(r.keywords, ""):
 		return cli.Usagef("--keyword must not be empty")
 	case r.try && conflictsWithTry:
@@ -178,9 +182,15 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 			NoRedirects: slices.ContainsFunc(r.statusCodes, func(code int32) bool { return code/100 == 3 }),
 		}
 	}
-	if r.displayName != "" {
-		r.check.Annotations = map[string]string{spec.AnnotationDisplayName: r.displayName}
+	if why := check.CheckRunbookURL(r.guide.RunbookURL); why != "" && f.Changed("runbook-url") {
+		return cli.Usagef("--runbook-url %s", why)
 	}
+	r.check.Annotations = map[string]string{
+		spec.AnnotationDisplayName:  r.displayName,
+		check.AnnotationDescription: r.guide.Description,
+		check.AnnotationRunbookURL:  r.guide.RunbookURL,
+	}
+	maps.DeleteFunc(r.check.Annotations, func(_, value string) bool { return value == "" })
 	if r.insecure {
 		s.Probe.TLS = &check.TLS{InsecureSkipVerify: true}
 	}
@@ -188,20 +198,28 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 }
 
 // validate implements --dry-run=client.
-func (r *createFlags) validate(o *command.Options) (err error) {
-	// Admit adds the defaults. Convert the check before that, so that the printed manifest has only the user's settings.
-	check := kind.Check.ToProto(&r.check)
-	warnings, wrong := validation.SplitWarnings(kind.Check.Admit(&r.check, manifest.AnyHost))
-	for _, field := range wrong {
-		err = errors.Join(err, errors.New(flagNames.Replace(field.String())))
-	}
+func (r *createFlags) validate(o *command.Options) error {
+	created, err := admitLocally(kind.Check, &r.check, flagNames)
 	if err != nil {
 		return err
 	}
 	if r.check.Spec.Probe.Push != nil {
-		warnings = append(warnings, "a dry run creates no token: "+r.push.WhyNoToken())
+		created.Warnings = append(created.Warnings, "a dry run creates no token: "+r.push.WhyNoToken())
 	}
-	return printCreated(o, kind.Check, kind.Response{Object: check, Warnings: warnings}, func() string { return " (dry run)" })
+	return printCreated(o, kind.Check, created, r.dryRun.Suffix)
+}
+
+// admitLocally validates a new object without a cluster, and returns what its creation would respond. flags replaces the paths of fields
+// in an error.
+func admitLocally(k *kind.Kind, value spec.Object, flags *strings.Replacer) (created kind.Response, err error) {
+	// Admit adds the defaults. Convert the object before that, so that the printed manifest has only the user's settings.
+	created.Object = k.ToProto(value)
+	warnings, wrong := validation.SplitWarnings(k.Admit(value, manifest.AnyHost))
+	for _, field := range wrong {
+		err = errors.Join(err, errors.New(flags.Replace(field.String())))
+	}
+	created.Warnings = warnings
+	return created, err
 }
 
 // send creates the check in the cluster. With --try, the nodes only probe the targets once, and the check is not stored.
@@ -210,6 +228,13 @@ func (r *createFlags) send(ctx context.Context, o *command.Options, c *object.Cl
 	check := kind.Check.ToProto(&r.check).(*musterv1.Check)
 	if r.try {
 		return Try(ctx, o, c, &musterv1.RunCheckRequest{Check: check})
+	}
+	if r.dryRun == cli.ServerDryRun {
+		created, err := kind.Check.Call(ctx, c, kind.Create, kind.Request{Object: check, ValidateOnly: true})
+		if err != nil {
+			return err
+		}
+		return printCreated(o, kind.Check, created, r.dryRun.Suffix)
 	}
 	token := ""
 	if r.check.Spec.Probe.Push != nil {

@@ -26,7 +26,7 @@ import (
 type secretFlags struct {
 	secret          spec.Secret
 	literals, files []string
-	dryRun          string
+	dryRun          cli.DryRun
 	// size is the number of bytes in the values of secret.Data.
 	size int
 }
@@ -44,17 +44,14 @@ A value is exactly the file's content, so write a password without a final newli
   printf %s "$PASSWORD" | muster create secret generic db --from-file password=/dev/stdin
   muster create secret generic db --from-file password=new.txt --dry-run -o yaml | muster apply -f -   # change it`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !slices.Contains([]string{"none", "client", "server"}, r.dryRun) {
-				return cli.Usagef("--dry-run=%s: want none, server or client", r.dryRun)
-			}
 			r.secret.Name = args[0]
 			r.secret.Namespace = o.Namespace
 			if err := r.readValues(); err != nil {
 				return err
 			}
 			r.warnOfNewlines(o.Env.Stderr)
-			if r.dryRun == "client" {
-				return r.print(o, kind.Response{Object: kind.Secret.ToProto(&r.secret)}, " (dry run)")
+			if r.dryRun == cli.ClientDryRun {
+				return r.print(o, kind.Response{Object: kind.Secret.ToProto(&r.secret)})
 			}
 			return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
 		},
@@ -64,8 +61,7 @@ A value is exactly the file's content, so write a password without a final newli
 	f.StringSliceVar(&r.files, "from-file", nil, "a file as `[KEY=]FILE`, or a directory (may be repeated)")
 	f.StringToStringVar(&r.secret.Labels, "label", nil, "label of the Secret, as `KEY=VALUE` (may be repeated)")
 	f.StringVar(&r.secret.Type, "type", "Opaque", "type of the Secret")
-	f.StringVar(&r.dryRun, "dry-run", "none", "none, server (validate without storing) or client (only validate, without a cluster)")
-	f.Lookup("dry-run").NoOptDefVal = "client"
+	cli.DryRunFlag(f, &r.dryRun, dryRunUsage)
 	o.OutputFlag(cmd, "json", "yaml", "name")
 	o.ConnectFlags(cmd)
 	o.NamespaceFlag(cmd)
@@ -164,22 +160,19 @@ func (r *secretFlags) warnOfNewlines(out io.Writer) {
 
 func (r *secretFlags) send(ctx context.Context, o *command.Options, c *object.Client) error {
 	r.secret.Namespace = o.Namespace
-	request := kind.Request{Object: kind.Secret.ToProto(&r.secret), ValidateOnly: r.dryRun == "server"}
+	request := kind.Request{Object: kind.Secret.ToProto(&r.secret), ValidateOnly: r.dryRun == cli.ServerDryRun}
 	created, err := kind.Secret.Call(ctx, c, kind.Create, request)
 	if err != nil {
 		return err
 	}
-	if request.ValidateOnly {
-		return r.print(o, created, " (server dry run)")
-	}
-	return r.print(o, created, "")
+	return r.print(o, created)
 }
 
-func (r *secretFlags) print(o *command.Options, created kind.Response, note string) error {
+func (r *secretFlags) print(o *command.Options, created kind.Response) error {
 	if o.Output == "name" {
 		item := object.NewItem(kind.Secret, created.Object)
 		_, err := fmt.Fprintln(o.Env.Stdout, item.Ref())
 		return err
 	}
-	return printCreated(o, kind.Secret, created, func() string { return note })
+	return printCreated(o, kind.Secret, created, r.dryRun.Suffix)
 }

@@ -2,6 +2,8 @@ package command
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,6 +24,27 @@ func CompleteObjects(o *Options) cobra.CompletionFunc {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		return o.completeNames(cmd.Context(), k), cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// CompleteRefs returns a shell completion function for one argument TYPE/NAME, of one of the given kinds.
+func CompleteRefs(o *Options, kinds ...*kind.Kind) cobra.CompletionFunc {
+	return func(cmd *cobra.Command, args []string, toComplete string) ([]string, cobra.ShellCompDirective) {
+		if len(args) > 0 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		word, _, hasType := strings.Cut(toComplete, "/")
+		if !hasType {
+			types := output.Map(kinds, func(k *kind.Kind) string { return k.Singular() + "/" })
+			return types, cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveNoSpace
+		}
+		k, err := object.KindOf(word)
+		if err != nil || !slices.Contains(kinds, k) {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		// Several alerts can have one name.
+		names := slices.Compact(o.completeNames(cmd.Context(), k))
+		return output.Map(names, func(name string) string { return word + "/" + name }), cobra.ShellCompDirectiveNoFileComp
 	}
 }
 

@@ -40,7 +40,8 @@ type discovery struct {
 	hostSuffixes                  []string
 	interval, pruneAfter          time.Duration
 	maxChecks                     int
-	once, dryRun, allowEmpty      bool
+	once, allowEmpty              bool
+	dryRun                        cli.DryRun
 
 	source   source
 	template check.Check
@@ -78,7 +79,7 @@ func withSource(env cli.Env, cmd *cobra.Command, open func(args []string) (sourc
 	f.BoolVar(&d.allowEmpty, "allow-empty", false, "delete checks even if the source is empty")
 	f.StringVar(&d.heartbeat, "heartbeat", "", "`URL` that gets a GET after each good round")
 	f.BoolVar(&d.once, "once", false, "make one round, which deletes absent checks at once; exit with 1 if it or an object fails")
-	f.BoolVar(&d.dryRun, "dry-run", false, "print the manifests of one round, and change nothing")
+	cli.DryRunFlag(f, &d.dryRun, "only print the manifests of one round: client or server (both do the same), or none")
 	d.ConfigFlags(cmd)
 	d.NamespaceFlag(cmd)
 	var logging telemetry.LogConfig
@@ -176,7 +177,7 @@ func (d *discovery) readTemplate() error {
 // run updates the checks from the source, and repeats that round every --interval until ctx ends. With --once or --dry-run, it runs only
 // one round and returns the result of that round.
 func (d *discovery) run(ctx context.Context) error {
-	if d.once || d.dryRun {
+	if d.once || d.dryRun != cli.NoDryRun {
 		d.pruneAfter = 0
 		r := d.newRound()
 		if err := r.run(ctx); err != nil {

@@ -75,7 +75,7 @@ func (d *discovery) newRound() *round {
 // run updates the checks from the source, and then sends a request to the --heartbeat URL. Each call makes a new connection to the cluster,
 // so a renewed client config takes effect without a restart. A dry run only prints the checks, and needs no cluster.
 func (r *round) run(ctx context.Context) error {
-	if r.dryRun {
+	if r.dryRun != cli.NoDryRun {
 		return r.print(ctx)
 	}
 	if err := r.WithClient(ctx, r.sync); err != nil {
