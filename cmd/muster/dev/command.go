@@ -67,6 +67,7 @@ The command prints "muster is ready" once all nodes are Ready, and then the link
 The servers write to servers.log in the data directory. That file is rotated at 10 MiB, and one older file is kept.
 Ctrl-C or SIGTERM stops everything, including pods.
 Servers that exit are not restarted, so you can watch a failover with "muster dev kill NAME".
+"muster dev start NAME" brings one back.
 With --coordinators 3, the cluster also survives the loss of one of coordinator, coordinator-2 and coordinator-3.
 The next start on the same directory brings all servers back. It needs flags such as --notify again.
 The node lease and the agent grace period are ` + leaseTTL + ".",
@@ -154,6 +155,28 @@ The node lease and the agent grace period are ` + leaseTTL + ".",
 			return err
 		},
 	}
-	cmd.AddCommand(kill, cleanup)
+	cmd.AddCommand(kill, startCommand(env, &cfg.Dir), cleanup)
 	return cmd
+}
+
+// startCommand returns "muster dev start". dir is the value of --data-dir.
+func startCommand(env cli.Env, dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use: "start NAME", Args: cobra.ExactArgs(1), Short: "Start a killed node or coordinator again",
+		Long: `Start a node or a coordinator of a running "muster dev" again, with its data and its ports. It stops with the other servers.
+The command waits up to 30 s until the node is Ready, or until the coordinator listens.`,
+		Example: `  muster dev kill node-2
+  muster dev start node-2`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ready, err := Start(cmd.Context(), *dir, args[0])
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(env.Stdout, "%s started\n", args[0])
+			if !ready {
+				fmt.Fprintf(env.Stderr, "warning: %s is not ready yet: see \"muster status\" and %s\n", args[0], filepath.Join(*dir, logFile))
+			}
+			return nil
+		},
+	}
 }

@@ -1,9 +1,10 @@
 // Package dev implements "muster dev", which runs coordinators and agents as child processes on one machine.
 //
-// [Cluster] starts and stops these servers. It never restarts a server. [Kill] simulates a power failure of a server, and [Cleanup]
-// removes the processes and files that a killed cluster has left behind. [Temporary] is a variant of Cluster for load tests.
+// [Cluster] starts and stops these servers. It restarts a server only when [Start] asks for that. [Kill] simulates a power
+// failure of a server. [Cleanup] removes the processes and files that a killed cluster has left behind. [Temporary] is a
+// variant of Cluster for load tests.
 //
-// The flags are declared in command.go. coordinators.go starts the coordinators.
+// The flags are declared in command.go. coordinators.go starts the coordinators, and restart.go starts a server again.
 package dev
 
 import (
@@ -86,8 +87,7 @@ type Cluster struct {
 	log io.Writer
 	// exited receives each server process after it has exited.
 	exited chan *child
-	// children has the processes of all servers: first the coordinators, then the agents. coordinators
-	// has only the processes of the coordinators.
+	// children has the processes of all servers. coordinators has only the processes of the coordinators.
 	children, coordinators []*child
 	// waiters tracks the goroutines that wait for the child processes to exit.
 	waiters sync.WaitGroup
@@ -115,6 +115,10 @@ type child struct {
 	// err is the result of cmd.Wait. It is valid after the done channel is closed.
 	err  error
 	done chan struct{}
+	// reported is true once Cluster.watch has received the exit.
+	reported bool
+	// restartArgs are the arguments that start the server again on the same ports. They are set once the cluster is ready.
+	restartArgs []string
 }
 
 // New validates cfg and returns a cluster. The cluster writes "muster is ready" and the link of its page to stdout, and
@@ -272,6 +276,11 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if err := d.waitForNodes(ctx, musterv1.NewNodeServiceClient(conn)); err != nil {
 		return err
 	}
+	restarts, err := d.newRestarter(target)
+	if err != nil {
+		return err
+	}
+	defer restarts.close()
 	page, err := d.newPage(listener, target)
 	if err != nil {
 		return fmt.Errorf("start the page: %w", err)
@@ -285,6 +294,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 			d.logf("the page has stopped: %v", err)
 		}
 	})
+	serving.Go(func() { restarts.serve(ctx) })
 	fmt.Fprintf(d.stdout, "muster is ready\nits page is at %s\n", page.Link())
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
@@ -304,7 +314,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 			d.logf("%v", err)
 		}
 	}
-	return d.watch(ctx)
+	return d.watch(ctx, restarts.requests)
 }
 
 // newPage returns the server of the web page. Its token is stored in the cluster's directory, so a page that is open in
@@ -317,20 +327,32 @@ func (d *Cluster) newPage(listener net.Listener, target clientconfig.Context) (_
 	return ui.New(cfg, listener, target, slog.New(slog.NewTextHandler(d.stderr, nil)))
 }
 
-// watch logs the exit of each server. It returns nil when ctx is canceled, and an error when all servers have exited.
-func (d *Cluster) watch(ctx context.Context) error {
-	for left := len(d.children); left > 0; left-- {
+// watch logs the exit of each server, and starts it again on request. It returns nil when ctx is canceled, and an error when all servers
+// have exited.
+func (d *Cluster) watch(ctx context.Context, requests <-chan restartRequest) error {
+	for running := len(d.children); running > 0; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case p := <-d.exited:
-			d.logf("%s exited (%v) and will not be restarted", p.name, p.exitStatus())
+			running--
+			p.reported = true
+			d.logf(`%s exited (%v) and will not be restarted, unless you run "muster dev start %[1]s"`, p.name, p.exitStatus())
+		case request := <-requests:
+			p, err := d.restart(request.name)
+			if err == nil {
+				running++
+				d.logf("%s is starting again", p.name)
+			}
+			request.result <- restartResult{p, err}
 		}
 	}
 	return errors.New("all servers have exited")
 }
 
-func (d *Cluster) agents() []*child { return d.children[len(d.coordinators):] }
+func (d *Cluster) agents() []*child {
+	return slices.DeleteFunc(slices.Clone(d.children), func(p *child) bool { return isCoordinator(p.name) })
+}
 
 func nodeName(i int) string { return fmt.Sprintf("node-%d", i+1) }
 
@@ -403,6 +425,11 @@ func (p *child) exitStatus() string {
 	return p.err.Error()
 }
 
+// startError returns the error for a server that has exited during its start.
+func (p *child) startError() error {
+	return fmt.Errorf("%s did not start (%s). Its log ends with:\n%s", p.name, p.exitStatus(), strings.Join(p.log.tail, "\n"))
+}
+
 // poll calls cond until it returns true or an error. It fails if ctx is canceled first, or if a coordinator or one of the given
 // servers exits.
 func (d *Cluster) poll(ctx context.Context, cond func() (bool, error), servers ...*child) error {
@@ -412,7 +439,7 @@ func (d *Cluster) poll(ctx context.Context, cond func() (bool, error), servers .
 		}
 		for _, p := range slices.Concat(d.coordinators, servers) {
 			if p.exited() {
-				return fmt.Errorf("%s did not start (%s). Its log ends with:\n%s", p.name, p.exitStatus(), strings.Join(p.log.tail, "\n"))
+				return p.startError()
 			}
 		}
 		if !wake.Sleep(ctx, 20*time.Millisecond) {
@@ -478,22 +505,25 @@ func (d *Cluster) waitForNodes(ctx context.Context, c musterv1.NodeServiceClient
 	return nil
 }
 
-// waitForNode waits until the agent's node is Ready and connected. Ready alone is not enough, because that verdict may have been
-// stored before the cluster was restarted.
+// waitForNode waits until the agent's node is Ready and connected.
 func (d *Cluster) waitForNode(ctx context.Context, c musterv1.NodeServiceClient, agent *child) error {
-	return d.poll(ctx, func() (bool, error) {
-		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
-		defer cancel()
-		r, err := c.GetNode(callCtx, &musterv1.GetNodeRequest{Name: agent.name})
-		switch status.Code(err) {
-		case codes.OK:
-			n := r.GetNode()
-			return n.GetSessionUp() && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY, nil
-		case codes.NotFound, codes.Unavailable, codes.DeadlineExceeded:
-			return false, nil
-		}
-		return false, err
-	}, agent)
+	return d.poll(ctx, func() (bool, error) { return nodeIsUp(ctx, c, agent.name) }, agent)
+}
+
+// nodeIsUp reports whether a node is Ready and connected. Ready alone is not enough, because that verdict may have been stored before the
+// cluster was restarted.
+func nodeIsUp(ctx context.Context, c musterv1.NodeServiceClient, name string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	r, err := c.GetNode(ctx, &musterv1.GetNodeRequest{Name: name})
+	switch status.Code(err) {
+	case codes.OK:
+		n := r.GetNode()
+		return n.GetSessionUp() && n.GetStatus().GetVerdict() == musterv1.NodeVerdict_NODE_VERDICT_READY, nil
+	case codes.NotFound, codes.Unavailable, codes.DeadlineExceeded:
+		return false, nil
+	}
+	return false, err
 }
 
 func (p *child) exited() bool {
@@ -668,7 +698,7 @@ func Cleanup(ctx context.Context, dir, contextFile string) (processes int, err e
 	}
 	// Glob fails only for an invalid pattern, and logFiles is valid.
 	logs, _ := fs.Glob(os.DirFS(dir), logFiles)
-	others := []string{sharedDir, "client.yaml", tokenFile, "muster.json", "pid", "addresses.json", "lock"}
+	others := []string{sharedDir, "client.yaml", tokenFile, socketFile, "muster.json", "pid", "addresses.json", "lock"}
 	for _, name := range slices.Concat(servers, logs, others) {
 		if err := dirtree.RemoveAll(filepath.Join(dir, name)); err != nil {
 			return processes, err

@@ -65,9 +65,17 @@ func runFake(how string, args []string) error {
 				fmt.Println(strings.Repeat("x", 1<<10))
 			}
 		}
-		return fakeCoordinator(args[2], stop)
+		// As with real flags, the last one counts.
+		listen := ""
+		for i, arg := range args {
+			if arg == "--listen" {
+				listen = args[i+1]
+			}
+		}
+		return fakeCoordinator(args[2], listen, stop)
 	case "agent":
-		if os.Getenv("MUSTER_AGENT_TOKEN") != "the-token" || slices.Contains(args, "the-token") {
+		mayJoin := os.Getenv("MUSTER_AGENT_TOKEN") == "the-token" || exists(filepath.Join(args[2], "pods"))
+		if !mayJoin || slices.Contains(args, "the-token") {
 			return errors.New("no token in the environment, or one among the arguments")
 		}
 		data := args[2]
@@ -164,7 +172,7 @@ func certificate(parent *x509.Certificate, parentKey *ecdsa.PrivateKey) (*x509.C
 	return cert, key, err
 }
 
-func fakeCoordinator(dir string, stop chan os.Signal) error {
+func fakeCoordinator(dir, listen string, stop chan os.Signal) error {
 	lock, err := datadir.Lock(dir, datadir.Coordinator, "")
 	if err != nil {
 		return err
@@ -178,7 +186,7 @@ func fakeCoordinator(dir string, stop chan os.Signal) error {
 		return err
 	}
 	c := &identity.Credentials{Key: key, Certificate: cert, CA: ca}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", listen)
 	if err != nil {
 		return err
 	}
@@ -437,6 +445,48 @@ func TestKillAffectsOnlyOneNode(t *testing.T) {
 	if err := c.stop(); err != nil {
 		t.Error(err)
 	}
+}
+
+func TestStartBringsBackAKilledServerOnItsPortUntilTheClusterStops(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for servers to stop")
+	}
+	c := newCluster(t, "good")
+	c.dir = filepath.Join(c.dir, strings.Repeat("long", 30))
+	wantError := func(name, want string) {
+		t.Helper()
+		if _, err := Start(t.Context(), c.dir, name); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Start of %s: got %v, want %q", name, err, want)
+		}
+	}
+	kill := func(name string) {
+		t.Helper()
+		if _, err := Kill(t.Context(), c.dir, name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.start()
+	c.untilReady()
+	wantError("node-1", "node-1 is already running")
+	wantError("../node-1", "want one of coordinator, node-1, node-2")
+	before, _ := datadir.ReadAddresses(filepath.Join(c.dir, "coordinator"))
+	for _, name := range []string{"node-1", "node-1", "coordinator"} {
+		eventually(t, "all processes", func() bool { return len(c.processes()) == 9 })
+		kill(name)
+		if ready, err := Start(t.Context(), c.dir, name); !ready || err != nil {
+			t.Fatalf("Start of %s = %t, %v", name, ready, err)
+		}
+	}
+	if after, err := datadir.ReadAddresses(filepath.Join(c.dir, "coordinator")); after != before || err != nil {
+		t.Errorf("the addresses were %v, and are %v, %v", before, after, err)
+	}
+	kill("coordinator")
+	t.Setenv(fakeEnv, "broken")
+	wantError("coordinator", "the reason is here")
+	if err := c.stop(); err != nil {
+		t.Error(err)
+	}
+	wantError("node-1", "no muster dev is ready")
 }
 
 func TestFailedStartIsReportedAndCleanedUp(t *testing.T) {
