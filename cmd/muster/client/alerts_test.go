@@ -27,8 +27,12 @@ func (f fixedAlerter) Receivers() []alert.ReceiverStatus { return f.receivers }
 
 func (f fixedAlerter) Silenced(string) int { return 0 }
 
-func (f fixedAlerter) Select(context.Context, string, []silence.Matcher) []alert.Status {
-	return f.alerts
+func (f fixedAlerter) Select(_ context.Context, id string, matchers []silence.Matcher) []alert.Status {
+	filter := must(silence.Compile(matchers))
+	return slices.DeleteFunc(slices.Clone(f.alerts), func(a alert.Status) bool {
+		hasOtherID := id != "" && id != a.ID
+		return hasOtherID || !filter.Matches(a.Labels)
+	})
 }
 
 func (f fixedAlerter) Warnings() (warnings []alert.Warning) {

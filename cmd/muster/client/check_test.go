@@ -94,7 +94,7 @@ func TestCommandsFollowACheckThroughAnOutage(t *testing.T) {
 	s.shows("probe history check/shop --limit 1 -o json", `^\{.*"node":"n\d".*\}\nexit 0`)
 	s.shows("why shop", `(?s)for the check of that name, write check/shop\n.*exit 1`)
 	s.shows("pause check/shop --for soon", `(?s)"--for".*exit 2`)
-	s.shows("pause check/shop --for 1d", `^check/shop paused until 2`)
+	s.shows("pause check/shop --for 1d", `^check/shop paused until 2.*\nwarning: check/shop is Down.*"muster ack check/shop"`)
 	s.shows("pause check/shop --for 2h", `^check/shop paused until 2`)
 	s.shows("get checks", `Down .* Paused for 1\d\dm\. Status: got 503`)
 	manifest := `{apiVersion: muster.dev/v1, kind: Check, metadata: {name: shop}, spec: {periodSeconds: 1, targets: ["` + url + `"]}}`

@@ -23,13 +23,15 @@ var Alert = declareReadOnly(readOnly[*alertProto]{
 		{"NAME", always, (*alertProto).GetName},
 		{"SEVERITY", always, func(a *alertProto) string { return a.GetLabels()["severity"] }},
 		{"SINCE", always, func(a *alertProto) string { return display.Age(a.GetStartTime()) }},
-		{"ACCEPTED", always, func(a *alertProto) string {
+		{"SENT", always, func(a *alertProto) string {
 			return fmt.Sprintf("%d/%d", len(a.GetDelivered()), len(a.GetDelivered())+len(a.GetWaiting()))
 		}},
+		{"ID", wide, (*alertProto).GetId},
 		{"MESSAGE", always, func(a *alertProto) string {
 			texts := a.GetAnnotations()
 			lines := texts["summary"] + ": " + texts["description"] + "\n" + texts["targets"]
-			return strings.ReplaceAll(strings.TrimRight(lines, ": \n"), "\n", "; ")
+			message := strings.ReplaceAll(strings.TrimRight(lines, ": \n"), "\n", "; ")
+			return strings.Join(append(display.SilenceNotes(a), message), " ")
 		}},
 	},
 })

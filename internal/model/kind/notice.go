@@ -39,7 +39,9 @@ var Notice = declare(declaration[*check.Notice, *noticeProto]{
 		{"CHECKS", always, func(n *noticeProto) string { return fmt.Sprint(n.GetStatus().GetChecks()) }},
 		{"START", wide, func(n *noticeProto) string { return display.OrNone(display.LocalTime(n.GetStatus().GetStartTime())) }},
 		{"SELECTOR", wide, func(n *noticeProto) string { return display.NoticeChecks(n.GetSpec()) }},
-		{"MESSAGE", always, func(n *noticeProto) string { return excerpt.OneLine(excerpt.Truncate(display.NoticeText(n.GetSpec()), 200)) }},
+		{"MESSAGE", always, func(n *noticeProto) string {
+			return excerpt.OneLine(excerpt.Truncate(display.NoticeText(n.GetSpec()), 200))
+		}},
 	},
 })
 

@@ -4,6 +4,7 @@ package admin
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/musterhq/muster/cmd/muster/client/alerts"
 	"github.com/musterhq/muster/cmd/muster/client/checks"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 )
@@ -11,7 +12,8 @@ import (
 // Commands returns the commands that manage a cluster.
 func Commands(o *command.Options) []*cobra.Command {
 	return []*cobra.Command{
-		statusCommand(o), checks.PauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
+		statusCommand(o), alerts.AckCommand(o), alerts.SilenceCommand(o),
+		checks.PauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
 		moveCommand(o), taintCommand(o), tokenCommand(o), userCommand(o), rotateCommand(o), imageCommand(o), configCommand(o),
 		snapshotCommand(o), notifyCommand(o), versionCommand(o),
 	}

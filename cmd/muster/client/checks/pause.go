@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/client/alerts"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -23,7 +25,8 @@ func PauseCommand(o *command.Options) *cobra.Command {
 	var p pause
 	cmd := &cobra.Command{
 		Use: "pause check/NAME… | -l SELECTOR | --all  --for DURATION", Short: "Pause the alerts of checks",
-		Long: `Pause checks, for example during maintenance. Probing continues, but sends no alerts and does not count for uptime.`,
+		Long: `Pause checks, for example during maintenance. Probing continues, but sends no alerts and does not count for uptime.
+In a real outage, use "muster ack" or "muster silence". They stop only the messages.`,
 		Example: `  muster pause check/shop --for 2h
   muster pause -l group=apps --for 10m --reason 'deploying version 2'
   muster resume -l group=apps`,
@@ -88,6 +91,10 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 		args = []string{kind.Check.Plural()}
 	}
 	names, err := object.ParseNames(args)
+	wantsSilence := p.until != "" && len(names) > 0 && !p.accepts(names[0]) && alerts.IsSubject(names[0].Kind)
+	if wantsSilence {
+		return refusePause(names[0])
+	}
 	if err != nil || slices.ContainsFunc(names, func(n object.Name) bool { return !p.accepts(n) }) {
 		return cli.Usagef(`%s: want check/NAME; for a Deployment, use "muster rollout %[1]s"`, cmd.Name())
 	}
@@ -117,15 +124,26 @@ func (p *pause) run(cmd *cobra.Command, o *command.Options, args []string) error
 	})
 }
 
+// refusePause returns the error for a pause of an object that has alerts, but is no check.
+func refusePause(n object.Name) error {
+	hint := fmt.Sprintf(`to stop the messages about it, run "muster silence %s/%s --for DURATION"`, n.Kind.Singular(), cmp.Or(n.Name, "NAME"))
+	if n.Kind == kind.Deployment {
+		hint += `; to pause its rollout, use "muster rollout pause"`
+	}
+	return cli.Usagef("pause: want check/NAME, not a %s; %s", n.Kind.Singular(), hint)
+}
+
 // apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as "resumed".
 func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
 	if ref.Kind == kind.Notice {
 		return endNotice(ctx, c, ref)
 	}
 	var notice string
+	var isDown bool
 	var absentUntil time.Time
 	changed, err := object.EditIfChanged(ctx, c, ref, func(check *musterv1.Check) error {
 		notice = check.GetStatus().GetPausedBy()
+		isDown = check.GetStatus().GetDown() > 0
 		absentUntil = new(spec.Meta{Annotations: check.Meta.Annotations}).AnnotatedTime(spec.AnnotationAbsentUntil)
 		annotations := map[string]string{}
 		maps.Copy(annotations, check.Meta.Annotations)
@@ -138,6 +156,10 @@ func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (do
 		check.Meta.Annotations = annotations
 		return nil
 	})
+	if err == nil && isDown && p.until != "" {
+		c.Warnings = append(c.Warnings, fmt.Sprintf(`%s is Down. The pause ends its alert, shows as maintenance, and leaves the outage out of `+
+			`its uptime. To stop only the messages, run "muster resume %[1]s", and then "muster ack %[1]s" or "muster silence %[1]s"`, ref))
+	}
 	switch {
 	case p.until != "":
 		return "paused until " + p.until, err

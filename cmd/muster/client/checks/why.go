@@ -148,7 +148,7 @@ func drainNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget) 
 }
 
 // deliveryNotes returns sentences about the alerts that are firing for a target. They name the receivers that have accepted each alert, and
-// the receivers that have not accepted it yet.
+// the receivers that have not accepted it yet. They also say who has silenced an alert.
 func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarget, history []*musterv1.CheckTransition) (notes []string) {
 	req := &musterv1.ListAlertsRequest{Check: t.GetNamespace() + "/" + t.GetCheck(), Target: t.GetTarget(), Node: t.GetNode()}
 	r, err := c.Alerts.ListAlerts(ctx, req)
@@ -165,7 +165,8 @@ func deliveryNotes(ctx context.Context, c *object.Client, t *musterv1.CheckTarge
 		if names := strings.Join(a.GetDelivered(), ", "); names != "" {
 			notes = append(notes, fmt.Sprintf("A notification was delivered%s. %s has reached %s.", when, a.GetName(), names))
 		}
-		if names := strings.Join(a.GetWaiting(), ", "); names != "" {
+		notes = append(notes, display.SilenceNotes(a)...)
+		if names := strings.Join(a.GetWaiting(), ", "); names != "" && !a.GetSilenced() {
 			notes = append(notes, fmt.Sprintf(`%s still waits for %s. If that lasts, see "muster get receivers".`, a.GetName(), names))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/client/alerts"
 	"github.com/musterhq/muster/cmd/muster/client/checks"
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
@@ -41,7 +42,9 @@ For a check, show the vote of each node with its evidence.`,
 			if !o.Printer.IsTable() {
 				return o.Printer.Value(diagnosisValue(r.GetDiagnosis()))
 			}
-			return printDiagnosis(o.Env.Stdout, r.GetDiagnosis())
+			diagnosis := r.GetDiagnosis()
+			diagnosis.Notes = append(diagnosis.Notes, alerts.SilenceNotes(ctx, c, o.Ref(kind.Pod, name))...)
+			return printDiagnosis(o.Env.Stdout, diagnosis)
 		}),
 	}
 	checks.Accept(o, cmd, checks.Why)
