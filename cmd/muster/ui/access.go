@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 )
 
@@ -148,6 +149,9 @@ func LoadToken(path string) (string, error) {
 	token := strings.TrimSpace(string(text))
 	if err == nil && !validToken.MatchString(token) {
 		err = fmt.Errorf("%s: want 16 to 256 letters, digits and characters of ._~-", path)
+	}
+	if identity.IsAPIToken(token) {
+		return "", fmt.Errorf("%s has a named token, whose rights everyone with the link would get: delete the file", path)
 	}
 	return token, err
 }

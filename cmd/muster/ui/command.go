@@ -42,7 +42,8 @@ The page follows the cluster until you press Ctrl-C, also through a restart or a
 
 To acknowledge or silence an alert, probe now, add a check or post an incident, a visitor signs in with a token from
 "muster token create --api --role responder --name NAME". The page then acts with that token, and never with its own config.
-Signing in needs TLS, an https --external-url, or a loopback address.
+Programs send such a token to /api/v1/, which has the API as JSON over HTTP. /api/v1/openapi.json describes it.
+Named tokens need TLS, an https --external-url, or a loopback address.
 
 With --public, serve a status page that needs no token. It shows only the names, groups, verdicts, uptime and outages
 of the selected checks, and their public notices. The same is at status.json, and feed.atom has the notices and outages.`,

@@ -37,6 +37,7 @@ import (
 	"github.com/klauspost/compress/gzhttp"
 
 	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/ui/gateway"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/wake"
@@ -150,7 +151,7 @@ func (s *Server) Run(ctx context.Context) error {
 	mirroring.Go(func() { s.sessions.recheck(ctx, s.visitors) })
 	// The server speaks only HTTP/1, so the limit of connections also limits the requests.
 	server := &http.Server{
-		Handler: gzhttp.GzipHandler(s), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+		Handler: s.withAPI(gzhttp.GzipHandler(s)), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 		ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: 2 * time.Minute, ConnContext: connlimit.ConnContext,
 	}
 	context.AfterFunc(ctx, func() { server.Close() })
@@ -162,6 +163,29 @@ func (s *Server) Run(ctx context.Context) error {
 		return err
 	}
 	return nil
+}
+
+// withAPI returns a handler that serves JSON over HTTP, and passes all other requests to the page. The public page has no API.
+// A request for a foreign host name also goes to the page, which refuses it.
+func (s *Server) withAPI(page http.Handler) http.Handler {
+	if s.cfg.Public {
+		return page
+	}
+	cfg := gateway.Config{
+		AcceptsTokens:  s.acceptsTokens(),
+		KeepConnection: func(ctx context.Context) { connlimit.FromContext(ctx).Release() },
+	}
+	if s.cfg.ExternalURL != nil {
+		cfg.Prefix = s.cfg.ExternalURL.Path
+	}
+	api := gateway.New(cfg, s.visitors)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if api.Serves(r) && s.ownHost(r) {
+			api.ServeHTTP(w, r)
+			return
+		}
+		page.ServeHTTP(w, r)
+	})
 }
 
 // response is a rendered body with its headers. missing is true if the body says that an object does not exist.
@@ -205,6 +229,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	resp, err := s.respond(r.Context(), path, r.URL.Query(), v)
 	if resp != nil && resp == s.cfg.logo {
 		h.Set("Content-Security-Policy", logoPolicy)
+	}
+	if s.cfg.Public && path == jsonPath {
+		// Scripts of other sites may read the public status. It is the same for all visitors.
+		h.Set("Access-Control-Allow-Origin", "*")
 	}
 	switch has := r.Header.Get("If-None-Match"); {
 	case err != nil:
