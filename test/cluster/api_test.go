@@ -5,9 +5,17 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
+
+// apiExamples returns the commands of the two parts of docs/api.md.
+func apiExamples(t *testing.T, port string) (withCurl, withGRPC []example) {
+	all := readExamples(t, "docs/api.md", port)
+	second := slices.IndexFunc(all, func(e example) bool { return strings.HasPrefix(e.command, "export MUSTER=") })
+	return all[:second], all[second:]
+}
 
 func TestAPIExamplesPrintWhatThePageShows(t *testing.T) {
 	Binary(t)
@@ -53,7 +61,8 @@ func TestAPIExamplesPrintWhatThePageShows(t *testing.T) {
 		}
 	}
 	aliases := ""
-	for _, e := range readExamples(t, "docs/api.md", s.port) {
+	_, withGRPC := apiExamples(t, s.port)
+	for _, e := range withGRPC {
 		switch line := local.Replace(e.command); {
 		case strings.HasPrefix(line, "alias "):
 			aliases += line + "\n"
