@@ -35,6 +35,9 @@ type Owner[K comparable] struct {
 	// Record returns the write for a key, or nil if no write is needed. The result rest is a minimum pause: after this write, only Flush
 	// writes the key again within that duration. Record is called with Mutex held.
 	Record func(K) (write *store.Write, rest time.Duration)
+	// Companion may be nil. It is called with Mutex held, whenever a key joins a batch. It may change the record of a second key and
+	// return that key. The store then gets both records or neither, even if a commit fails.
+	Companion func(K) (companion K, ok bool)
 	// Commit stores a batch. Its calls never overlap.
 	Commit func(context.Context, store.Txn) (revision int64, err error)
 	Log    *slog.Logger
@@ -49,10 +52,41 @@ type Writer[K comparable] struct {
 	marked  map[K]bool
 	// resting has the earliest time for the next write of each key that must pause.
 	resting map[K]time.Time
+	// unfinished is a batch with a companion whose commit has failed. It is guarded by writing.
+	unfinished *batch[K]
+}
+
+// batch has the writes of one commit.
+type batch[K comparable] struct {
+	writes       map[K]store.Write
+	size         int
+	hasCompanion bool
+}
+
+// put adds or replaces the write of a key.
+func (b *batch[K]) put(key K, write store.Write) {
+	b.size += sizeOf(write) - sizeOf(b.writes[key])
+	b.writes[key] = write
+}
+
+// full reports whether another key, together with its companion, might exceed a limit of the store.
+func (b *batch[K]) full() bool { return len(b.writes) >= store.MaxOps-1 || b.size > maxBatchBytes }
+
+func sizeOf(write store.Write) int {
+	switch value := write.Value.(type) {
+	case *spec.Blob:
+		return len(value.Data)
+	case *check.TargetRecord:
+		return wire.TargetRecordSize(value)
+	}
+	return 0
 }
 
 // New returns a Writer without marked keys.
 func New[K comparable](owner Owner[K]) *Writer[K] {
+	if owner.Companion == nil {
+		owner.Companion = func(key K) (K, bool) { return key, false }
+	}
 	return &Writer[K]{
 		owner: owner, woken: make(chan struct{}, 1), writing: make(chan struct{}, 1), marked: map[K]bool{}, resting: map[K]time.Time{},
 	}
@@ -131,50 +165,70 @@ func (w *Writer[K]) writeBatch(ctx context.Context, selected func(K) bool) (full
 		return false, ctx.Err()
 	}
 	defer func() { <-w.writing }()
-	batch, full := w.takeBatch(selected)
-	if len(batch) == 0 {
+	// A later batch may have the same companion without the keys that belong to it. So a failed batch with a companion is repeated
+	// unchanged, before any other.
+	if w.unfinished != nil {
+		if err := w.commit(ctx, w.unfinished); err != nil {
+			return false, err
+		}
+		w.unfinished = nil
+		return true, nil
+	}
+	b := w.takeBatch(selected)
+	if len(b.writes) == 0 {
 		return false, nil
 	}
-	if _, err = w.owner.Commit(ctx, store.Txn{Then: slices.Collect(maps.Values(batch))}); err != nil {
-		w.owner.Mutex.Lock()
-		defer w.owner.Mutex.Unlock()
-		for key := range batch {
-			w.MarkLocked(key)
-			w.EndRestLocked(key)
-		}
+	if err = w.commit(ctx, b); err == nil {
+		return b.full(), nil
 	}
-	return full, err
+	if b.hasCompanion {
+		w.unfinished = b
+	}
+	w.owner.Mutex.Lock()
+	defer w.owner.Mutex.Unlock()
+	for key := range b.writes {
+		w.MarkLocked(key)
+		w.EndRestLocked(key)
+	}
+	return b.full(), err
+}
+
+func (w *Writer[K]) commit(ctx context.Context, b *batch[K]) error {
+	_, err := w.owner.Commit(ctx, store.Txn{Then: slices.Collect(maps.Values(b.writes))})
+	return err
 }
 
 // takeBatch returns the writes for the next commit, and removes their keys from w.marked. If one of these keys changes during the
 // commit, it is marked again and gets another write.
-func (w *Writer[K]) takeBatch(selected func(K) bool) (batch map[K]store.Write, full bool) {
+func (w *Writer[K]) takeBatch(selected func(K) bool) *batch[K] {
 	w.owner.Mutex.Lock()
 	defer w.owner.Mutex.Unlock()
-	batch = map[K]store.Write{}
-	size := 0
+	b := &batch[K]{writes: map[K]store.Write{}}
 	for key := range w.marked {
 		if !selected(key) {
 			continue
 		}
-		delete(w.marked, key)
-		write, rest := w.owner.Record(key)
-		if write == nil {
-			continue
+		w.takeLocked(b, key)
+		if companion, ok := w.owner.Companion(key); ok {
+			w.takeLocked(b, companion)
+			b.hasCompanion = true
 		}
-		batch[key] = *write
-		if rest > 0 {
-			w.resting[key] = time.Now().Add(rest)
-		}
-		switch value := write.Value.(type) {
-		case *spec.Blob:
-			size += len(value.Data)
-		case *check.TargetRecord:
-			size += wire.TargetRecordSize(value)
-		}
-		if len(batch) == store.MaxOps || size > maxBatchBytes {
-			return batch, true
+		if b.full() {
+			break
 		}
 	}
-	return batch, false
+	return b
+}
+
+// takeLocked adds the current record of a key to a batch.
+func (w *Writer[K]) takeLocked(b *batch[K], key K) {
+	delete(w.marked, key)
+	write, rest := w.owner.Record(key)
+	if write == nil {
+		return
+	}
+	b.put(key, *write)
+	if rest > 0 {
+		w.resting[key] = time.Now().Add(rest)
+	}
 }
