@@ -60,6 +60,7 @@ linters:
             - "${base-path}/coordinator/alert/rules/*.go"
             - "${base-path}/coordinator/checks/paths/*.go"
             - "${base-path}/coordinator/checks/push/*.go"
+            - "${base-path}/coordinator/checks/report/*.go"
             - "${base-path}/coordinator/checks/series/*.go"
             - "${base-path}/coordinator/checks/verdict/*.go"
             - "${base-path}/coordinator/leader/claims/*.go"
@@ -89,6 +90,7 @@ linters:
             - github.com/musterhq/muster/internal/excerpt
             - github.com/musterhq/muster/coordinator/checks/paths
             - github.com/musterhq/muster/coordinator/checks/push
+            - github.com/musterhq/muster/coordinator/checks/report
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
             - github.com/dustin/go-humanize/english
@@ -243,7 +245,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.

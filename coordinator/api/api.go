@@ -248,13 +248,16 @@ func objectName(namespace, name string) (spec.ObjectName, error) {
 	return spec.ObjectName{Namespace: cmp.Or(namespace, "default"), Name: name}, nil
 }
 
-func selector(s string) (spec.Selector, error) {
+func selector(s string) (spec.Selector, error) { return selectorIn("filter.label_selector", s) }
+
+// selectorIn is like selector, for a request that has the selector in another field.
+func selectorIn(field, s string) (spec.Selector, error) {
 	if len(s) > maxSelector {
-		return spec.Selector{}, invalid("filter.label_selector", fmt.Sprintf("%d bytes, at most %d", len(s), maxSelector))
+		return spec.Selector{}, invalid(field, fmt.Sprintf("%d bytes, at most %d", len(s), maxSelector))
 	}
 	sel, err := spec.ParseSelector(s)
 	if err != nil {
-		return spec.Selector{}, invalid("filter.label_selector", err.Error())
+		return spec.Selector{}, invalid(field, err.Error())
 	}
 	return sel, nil
 }

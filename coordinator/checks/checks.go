@@ -6,7 +6,7 @@
 // Prometheus through scrape.go. otlp.go exports the same metrics. clock.go follows the steps of the wall clock.
 //
 // Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go stores the latencies. While no verdict
-// changes, only the latencies are written.
+// changes, only the latencies are written. reports.go stores the monthly totals of the targets that no longer exist.
 package checks
 
 import (
@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/clock"
@@ -88,6 +89,9 @@ type Checks struct {
 	mu       sync.Mutex
 	table    *verdict.Table
 	calendar calendar
+	// archive has the past of checks for their reports. pruned is when it was last pruned, in steady time.
+	archive *report.Archive
+	pruned  time.Time
 	// clock has the offset at which the table's wall times are.
 	clock clockRecord
 	// gaps has the intervals in which no coordinator ran. lastRun is the last time at which a coordinator ran, or zero if that is unknown.
@@ -138,11 +142,13 @@ func New(deps Deps) *Checks {
 		trials:       map[uint64]*trial{},
 	}
 	c.backlog = backlog.New(backlog.Owner[verdict.TargetID]{
-		Mutex: &c.mu, Record: c.recordLocked, Commit: deps.Store.Commit, Log: deps.Log.With("records", "verdicts of checks"),
+		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Commit: deps.Store.Commit,
+		Log: deps.Log.With("records", "verdicts of checks"),
 	})
 	c.recordedURLs = recordedURLs(deps.Cache.View())
 	c.table = verdict.New(nil)
 	c.loadFrames()
+	c.loadArchive()
 	now := c.loadClock().Steady()
 	c.loadGaps(now)
 	c.lastRun = spec.Earlier(deps.LastRun.Round(0), now)
@@ -152,7 +158,7 @@ func New(deps Deps) *Checks {
 // Run keeps the assignments and verdicts current, and stores their changes. It returns when ctx ends.
 func (c *Checks) Run(ctx context.Context) error {
 	var workers sync.WaitGroup
-	for _, work := range []func(context.Context){c.writeRecords, c.frames.Run, c.judgeOutposts, c.reportChanges} {
+	for _, work := range []func(context.Context){c.backlog.Run, c.frames.Run, c.judgeOutposts, c.reportChanges} {
 		workers.Go(func() { work(ctx) })
 	}
 	tick := time.Tick(time.Second)
@@ -163,6 +169,7 @@ func (c *Checks) Run(ctx context.Context) error {
 			if tickDue {
 				table.Await(c.deps.Returning, now)
 				table.Tick(now)
+				c.pruneArchiveLocked()
 			}
 		})
 		tickDue = false
@@ -271,10 +278,14 @@ func (c *Checks) syncLocked(now time.Time) {
 	}
 	for name := range checks {
 		c.syncCheck(view, name, now)
+		c.describeLocked(name, now)
 	}
 	// Reassign visits all nodes, so skip it if nothing has changed.
 	if nodesChanged || len(checks) > 0 {
 		c.table.Reassign(now)
+	}
+	if last == nil {
+		c.finishRemovalsLocked(view, now)
 	}
 }
 
@@ -350,7 +361,7 @@ func secretsDigest(view *store.View, chk *check.Check) string {
 func (c *Checks) syncCheck(view *store.View, name spec.ObjectName, now time.Time) {
 	chk, _, ok := store.Get[*check.Check](view, store.Key{Family: store.Checks, Namespace: name.Namespace, Name: name.Name})
 	if !ok {
-		c.table.RemoveCheck(name)
+		c.table.RemoveCheck(name, now)
 		return
 	}
 	chk = c.calendar.pause(chk)

@@ -21,8 +21,8 @@ const (
 	// flapPause is the shortest time between two writes of a target that has had busyTransitions transitions within busyTime.
 	flapPause                 = time.Minute
 	busyTransitions, busyTime = 6, 6 * time.Minute
-	// maxRecordBytes limits the size of a target's stored record; see the function fit. The list of outages is not
-	// included in this limit, and adds at most 20 KiB.
+	// maxRecordBytes limits the size of a target's stored record; see the function fit. The outages and the months are not
+	// included in this limit, and add at most 22 KiB.
 	maxRecordBytes = 8 << 10
 	// minGap is the shortest time without a leader that is recorded as a gap in the monitoring. A shorter time changes no
 	// verdict, because the agents keep probing.
@@ -32,7 +32,7 @@ const (
 	minPingGap = 5 * time.Second
 	// maxGapLead is how far a stored gap may end in the future. The clocks of two leaders may differ a little without being corrected.
 	maxGapLead = 2 * time.Second
-	// maxGaps limits the stored gaps.
+	// maxGaps limits the stored gaps; see joinGaps.
 	maxGaps = 1000
 )
 
@@ -72,21 +72,6 @@ func recordedURLs(view *store.View) map[string][]string {
 	return urls
 }
 
-// writeRecords stores the changed records until ctx ends, and then makes a last attempt.
-func (c *Checks) writeRecords(ctx context.Context) {
-	c.Do(func(table *verdict.Table, _ time.Time) {
-		for stored := range c.deps.Cache.View().All(store.CheckStates) {
-			record := stored.Value.(*check.TargetRecord)
-			id := verdict.TargetID{Check: CheckOf(stored.Key), URL: record.Target, Node: record.Node}
-			// The target no longer exists, but the previous leader stopped before it deleted the record.
-			if table.Record(id) == nil {
-				c.backlog.MarkLocked(id)
-			}
-		}
-	})
-	c.backlog.Run(ctx)
-}
-
 // Flush writes the changed records now. It gives up at the first error.
 func (c *Checks) Flush(ctx context.Context) { c.backlog.Flush(ctx) }
 
@@ -99,6 +84,13 @@ func (c *Checks) recordLocked(id verdict.TargetID) (write *store.Write, rest tim
 	if id == clockID {
 		data, _ := json.Marshal(c.clock) // never fails
 		return &store.Write{Key: clockKey, Value: &spec.Blob{Data: data}}, 0
+	}
+	if id == lackingID {
+		data, _ := json.Marshal(c.archive.Lacking) // never fails
+		return &store.Write{Key: lackingKey, Value: &spec.Blob{Data: data}}, 0
+	}
+	if id == archiveID(id.Check) {
+		return c.archiveWriteLocked(id.Check), 0
 	}
 	record := c.table.Record(id)
 	if record == nil {
@@ -129,9 +121,9 @@ func changesOften(record *check.TargetRecord, now time.Time) bool {
 // that is not enough, it drops their votes and the messages that name previous URLs.
 func fit(record *check.TargetRecord) *check.TargetRecord {
 	fits := func() bool {
-		withoutOutages := *record
-		withoutOutages.Outages = nil
-		return wire.TargetRecordSize(&withoutOutages) <= maxRecordBytes
+		limited := *record
+		limited.Outages, limited.Months = nil, nil
+		return wire.TargetRecordSize(&limited) <= maxRecordBytes
 	}
 	record.Transitions = slices.Clone(record.Transitions)
 	for i, transition := range record.Transitions {
@@ -194,19 +186,36 @@ func (c *Checks) noteGapLocked(now time.Time) {
 		return
 	}
 	var kept []verdict.Gap
-	for _, old := range c.gaps[max(0, len(c.gaps)+1-maxGaps):] {
+	for _, old := range c.gaps {
 		switch {
 		case old.To.After(gap.From):
 			// The new gap overlaps a stored one, so merge them. This happens if the previous leader stored its gap, but stopped
 			// before it stored the time at which it was last active.
 			gap.From = spec.Earlier(old.From, gap.From)
-		case now.Sub(old.To) <= check.KeptDays*spec.Day:
+		case old.To.After(now.AddDate(0, -check.KeptMonths-2, 0)):
+			// Reports need a gap for much longer than an alert about it is useful.
+			old.Unreported = old.Unreported && now.Sub(old.To) <= check.KeptDays*spec.Day
 			kept = append(kept, old)
 		}
 	}
 	c.gaps = append(kept, gap)
+	if len(c.gaps) > maxGaps {
+		c.gaps = joinGaps(c.gaps)
+	}
 	c.backlog.MarkLocked(gapsID)
 	c.table.SetGaps(c.gaps)
+}
+
+// joinGaps shortens a full list by one gap. It moves the oldest gap that has a successor in its month up to that successor. So each month
+// keeps its unmeasured time, while dropping a gap would turn that time into uptime.
+func joinGaps(gaps []verdict.Gap) []verdict.Gap {
+	for i := 1; i < len(gaps); i++ {
+		if earlier := gaps[i-1]; check.MonthOf(earlier.From) == check.MonthOf(gaps[i].From) {
+			gaps[i].From = gaps[i].From.Add(-earlier.To.Sub(earlier.From))
+			return slices.Delete(gaps, i-1, i)
+		}
+	}
+	return gaps[1:]
 }
 
 // ReportGaps calls report for each gap that has not been reported yet. If report returns true, the gap is stored as reported, so later

@@ -179,7 +179,7 @@ func TestGapsAreLongDisjointRecentAndFew(t *testing.T) {
 		if merged := want(2)[1]; !merged.From.Equal(before.From) || !merged.To.After(before.To) {
 			t.Errorf("%v has become %v", before, merged)
 		}
-		for _, c := range []struct{ days, kept int }{{check.KeptDays - 1, maxGaps}, {check.KeptDays + 1, 1}} {
+		for _, c := range []struct{ days, kept int }{{(check.KeptMonths + 1) * 31, maxGaps}, {(check.KeptMonths + 3) * 31, 1}} {
 			end := time.Now().AddDate(0, 0, -c.days)
 			data, _ := json.Marshal(slices.Repeat([]verdict.Gap{{From: end, To: end}}, maxGaps))
 			f.put(gapsKey, &spec.Blob{Data: data})

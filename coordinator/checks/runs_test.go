@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"regexp"
@@ -156,6 +157,10 @@ func (f *runFixture) downtime() time.Duration {
 	var record *check.TargetRecord
 	f.Do(func(table *verdict.Table, now time.Time) { record = table.History(jobID, now) })
 	_, down := record.Uptime(record.CreateTime, time.Now())
+	row, _ := f.Report(jobID.Check, check.MonthOf(time.Now()), func(map[string]string) bool { return true })
+	if math.Abs(row.Down-down.Seconds()) > 0.001 {
+		f.t.Errorf("the downtime is %v, but %vs in the report", down, row.Down)
+	}
 	var outages time.Duration
 	for _, outage := range record.Outages {
 		outages += outage.Duration

@@ -100,7 +100,7 @@ const (
 	Silences             Family = "silences"             // *silence.Silence, written by the user, and deleted when it ends
 	Alerts               Family = "alerts"               // *spec.Blob, written by package alert
 	CheckStates          Family = "checkstate"           // *check.TargetRecord, written by package checks
-	CheckSeries          Family = "checkseries"          // *spec.Blob, the latencies of one interval, written by package checks
+	CheckSeries          Family = "checkseries"          // *spec.Blob, latencies, or a check's past months, written by package checks
 	Events               Family = "events"               // *spec.Event, written by agents and the coordinator; kept for 1 h
 	Failovers            Family = "failovers"            // *spec.Failover, written by the leader; the last 1,000 are kept
 	Leader               Family = "leader"               // *spec.Leadership, written by package election

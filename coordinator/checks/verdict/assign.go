@@ -336,7 +336,7 @@ func (t *Table) TrialNodes(check *check.Check, all bool) (nodes map[string][]str
 			id := TargetID{Check: check.Key(), URL: url}
 			target := t.target(id)
 			if target == nil {
-				target = newTarget(trial, id, nil, time.Time{})
+				target = t.newTarget(trial, id, nil, time.Time{})
 			}
 			chosen = choose(target.hash, chosen, trial.size(), target.unsound)
 		}

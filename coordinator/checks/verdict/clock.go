@@ -46,6 +46,7 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 		c.idleUntil = time.Time{}
 		for _, target := range c.targets {
 			target.followStep(step)
+			t.alignMonths(&target.record)
 			if target.push != nil {
 				target.push.job.AllowFor(recent)
 			}
@@ -53,6 +54,16 @@ func (t *Table) SetClock(offset time.Duration, recent push.ClockStep) {
 				evidence = append(evidence, &vote.evidence)
 			}
 			t.publish(target)
+		}
+	}
+	for _, byID := range t.removed {
+		for _, removals := range byID {
+			for i := range removals {
+				gone := &removals[i]
+				gone.end = move(gone.end)
+				moveRecord(&gone.record, move)
+				t.alignMonths(&gone.record)
+			}
 		}
 	}
 	for pool := range pools {
@@ -104,7 +115,7 @@ func moveGaps(gaps []Gap, move check.Move) []Gap {
 // moveRecord moves all times of a record. It replaces the record's slices, because readers share them. Days and SlotTime are always in
 // steady time, and stay.
 func moveRecord(record *check.TargetRecord, move check.Move) {
-	move.Each(&record.CreateTime, &record.OutagesSince, &record.TransitionsSince)
+	move.Each(&record.CreateTime, &record.MonthsSince, &record.OutagesSince, &record.TransitionsSince)
 	record.Transitions = slices.Clone(record.Transitions)
 	for i := range record.Transitions {
 		transition := &record.Transitions[i]
@@ -142,6 +153,7 @@ func shiftedRecord(record *check.TargetRecord, offset time.Duration) *check.Targ
 func (t *Table) rewind(target *targetState, now time.Time) {
 	record := &target.record
 	ahead := target.current().Time.Sub(now)
+	t.countKnownMonths(record, -1)
 	moveRecord(record, func(at time.Time) time.Time {
 		if !at.After(now) {
 			return at
@@ -158,6 +170,7 @@ func (t *Table) rewind(target *targetState, now time.Time) {
 		outage := &record.Outages[i]
 		outage.StartTime = spec.Earlier(outage.StartTime, outage.EndTime.Add(-outage.Duration))
 	}
+	t.countKnownMonths(record, 1)
 	target.rewound = now
 	t.publishRecord(target)
 }
@@ -168,12 +181,8 @@ func (t *Table) wallDays(target *targetState, now time.Time) []check.DaySummary 
 	days := record.Days
 	if t.offset != 0 {
 		// The time between two known transitions is counted again. For the time before them, only the nearest day is known.
-		known := slices.Concat([]check.Transition{{Time: record.CreateTime, Verdict: check.Unknown}}, record.Transitions)
-		known = slices.DeleteFunc(known, func(state check.Transition) bool { return state.Time.Before(record.TransitionsSince) })
-		for i := 1; i < len(known); i++ {
-			days = t.countDays(days, known[i-1], known[i].Time, -1)
-		}
-		days = slices.Clone(days)
+		known := knownTransitions(record)
+		days = t.daysBefore(record, known)
 		for i := range days {
 			days[i].Day += int32(t.offset.Round(spec.Day) / spec.Day)
 		}
@@ -182,4 +191,19 @@ func (t *Table) wallDays(target *targetState, now time.Time) []check.DaySummary 
 		}
 	}
 	return t.countDaysAt(0, days, target.current(), now, 1)
+}
+
+// knownTransitions returns the states of a record since it last dropped a transition. A new target has the state Unknown.
+func knownTransitions(record *check.TargetRecord) []check.Transition {
+	known := slices.Concat([]check.Transition{{Time: record.CreateTime, Verdict: check.Unknown}}, record.Transitions)
+	return slices.DeleteFunc(known, func(state check.Transition) bool { return state.Time.Before(record.TransitionsSince) })
+}
+
+// daysBefore returns a copy of a record's daily counters without the time of the result of knownTransitions.
+func (t *Table) daysBefore(record *check.TargetRecord, known []check.Transition) []check.DaySummary {
+	days := slices.Clone(record.Days)
+	for i := 1; i < len(known); i++ {
+		days = t.countDays(days, known[i-1], known[i].Time, -1)
+	}
+	return days
 }

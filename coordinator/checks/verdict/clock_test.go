@@ -165,6 +165,10 @@ func TestStepsOfTheClockChangeNoDurationAndNoStoredRecord(t *testing.T) {
 			if got, want := stepping.durations(id), calm.durations(id); !slices.Equal(got, want) {
 				t.Fatalf("seed %d, round %d: got\n%v\nwant\n%v", seed, round, got, want)
 			}
+			// Only the months are those of the wall clock.
+			for _, record := range []*check.TargetRecord{stepping.stored[id], calm.stored[id]} {
+				record.Months, record.MonthsOffset = nil, 0
+			}
 			if got, want := stepping.stored[id], calm.stored[id]; !reflect.DeepEqual(got, want) {
 				t.Fatalf("seed %d, round %d: stored\n%+v\nwant\n%+v", seed, round, got, want)
 			}

@@ -11,8 +11,8 @@
 //     four steps in order.
 //  4. paths.go requests traces for failing votes, with the rules of package paths.
 //  5. decide.go concludes the verdict from the votes. For a push check, push.go does that with the rules of package push.
-//  6. history.go records a new verdict and counts the uptime. outages.go keeps the list of outages. If the verdict still waits for
-//     evidence, waits.go records for how long.
+//  6. history.go records a new verdict and counts the uptime. outages.go keeps the list of outages, and months.go the totals for
+//     reports. If the verdict still waits for evidence, waits.go records for how long.
 //  7. idle.go decides whether the next ticks may skip the target.
 //
 // After each tick, suspect.go looks for nodes whose own network is broken. read.go describes targets for the API, and facts.go

@@ -88,6 +88,7 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 		next.Votes = target.nodeVotes(now)
 	}
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
+	t.countMonths(record, record.Transitions, next.Time, 1)
 	addOutage(record, record.Transitions, next.Time, t.gaps)
 	record.Transitions = slices.Concat(record.Transitions, []check.Transition{next})
 	if len(record.Transitions) > maxTransitions {
@@ -156,6 +157,8 @@ func (t *Table) inheritHistory(target, previous *targetState, now time.Time) {
 	target.record = previous.record
 	target.record.Target = target.url
 	target.record.Earlier = nil
+	// The months so far stay with the previous target, which is removed like any other.
+	target.record.Months, target.record.MonthsSince = nil, now
 	t.Series.Claim(&target.record)
 	target.reason = check.ReasonNoNodes
 	target.message = excerpt.Head("the URL was changed from "+previous.url, check.MaxMessage)
@@ -175,6 +178,7 @@ func (t *Table) undoTransition(target *targetState) {
 	record := &target.record
 	record.Transitions = record.Transitions[:len(record.Transitions)-1]
 	record.Days = t.countDays(record.Days, target.current(), undone.Time, -1)
+	t.countMonths(record, record.Transitions, undone.Time, -1)
 	target.reason, target.message = target.current().Reason, target.current().Message
 	target.decided = time.Time{}
 	t.publishRecord(target)
@@ -237,13 +241,23 @@ func measure(gaps []Gap, state check.Transition, from, to time.Time) (down, notM
 	if !state.Measured() {
 		return 0, to.Sub(from)
 	}
-	for _, gap := range gaps {
-		notMeasured += spec.Overlap(from, to, gap.From, gap.To)
-	}
+	notMeasured = timeInGaps(gaps, from, to)
 	if state.Verdict == check.Down {
 		down = to.Sub(from) - notMeasured
 	}
 	return down, notMeasured
+}
+
+// timeInGaps returns the part of an interval in which no coordinator ran.
+func timeInGaps(gaps []Gap, from, to time.Time) (total time.Duration) {
+	first, _ := slices.BinarySearchFunc(gaps, from, func(gap Gap, from time.Time) int { return gap.To.Compare(from) })
+	for _, gap := range gaps[first:] {
+		if gap.From.After(to) {
+			break
+		}
+		total += spec.Overlap(from, to, gap.From, gap.To)
+	}
+	return total
 }
 
 func dayOf(t time.Time) int32      { return int32(t.Unix() / int64(spec.Day/time.Second)) }

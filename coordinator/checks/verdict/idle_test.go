@@ -103,7 +103,7 @@ func (w *twins) disturb() {
 	case 2:
 		w.both(func(t *Table) { t.InheritSuspect(node, 0, w.now) })
 	case 3:
-		w.both(func(t *Table) { t.RemoveCheck(idOf(check, 0).Check) })
+		w.both(func(t *Table) { t.RemoveCheck(idOf(check, 0).Check, w.now) })
 	case 4, 5, 6:
 		w.setCheck(check)
 	case 7: // the clock jumps in either direction

@@ -257,7 +257,7 @@ func TestTheLatencyFollowsAnEditThatReplacesOneURL(t *testing.T) {
 	if after, _ := w.attempts(id); after != before || before < 60 {
 		t.Errorf("got %v attempts, and %v before the edit", after, before)
 	}
-	w.table.RemoveCheck(id.Check)
+	w.table.RemoveCheck(id.Check, w.now)
 	w.apply("new", 1)
 	w.run(time.Minute)
 	if got, _ := w.attempts(idOf("new", 0)); got == 0 || got > 10 || w.stored[idOf("new", 0)].Slot != 1 {

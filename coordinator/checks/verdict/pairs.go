@@ -126,14 +126,14 @@ func (t *Table) reassignPairs(c *checkState, now time.Time) {
 	c.leftOut = leftOut
 	for _, target := range c.targets {
 		if _, stays := slices.BinarySearch(nodes, target.node); !stays {
-			t.remove(target)
+			t.remove(target, len(c.targets), now)
 		}
 	}
 	var targets []*targetState
 	for _, id := range targetIDs(c.Check, nodes) {
 		target := c.target(id)
 		if target == nil {
-			target = newTarget(c, id, nil, now)
+			target = t.newTarget(c, id, nil, now)
 			t.renewHandle(target)
 			t.setActive(target, true)
 			t.publish(target)

@@ -207,7 +207,7 @@ func TestNodesBeyondTheLimitOfTargetsAreCountedAndWaitForRoom(t *testing.T) {
 	w.table.Reassign(w.now)
 	w.wantPairs("disk", "=Unknown n1=Up n2=Up")
 
-	w.table.RemoveCheck(w.checks["web"].Key())
+	w.table.RemoveCheck(w.checks["web"].Key(), w.now)
 	w.run(5 * time.Second)
 	w.wantPairs("disk", "n0=Up n1=Up n2=Up")
 }

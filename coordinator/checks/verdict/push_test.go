@@ -102,7 +102,7 @@ func TestTokenBelongsToTheOldestCheckAndThenToTheFirstName(t *testing.T) {
 		if lost := table.Target(first, now).Reason == check.ReasonErrored; owner.Check.Name != want || lost != (want == "a") {
 			t.Errorf("created %v later: the token belongs to %v; the first check has lost it: %t", later, owner, lost)
 		}
-		table.RemoveCheck(owner.Check)
+		table.RemoveCheck(owner.Check, now)
 		table.Tick(now.Add(5 * time.Hour))
 		heir, found := table.PushTarget("b")
 		if !found || heir == owner || table.PushChecks() != 1 || table.Target(heir, now).PingDeadline.Sub(now) != 7*time.Hour {

@@ -141,6 +141,7 @@ func (t *Table) History(id TargetID, now time.Time) *check.TargetRecord {
 	record.Outages, record.OutagesSince = t.Outages(id, now)
 	record.Transitions = withGaps(record.Transitions, t.gaps)
 	record.Earlier = nil
+	record.Months, record.MonthsSince, record.MonthsOffset = nil, time.Time{}, 0
 	record.Waits = check.VerdictWaits{}
 	return &record
 }

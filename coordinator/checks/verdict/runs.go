@@ -115,10 +115,11 @@ func sameState(a, b check.Transition) bool {
 	return a.Verdict == b.Verdict && a.Reason == b.Reason && a.Paused == b.Paused && !b.URLChanged
 }
 
-// countTransitions adds the time between the first and the last transition to the daily counters. With sign -1, it subtracts that time.
+// countTransitions adds the time between the first and the last transition to the days and the months. With sign -1, it subtracts it.
 func (t *Table) countTransitions(record *check.TargetRecord, sign time.Duration) {
 	for i := 1; i < len(record.Transitions); i++ {
 		record.Days = t.countDays(record.Days, record.Transitions[i-1], record.Transitions[i].Time, sign)
+		t.countMonths(record, record.Transitions[:i], record.Transitions[i].Time, int32(sign))
 	}
 }
 

@@ -54,6 +54,8 @@ type Table struct {
 	pools   map[string]*pool
 	gaps    []Gap
 	changes Changes
+	// removed has the targets for TakeRemoved. A URL may have been added and removed several times.
+	removed map[spec.ObjectName]map[TargetID][]removal
 
 	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table has maxTargets targets.
 	eachNodeChecks map[spec.ObjectName]*checkState
@@ -126,7 +128,8 @@ func New(gaps []Gap) *Table {
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
-		Series: series.New(series.Config{}, func(int) []byte { return nil }, nil),
+		removed: map[spec.ObjectName]map[TargetID][]removal{},
+		Series:  series.New(series.Config{}, func(int) []byte { return nil }, nil),
 	}
 }
 
@@ -171,7 +174,7 @@ func (t *Table) RemoveNode(name string) {
 func (t *Table) SetCheck(update *check.Check, secrets string, stored func(TargetID) *check.TargetRecord, now time.Time) {
 	check := t.checks[update.Key()]
 	if check == nil || check.UID != update.UID {
-		t.RemoveCheck(update.Key())
+		t.RemoveCheck(update.Key(), now)
 		check = &checkState{Check: update}
 		t.checks[update.Key()] = check
 	}
@@ -194,11 +197,12 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		previousPush = target.push
 		t.removePush(target)
 	}
+	targetsBefore := len(check.targets)
 	check.targets = nil
 	for _, id := range targetIDs(update, nodes) {
 		target := removed[id]
 		if target == nil {
-			target = newTarget(check, id, shiftedRecord(stored(id), t.offset), now)
+			target = t.newTarget(check, id, stored(id), now)
 		}
 		delete(removed, id)
 		// Give the target a new handle, so that late reports for the old settings are ignored.
@@ -213,7 +217,7 @@ func (t *Table) SetCheck(update *check.Check, secrets string, stored func(Target
 		if successor := t.target(TargetID{update.Key(), successors[target.url], target.node}); successor != nil {
 			t.inheritHistory(successor, target, now)
 		}
-		t.remove(target)
+		t.remove(target, targetsBefore, now)
 	}
 	for _, target := range check.targets {
 		t.Series.Claim(&target.record)
@@ -241,11 +245,11 @@ func (c *checkState) successorsIn(update *check.Check) map[string]string {
 }
 
 // RemoveCheck forgets a deleted check. It ignores an unknown name.
-func (t *Table) RemoveCheck(name spec.ObjectName) {
+func (t *Table) RemoveCheck(name spec.ObjectName, now time.Time) {
 	if check := t.checks[name]; check != nil {
 		for _, target := range check.targets {
 			t.removePush(target)
-			t.remove(target)
+			t.remove(target, len(check.targets), now)
 		}
 		delete(t.checks, name)
 		delete(t.unsettled, name)
@@ -261,11 +265,12 @@ func (t *Table) renewHandle(target *targetState) {
 	t.handles[target.handle] = target
 }
 
-// remove deletes a target with its history. The caller takes it out of checkState.targets.
-func (t *Table) remove(target *targetState) {
+// remove deletes a target with its history, except for its monthly totals. The caller takes it out of checkState.targets, which has had
+// the given number of targets.
+func (t *Table) remove(target *targetState, targets int, now time.Time) {
 	t.drop(target)
 	t.Series.Release(&target.record)
-	t.publishRecord(target)
+	t.keepRemoved(target.id(), removal{target.record, now, targets})
 }
 
 // drop takes a target away from its nodes, and invalidates its handle.

@@ -67,12 +67,15 @@ type targetState struct {
 	retryWait stopwatch
 }
 
-func newTarget(c *checkState, id TargetID, stored *check.TargetRecord, now time.Time) *targetState {
+// newTarget returns a target that continues a stored record, which is in steady time and may be nil.
+func (t *Table) newTarget(c *checkState, id TargetID, stored *check.TargetRecord, now time.Time) *targetState {
 	parsed, _ := check.ParseTarget(id.URL) // the check is valid
 	target := &targetState{check: c, url: id.URL, node: id.Node, host: parsed.Host, hash: hash(c.Key().String() + " " + id.URL)}
-	target.record = check.TargetRecord{CheckUID: c.UID, Target: id.URL, Node: id.Node, CreateTime: now}
+	target.record = check.TargetRecord{
+		CheckUID: c.UID, Target: id.URL, Node: id.Node, CreateTime: now, MonthsSince: now, MonthsOffset: t.offset,
+	}
 	if stored != nil && stored.CheckUID == c.UID {
-		target.record = *stored
+		target.record = *t.loadRecord(stored, now)
 		target.resumeWaits(now)
 	}
 	target.reason, target.message = target.current().Reason, target.current().Message

@@ -326,6 +326,26 @@ func (w *world) wantVerdicts(check string, want string) {
 		if got := w.verdicts(check, i); got != want {
 			w.t.Fatalf("%s had the verdicts %s, want %s", urlOf(check, i), got, want)
 		}
+		w.wantMonthsLikeDays(idOf(check, i))
+	}
+}
+
+// wantMonthsLikeDays fails unless a record's months and days count the same times. After an edit of the URL, the months count less.
+func (w *world) wantMonthsLikeDays(id TargetID) {
+	w.t.Helper()
+	record := w.table.Record(id)
+	var down, excluded time.Duration
+	for _, month := range record.Months {
+		down += month.Down
+		excluded += month.Paused + month.Unknown
+	}
+	for _, day := range record.Days {
+		down -= day.Down
+		excluded -= day.NotMeasured
+	}
+	isEqual := down == 0 && excluded == 0
+	if !isEqual && record.MonthsSince.Equal(record.CreateTime) {
+		w.t.Fatalf("the months are %+v, and the days %+v", record.Months, record.Days)
 	}
 }
 

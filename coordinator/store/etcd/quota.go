@@ -51,7 +51,7 @@ func priorityOf(txns []store.Txn) priority {
 			case w.Value == nil:
 			case w.Key.Family == store.Leader, w.Key.Family == store.NodeLeases:
 				lowest = min(lowest, leadership)
-			case w.Key.Family == store.CheckSeries:
+			case w.Key.Family == store.CheckSeries && w.Key.Namespace == "":
 				return latencies
 			case !isObject, object.ObjectMeta().Deleting():
 				lowest = min(lowest, clusterState)

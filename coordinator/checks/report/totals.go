@@ -1,0 +1,158 @@
+// Package report sums up checks by calendar month; see docs/reports.md. It has no clock, I/O or goroutines.
+//
+// Each moment of a target is counted in exactly one place. While the target exists, that place is its own record; see package verdict.
+// After that, it is the [Archive], which also keeps what a report must know about a deleted check. totals.go adds up both.
+package report
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+const (
+	// maxOutages limits the outages that a report lists. It also limits those that the Archive keeps of one check.
+	maxOutages = 100
+	// maxSpans limits Totals.Spans, for a check that is deleted and created again many times.
+	maxSpans = 20
+)
+
+// Totals sums up some targets of one check in one month. The zero value has no targets. The Archive stores it as JSON.
+type Totals struct {
+	Month check.Month
+	// Spans has the times in which at least one of the targets existed. They are sorted, and don't touch each other.
+	Spans []Span
+	// Targets is at least the highest number of targets that the check had at one time.
+	Targets int
+	// These fields are sums over the targets, in seconds. Down is a part of Measured. A time.Duration would overflow at 3,400 targets.
+	Measured, Down, Paused, Unknown float64 `json:",omitzero"`
+	OutageCount                     int32   `json:",omitzero"`
+	// Outages is not sorted. Incomplete is true if it lacks an outage.
+	Outages    []Outage `json:",omitempty"`
+	Incomplete bool     `json:",omitzero"`
+}
+
+// Span is an interval of wall time.
+type Span struct{ From, To time.Time }
+
+// Outage is the part of a check.Outage that lies in one month. End is zero while the target is Down.
+type Outage struct {
+	Target     string
+	Node       string `json:",omitzero"`
+	Start, End time.Time
+	Duration   time.Duration
+	Reason     check.Reason
+	Count      int32
+}
+
+// Add adds the totals of other targets in the same month. It does not keep the slices of its argument.
+func (t *Totals) Add(other Totals) {
+	t.Targets = max(t.Targets, other.Targets)
+	t.Measured += other.Measured
+	t.Down += other.Down
+	t.Paused += other.Paused
+	t.Unknown += other.Unknown
+	t.OutageCount += other.OutageCount
+	t.Incomplete = t.Incomplete || other.Incomplete
+	t.Outages = append(t.Outages, other.Outages...)
+	t.keepLongest(maxOutages)
+	for _, span := range other.Spans {
+		t.addSpan(span)
+	}
+}
+
+// keepLongest limits the list of outages.
+func (t *Totals) keepLongest(count int) {
+	if len(t.Outages) <= count {
+		return
+	}
+	slices.SortStableFunc(t.Outages, func(a, b Outage) int { return cmp.Compare(b.Duration, a.Duration) })
+	t.Outages = t.Outages[:count]
+	t.Incomplete = true
+}
+
+func (t *Totals) addSpan(added Span) {
+	t.Spans = append(t.Spans, added)
+	slices.SortFunc(t.Spans, func(a, b Span) int { return a.From.Compare(b.From) })
+	merged := t.Spans[:1]
+	for _, span := range t.Spans[1:] {
+		if last := &merged[len(merged)-1]; !span.From.After(last.To) {
+			last.To = spec.Later(last.To, span.To)
+		} else {
+			merged = append(merged, span)
+		}
+	}
+	// A report excludes the time between two spans. So the oldest two can become one, if their targets count as Unknown in between.
+	if len(merged) > maxSpans {
+		t.Unknown += merged[1].From.Sub(merged[0].To).Seconds() * t.meanTargets(merged)
+		merged[1].From = merged[0].From
+		merged = merged[1:]
+	}
+	t.Spans = merged
+}
+
+// meanTargets returns the mean number of targets during the spans. After a step of the clock, the spans of removed targets may overlap
+// with those of their successors. The upper limit keeps that from looking like more targets.
+func (t *Totals) meanTargets(spans []Span) float64 {
+	var covered time.Duration
+	for _, span := range spans {
+		covered += span.To.Sub(span.From)
+	}
+	mean := (t.Measured + t.Paused + t.Unknown) / max(covered, time.Nanosecond).Seconds()
+	return max(1, min(mean, float64(t.Targets)))
+}
+
+// Figures is the report of one check. The API's message CheckReport explains the fields.
+type Figures struct {
+	Start, End                       time.Time
+	Targets                          int32
+	Measured, Down, Excluded, Paused time.Duration
+	// Outages is sorted by the start.
+	Outages []Outage
+}
+
+// tolerance is the error that the sums may have from floating-point arithmetic, in seconds or targets.
+const tolerance = 1e-6
+
+// Figures returns the mean of the targets, in whole seconds. There must be at least one span.
+func (t *Totals) Figures() Figures {
+	targets := t.meanTargets(t.Spans)
+	mean := func(sum float64, round func(float64) float64) time.Duration {
+		return time.Duration(round(sum/targets-tolerance)) * time.Second
+	}
+	start, end := t.Spans[0].From, t.Spans[len(t.Spans)-1].To
+	f := Figures{Start: start.Truncate(time.Second), End: end.Truncate(time.Second), Targets: int32(math.Ceil(targets - tolerance))}
+
+	// If the clock was set back, more time may have passed than lies between the start and the end.
+	surplus := max(0, mean(t.Measured+t.Paused+t.Unknown-end.Sub(start).Seconds()*targets, math.Round))
+	length := f.End.Sub(f.Start) + surplus
+	f.Excluded = length
+	if t.Measured > 0 {
+		unmeasured := (end.Sub(start)+surplus).Seconds()*targets - t.Measured
+		f.Excluded = min(max(0, mean(unmeasured, math.Round)), length)
+	}
+	f.Measured = length - f.Excluded
+	// The downtime is rounded up, so that rounding never meets an objective.
+	f.Down = min(mean(t.Down, math.Ceil), f.Measured)
+	f.Paused = min(mean(t.Paused, math.Round), f.Excluded)
+
+	f.Outages = slices.SortedFunc(slices.Values(t.Outages), func(a, b Outage) int {
+		return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Target, b.Target))
+	})
+	for i := range f.Outages {
+		outage := &f.Outages[i]
+		outage.Start, outage.End = outage.Start.Truncate(time.Second), outage.End.Truncate(time.Second)
+		outage.Duration = max(time.Second, outage.Duration.Round(time.Second))
+	}
+	return f
+}
+
+// ErrorBudget returns the downtime that an objective allows in the measured time, rounded down to seconds. objective is a percentage.
+func (f *Figures) ErrorBudget(objective float64) time.Duration {
+	// 100 - 99.9 is a little less than 0.1 in floating-point arithmetic.
+	return time.Duration(f.Measured.Seconds()*(100-objective)/100+tolerance) * time.Second
+}

@@ -1,0 +1,155 @@
+package checks
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/musterhq/muster/coordinator/checks/report"
+	"github.com/musterhq/muster/coordinator/checks/verdict"
+	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
+)
+
+// pruneInterval is the time between two calls of report.Archive.Prune, which visits all checks.
+const pruneInterval = time.Minute
+
+// lackingKey is the key of report.Archive.Lacking, as JSON. Most clusters have no such record.
+var lackingKey = store.Key{Family: store.Config, Name: "checkreports"}
+
+// lackingID is the ID with which Checks.backlog is told to write the record at lackingKey. No real target has it.
+var lackingID = verdict.TargetID{URL: "reports"}
+
+// archiveID returns the ID with which Checks.backlog is told to write a check's entry in the archive. No real target has it.
+func archiveID(name spec.ObjectName) verdict.TargetID { return verdict.TargetID{Check: name} }
+
+// archiveKey returns the key of a check's entry in the archive. The entries share their family with the frames, which have no namespace.
+// An older coordinator ignores them there, while it would stop at a family that it does not know.
+func archiveKey(name spec.ObjectName) store.Key {
+	return store.Key{Family: store.CheckSeries, Namespace: name.Namespace, Name: name.Name}
+}
+
+// loadArchive reads the stored archive.
+func (c *Checks) loadArchive() {
+	c.archive = report.NewArchive()
+	view := c.deps.Cache.View()
+	for stored := range view.All(store.CheckSeries) {
+		if stored.Key.Namespace == "" {
+			continue
+		}
+		if err := c.archive.Load(stored.Key.ObjectName(), stored.Value.(*spec.Blob).Data); err != nil {
+			c.deps.Log.Warn("cannot read the past of a check: its reports lack removed targets", "check", stored.Key.ObjectName(), "err", err)
+		}
+	}
+	if blob, _, ok := store.Get[*spec.Blob](view, lackingKey); ok {
+		if err := json.Unmarshal(blob.Data, &c.archive.Lacking); err != nil {
+			c.deps.Log.Warn("cannot read which reports lack deleted checks", "err", err)
+		}
+	}
+}
+
+// archiveWriteLocked returns the write of a check's entry in the archive.
+func (c *Checks) archiveWriteLocked(name spec.ObjectName) *store.Write {
+	write := &store.Write{Key: archiveKey(name)}
+	if data := c.archive.Encode(name); data != nil {
+		write.Value = &spec.Blob{Data: data}
+	}
+	return write
+}
+
+// describeLocked brings a check's entry in the archive up to date with the table.
+func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
+	var changed bool
+	if chk := c.table.Check(name); chk != nil {
+		changed = c.archive.Describe(chk, check.MonthOf(now))
+	} else {
+		changed = c.archive.NoteDeletion(name, now.Add(-c.clock.Offset))
+	}
+	if changed {
+		c.backlog.MarkLocked(archiveID(name))
+	}
+}
+
+// archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be deleted or replaced. If it may be that of
+// a removed target, the totals of that target move to the archive in the same commit. So a new leader finds them in exactly one place.
+func (c *Checks) archiveRemovedLocked(id verdict.TargetID) (entry verdict.TargetID, moved bool) {
+	months := c.table.TakeRemoved(id)
+	if months == nil {
+		return entry, false
+	}
+	c.archive.Add(id.Check, months)
+	if c.table.Check(id.Check) == nil {
+		c.archive.NoteDeletion(id.Check, c.lastRun)
+	}
+	return archiveID(id.Check), true
+}
+
+// finishRemovalsLocked continues the work of a leader that has stopped after a user removed targets or deleted checks. The table must
+// have all checks, and no record may have been written yet.
+func (c *Checks) finishRemovalsLocked(view *store.View, now time.Time) {
+	end := now
+	if !c.deps.LastRun.IsZero() {
+		end = spec.Earlier(c.wallLocked(c.deps.LastRun.Round(0)), now)
+	}
+	targets := map[string]int{}
+	for record := range store.AllOf[*check.TargetRecord](view, store.CheckStates) {
+		targets[record.CheckUID]++
+	}
+	for stored := range view.All(store.CheckStates) {
+		record := stored.Value.(*check.TargetRecord)
+		id := verdict.TargetID{Check: CheckOf(stored.Key), URL: record.Target, Node: record.Node}
+		c.table.AdoptRecord(id, record, targets[record.CheckUID], end)
+		// The months of an older build's record begin 90 days ago. Store that start, or each new leader would choose a later one.
+		if record.MonthsSince.IsZero() {
+			c.backlog.MarkLocked(id)
+		}
+	}
+	for _, name := range c.archive.Names() {
+		c.describeLocked(name, now)
+	}
+}
+
+// pruneArchiveLocked limits the entries of deleted checks, once in each pruneInterval.
+func (c *Checks) pruneArchiveLocked() {
+	if c.lastRun.Sub(c.pruned) < pruneInterval {
+		return
+	}
+	c.pruned = c.lastRun
+	lacking := slices.Clone(c.archive.Lacking)
+	for _, name := range c.archive.Prune(c.lastRun) {
+		c.backlog.MarkLocked(archiveID(name))
+	}
+	if !slices.Equal(lacking, c.archive.Lacking) {
+		c.deps.Log.Warn("too many checks were deleted: reports lack some of them")
+		c.backlog.MarkLocked(lackingID)
+	}
+}
+
+// ReportedChecks returns the sorted names of all checks that may have a report, also of deleted ones. lacking has the months from which
+// deleted checks were dropped.
+func (c *Checks) ReportedChecks() (names []spec.ObjectName, lacking []check.Month) {
+	c.Do(func(table *verdict.Table, _ time.Time) {
+		names = append(table.Reported(), c.archive.Names()...)
+		lacking = slices.Clone(c.archive.Lacking)
+	})
+	slices.SortFunc(names, spec.ObjectName.Compare)
+	return slices.Compact(names), lacking
+}
+
+// Report returns a check's totals in a month. It reports false if the check has no time in that month, or if its last labels don't match.
+func (c *Checks) Report(name spec.ObjectName, month check.Month, matches func(labels map[string]string) bool) (row report.Row, found bool) {
+	c.Do(func(table *verdict.Table, now time.Time) {
+		labels := c.archive.Labels(name)
+		chk := table.Check(name)
+		if chk != nil {
+			labels = chk.Labels
+		}
+		if matches(labels) {
+			row = c.archive.Row(name, month)
+			row.Deleted = chk == nil
+			row.Add(table.Totals(name, month, now))
+		}
+	})
+	return row, row.Spans != nil
+}
