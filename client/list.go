@@ -42,7 +42,7 @@ type Page[T proto.Message] struct {
 	Objects []T
 	// Revision is the store's revision at the time of the response. It is 0 for lists without a revision, such as the list of probes.
 	Revision int64
-	// Warnings should be shown to the user. Only lists of outages have them.
+	// Warnings should be shown to the user. Only lists of outages and of reports have them.
 	Warnings []string
 }
 

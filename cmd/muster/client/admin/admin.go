@@ -15,6 +15,6 @@ func Commands(o *command.Options) []*cobra.Command {
 		statusCommand(o), alerts.AckCommand(o), alerts.SilenceCommand(o),
 		checks.PauseCommand(o), resumeCommand(o), cordonCommand(o, true), cordonCommand(o, false), drainCommand(o),
 		moveCommand(o), taintCommand(o), tokenCommand(o), userCommand(o), rotateCommand(o), imageCommand(o), configCommand(o),
-		snapshotCommand(o), notifyCommand(o), versionCommand(o),
+		snapshotCommand(o), notifyCommand(o), checks.ReportCommand(o), versionCommand(o),
 	}
 }

@@ -43,7 +43,7 @@ var flagNames = strings.NewReplacer(
 	"spec.alertAfterSeconds", "--alert-after", "spec.from.nodes", "--nodes", "spec.receivers", "--receiver", "metadata.labels", "--label",
 	"spec.dnsConfig.nameservers", "--nameserver", "spec.tlsConfig:", "--insecure-skip-verify:",
 	"spec.push.schedule", "--schedule", "spec.push.timeZone", "--time-zone", "spec.push.graceSeconds", "--grace",
-	"spec.push.methods", "--ping-method",
+	"spec.push.methods", "--ping-method", "spec.objective", "--objective",
 	"spec.push:", "--schedule, --time-zone, --grace or --ping-method:", "spec.from:", "--nodes:", "spec.addresses", "--addresses",
 	"metadata.annotations["+spec.AnnotationDisplayName+"]", "--display-name",
 )
@@ -106,6 +106,7 @@ with a token, unless that exists. Its last line has the path that the job must r
 	f.DurationVar(&s.Probe.Timeout, "timeout", 0, "limit of an attempt, 1s to 60s (default: 5s, or a shorter period)")
 	f.DurationVar(&r.alertAfter, "alert-after", 0,
 		"time for which a target must be Down or Warning before an alert, up to 24h (default 1m; for push://, 0s)")
+	f.Float64Var(&s.Objective, "objective", 0, "uptime that is promised for a month, as a `percentage` such as 99.9; see \"muster report\"")
 	f.Int32Var(&s.From.Nodes, "nodes", 3, "number of nodes that probe each target, 1 to 9")
 	f.BoolVar(&s.From.EachNode, "each-node", false, "probe from every node except outposts, and give each its own verdict and alert")
 	f.StringSliceVar(&s.Receivers, "receiver", nil, `name of a receiver for the alerts, instead of "default" (may be repeated)`)
@@ -144,6 +145,8 @@ func (r *createFlags) complete(o *command.Options, f *pflag.FlagSet, args []stri
 		return cli.Usagef("--each-node: no node probes a push:// target")
 	case f.Changed("timeout") && s.Probe.Timeout == 0:
 		return cli.Usagef("--timeout must not be 0")
+	case f.Changed("objective") && s.Objective == 0:
+		return cli.Usagef("--objective must not be 0")
 	case f.Changed("schedule") && f.Changed("period"):
 		return cli.Usagef("--schedule and --period cannot be used together")
 	case r.push.Schedule == "" && hasScheduleFlag:
