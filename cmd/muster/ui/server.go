@@ -89,6 +89,7 @@ type Server struct {
 	sessions  *sessions
 	origins   *http.CrossOriginProtection
 	details   detailCache
+	reports   *reportReader
 	templates *template.Template
 	assets    map[string]*response
 }
@@ -130,6 +131,7 @@ func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Lo
 	s.sessions = newSessions()
 	s.origins = newOriginCheck(cfg.ExternalURL)
 	s.mirror = newMirror(c, &s.cfg, log)
+	s.reports = newReportReader(c.Checks)
 	s.details.client = c
 	s.details.views = map[string]*cachedView{}
 	return s
@@ -224,6 +226,10 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	path = strings.TrimPrefix(path, "/")
 	v, answered := s.admit(w, r, path)
 	if answered {
+		return
+	}
+	if path == reportPath && !s.cfg.Public {
+		s.serveReport(w, r)
 		return
 	}
 	resp, err := s.respond(r.Context(), path, r.URL.Query(), v)

@@ -60,6 +60,7 @@ func assets() map[string]*response {
 		"uplot.js": newResponse("text/javascript", "/*\n"+uplot.License+"*/\n"+uplot.Script),
 	}
 	all[signInStyle] = all["page.css"]
+	all["report.css"] = newResponse("text/css", file("report.css"))
 	for l := range failing + 1 {
 		all[l.String()+".svg"] = newResponse("image/svg+xml", file(l.String()+".svg"))
 	}
@@ -104,7 +105,7 @@ func parseTemplates() *template.Template {
 
 // views has the paths of the views other than the overview.
 var views = []string{
-	"checks", "places", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents",
+	"checks", "places", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents", reportPath,
 }
 
 // message returns the cause of a failed call.
