@@ -234,3 +234,18 @@ func TestAlertsKeepTheStoredNamesOfEarlierBuilds(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeWhoseAlertIsWithheldDoesNotCoverItsTargets(t *testing.T) {
+	for label, value := range map[string]string{"alertname": rules.NodeLost, "node": "n0000"} {
+		run(t, func(f *fixture) {
+			w := startFleet(f, 3, 30*time.Second)
+			f.silence(label, value, time.Hour)
+			w.setLost(true)
+			if label == "node" {
+				f.want(0, "hook")
+			} else {
+				f.want(0, "hook", rules.ChecksUnknown)
+			}
+		})
+	}
+}

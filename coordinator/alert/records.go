@@ -252,6 +252,8 @@ func (a *Alerter) loadAlert(s *stored) {
 		s.Deliveries[id] = d
 		if s.Generation != a.deps.Generation && s.Alert.Firing() {
 			s.await(id, a.now())
+			// The alert may have ended and begun again since the snapshot. So its receivers learn again who has taken it.
+			s.Silenced.Taken = acknowledgement{}
 			a.startDelay = restoreDelay
 		}
 	}

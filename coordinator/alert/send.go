@@ -109,7 +109,7 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	if a.deps.Delivered != nil {
 		states := map[rules.Key]*rules.Alert{}
 		for _, n := range accepted {
-			states[n.Key] = n.Alert
+			states[n.Key] = n.audibleAlert(q)
 		}
 		a.deps.Delivered(states)
 	}

@@ -78,7 +78,7 @@ func (s *silences) isCurrent(view *store.View, now time.Time) bool {
 	for range view.Since(s.stored, store.Silences) {
 		return false
 	}
-	if len(s.plain) > 0 {
+	if len(s.plain) > 0 { // a check's labels may have changed
 		for range view.Since(s.checks, store.Checks) {
 			return false
 		}
@@ -187,7 +187,11 @@ func (a *Alerter) followSilencesLocked() {
 	if a.silences.isCurrent(view, now.Wall) {
 		return
 	}
-	a.silences = readSilences(view, now.Wall, a.silences)
+	next := readSilences(view, now.Wall, a.silences)
+	if next == nil && a.silences == nil { // the store has only silences that have ended
+		return
+	}
+	a.silences = next
 	a.unsettled = true
 	a.counts = nil
 	for _, r := range a.records {
@@ -339,7 +343,7 @@ func (a *Alerter) silenceChanges() (changes []store.Txn) {
 			changes = append(changes, store.Swap(stored.Key, stored.Revision, nil))
 		case s.Spec.EndTime.Sub(now) > s.LongestDuration()+clockMargin:
 			shorter := *s
-			shorter.Spec.EndTime = silence.EndAfter(now, s.LongestDuration())
+			shorter.Spec.EndTime = now.Add(s.LongestDuration())
 			changes = append(changes, store.Swap(stored.Key, stored.Revision, &shorter))
 		}
 	}

@@ -324,6 +324,18 @@ func TestAnAcknowledgementWaitsForAFailingChatButNotForAnAlertmanagerThatLacksTh
 	})
 }
 
+func TestARestoreRepeatsAnAcknowledgement(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.fire("a")
+		f.sleep(time.Minute)
+		f.acknowledge()
+		f.forget(time.Minute)
+		f.deps.Generation++
+		f.restart()
+		f.wantText(time.Minute, "chat", "alice has taken this")
+	})
+}
+
 func TestAnAcknowledgementDuringARequestIsSent(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.on("hook", func(r request) (*http.Response, error) {

@@ -111,6 +111,27 @@ func TestASilenceTakesItsTargetOutOfAWaitingMessage(t *testing.T) {
 	}
 }
 
+func TestOnlyTheTargetsInAMessageCountAsNotified(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Chats: f.cfg.Chats}
+		notified := make(chan int, 10)
+		f.deps.Delivered = func(alerts map[rules.Key]*rules.Alert) {
+			for _, alert := range alerts {
+				notified <- len(alert.Targets)
+			}
+		}
+		s := startShops(f)
+		f.on("chat", status(500))
+		s.set(spec.OutcomeErrored, "apple", "berry")
+		f.sleep(fewMinutes)
+		f.silence("check", "apple", time.Hour)
+		f.on("chat", nil)
+		if got := <-notified; got != 1 {
+			t.Errorf("%d targets count as notified, want 1", got)
+		}
+	})
+}
+
 func TestASentTargetGetsItsEndWhileTheRestOfItsAlertIsSilenced(t *testing.T) {
 	run(t, func(f *fixture) {
 		s := startShops(f)

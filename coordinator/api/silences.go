@@ -67,14 +67,15 @@ func (a *API) prepareSilence(user string, old, object spec.Object) {
 	s := &object.(*silence.Silence).Spec
 	s.Acknowledgement = nil
 	if s.Duration != 0 {
-		s.EndTime = silence.EndAfter(a.deps.Now(), s.Duration)
+		s.EndTime = a.deps.Now().Add(s.Duration)
 		s.Duration = 0
 	}
-	// A write that changes nothing in the spec keeps its author.
+	// A write that changes nothing in the spec keeps its author. A manifest has the end only in whole seconds.
 	if before, ok := old.(*silence.Silence); ok {
-		sameEnd := s.EndTime.Equal(before.Spec.EndTime)
+		sameEnd := s.EndTime.Unix() == before.Spec.EndTime.Unix()
 		if sameEnd && s.Reason == before.Spec.Reason && slices.Equal(s.Matchers, before.Spec.Matchers) {
-			user = before.Spec.CreatedBy
+			*s = before.Spec
+			return
 		}
 	}
 	s.CreatedBy = user

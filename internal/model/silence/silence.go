@@ -58,7 +58,7 @@ var identifyingLabels = []string{"alertname", "namespace", "check", "instance", 
 func NewAcknowledgement(alert Acknowledgement, labels map[string]string, user, reason string, now time.Time) *Silence {
 	s := &Silence{
 		Meta: spec.Meta{Name: AcknowledgementName(alert.AlertID), CreateTime: now, Generation: 1},
-		Spec: Spec{Reason: reason, EndTime: EndAfter(now, AcknowledgementDuration), CreatedBy: user, Acknowledgement: &alert},
+		Spec: Spec{Reason: reason, EndTime: now.Add(AcknowledgementDuration), CreatedBy: user, Acknowledgement: &alert},
 	}
 	for _, name := range identifyingLabels {
 		if value := labels[name]; value != "" {
@@ -66,11 +66,6 @@ func NewAcknowledgement(alert Acknowledgement, labels map[string]string, user, r
 		}
 	}
 	return s
-}
-
-// EndAfter returns the end of a silence that lasts for a duration. It is a whole second, because a manifest has no finer times.
-func EndAfter(now time.Time, duration time.Duration) time.Time {
-	return now.Add(duration).Truncate(time.Second).UTC()
 }
 
 // LongestDuration returns how far in the future this silence may end.
