@@ -35,6 +35,12 @@ var promiseMutants = []mutant{
 	// A dependency without an alert silences its dependents.
 	{"promise", "coordinator/alert/rules/target.go", `len(target.Dependencies) > 0 &&`,
 		`false &&`},
+	// A silence stops no message.
+	{"promise", "coordinator/alert/queue.go", `|| r.withholds(q) {`, `{`},
+	// A silence also stops the end of a sent alert.
+	{"promise", "coordinator/alert/delivery/silence.go", `return !n.Begun && !n.InDoubt`, `return true`},
+	// A dependency covers its dependents although a silence has withheld its alert.
+	{"promise", "coordinator/alert/rules/checks.go", `c.Silences != nil && c.Silences.Withholds(key, alert, id)`, `false`},
 	// The times of a clock that was ahead stay in the record.
 	{"promise", "coordinator/checks/verdict/evaluate.go", `t.rewind(target, now)`, ``},
 }

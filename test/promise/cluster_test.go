@@ -231,6 +231,10 @@ func (c *cluster) stepFault(f fault, at time.Duration) {
 		c.stepNotice(f, at)
 	case drained:
 		c.stepDrain(f, at)
+	case silenced:
+		c.stepSilence(f, at)
+	case acknowledged:
+		c.stepAcknowledgement(f, at)
 	}
 }
 
@@ -316,13 +320,13 @@ func (c *cluster) put(key store.Key, value store.Value) {
 	}
 }
 
-// state returns the records that muster has written. The user applies the current checks again after a restore.
+// state returns the records that muster has written. The user applies the current checks and silences again after a restore.
 func (c *cluster) state() []store.Record {
-	records, _, err := c.store.List(c.t.Context(), store.CheckStates, store.Alerts, store.NodeStatus, store.Config)
+	records, _, err := c.store.List(c.t.Context(), store.CheckStates, store.Alerts, store.NodeStatus, store.Config, store.Silences)
 	if err != nil {
 		c.t.Error(err)
 	}
-	return records
+	return slices.DeleteFunc(records, func(r store.Record) bool { return r.Key.Family == store.Silences && !isAcknowledgement(r) })
 }
 
 func (c *cluster) restore(snapshot []store.Record) {

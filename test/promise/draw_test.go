@@ -56,6 +56,7 @@ func drawWorld(seed uint64) *world {
 			missing--
 		}
 	}
+	d.drawSilences()
 	return w
 }
 
@@ -80,7 +81,9 @@ func (d *drawer) conflicts(f fault) bool {
 	if slices.ContainsFunc(d.faults, func(other fault) bool { return movesTimesOf(f, other) || movesTimesOf(other, f) }) {
 		return true
 	}
-	exclusives := [][]faultKind{lies, leaderFaults, receiverFaults, {paused}, {maintained}, {drained}, {clockStep}, {runsFail, runsMissing}}
+	exclusives := [][]faultKind{
+		lies, leaderFaults, receiverFaults, {paused}, {maintained}, {drained}, {clockStep}, {runsFail, runsMissing}, {silenced},
+	}
 	for _, exclusive := range exclusives {
 		contradicts := func(other fault) bool {
 			return other.subject == f.subject && slices.Contains(exclusive, other.kind) && other.overlaps(f.from-second, f.to+second)
@@ -347,6 +350,9 @@ func TestEachKindOfTroubleIsDrawnOften(t *testing.T) {
 			return isFlapping && f.spells[1].from-f.spells[0].to >= length
 		}
 	}
+	meets := func(own faultKind, subject string, other faultKind) func(*world, fault) bool {
+		return func(w *world, f fault) bool { return f.kind == own && w.happens(f.from, f.to, subject, other) }
+	}
 	for name, kind := range map[string]struct {
 		percent int
 		matches func(*world, fault) bool
@@ -365,6 +371,14 @@ func TestEachKindOfTroubleIsDrawnOften(t *testing.T) {
 		"failed run before a success": {20, func(_ *world, f fault) bool { return f.kind == runsFail && f.length() < minute }},
 		"clock that steps ahead":      {10, func(_ *world, f fault) bool { return f.kind == clockStep && f.offset > minute }},
 		"clock that steps back":       {10, func(_ *world, f fault) bool { return f.kind == clockStep && f.offset < -minute }},
+		"silence that ends in an outage": {10, func(w *world, f fault) bool {
+			return f.kind == silenced && w.has(f.to, f.subject, failures...)
+		}},
+		"silence across a takeover":      {10, meets(silenced, "", takeover)},
+		"silence across a restore":       {1, meets(silenced, "", restore)},
+		"silence across a wrong clock":   {5, meets(silenced, theClock, clockStep)},
+		"silence while a receiver fails": {3, meets(silenced, "default", rejects)},
+		"acknowledgement and a takeover": {10, meets(acknowledged, "", takeover)},
 		"runs missing in a pause": {10, func(w *world, f fault) bool {
 			return f.kind == runsMissing && w.has(f.from, f.subject, pauses...)
 		}},

@@ -22,7 +22,7 @@ func (j *judge) requireJob(job target) {
 	for _, run := range runs {
 		to := run.from + someMinutes
 		delayed := j.hasGap(run.from, to) || j.happens(run.from, to, job.receiver, rejects) || to >= j.length
-		if run.certain && run.isEvent && !delayed {
+		if run.certain && run.isEvent && !delayed && !j.mayBeSilenced(job.url, run.from, to) {
 			j.require(j.wasOpen(job.receiver, job.url, run.from, to), "1, a bad run is named", job.url, run.from)
 		}
 	}
@@ -36,7 +36,8 @@ func (j *judge) requireJob(job target) {
 
 	outages := slices.Concat(joinRuns(runs), j.revivedFailures(job, pings))
 	for _, s := range j.spans[job.url] {
-		j.require(s.name() != "CheckDown" || j.follows(s, job.simulatedCheck, outages), "2, only a bad run is Down", job.url, s.from)
+		isTimely := j.follows(s, job.simulatedCheck, outages) || j.isHeldBack(s)
+		j.require(s.name() != "CheckDown" || isTimely, "2, only a bad run is Down", job.url, s.from)
 	}
 	j.requireCauses(job.url, job.simulatedCheck, sortCauses(slices.Concat(outages, j.doubts(job, pings))))
 }

@@ -235,7 +235,7 @@ func (j *judge) requireCauses(subject string, c *simulatedCheck, causes []cause)
 			i := slices.IndexFunc(troubles, func(t *trouble) bool { return t.from <= s.from && s.from <= t.to })
 			// A message can wait for its receiver, or come again after a restore, for as long as the alert may fire.
 			isLate := j.happens(0, s.from, receiver, receiverFaults...) || j.happens(0, s.from, "", restore)
-			isTimely := isLate || j.follows(s, c, causes)
+			isTimely := isLate || j.isHeldBack(s) || j.follows(s, c, causes)
 			j.require(i >= 0 && isTimely, "2, what is healthy gives none", subject, s.from)
 			if i < 0 {
 				continue
@@ -295,7 +295,7 @@ func (j *judge) isConfused(t target, spell interval) bool {
 func (j *judge) requirePausesQuiet(t target) {
 	for _, s := range j.spans[t.url] {
 		inPause := j.has(s.from, t.name, pauses...) && j.has(s.from-judgeEvery, t.name, pauses...)
-		j.require(!inPause || !j.isPrompt(s.receiver, s.from), "2, no alert begins in a pause", t.url, s.from)
+		j.require(!inPause || !j.isPrompt(s.receiver, s.from) || j.isHeldBack(s), "2, no alert begins in a pause", t.url, s.from)
 	}
 }
 
@@ -303,7 +303,7 @@ func (j *judge) requirePausesQuiet(t target) {
 func (j *judge) requireDrainsQuiet(n node) {
 	for _, s := range j.spans[n.name] {
 		inDrain := j.isDrained(n.name, s.from-judgeEvery, s.from) && s.name() != "CheckNodeSuspect"
-		j.require(!inDrain || !j.isPrompt(s.receiver, s.from), "2, no alert begins in a drain", n.name, s.from)
+		j.require(!inDrain || !j.isPrompt(s.receiver, s.from) || j.isHeldBack(s), "2, no alert begins in a drain", n.name, s.from)
 	}
 }
 
@@ -363,7 +363,7 @@ func (j *judge) requireTrueDown(t target) {
 			return j.breaks(f, t) || cutOff || onlyWitness
 		})
 		repeated := s != j.spans[t.url][0] && j.happens(0, s.from, "", restore)
-		j.require(s.name() != "CheckDown" || excused || repeated, "2, only a broken target is Down", t.url, s.from)
+		j.require(s.name() != "CheckDown" || excused || repeated || j.isHeldBack(s), "2, only a broken target is Down", t.url, s.from)
 	}
 }
 

@@ -100,14 +100,15 @@ func (j *judge) requireNamed(t target, needs samples) {
 		isNamed := j.wasOpen(t.receiver, t.url, at-judgeEvery, at) || j.wasOpen("default", t.url, at-judgeEvery, at)
 		return needed && !isNamed && !j.told(t, "", at)
 	}, func(at time.Duration) {
-		j.require(!j.accepts(t.receiver, at) || !j.accepts("default", at), "1, named", t.url, at)
+		j.require(!j.accepts(t.receiver, at) || !j.accepts("default", at) || j.isExcused(t.url, at), "1, named", t.url, at)
 	})
 	untold := func(at time.Duration) bool { return needs.at(at) == "critical" && !j.told(t, "critical", at) }
 	j.eachTimeAfter(t.simulatedCheck, limit, untold, func(at time.Duration) {
-		j.require(!j.accepts(t.receiver, at), "1, an outage is critical", t.url, at)
+		j.require(!j.accepts(t.receiver, at) || j.isExcused(t.url, at), "1, an outage is critical", t.url, at)
 	})
 	undeliverable := func(at time.Duration) bool {
-		return untold(at) && j.has(at, t.receiver, rejects) && !j.has(at, t.name, paused) && !j.hasGap(at-judgeEvery, at)
+		isRefused := j.has(at, t.receiver, rejects) && !j.usersAct(at, at)
+		return untold(at) && isRefused && !j.has(at, t.name, paused) && !j.hasGap(at-judgeEvery, at)
 	}
 	j.eachTimeAfter(t.simulatedCheck, limit+someMinutes, undeliverable, func(at time.Duration) {
 		j.require(len(j.to("heartbeat", at-judgeEvery, at)) == 0, "3, the heartbeat stops", t.url, at)
@@ -153,7 +154,7 @@ func (j *judge) requireShareNamed(t target, needs samples) {
 		}
 		forgets := j.happens(from, to, "", restore, wrongClock)
 		refused := j.happens(from, to, t.receiver, rejects) || j.happens(from, to, "default", rejects)
-		if forgets || refused {
+		if forgets || refused || j.mayBeSilenced(t.url, from, to) {
 			continue
 		}
 		named := j.wasOpen("default", t.url, from, to) || j.wasOpen(t.receiver, t.url, from, to)
@@ -171,7 +172,7 @@ func (j *judge) requireNodeNamed(n node) {
 		return missed && !j.isOpen("default", n.name, "", at)
 	}
 	j.eachTimeAfter(noCheck, someMinutes, untold, func(at time.Duration) {
-		j.require(!j.accepts("default", at), "1, a lost node is named", n.name, at)
+		j.require(!j.accepts("default", at) || j.isExcused(n.name, at), "1, a lost node is named", n.name, at)
 	})
 }
 

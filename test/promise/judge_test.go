@@ -63,11 +63,12 @@ func (n notification) isOver() bool { return n.Status == "resolved" || n.name() 
 
 // subjects returns what a person reads in a notification as still wrong, or as just ended.
 func (n notification) subjects() (subjects []string) {
-	for line := range strings.Lines(n.Annotations["targets"]) {
+	targets, isGroup := n.Annotations["targets"]
+	for line := range strings.Lines(targets) {
 		subjects = append(subjects, strings.Fields(line)[0])
 	}
 	for _, label := range []string{"instance", "node", "coordinator", "alertname"} {
-		if len(subjects) == 0 && n.Labels[label] != "" {
+		if len(subjects) == 0 && !isGroup && n.Labels[label] != "" {
 			subjects = []string{n.Labels[label]}
 		}
 	}
@@ -94,8 +95,11 @@ func judgeMessages(w *world, messages []message) *judge {
 	for _, c := range w.checks {
 		j.watched[c.name] = w.watchedTime(c.name)
 	}
-	j.readWebhook("default")
-	j.readWebhook("team")
+	for _, receiver := range []string{"default", "team"} {
+		j.readWebhook(receiver)
+		j.requireSilencesKept(receiver)
+		j.requireTakingsTold(receiver)
+	}
 	for _, t := range w.targets {
 		needs := sample(w.length, func(at time.Duration) string { return j.need(t, at) })
 		j.requireNamed(t, needs)
@@ -115,7 +119,7 @@ func judgeMessages(w *world, messages []message) *judge {
 		j.requireCauses(n.name, noCheck, j.causes(func(f fault) int { return j.allowedNodeAlerts(f, n) }))
 		j.requireDrainsQuiet(n)
 	}
-	j.requireCauses("NotificationsFailing", noCheck, j.causes(func(f fault) int { return oneIf(slices.Contains(receiverFaults, f.kind)) }))
+	j.requireCauses("NotificationsFailing", noCheck, j.failingReceiverCauses())
 	j.requireCauses("MonitoringGap", noCheck, j.causes(func(f fault) int { return oneIf(f.isGap()) }))
 	j.requireGapsNamed()
 	j.requireShortTermsNamed()
@@ -152,7 +156,8 @@ func (j *judge) readWebhook(receiver string) {
 			last[n.Fingerprint] = span{notification: n, from: m.at}
 			repeated := before.Status == n.Status && before.StartsAt.Equal(n.StartsAt) && maps.Equal(before.Annotations, n.Annotations)
 			mayRepeat := j.mayRepeat(receiver, before.from, m.at)
-			j.require(!repeated || mayRepeat, "2, no repeat", n.name(), m.at)
+			isLifted := slices.ContainsFunc(n.subjects(), func(subject string) bool { return j.mayBeSilenced(subject, before.from-second, m.at) })
+			j.require(!repeated || mayRepeat || isLifted, "2, no repeat", n.name(), m.at)
 			if before.Status == "resolved" && mayRepeat && n.isOver() {
 				if n.Status == "firing" {
 					last[n.Fingerprint] = before
@@ -168,7 +173,10 @@ func (j *judge) readWebhook(receiver string) {
 				}
 			}
 			open[n.Fingerprint] = slices.DeleteFunc(open[n.Fingerprint], func(s *span) bool {
-				if n.Status == "resolved" || !slices.Contains(subjects, s.subject) {
+				// A message leaves out a silenced target, which is then still open.
+				isLeftOut := j.isExcused(s.subject, m.at) && !strings.Contains(n.Annotations["recovered"], s.subject)
+				hasLeft := !slices.Contains(subjects, s.subject) && !isLeftOut
+				if n.Status == "resolved" || hasLeft {
 					s.to = m.at
 				}
 				return s.to == m.at
@@ -256,7 +264,9 @@ func (j *judge) requireChat() {
 		return collectTime
 	}
 	for _, m := range j.to("default", 0, j.length-someMinutes) {
-		j.require(!undisturbed(m.at) || len(j.to("chat", m.at, m.at+delay(m.at))) > 0, "1, the chat is told", "", m.at)
+		// A silence may stop the message while the chat collects it.
+		isStopped := slices.ContainsFunc(j.faults, func(f fault) bool { return f.kind == silenced && f.overlaps(m.at, m.at+delay(m.at)) })
+		j.require(!undisturbed(m.at) || isStopped || len(j.to("chat", m.at, m.at+delay(m.at))) > 0, "1, the chat is told", "", m.at)
 	}
 	for _, m := range j.to("chat", 0, j.length) {
 		j.require(!undisturbed(m.at) || len(j.to("default", m.at-delay(m.at), m.at)) > 0, "2, the chat gets only news", "", m.at)

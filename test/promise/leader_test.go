@@ -25,10 +25,11 @@ import (
 // leader has the parts of a term, connected as in package coordinator.
 type leader struct {
 	*process
-	checks *checks.Checks
-	clock  *clock.Clock
-	facts  *facts.Collector
-	store  *storetest.Faults
+	checks  *checks.Checks
+	clock   *clock.Clock
+	facts   *facts.Collector
+	alerter *alert.Alerter
+	store   *storetest.Faults
 }
 
 func (c *cluster) startLeader() {
@@ -53,11 +54,11 @@ func (c *cluster) startLeader() {
 		Store: l.store, Cache: c.cache, Clock: l.clock, ReportGaps: l.checks.ReportGaps, Log: quiet,
 		Control: c.control, Self: c.nextLeader(),
 	})
-	alerter := alert.New(settings, alert.Deps{
+	l.alerter = alert.New(settings, alert.Deps{
 		Rules: []func(*rules.Evaluation){l.facts.Rule, checkRule}, Delivered: l.facts.Delivered,
 		Flush: l.checks.Flush, Store: l.store, Cache: c.cache, Clock: l.clock, Generation: c.generation, Log: quiet,
 	})
-	l.process = startProcess(l.checks.Run, l.facts.Run, alerter.Run)
+	l.process = startProcess(l.checks.Run, l.facts.Run, l.alerter.Run)
 	c.leader = l
 }
 

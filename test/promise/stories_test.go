@@ -152,6 +152,15 @@ func TestEachCauseGivesOneMessageAndOneAtItsEnd(t *testing.T) {
 		"clock that steps back and ahead": {
 			"aaa", backup, []fault{during(5, 12, theClock, clockStep).withOffset(-90 * second), outage}, "CheckDown web1", 2,
 		},
+		"outage under a silence":         {"aaa", nil, []fault{during(5, 25, "web", silenced), outage, leaderChange(12, takeover, 0)}, "", 0},
+		"silence that ends in an outage": {"aaa", nil, []fault{during(5, 12, "web", silenced), outage}, "CheckDown web1", 2},
+		"acknowledged outage": {
+			"aaa", nil, []fault{outage, during(10, 11, "web", acknowledged), leaderChange(12, takeover, 0)}, "CheckDown web1", 3,
+		},
+		"silenced dependency": {
+			"aaa", nil, []fault{during(5, 25, "shop", silenced), during(6, 20, "shop", refuses)}, "ChecksUnconfirmed cart1", 2,
+		},
+		"silenced machine": {"aaa", nil, []fault{during(5, 25, "a2", silenced), during(6, 20, "a2", noPower)}, "", 0},
 		"ping that is lost in a gap": {
 			"aaa", backup, []fault{during(6, 9, "", takeover)}, "ChecksUnknown backup, MonitoringGap MonitoringGap", 3,
 		},

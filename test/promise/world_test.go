@@ -88,6 +88,14 @@ const (
 	drained faultKind = "is drained"
 )
 
+// The subject of these faults is a target's URL, a check's name or a node. With an offset, the user deletes the silence at the fault's end.
+const (
+	// silenced is made for the fault's length plus its offset.
+	silenced faultKind = "is silenced"
+	// acknowledged takes the alerts that fire at the fault's start.
+	acknowledged faultKind = "is acknowledged"
+)
+
 // There is no leader during these faults. They have no subject.
 const (
 	takeover faultKind = "takeover"
@@ -217,6 +225,8 @@ type world struct {
 	jobs    []target
 	faults  []fault
 	length  time.Duration
+	// takings has the results of the acknowledgements, after the history has run.
+	takings []taking
 }
 
 // newWorld returns a world with 12 targets and no faults. Its checks have the default settings.
