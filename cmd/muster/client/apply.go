@@ -40,7 +40,7 @@ type applyFlags struct {
 func applyCommand(o *command.Options) *cobra.Command {
 	var a applyFlags
 	cmd := &cobra.Command{
-		Use: "apply -f FILE|DIR|URL|-", Args: cobra.NoArgs, Short: "Create or update objects from manifests",
+		Use: "apply -f FILE|DIR|URL|-", Args: a.parseArgs, Short: "Create or update objects from manifests",
 		SuggestFor: []string{"patch", "replace", "run"},
 		Long: `Create or update the objects in Kubernetes manifests (YAML or JSON). For a directory, the *.yaml, *.yml and *.json
 files are applied in name order. An object that is invalid or given twice is not stored, but the other objects are.
@@ -65,6 +65,14 @@ You can apply the output of "muster get -o yaml". The status and other server-se
 	o.ConnectFlags(cmd)
 	o.NamespaceFlag(cmd)
 	return cmd
+}
+
+// parseArgs refuses arguments, except for the value in "--dry-run server". Scripts from the time when the flag needed a value write that.
+func (a *applyFlags) parseArgs(cmd *cobra.Command, args []string) error {
+	if len(args) == 1 && a.dryRun == cli.ClientDryRun && a.dryRun.Set(args[0]) == nil {
+		return nil
+	}
+	return cobra.NoArgs(cmd, args)
 }
 
 func runApply(ctx context.Context, o *command.Options, a applyFlags) error {

@@ -168,6 +168,10 @@ func TestEveryCommandTakesTheSameValuesOfDryRun(t *testing.T) {
 			}
 		}
 	}
+	a := s.runWith(noticeManifest("a", "type: Incident"), "apply", "--dry-run", "server", "-f", "-")
+	if !strings.Contains(a.stdout, "server") {
+		t.Errorf("with a space before the value: got %+v", a)
+	}
 	s.shows("get checks,notices,secrets", `^no checks`)
 }
 
