@@ -39,7 +39,9 @@ import (
 )
 
 // tokenOf returns a well-formed token. The fake coordinator knows the users alice, bob and carol.
-func tokenOf(user string) string { return identity.APITokenPrefix + user + strings.Repeat("a", 40-len(user)) }
+func tokenOf(user string) string {
+	return identity.APITokenPrefix + user + strings.Repeat("a", 40-len(user))
+}
 
 // call is a call that the fake coordinator has received.
 type call struct {
