@@ -13,7 +13,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
-func TestProbeNowNeedsTheRoleEditorAndPrintsTheNodesPaths(t *testing.T) {
+func TestProbeNowNeedsTheRoleResponderAndPrintsTheNodesPaths(t *testing.T) {
 	t.Parallel()
 	g := newLocalGroup(t)
 	g.agentFlags = []string{"--check-allow", "127.0.0.0/8"}
@@ -22,10 +22,10 @@ func TestProbeNowNeedsTheRoleEditorAndPrintsTheNodesPaths(t *testing.T) {
 	site := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer site.Close()
 	g.Muster("create", "check", "shop", site.URL)
-	editor, viewer := g.exportUser("editor", "ada")+"/client.yaml", g.exportUser("viewer", "bob")+"/client.yaml"
+	responder, viewer := g.exportUser("responder", "ada")+"/client.yaml", g.exportUser("viewer", "bob")+"/client.yaml"
 	for _, what := range []string{"check/shop", site.URL} {
-		g.Eventually(time.Minute, "an editor probes "+what, func() bool {
-			out, err := g.Try("probe", "now", what, "--config", editor)
+		g.Eventually(time.Minute, "a responder probes "+what, func() bool {
+			out, err := g.Try("probe", "now", what, "--config", responder)
 			return err == nil && strings.Contains(out, "node-1")
 		})
 		if out, err := g.Try("probe", "now", what, "--config", viewer); !strings.Contains(fmt.Sprint(err), "denied to user/bob") {

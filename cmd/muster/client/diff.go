@@ -42,7 +42,7 @@ func diffCommand(o *command.Options) *cobra.Command {
 The exit status is 0 without differences, 1 with differences, and greater than 1 after an error.
 With --prune, the differences include the objects that "muster apply --prune" would delete.
 
-The values of Secrets are never shown. For a viewer, the command compares in the client, and skips all Secrets.
+The values of Secrets are never shown. For a viewer or a responder, the command compares in the client, and skips all Secrets.
 
 Set MUSTER_EXTERNAL_DIFF to use another diff command. The value is split at spaces. The command gets the directories
 of the live and the applied objects as arguments, and determines the exit status.`,
@@ -88,14 +88,14 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags, selector spe
 			return err
 		}
 		objects := in.Objects
-		isViewer := c.IsViewer()
-		if isViewer {
+		isBelowEditor := c.IsBelowEditor()
+		if isBelowEditor {
 			objects = skipSecrets(o, objects, d.prune)
 		}
 		failed := false
 		all := make([]comparison, len(objects))
 		object.InOrder(len(objects), object.MaxConcurrentWrites, func(i int) outcome {
-			return compare(ctx, objects[i], c, d.replace, isViewer, &all[i])
+			return compare(ctx, objects[i], c, d.replace, isBelowEditor, &all[i])
 		}, func(i int, r outcome) bool {
 			r.dropWarningsAbout(objects, objects[i].Namespace)
 			failed = printProblems(o, &objects[i], r) || failed
@@ -123,23 +123,23 @@ func runDiff(ctx context.Context, o *command.Options, d applyFlags, selector spe
 	})
 }
 
-// skipSecrets returns the objects without the Secrets, which a viewer can't read. It prints a warning for each Secret.
+// skipSecrets returns the objects without the Secrets, which only an editor can read. It prints a warning for each Secret.
 func skipSecrets(o *command.Options, objects []object.Manifest, prune bool) (others []object.Manifest) {
 	for _, x := range objects {
 		if x.Kind == kind.Secret {
-			fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: skipped, because a viewer can't read Secrets\n", x.Source, x.Ref())
+			fmt.Fprintf(o.Env.Stderr, "%s: %s: warning: skipped, because reading Secrets needs the role editor\n", x.Source, x.Ref())
 		} else {
 			others = append(others, x)
 		}
 	}
 	if prune {
-		fmt.Fprintln(o.Env.Stderr, "warning: a viewer can't list Secrets, so the diff lacks those that --prune would delete")
+		fmt.Fprintln(o.Env.Stderr, "warning: listing Secrets needs the role editor, so the diff lacks those that --prune would delete")
 	}
 	return others
 }
 
 // compare fetches the live object and performs a dry run. It stores both versions of the object in *out.
-func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, isViewer bool, out *comparison) outcome {
+func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, isBelowEditor bool, out *comparison) outcome {
 	live, err := readLive(ctx, x, c)
 	if err != nil {
 		return outcome{err: err}
@@ -150,7 +150,7 @@ func compare(ctx context.Context, x object.Manifest, c *object.Client, replace, 
 	}
 	var r outcome
 	var stored kind.Message
-	if isViewer {
+	if isBelowEditor {
 		r, stored = localDryRun(x, live, replace)
 	} else {
 		r, stored = serverDryRun(ctx, x, live, c, replace)

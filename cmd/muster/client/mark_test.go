@@ -182,5 +182,5 @@ func TestAViewersDiffNamesTheSecretsThatItSkips(t *testing.T) {
 	r := newRepository(t)
 	r.want(r.sync("apply"), 0)
 	r.write("x.yaml", ours("Secret", "x"))
-	r.want(r.diffAsViewer(), 0, "secret/x: warning: skipped", "a viewer can't list Secrets")
+	r.want(r.diffAsViewer(), 0, "secret/x: warning: skipped", "listing Secrets needs the role editor")
 }

@@ -68,12 +68,12 @@ func valuesOf(manifests []object.Manifest) (objects []applied.Object) {
 	return objects
 }
 
-// listLive returns the objects in the namespaces, of all kinds that apply writes. For a viewer, it leaves out the Secrets.
+// listLive returns the objects in the namespaces, of all kinds that apply writes. For a role below editor, it leaves out the Secrets.
 //
 // The coordinator can't filter these lists by the selector, because someone may have changed a label after it was applied.
 func listLive(ctx context.Context, c *object.Client, namespaces []string) (live []applied.Object, err error) {
 	kinds := slices.DeleteFunc(kind.All(), func(k *kind.Kind) bool { return k.Form == nil || !k.Namespaced })
-	if c.IsViewer() {
+	if c.IsBelowEditor() {
 		kinds = slices.DeleteFunc(kinds, func(k *kind.Kind) bool { return k == kind.Secret })
 	}
 	for _, namespace := range namespaces {

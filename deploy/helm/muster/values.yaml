@@ -38,7 +38,7 @@ coordinator:
 
 # "muster operator" renews the tokens and client configs, and keeps the outposts in step with the Nodes.
 operator:
-  # For each of these roles (viewer, editor, admin), the Secret "muster-ROLE" gets a client config for your own use.
+  # For each of these roles (viewer, responder, editor, admin), the Secret "muster-ROLE" gets a client config for your own use.
   roles: []
   resources:
     requests: {cpu: 5m, memory: 32Mi}

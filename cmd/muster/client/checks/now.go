@@ -21,7 +21,7 @@ func NowCommand(o *command.Options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "now check/NAME|URL", Short: "Probe a check or a URL from each node, at once",
 		Long: `Make one attempt from each node that probes the check's targets, or from three nodes for a URL. This changes no verdict and
-no history, and needs the role editor. The exit status is 1 if an attempt fails, or if none passes.
+no history, and needs the role responder. The exit status is 1 if an attempt fails, or if none passes.
 
 With --trace, also print each node's path. That allows at most 20 targets, and can take a minute.`,
 		Example: "  muster probe now check/shop\n  muster probe now tcp://10.0.0.11:5432 --all-nodes --trace",

@@ -307,6 +307,7 @@ func (d *description) check(c *musterv1.Check) {
 		d.line(0, "Ping path", fmt.Sprintf("/ping/$(muster get secret %s -n %s -o jsonpath='{.data.token}' | base64 -d)",
 			push.GetSecretName(), c.GetMeta().GetNamespace()))
 	}
+	d.optional(0, "Responder", c.GetResponder())
 	d.settings(kind.Check, c)
 }
 

@@ -52,8 +52,9 @@ func Dial(target clientconfig.Context) (*Client, error) {
 	return &Client{Client: c, Target: target}, nil
 }
 
-// IsViewer reports whether the client's certificate has the role viewer.
-func (c *Client) IsViewer() bool {
+// IsBelowEditor reports whether the client's certificate has the role viewer or responder. These roles can't read Secrets, and can't
+// write most kinds.
+func (c *Client) IsBelowEditor() bool {
 	block, _ := pem.Decode([]byte(c.Target.Certificate))
 	if block == nil {
 		return false
@@ -63,7 +64,10 @@ func (c *Client) IsViewer() bool {
 		return false
 	}
 	principal, err := identity.FromCertificate(certificate)
-	return err == nil && principal.Role == identity.RoleViewer
+	if err != nil {
+		return false
+	}
+	return principal.Role == identity.RoleViewer || principal.Role == identity.RoleResponder
 }
 
 // ReceiveAll passes each message of the stream to the callback, until the stream ends or the callback fails. It returns nil if
