@@ -16,8 +16,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -488,99 +486,14 @@ func TestNoCertificateOutlivesTheCA(t *testing.T) {
 	}
 }
 
-func TestAllowByRole(t *testing.T) {
-	callers := map[string]identity.Principal{
-		"anonymous": {}, "node": {Kind: identity.KindNode, Name: "n1", Role: identity.RoleNode},
-		"outpost":     {Kind: identity.KindNode, Name: "o1", Role: identity.RoleOutpost},
-		"coordinator": {Kind: identity.KindCoordinator, Name: "c"},
-		"viewer":      {Kind: identity.KindUser, Name: "v", Role: identity.RoleViewer},
-		"editor":      {Kind: identity.KindUser, Name: "e", Role: identity.RoleEditor},
-		"admin":       {Kind: identity.KindUser, Name: "a", Role: identity.RoleAdmin},
-	}
-	for method, allowed := range map[string]string{
-		"/muster.v1.PodService/ListPods":                                 "viewer editor admin",
-		"/muster.v1.PodService/ReadPodLogs":                              "viewer editor admin",
-		"/muster.v1.PodService/GetPodDiagnosis":                          "viewer editor admin",
-		"/muster.v1.PodService/DeletePod":                                "editor admin",
-		"/muster.v1.NodeService/UpdateNode":                              "editor admin",
-		"/muster.v1.NodeService/DeleteNode":                              "admin",
-		"/muster.v1.ImageService/ListImages":                             "viewer editor admin",
-		"/muster.v1.ImageService/PullImage":                              "editor admin",
-		"/muster.v1.ImageService/ImportImages":                           "admin",
-		"/muster.v1.ImageService/RemoveImage":                            "admin",
-		"/muster.v1.ClusterService/CreateToken":                          "admin",
-		"/muster.v1.ClusterService/Resume":                               "admin",
-		"/muster.v1.ClusterService/Login":                                "anonymous node outpost coordinator viewer editor admin",
-		"/muster.agent.v1.AgentService/Join":                             "anonymous node outpost coordinator viewer editor admin",
-		"/muster.agent.v1.AgentService/Connect":                          "node",
-		"/muster.agent.v1.AgentService/RotateCertificate":                "node outpost",
-		"/muster.agent.v1.AgentService/ResumeLease":                      "node",
-		"/muster.agent.v1.AgentService/Renew":                            "node",
-		"/muster.agent.v1.VoterService/Vote":                             "node outpost",
-		"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo":      "node outpost coordinator viewer editor admin",
-		"/grpc.health.v1.Health/Check":                                   "node outpost coordinator viewer editor admin",
-		"/muster.v1.PodService/Explode":                                  "",
-		"/muster.v2.PodService/ListPods":                                 "",
-		"/grpc.channelz.v1.Channelz/GetServers":                          "",
-		"":                                                               "",
-		"/muster.agent.v1.AgentService/../muster.v1.PodService/ListPods": "node",
+// The tests of cmd/muster try each method that exists with each kind of caller.
+func TestAnUnknownMethodIsDeniedEvenToAnAdmin(t *testing.T) {
+	admin := identity.Principal{Kind: identity.KindUser, Name: "a", Role: identity.RoleAdmin}
+	for _, method := range []string{
+		"", "/muster.v1.PodService/Explode", "/muster.v2.PodService/ListPods", "/grpc.channelz.v1.Channelz/GetServers",
+		"/muster.v1.NodeService/CreateNode", "/muster.v1.SecretService/GetPod", "/muster.agent.v1.AgentService/../muster.v1.PodService/ListPods",
 	} {
-		for name, p := range callers {
-			err := Allow(p, method)
-			if want := strings.Contains(" "+allowed+" ", " "+name+" "); (err == nil) != want || err != nil && !errors.Is(err, ErrDenied) {
-				t.Errorf("%s calls %s: %v, want allowed %v", name, method, err, want)
-			}
-		}
-	}
-}
-
-// This test lists the required level of access for each API method explicitly. It therefore fails if a change in internal/model/kind
-// grants more access by accident.
-func TestEveryMethodOfTheAPIHasAClass(t *testing.T) {
-	got := map[string]class{}
-	for _, pkg := range []protoreflect.FullName{"muster.v1", agentv1.File_muster_agent_v1_session_proto.Package()} {
-		protoregistry.GlobalFiles.RangeFilesByPackage(pkg, func(file protoreflect.FileDescriptor) bool {
-			for i := range file.Services().Len() {
-				service := file.Services().Get(i)
-				for j := range service.Methods().Len() {
-					name := string(service.Methods().Get(j).Name())
-					got[name] = classOf("/" + string(service.FullName()) + "/" + name)
-					if got[name] == 0 {
-						t.Errorf("%s has no class", name)
-					}
-				}
-			}
-			return true
-		})
-	}
-	for want, names := range map[class]string{
-		read: `GetPod ListPods WatchPods ReadPodLogs GetPodDiagnosis GetDeployment ListDeployments WatchDeployments GetService ListServices
-			WatchServices GetConfigMap ListConfigMaps WatchConfigMaps GetEndpoints ListEndpoints WatchEndpoints ExplainPod
-			ListDeploymentRevisions GetPodDisruptionBudget ListPodDisruptionBudgets WatchPodDisruptionBudgets GetNode ListNodes
-			WatchNodes ListImages GetEvent ListEvents WatchEvents ListProbes WatchProbes ListProbeResults WatchProbeResults
-			ListVerdictChanges ListPodUsages ListNodeUsages ListProbeUsages GetStatus ListMembers ListFailovers GetCheck ListChecks
-			WatchChecks ListCheckTargets WatchCheckTargets GetCheckHistory ListCheckResults WatchCheckResults`,
-		write: `CreatePod UpdatePod DeletePod MovePod ExecPod EvictPod PortForwardPod CreateDeployment UpdateDeployment DeleteDeployment
-			CreateService UpdateService DeleteService CreateConfigMap UpdateConfigMap DeleteConfigMap GetSecret ListSecrets
-			WatchSecrets CreateSecret UpdateSecret DeleteSecret UpdateEndpoints DeleteEndpoints CreatePodDisruptionBudget
-			UpdatePodDisruptionBudget DeletePodDisruptionBudget UpdateNode SetDrainEnd PullImage`,
-		respond: `CreateCheck UpdateCheck DeleteCheck RunCheck`,
-		administer: `DeleteNode ImportImages RemoveImage Resume CreateToken ListTokens RevokeToken SaveSnapshot ListUsers RevokeUser
-			GetRotation StartRotation FinishRotation`,
-		pings:    `PingCheck`,
-		harmless: `GetTime`,
-		public:   `Login`,
-	} {
-		for name := range strings.FieldsSeq(names) {
-			if got[name] != want {
-				t.Errorf("%s has class %d, want %d", name, got[name], want)
-			}
-		}
-	}
-	for _, method := range []string{"", "/muster.v1.NodeService/CreateNode", "/muster.v1.SecretService/GetPod"} {
-		if classOf(method) != 0 {
-			t.Errorf("the unknown method %q is allowed", method)
-		}
+		expect(t, method, Allow(admin, method), ErrDenied)
 	}
 }
 
@@ -707,15 +620,4 @@ func load(ctx context.Context, s Store, now func() time.Time) (*Authority, error
 		err = a.Load(ctx, s)
 	}
 	return a, err
-}
-
-func TestOnlyCoordinatorsAndEditorsMayPassOnPings(t *testing.T) {
-	for p, want := range map[*identity.Principal]bool{
-		{Kind: identity.KindCoordinator}: true, {Kind: identity.KindUser, Role: identity.RoleEditor}: true,
-		{Kind: identity.KindUser, Role: identity.RoleViewer}: false, {Kind: identity.KindNode}: false, {Role: identity.RoleAdmin}: false,
-	} {
-		if err := Allow(*p, "/muster.v1.CheckService/PingCheck"); (err == nil) != want {
-			t.Errorf("%+v: %v", p, err)
-		}
-	}
 }
