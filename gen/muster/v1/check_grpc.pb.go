@@ -76,7 +76,7 @@ type CheckServiceClient interface {
 	ListCheckResults(ctx context.Context, in *ListCheckResultsRequest, opts ...grpc.CallOption) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
 	WatchCheckResults(ctx context.Context, in *WatchCheckResultsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchCheckResultsResponse], error)
-	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role editor. It fails
+	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role responder. It fails
 	// with FailedPrecondition (CANNOT_PROBE) if no node may probe the check, or if that needs more than 1,000 attempts.
 	RunCheck(ctx context.Context, in *RunCheckRequest, opts ...grpc.CallOption) (*RunCheckResponse, error)
 	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
@@ -316,7 +316,7 @@ type CheckServiceServer interface {
 	ListCheckResults(context.Context, *ListCheckResultsRequest) (*ListCheckResultsResponse, error)
 	// Sends each new attempt of a check's nodes.
 	WatchCheckResults(*WatchCheckResultsRequest, grpc.ServerStreamingServer[WatchCheckResultsResponse]) error
-	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role editor. It fails
+	// Makes one attempt at each target from each node that would probe it, and stores nothing. It needs the role responder. It fails
 	// with FailedPrecondition (CANNOT_PROBE) if no node may probe the check, or if that needs more than 1,000 attempts.
 	RunCheck(context.Context, *RunCheckRequest) (*RunCheckResponse, error)
 	// Passes on a ping of a push check, and responds after its write. It fails with NotFound (NOT_FOUND) for an unknown token.
