@@ -334,6 +334,7 @@ func testPlotAfterTakeover(_ *testing.T, w *watchedCluster) {
 	// Only an outage is red at half the height.
 	w.tab.awaitTrue(`(canvas => canvas?.getContext("2d").getImageData(0, canvas.height / 2 | 0, canvas.width, 1).data
 		.some((red, i, pixels) => i % 4 === 0 && red > pixels[i + 2] + 20))(document.querySelector("#plot canvas"))`)
+	eval[any](w.tab, `plot.scrollIntoView({block: "center"})`)
 	middle := eval[[2]float64](w.tab, `(r => [r.x + r.width / 2, r.y + r.height / 2])(plot.getBoundingClientRect())`)
 	w.tab.call("Input.dispatchMouseEvent", object{"type": "mouseMoved", "x": middle[0], "y": middle[1]}, nil)
 	w.tab.awaitTrue(`/mean|failed|no data/.test(document.querySelector(".tip").textContent)`)
