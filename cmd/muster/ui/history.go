@@ -201,14 +201,14 @@ func newHistory(d *details, selected timeRange, period *durationpb.Duration) (*h
 		}
 	}
 	h.addPoints(p, d.Series.GetPoints())
-	if h.HasAttempts {
-		p.refine(d.Results, 2*period.AsDuration())
-	}
 	for _, o := range d.Record.GetOutages() {
 		// A flapping target has also passed during its outage.
 		if o.GetCount() <= 1 {
 			p.interrupt(unix(o.GetStartTime().AsTime()), unix(endOf(o, d.Time)))
 		}
+	}
+	if h.HasAttempts {
+		p.refine(d.Results, 2*period.AsDuration())
 	}
 	text, err := json.Marshal(p)
 	h.Plot = string(text)
@@ -241,7 +241,7 @@ func (h *history) addPoints(p *plot, points []*musterv1.CheckPoint) {
 func (p *plot) interrupt(from, to float64) {
 	var points [][5]float64
 	for _, point := range p.Points {
-		start, end, mean, longest := point[0], min(point[1], p.To), point[2], point[3]
+		start, end, mean, longest := max(point[0], p.From), min(point[1], p.To), point[2], point[3]
 		downStart, downEnd := max(start, from), min(end, to)
 		if downStart >= downEnd || mean == 0 {
 			points = append(points, point)

@@ -73,6 +73,7 @@ type copied struct {
 	jobs         map[string]*musterv1.Job
 	diagnoses    map[string]diagnosis       // by the pod's UID
 	usages       map[string]*musterv1.Usage // by the node's name
+	latencies    map[voteID]latencies
 	coordinators *musterv1.ListCoordinatorsResponse
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
@@ -364,7 +365,7 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 }
 
 // pollUptime refreshes the fields of targets that change without an event of the watch: the latest attempts, the uptime
-// and the daily counters.
+// and the daily counters. It also collects the latencies of each vote.
 func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -373,11 +374,17 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 	m.mu.Unlock()
 	req := &musterv1.ListCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true, PageSize: 5000}
 	pause := 5 * time.Second
+	seen := map[voteID]latencies{}
 	for listed, err := range client.List[*musterv1.CheckTarget](ctx, m.client, req) {
 		if err != nil {
 			return 0, err
 		}
 		pause += 3 * time.Millisecond
+		for _, v := range listed.GetVotes() {
+			// Reading the field needs no lock, because only this goroutine writes it.
+			id := voteID{targetKey(listed), v.GetNode()}
+			seen[id] = m.latencies[id].with(v.GetCause())
+		}
 		// The listed target can be older or newer than the last event of the watch. Use the listed target only if the watch
 		// has not changed the target since this poll began, and if both versions show the same state. So the list never
 		// overwrites a newer event, and never shows a change before the watch does.
@@ -387,6 +394,7 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 			}
 		})
 	}
+	m.update(func() { m.latencies = seen })
 	return pause, nil
 }
 

@@ -17,8 +17,8 @@ import (
 const (
 	// maxPlaces limits the columns of the grid to what a wide screen can show. overviewRows limits its rows on the overview.
 	maxPlaces, overviewRows = 12, 6
-	// A place is slow for a target if it takes slowFactor times as long as the other places, and slowMargin longer. The margin hides the
-	// noise of single attempts at a fast target.
+	// A place is slow for a target if it takes slowFactor times as long as the other places, and slowMargin longer. The margin hides
+	// differences that matter to no user.
 	slowFactor, slowMargin = 2, 50 * time.Millisecond
 	// minTrouble is how many slow or missing votes move a place to the front. They must also be a tenth of its votes.
 	minTrouble = 3
@@ -82,9 +82,32 @@ type cell struct {
 	Link string
 }
 
+// voteID identifies the vote of one node for one target. The field target is a key of the mirror.
+type voteID struct{ target, node string }
+
+// latencies has the durations of the last passing attempts that the mirror has seen of one vote, newest first. Unused entries are 0.
+type latencies struct {
+	newest time.Time
+	took   [3]time.Duration
+}
+
+// with returns the latencies after an attempt, which may be the newest one again.
+func (l latencies) with(a *musterv1.CheckAttempt) latencies {
+	passed := outcomeLevel(a.GetOutcome()) == ok || outcomeLevel(a.GetOutcome()) == warning
+	if at := a.GetTime().AsTime(); passed && !at.Equal(l.newest) {
+		return latencies{at, [3]time.Duration{a.GetDuration().AsDuration(), l.took[0], l.took[1]}}
+	}
+	return l
+}
+
+// allReach reports whether each known attempt has taken at least the given time.
+func (l latencies) allReach(limit time.Duration) bool {
+	return !slices.ContainsFunc(l.took[:], func(took time.Duration) bool { return took > 0 && took < limit })
+}
+
 // newGrid arranges a sorted list of targets by place. The parameter by is "node" or "zone". With any other value, the places are zones
 // if the nodes are too many. If zone is set, the grid has only the targets that this zone probes, and compares its nodes with the rest.
-func newGrid(targets []*target, nodes []*node, by, zone string) *grid {
+func (s *snapshot) newGrid(targets []*target, by, zone string) *grid {
 	g := &grid{Zone: zone}
 	g.addRows(targets)
 	zones := g.zonesOfNodes()
@@ -105,7 +128,7 @@ func newGrid(targets []*target, nodes []*node, by, zone string) *grid {
 			places[name] = &place{Name: name, Note: counted(size, "node"), Link: link("places", "zone", name)}
 		}
 	} else {
-		places = g.nodePlaces(zones, nodes)
+		places = g.nodePlaces(zones, s.Nodes)
 	}
 	for _, r := range g.Rows {
 		for i := range r.votes {
@@ -114,8 +137,9 @@ func newGrid(targets []*target, nodes []*node, by, zone string) *grid {
 				name = zones[name]
 			}
 			r.votes[i].place = places[name]
+			r.votes[i].level = s.placeLevel(r.votes[i].Vote)
 		}
-		r.compare()
+		r.compare(s.latencies)
 	}
 	g.selectColumns(slices.Collect(maps.Values(places)))
 	return g
@@ -142,7 +166,7 @@ func (g *grid) addRows(targets []*target) {
 			eachNode[key(t.GetNamespace(), t.GetCheck(), t.GetTarget())] = r
 		}
 		for _, v := range t.GetVotes() {
-			r.votes = append(r.votes, placedVote{nodeTarget: nodeTarget{t, v}, level: placeLevel(v)})
+			r.votes = append(r.votes, placedVote{nodeTarget: nodeTarget{t, v}})
 		}
 	}
 	if g.Zone != "" {
@@ -152,13 +176,17 @@ func (g *grid) addRows(targets []*target) {
 }
 
 // placeLevel returns the level of a vote in the grid. The votes of a node that fails many targets stop counting, and become missing.
-// That node is the bad place that the grid must show, so a missing vote fails if its latest attempt has failed.
-func placeLevel(v *musterv1.NodeVote) level {
+// That node is the bad place that the grid must show, so a missing vote fails if its latest attempt has failed. The latest attempt of a
+// lost node is old, and does not count.
+func (s *snapshot) placeLevel(v *musterv1.NodeVote) level {
 	level := voteLevel(v.GetVote())
-	if level == unknown && outcomeLevel(v.GetCause().GetOutcome()) == failing {
-		return failing
+	if level != unknown || outcomeLevel(v.GetCause().GetOutcome()) != failing {
+		return level
 	}
-	return level
+	if n := s.nodes[key("", v.GetNode(), "")]; n != nil && n.State.Level == failing {
+		return unknown
+	}
+	return failing
 }
 
 // zonesOfNodes returns the zone of each node that has a vote in the grid.
@@ -200,7 +228,8 @@ func (v placedVote) passes() bool        { return v.level == ok || v.level == wa
 func (v placedVote) took() time.Duration { return v.Vote.GetCause().GetDuration().AsDuration() }
 
 // compare finds the slow votes of a row, and adds the row's votes to the counters of their places.
-func (r *gridRow) compare() {
+// One slow attempt is common, so a vote is slow only if its earlier attempts were slow too.
+func (r *gridRow) compare(earlier map[voteID]latencies) {
 	// An outage is the fault of the target, even if one place still reaches it. With eachNode, each verdict is about one place.
 	isOutage := r.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN && r.GetNode() == ""
 	blamesPlace := !isOutage && slices.ContainsFunc(r.votes, placedVote.passes)
@@ -220,7 +249,11 @@ func (r *gridRow) compare() {
 			if len(r.votes) < manyVotes {
 				usual = r.medianWithout(v.place)
 			}
-			if usual > 0 && v.took() >= max(slowFactor*usual, usual+slowMargin) {
+			limit := max(slowFactor*usual, usual+slowMargin)
+			if usual == 0 || v.took() < limit {
+				continue
+			}
+			if earlier[voteID{targetKey(v.CheckTarget), v.Vote.GetNode()}].allReach(limit) {
 				v.times = int(v.took() / usual)
 				v.place.Slow++
 			}

@@ -1,13 +1,17 @@
 package ui
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
@@ -50,7 +54,7 @@ func snapshotOf(lines []string, nodes ...string) *snapshot {
 
 // gridText returns the heading and the first rows of a grid. A place has its numbers of failing and slow votes.
 func gridText(s *snapshot, by, zone string, room int) []string {
-	g := newGrid(s.Targets, s.Nodes, by, zone)
+	g := s.newGrid(s.Targets, by, zone)
 	g.sortRows(room)
 	g.show(first(g.Rows, room))
 	var heading []string
@@ -105,9 +109,10 @@ func TestGridShowsABadPlaceAsAColumnAndAnOutageAsARow(t *testing.T) {
 }
 
 func TestGridKeepsALostNodeAndLeavesOutJobs(t *testing.T) {
-	s := snapshotOf([]string{"job Down", "x Up a=20"}, `meta {name: "b"} status {verdict: NODE_VERDICT_LOST}`)
+	s := snapshotOf([]string{"job Down", "x Up a=20", "y Up a=20 b=suspect"}, `meta {name: "b"} status {verdict: NODE_VERDICT_LOST}`)
 	s.Targets[0].Target = "push://job"
-	if got, want := gridText(s, "", "", pageRows), []string{"b 0 0 Lost, a 0 0", "x: , 20ms"}; !slices.Equal(got, want) {
+	want := []string{"b 0 0 Lost, a 0 0", "x: , 20ms", "y: no vote, 20ms"}
+	if got := gridText(s, "", "", pageRows); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -131,7 +136,7 @@ func TestGridOfManyNodesBeginsWithTheBadOneAndLosesNoVote(t *testing.T) {
 		if got := gridText(s, by, "", overviewRows); !strings.HasPrefix(got[0], want) || !strings.HasPrefix(got[1], "t075: Fail") {
 			t.Errorf("by %q: got %q", by, got)
 		}
-		g, votes := newGrid(s.Targets, nil, by, ""), 0
+		g, votes := s.newGrid(s.Targets, by, ""), 0
 		for _, p := range g.Places {
 			votes += p.Votes
 		}
@@ -147,4 +152,28 @@ func TestOnlyAFailureThatOtherNodesOutvoteCountsAgainstANode(t *testing.T) {
 	if a, b := s.Nodes[0], s.Nodes[1]; a.Outvoted != 0 || b.Outvoted != 1 {
 		t.Errorf("a is outvoted %d times, and b %d times", a.Outvoted, b.Outvoted)
 	}
+}
+
+func TestAPlaceIsSlowOnlyAfterSeveralSlowAttempts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var millis, attempt atomic.Int64
+		current := func() *musterv1.CheckTarget {
+			target := placed(fmt.Sprint("x Up a=20 b=20 c=", millis.Load()))
+			proto.Merge(target.Votes[2].Cause, parse[musterv1.CheckAttempt]("outcome: PROBE_OUTCOME_SUCCESS time {seconds: %d}", attempt.Load()))
+			return target
+		}
+		millis.Store(20)
+		f := newCluster(0, "x")
+		f.responses["WatchCheckTargets"] = []proto.Message{&musterv1.WatchCheckTargetsResponse{Type: 1, Target: current()}}
+		handle(f, "ListCheckTargets", func(_ context.Context, _ *musterv1.ListCheckTargetsRequest, send func(any) error) {
+			send(&musterv1.ListCheckTargetsResponse{Targets: []*musterv1.CheckTarget{current()}})
+		})
+		s := f.start(t, Config{})
+		millis.Store(200)
+		for _, want := range []string{"!slow: 200ms", "!slow: 200ms", "slow: 200ms 10×"} {
+			attempt.Add(1)
+			time.Sleep(30 * time.Second)
+			wantWords(t, s, "places", "200ms", want)
+		}
+	})
 }

@@ -18,6 +18,8 @@ type quote struct {
 // bodyPattern finds a response's body in a reason: after a wrong status, or where JSON or HTML begins. A note on a redirect may follow.
 var bodyPattern = regexp.MustCompile(`^(?:(.*?got \d{3}, want [^:(]+): (.+?)|(.*?): ((?:[{<]|\[[{"]).*?))( \(after a redirect[^()]*\))?$`)
 
+var digits = regexp.MustCompile(`\d+`)
+
 func quoteOf(reason string) quote {
 	m := bodyPattern.FindStringSubmatch(reason)
 	if m == nil {
@@ -27,13 +29,14 @@ func quoteOf(reason string) quote {
 }
 
 // Once is like quoteOf, but leaves out a body that the view has already shown. Some reasons are stored with only the start of their body.
+// Bodies that differ only in their digits count as the same, because many have the time or the number of the request.
 func (v *view) Once(reason string) quote {
 	q := quoteOf(reason)
-	start := strings.TrimSuffix(q.Body, "…")
+	start := digits.ReplaceAllString(strings.TrimSuffix(q.Body, "…"), "0")
 	if slices.ContainsFunc(v.bodies, func(shown string) bool { return strings.HasPrefix(shown, start) }) {
 		q.Body = ""
 	} else if q.Body != "" {
-		v.bodies = append(v.bodies, q.Body)
+		v.bodies = append(v.bodies, start)
 	}
 	return q
 }

@@ -60,11 +60,12 @@ type snapshot struct {
 	outageList
 	publicLists
 
-	checks  map[string]*musterv1.Check
-	targets map[string]*target
-	nodes   map[string]*node
-	pods    map[string]*pod
-	jobs    map[string]*musterv1.Job
+	checks    map[string]*musterv1.Check
+	targets   map[string]*target
+	nodes     map[string]*node
+	pods      map[string]*pod
+	jobs      map[string]*musterv1.Job
+	latencies map[voteID]latencies
 	// unexplained has the pods for which the mirror requests a diagnosis. It has one pod for each
 	// line about pods in Problems, and at most maxExplained pods.
 	unexplained []*pod
@@ -285,6 +286,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		}
 	}
 	s.addVotes()
+	s.latencies = c.latencies
 	s.checks, s.outageList = c.checks, c.outages
 	s.jobs = c.jobs
 	s.Notices = currentNotices(c.notices, now, describeForTeam)

@@ -259,7 +259,7 @@ func (v *view) selectRows(query url.Values) {
 		targets := filtered(v.Targets, v.Filter, targetWords)
 		v.Groups = overviewGroups(targets, v.Filter == "" && len(targets) > maxUnfolded)
 		v.selectAxis()
-		v.Grid = newGrid(targets, v.Nodes, "", "")
+		v.Grid = v.All.newGrid(targets, "", "")
 		v.Grid.sortRows(overviewRows)
 		v.Grid.show(first(v.Grid.Rows, overviewRows))
 		v.Nodes, v.Failovers = first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
@@ -267,7 +267,7 @@ func (v *view) selectRows(query url.Values) {
 		v.Groups = pagedGroups(v, filtered(v.Targets, v.Filter, targetWords))
 		v.selectAxis()
 	case "places":
-		v.Grid = newGrid(filtered(v.Targets, v.Filter, targetWords), v.Nodes, query.Get("by"), query.Get("zone"))
+		v.Grid = v.All.newGrid(filtered(v.Targets, v.Filter, targetWords), query.Get("by"), query.Get("zone"))
 		v.Grid.sortRows(pageRows)
 		v.Grid.show(paged(v, v.Grid.Rows, pageRows))
 	case "target":
