@@ -121,9 +121,7 @@ func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck 
 		ch.State.Word, ch.State.claim = "Recovering", "is recovering"
 	}
 	for _, t := range targets {
-		if !isRecovering(t) {
-			ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
-		}
+		ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
 	}
 	ch.addUptime()
 	return ch
@@ -149,9 +147,6 @@ func (c *publicCheck) addUptime() {
 		c.Measured = durationpb.New(time.Duration(seconds / n * float64(time.Second)))
 	}
 }
-
-// Failures returns a text such as " (20% fail now)" for a check that fails often, or "".
-func (c *publicCheck) Failures() string { return display.Failing(c.FailureRatio) }
 
 // selectedBy returns the titles of the public checks that a notice selects, or nil if the notice is private.
 func (s *snapshot) selectedBy(pb *musterv1.Notice) (titles []string) {

@@ -175,12 +175,12 @@ func TestIncidentHasItsDatedUpdatesAndEndsWithItsResolution(t *testing.T) {
 }
 
 func TestFlakyServiceIsRecoveringOnceItsAttemptsPass(t *testing.T) {
-	for oldest, want := range map[string][]string{"WARNING": {"n000 Recovering", "!fail now"}, "FAILURE": {"n000 Warning", "20% fail now"}} {
+	for ratio, want := range map[float64][]string{0: {"n000 Recovering", "!fail now"}, 0.2: {"n000 Warning", "20% fail now"}} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newCluster(1, "x")
 			f.responses["WatchChecks"][0].(*musterv1.WatchChecksResponse).Check.Status.Verdict = musterv1.CheckVerdict_CHECK_VERDICT_WARNING
-			f.changeFirst("verdict: CHECK_VERDICT_WARNING reason: CHECK_REASON_FLAKY recent_outcomes: PROBE_OUTCOME_%s %s", oldest,
-				strings.Repeat("recent_outcomes: PROBE_OUTCOME_WARNING ", recoveryAttempts-1))
+			f.changeFirst("verdict: CHECK_VERDICT_WARNING reason: CHECK_REASON_FLAKY")
+			f.responses["WatchCheckTargets"][0].(*musterv1.WatchCheckTargetsResponse).Target.FailureRatio = ratio
 			s := f.start(t, Config{Public: true})
 			wantWords(t, s, "", want...)
 			wantWords(t, s, jsonPath, `"status":"Warning"`)

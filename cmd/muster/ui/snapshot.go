@@ -162,14 +162,6 @@ func (t *target) Name() string { return display.Target(t) }
 // Guide returns the description and the runbook of the target's check.
 func (t *target) Guide() check.Guide { return check.GuideOf(t.meta.GetAnnotations()) }
 
-// Failures returns a text such as " (20% fail now)" for a target that fails often, or "".
-func (t *target) Failures() string {
-	if isRecovering(t.CheckTarget) {
-		return ""
-	}
-	return display.Failing(t.GetFailureRatio())
-}
-
 // Zone returns the node's zone, or "".
 func (n *node) Zone() string {
 	return cmp.Or(n.meta.GetLabels()[labelZone], n.GetInfo().GetLabels()[labelZone])

@@ -12,7 +12,6 @@ import (
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
-	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -25,9 +24,6 @@ const readyTime, startTime = 10 * time.Second, 5 * time.Minute
 
 // restartTime is how long a pod has a warning after a restart. Otherwise a pod that keeps crashing would look healthy most of the time.
 const restartTime = 2 * time.Minute
-
-// recoveryAttempts is how many attempts in a row a flaky target must pass to count as recovering. The API has no more than these.
-const recoveryAttempts = 50
 
 // level says how much attention something needs. Its name is a class in the style sheet, which gives it a colour and a shape.
 type level int
@@ -120,12 +116,7 @@ func voteState(v *musterv1.NodeVote) state {
 
 // isRecovering reports whether a target has its warning only for failures that have stopped.
 func isRecovering(t *musterv1.CheckTarget) bool {
-	// A lost echo request is no failed attempt, so the recent attempts of an ICMP target don't show whether the losses have stopped.
-	if t.GetReason() != musterv1.CheckReason_CHECK_REASON_FLAKY || check.HandlerOf(t.GetTarget()) == check.HandlerICMP {
-		return false
-	}
-	recent := t.GetRecentOutcomes()
-	return len(recent) >= recoveryAttempts && !slices.Contains(recent, musterv1.ProbeOutcome_PROBE_OUTCOME_FAILURE)
+	return t.GetReason() == musterv1.CheckReason_CHECK_REASON_FLAKY && t.GetFailureRatio() == 0
 }
 
 func outcomeLevel(o musterv1.ProbeOutcome) level {

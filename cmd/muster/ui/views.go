@@ -80,7 +80,7 @@ func parseTemplates() *template.Template {
 		"failoverScale": func(list []*musterv1.Failover) time.Duration { return longest(list, display.FailoverDuration) },
 
 		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
-		"latency": display.Latency, "uptime": display.Uptime, "uptimeOf": display.UptimeOf,
+		"latency": display.Latency, "uptime": display.Uptime, "uptimeOf": display.UptimeOf, "failing": display.Failing,
 		"summary": display.TargetSummary, "notes": display.TargetNotes,
 		"certificate": certificate, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
 
