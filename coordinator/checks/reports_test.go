@@ -50,10 +50,11 @@ func (f *calendarFixture) takeOver(downtime time.Duration) {
 	lastRun := time.Now()
 	f.sleep(downtime)
 	f.Checks = New(Deps{Store: f.faults, Cache: f.cache, LastRun: lastRun, Clock: f.termClock, Log: slog.New(slog.DiscardHandler)})
-	f.Do(func(table *verdict.Table, now time.Time) {
-		handlers := []spec.CheckHandler{check.HandlerHTTP}
-		table.SetNode(verdict.Node{Name: "n1", Handlers: handlers, Version: check.Version, Ready: true, Connected: now.Add(-time.Hour)}, now)
-	})
+	// The node comes before the checks. Otherwise each target would get a transition, and its record would be written.
+	now := f.termClock.Read().Wall
+	handlers := []spec.CheckHandler{check.HandlerHTTP}
+	f.table.SetNode(verdict.Node{Name: "n1", Handlers: handlers, Version: check.Version, Ready: true, Connected: now.Add(-time.Hour)}, now)
+	f.Do(func(*verdict.Table, time.Time) {})
 }
 
 func nameOf(check string) spec.ObjectName { return spec.ObjectName{Namespace: "default", Name: check} }
@@ -162,9 +163,10 @@ func (l *timeline) observe(target *check.TargetStatus) {
 	default:
 		l.state = map[check.Verdict]byte{check.Up: isUp, check.Down: isDown, check.Unknown: isUnknown}[target.Verdict]
 	}
+	// An outage is dated back to its first failed attempt. A gap in that time stays unmeasured.
 	if l.state == isDown && was == isUp {
-		l.seconds = l.seconds[:secondOf(target.Since)]
-		l.extend(isDown)
+		recent := l.seconds[secondOf(target.Since):]
+		copy(recent, bytes.ReplaceAll(recent, []byte{isUp}, []byte{isDown}))
 	}
 	if target != nil && target.Verdict == check.Up {
 		l.ends[len(l.seconds)] = true

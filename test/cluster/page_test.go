@@ -152,7 +152,7 @@ func (w *watchedCluster) inspect(state string, views ...string) {
 func (w *watchedCluster) lists() []string {
 	return []string{
 		"overview", w.base, "checks", w.base + "checks", "nodes", w.base + "nodes", "pods", w.base + "pods", "failovers", w.base + "failovers",
-		"places", w.base + "places", "outages", w.base + "outages", "alerts", w.base + "alerts",
+		"places", w.base + "places", "outages", w.base + "outages", "alerts", w.base + "alerts", "report", w.base + "report",
 	}
 }
 

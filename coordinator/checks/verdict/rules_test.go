@@ -281,6 +281,15 @@ func TestSuspectIsOutvotedOnFiveHostsAndHalfOfItsTargets(t *testing.T) {
 	}
 }
 
+func TestUndoneOutageLeavesTheCountersUnchanged(t *testing.T) {
+	w := healthy(t, 1)
+	target := w.table.target(idOf("web", 0))
+	w.table.transition(target, check.Unknown, false, w.now)
+	w.table.transition(target, check.Down, false, w.now.Add(time.Minute))
+	w.table.undoTransition(target)
+	w.wantMonthsLikeDays(target.id())
+}
+
 func TestNewSuspectCancelsOnlyRecentOutagesThatNeededIt(t *testing.T) {
 	w := healthy(t, 10)
 	w.cast(idOf("web", 0), "FFP")
