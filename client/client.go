@@ -12,7 +12,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -79,7 +78,7 @@ type Config struct {
 	Token string
 	// File is the path of the client config that has these credentials, and Context is the name of their context in that file.
 	// Both are optional. If the cluster refuses the credentials, the client reads them again from the file. The program can
-	// therefore use a renewed certificate without a restart.
+	// therefore use a renewed certificate without a restart. A client without a certificate ignores the file.
 	File, Context string
 }
 
@@ -141,13 +140,10 @@ func New(cfg Config, opts ...grpc.DialOption) (*Client, error) {
 	if cfg.Server == "" {
 		return nil, errors.New("server: required")
 	}
-	if cfg.Token != "" {
-		opts = append(slices.Clip(opts), grpc.WithPerRPCCredentials(defaultToken(strings.TrimSpace(cfg.Token))))
-	}
 	return dial(clientconfig.Context{
 		Server: cfg.Server, Coordinators: cfg.Coordinators, Learned: cfg.Learned, File: cfg.File, Name: cfg.Context,
 		CA: string(cfg.CA), Certificate: string(cfg.Certificate), Key: string(cfg.Key),
-		NoCertificate: len(cfg.Certificate) == 0 && len(cfg.Key) == 0,
+		NoCertificate: len(cfg.Certificate) == 0 && len(cfg.Key) == 0, Token: strings.TrimSpace(cfg.Token),
 	}, opts)
 }
 

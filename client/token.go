@@ -7,10 +7,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 )
-
-// tokenHeader is the key of the gRPC metadata that carries a token.
-const tokenHeader = "authorization"
 
 // WithToken returns a context whose calls carry a named API token, as "muster token create --api" prints it. These calls have only the
 // rights of that token, even if the client has a certificate or a Config.Token. If the token is wrong, revoked or expired, they fail with
@@ -20,25 +18,13 @@ func WithToken(ctx context.Context, token string) context.Context {
 	if !ok {
 		headers = metadata.MD{}
 	}
-	headers.Set(tokenHeader, "Bearer "+token)
+	headers.Set(identity.APITokenHeader, "Bearer "+token)
 	return metadata.NewOutgoingContext(ctx, headers)
 }
 
-// defaultToken is the token of the calls that have none from WithToken. It implements credentials.PerRPCCredentials.
-type defaultToken string
-
-func (defaultToken) RequireTransportSecurity() bool { return true }
-
-func (t defaultToken) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
-	if headers, _ := metadata.FromOutgoingContext(ctx); len(headers[tokenHeader]) > 0 {
-		return map[string]string{}, nil
-	}
-	return map[string]string{tokenHeader: "Bearer " + string(t)}, nil
-}
-
 // WithoutCertificate returns a client for a server that makes calls for others, each with its own token from [WithToken]. The new client
-// has its own connection, which presents no certificate. It uses the same coordinator, CA and options as c, so c must stay open.
-// Close both clients.
+// has its own connection, with neither the certificate nor the token of c. It uses the same coordinator, CA and options as c, so c must
+// stay open. Close both clients.
 //
 // Valid and wrong tokens may be mixed in any order, and wrong ones never disturb the other calls.
 func (c *Client) WithoutCertificate() (*Client, error) {

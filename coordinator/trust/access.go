@@ -270,14 +270,11 @@ type forwardedKey struct{}
 // Forwarded reports whether another coordinator has forwarded the call.
 func Forwarded(ctx context.Context) bool { return ctx.Value(forwardedKey{}) != nil }
 
-// tokenHeader is the key of the gRPC metadata that carries an API token.
-const tokenHeader = "authorization"
-
 // authenticate returns the sender of a call. If the call has an API token, that token alone decides. A user's certificate then adds no
 // rights, and can't make up for a wrong token. The certificate of a server has other limits than a user, so it must not carry a token.
 func authenticate(ctx context.Context, users *Users) (identity.Principal, error) {
 	holder := principal(ctx)
-	headers := metadata.ValueFromIncomingContext(ctx, tokenHeader)
+	headers := metadata.ValueFromIncomingContext(ctx, identity.APITokenHeader)
 	if len(headers) == 0 {
 		return holder, nil
 	}

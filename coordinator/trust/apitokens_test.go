@@ -32,7 +32,7 @@ func (c *cluster) apiToken(name string, role identity.Role, ttl time.Duration) s
 
 // bearing returns the context of a call with a token. The holder is the owner of the connection's certificate, or the zero value.
 func (c *cluster) bearing(holder identity.Principal, token string) context.Context {
-	return metadata.NewIncomingContext(c.as(holder), metadata.Pairs(tokenHeader, "Bearer "+token))
+	return metadata.NewIncomingContext(c.as(holder), metadata.Pairs(identity.APITokenHeader, "Bearer "+token))
 }
 
 // try returns the error of a read with a token, on a connection without a certificate.
@@ -99,7 +99,7 @@ func TestAnAPITokenAloneDecidesTheRightsOfItsCall(t *testing.T) {
 		}
 		expect(t, "a revoked certificate", c.read(c.bearing(revoked, text)), identity.ErrRevoked)
 		expect(t, "a coordinator", c.read(c.bearing(coordinator, text)), ErrDenied)
-		posing := metadata.Pairs(tokenHeader, "Bearer "+text, callerKey, admin.URI().String())
+		posing := metadata.Pairs(identity.APITokenHeader, "Bearer "+text, callerKey, admin.URI().String())
 		expect(t, "naming a caller", c.read(metadata.NewIncomingContext(t.Context(), posing)), ErrDenied)
 	}
 	expect(t, "a wrong token of an admin", c.read(c.bearing(admin, identity.NewAPIToken())), ErrTokenUnknown)

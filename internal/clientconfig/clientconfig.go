@@ -70,6 +70,8 @@ type Context struct {
 	Key string `yaml:"key"`
 	// NoCertificate is true if the client has no Certificate and Key, because its calls carry API tokens. A file can't set it.
 	NoCertificate bool `json:"-" yaml:"-"`
+	// Token is the API token for the calls that have none of their own, or "". A file can't set it.
+	Token string `json:"-" yaml:"-"`
 }
 
 // Load reads and validates a client config. It rejects unknown fields, duplicate fields and files larger than 1 MiB.
@@ -212,8 +214,9 @@ func (c *Context) Dial(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 
 // Connection is a connection to a cluster, from which a second one can be derived.
 type Connection struct {
-	Conn     *grpc.ClientConn
-	server   string
+	Conn   *grpc.ClientConn
+	server string
+	// opts has the options without the client's own token.
 	opts     []grpc.DialOption
 	switcher *switcher
 }
@@ -224,17 +227,21 @@ func (c *Context) Open(opts ...grpc.DialOption) (*Connection, error) {
 	if err != nil {
 		return nil, err
 	}
+	own := opts
+	if c.Token != "" {
+		own = append(slices.Clip(opts), grpc.WithPerRPCCredentials(defaultToken(c.Token)))
+	}
 	renewable := &renewable{context: *c, conf: conf}
 	creds := &observedTLS{TransportCredentials: credentials.NewTLS(renewable.tls()), renewable: renewable}
 	s := &switcher{creds: creds, locator: locator.New(locator.Config{
 		Given: []string{c.Server}, Learned: c.Coordinators, Save: c.Learned,
 		LastRead: creds.lastReadTime,
 		Dial: func(address string) (locator.Conn, error) {
-			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(opts), grpc.WithTransportCredentials(creds.TransportCredentials))...)
+			return grpc.NewClient("passthrough:///"+address, append(slices.Clip(own), grpc.WithTransportCredentials(creds.TransportCredentials))...)
 		},
 	})}
 	s.choice.Store(&choice{replaced: make(chan struct{})})
-	s.conn, err = newConn(c.Server, s, creds, opts)
+	s.conn, err = newConn(c.Server, s, creds, own)
 	return &Connection{Conn: s.conn, server: c.Server, opts: opts, switcher: s}, err
 }
 

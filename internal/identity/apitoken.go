@@ -9,6 +9,8 @@ import (
 const (
 	// APITokenPrefix starts every named token for the API. People and secret scanners can recognize such a token by it.
 	APITokenPrefix = "muster_api_"
+	// APITokenHeader is the key of the gRPC metadata that carries such a token. Its value is "Bearer TOKEN".
+	APITokenHeader = "authorization"
 	// apiTokenAlphabet has only lower-case letters and digits. A double tap therefore selects a whole token, and a token needs no
 	// escaping in a cookie, a URL or a shell.
 	apiTokenAlphabet = "abcdefghijklmnopqrstuvwxyz234567"
