@@ -113,11 +113,14 @@ func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.Fin
 		}
 	}
 	slices.Sort(oldUsers)
+	caller := trust.Principal(ctx)
 	progress, err := s.rotation()
 	switch {
 	case err != nil || !progress.GetStarted():
-	case !s.tokens.HasCurrentCA(trust.Principal(ctx)):
-		err = fmt.Errorf("%w: your certificate or token is from the old CA, and would stop working: use a coordinator's client.yaml, "+
+	case caller.Token != "" && !s.tokens.HasCurrentCA(caller):
+		err = fmt.Errorf("%w: your token is older than the rotation, and would stop working: create a new one", trust.ErrRotationBlocked)
+	case !s.tokens.HasCurrentCA(caller):
+		err = fmt.Errorf("%w: your certificate is from the old CA, and would stop working: use a coordinator's client.yaml, "+
 			`or get a new one with "muster config export --role admin DIR"`, trust.ErrRotationBlocked)
 	case len(progress.GetPendingNodes()) > 0 && !req.GetForce():
 		err = fmt.Errorf("%w: these nodes have no new certificate yet: %s: start their agents, or pass --force and give them new tokens later",
