@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -27,6 +26,7 @@ import (
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/membership/simnode"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -399,11 +399,6 @@ func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from in
 		return err
 	}
 	*tokenID = token.ID
-	conn, err := grpc.NewClient("passthrough:///"+f.target.Server, grpc.WithTransportCredentials(credentials.NewTLS(identity.JoinTLS(token))))
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
 	for i := from; i < to; i++ {
 		node := nodeName(i)
 		key, err := identity.NewKey()
@@ -414,9 +409,9 @@ func (f *fleet) joinBatch(ctx context.Context, agents []*simulatedAgent, from in
 		if err != nil {
 			return err
 		}
-		resp, err := agentv1.NewAgentServiceClient(conn).Join(ctx, &agentv1.JoinRequest{
-			TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr,
-		})
+		req, resp := &agentv1.JoinRequest{TokenId: token.ID, Secret: token.Secret, Node: node, Csr: csr}, &agentv1.JoinResponse{}
+		// Each join has its own connection, because the coordinator closes one without a certificate after a minute.
+		err = locator.Join(ctx, f.target.Server, identity.JoinTLS(token), agentv1.AgentService_Join_FullMethodName, req, resp)
 		if err != nil {
 			return fmt.Errorf("join as %s: %w", node, err)
 		}
