@@ -39,6 +39,10 @@ var coordinatorMutants = []mutant{
 	{"trust", tokensGo, `obsolete = err == nil && !node.Expires.IsZero()`, `obsolete = err != nil || !node.Expires.IsZero()`},
 	// A join takes the name of a node that registers during the call.
 	{"trust", "coordinator/trust/nodes.go", `t.If = append(t.If, store.Cond{Key: k})`, `_ = k`},
+	// An API token of a revoked user stays valid.
+	{"trust", "coordinator/trust/apitokens.go", `case t.Series < revoked[t.Name]:`, `case false:`},
+	// An API token outlives the CA that was current at its creation.
+	{"trust", "coordinator/trust/apitokens.go", `oldestCA: stored.step / 2, `, ``},
 	// A node may call in the name of an admin.
 	{"trust", "coordinator/trust/access.go", `if p.Kind != identity.KindCoordinator {`, `if p.Kind == "" || p.Kind == identity.KindUser {`},
 

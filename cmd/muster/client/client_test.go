@@ -150,16 +150,20 @@ func TestUsageErrorsExitWith2AndPointToHelp(t *testing.T) {
 		"scale deployment/a":                  "--replicas is required",
 		"scale pod/a --replicas 1":            "want deployment/NAME",
 		"scale deployment/a --replicas 1 --current-replicas -2": "at least 0, or -1",
-		"rollout":                       "a command is missing",
-		"rollout status":                "a type is missing",
-		"rollout restart pod/a":         "want deployment/NAME",
-		"rollout undo deployments":      "want deployment/NAME",
-		"drain":                         "requires at least 1 arg(s)",
-		"drain n1 --grace-period -2":    "at least 0, or -1",
-		"token create --role king":      "want node, outpost, coordinator, viewer, responder, editor or admin",
-		"drain n1 --dry-run=maybe":      "want none, server or client",
-		"probe history a --limit 10001": "--limit",
-		"status --timeout -1s":          "must not be negative",
+		"rollout":                          "a command is missing",
+		"rollout status":                   "a type is missing",
+		"rollout restart pod/a":            "want deployment/NAME",
+		"rollout undo deployments":         "want deployment/NAME",
+		"drain":                            "requires at least 1 arg(s)",
+		"drain n1 --grace-period -2":       "at least 0, or -1",
+		"drain n1 --dry-run=maybe":         "want none, server or client",
+		"token create --role king":         "want node, outpost, coordinator, viewer, responder, editor or admin",
+		"token create --name ada":          "--name needs --api",
+		"token create --api --name ada":    "--api needs --role",
+		"token create --api --role viewer": "--api needs --name",
+		"token create --api --uses 2":      "--uses cannot be used with --api",
+		"probe history a --limit 10001":    "--limit",
+		"status --timeout -1s":             "must not be negative",
 	} {
 		a := s.run(strings.Fields(line)...)
 		if a.status != 2 || !strings.Contains(a.stderr, want) || !strings.Contains(a.stderr, "--help") || a.stdout != "" {
@@ -234,7 +238,7 @@ func TestConfigViewHidesKeysAndExportWritesThem(t *testing.T) {
 		t.Errorf("config view: %s", out)
 	}
 	dir := filepath.Join(t.TempDir(), "pem")
-	if a := s.run("config", "export", "--role", "node", dir); a.status != 2 || !strings.Contains(a.stderr, "want viewer, responder, editor or admin") {
+	if a := s.run("config", "export", "--role", "node", dir); a.status != 2 || !strings.Contains(a.stderr, "want viewer, responder,") {
 		t.Errorf("a node's certificate is exported: %+v", a)
 	}
 	out := s.ok("config", "export", dir)
