@@ -2,7 +2,6 @@ package ui
 
 import (
 	"context"
-	"fmt"
 	"html"
 	"net/http"
 	"net/http/httptest"
@@ -23,10 +22,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 )
 
 // These are named tokens. newTeam makes them valid.
-const ann, bob, viewer = "token-of-ann", "token-of-bob", "token-of-val"
+var ann, bob, viewer = identity.NewAPIToken(), identity.NewAPIToken(), identity.NewAPIToken()
 
 // fakeWrites is the part of a fakeCluster that serves calls with a named token.
 type fakeWrites struct {
@@ -239,10 +239,11 @@ func TestSigningInReturnsToTheSameViewAndNowhereElse(t *testing.T) {
 			t.Errorf("the cookie is %v", cookie)
 		}
 		wantPage(t, look(s, cookie.Value, ""), http.StatusOK, "Signed in as ann", "!"+ann)
+		wantPage(t, request(s, "GET http://localhost/", append(cookieOf(ann), "Authorization", "Bearer of-a-proxy")...), http.StatusOK)
 		if cookie := post(s, "", url.Values{"do": {"sign-out"}}, cookieOf(ann)...).Result().Cookies()[0]; cookie.MaxAge >= 0 {
 			t.Errorf("after signing out, the cookie is %v", cookie)
 		}
-		for _, wrong := range []string{"", "wrong", token, "a\nb", strings.Repeat("a", 5000)} {
+		for _, wrong := range []string{"", identity.NewAPIToken(), token, "a\nb", strings.Repeat("a", 5000)} {
 			w := post(s, "", signInWith(wrong))
 			wantPage(t, w, http.StatusUnauthorized, `id="token-error"`)
 			if len(w.Result().Cookies()) > 0 {
@@ -327,16 +328,20 @@ func TestSessionSurvivesARestartAndAnOutageButNotItsToken(t *testing.T) {
 		f.setDown(true)
 		time.Sleep(time.Minute)
 		wantPage(t, look(s, ann, ""), http.StatusOK, "The data below is old", "as ann")
-		for _, token := range []string{bob, viewer, "new"} {
-			w := look(s, token, "")
-			wantPage(t, w, http.StatusServiceUnavailable, "!n000")
-			if len(w.Result().Cookies()) > 0 {
+		for _, token := range []string{bob, viewer, identity.NewAPIToken()} {
+			wantPage(t, look(s, token, ""), http.StatusServiceUnavailable, "!n000")
+			if len(get(s, "", cookieOf(token)...).Result().Cookies()) > 0 {
 				t.Errorf("%s loses its cookie, although the coordinator has not refused it", token)
 			}
 		}
 		f.setDown(false)
 		time.Sleep(time.Second)
 		wantPage(t, look(s, bob, ""), http.StatusUnauthorized, "revoked")
+		shared := get(s, "", cookieOf(bob)...)
+		wantPage(t, shared, http.StatusOK, "Sign in to act")
+		if cookies := shared.Result().Cookies(); len(cookies) != 1 || cookies[0].MaxAge >= 0 {
+			t.Errorf("with the shared token, the revoked one is not removed: %v", cookies)
+		}
 		wantPage(t, look(f.start(t, Config{}), ann, ""), http.StatusOK, "as ann")
 	})
 }
@@ -347,8 +352,8 @@ func TestWrongTokensAreSlowedDownAndLockOutNoValidOne(t *testing.T) {
 		look(s, ann, "")
 		began := time.Now()
 		var guesses sync.WaitGroup
-		for i := range 100 {
-			guesses.Go(func() { look(s, fmt.Sprint(bob, i), "page.js") })
+		for range 100 {
+			guesses.Go(func() { look(s, identity.NewAPIToken(), "page.js") })
 		}
 		synctest.Wait()
 		wantPage(t, look(s, ann, ""), http.StatusOK)
@@ -412,10 +417,10 @@ func TestFailedActionShowsItsErrorAndKeepsTheInputForItsVisitorOnly(t *testing.T
 		})
 		f.change(func() { f.refusal = tooLong.Err() })
 		wantPage(t, post(s, "", fields, cookieOf(ann)...), http.StatusBadRequest,
-			`aria-invalid="true"`, `-reason-error" role="alert">too long`, `value="&#34;typed&#34;"`, "!You have typed")
+			`aria-invalid="true"`, `-reason-error" role="alert">Too long`, `value="&#34;typed&#34;"`, "!You have typed")
 		wantPage(t, look(s, ann, ""), http.StatusOK, "!typed")
 		// This view does not have the form.
-		wantPage(t, post(s, "outages", fields, cookieOf(ann)...), http.StatusBadRequest, "too long", "<pre>&#34;typed&#34;")
+		wantPage(t, post(s, "outages", fields, cookieOf(ann)...), http.StatusBadRequest, "Too long", "<pre>&#34;typed&#34;")
 		f.change(func() { f.refusal = status.Error(codes.PermissionDenied, "needs the role responder") })
 		wantPage(t, post(s, "", fields, cookieOf(viewer)...), http.StatusForbidden, "needs the role responder")
 		f.setDown(true)
@@ -455,6 +460,9 @@ func TestEveryAlertCanBeAcknowledgedWhereItsLinkLeads(t *testing.T) {
 			before, _, _ := strings.Cut(body, `id="alerts"`)
 			if n := strings.Count(before, `name="alert" value="this"`); n != 1 {
 				t.Errorf("%q has %d buttons for its alert:\n%s", page, n, body)
+			}
+			if page == "/nodes" {
+				wantPage(t, look(s, ann, ""), http.StatusOK, `name="alert" value="this"`)
 			}
 			wantPage(t, look(s, ann, "node?name=n000"), http.StatusOK, "!>Acknowledge<")
 		})

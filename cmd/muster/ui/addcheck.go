@@ -35,7 +35,7 @@ func (a action) newCheck() (*musterv1.Check, error) {
 	}
 	target, err := check.ParseTarget(url)
 	if err != nil {
-		return nil, fieldError{"url", "The URL is not valid: " + err.Error() + "."}
+		return nil, fieldError{"url", asSentence(err.Error())}
 	}
 	if target.Handler == check.HandlerPush {
 		return nil, fieldError{"url", `A push:// check needs a token of its own. Create it with "muster create check".`}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -93,10 +95,16 @@ var fieldPaths = map[string]string{
 func (f *form) addViolation(path, description string) {
 	path, _, _ = strings.Cut(path, "[")
 	if name := fieldPaths[path]; name != "" && f.Has(name) {
-		f.Errors[name] = description
+		f.Errors[name] = asSentence(description)
 		return
 	}
 	f.Failure = strings.TrimSpace(f.Failure + " " + path + ": " + description + ".")
+}
+
+// asSentence turns the text of an error into a sentence.
+func asSentence(text string) string {
+	initial, size := utf8.DecodeRuneInString(text)
+	return string(unicode.ToUpper(initial)) + text[size:] + "."
 }
 
 // fail records the error of an action, and selects the HTTP status for it.

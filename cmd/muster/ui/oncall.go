@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -24,6 +25,16 @@ const (
 	// trialTimeout limits "Probe now" and "Try". It is longer than the longest timeout of a check.
 	trialTimeout = 75 * time.Second
 )
+
+// subjectLabels returns the labels of the form's subject. The hidden fields "match" have them as NAME=VALUE.
+func (f *form) subjectLabels() map[string]string {
+	labels := map[string]string{}
+	for _, matcher := range f.Values["match"] {
+		name, value, _ := strings.Cut(matcher, "=")
+		labels[name] = value
+	}
+	return labels
+}
 
 // acknowledge takes the alerts whose IDs are in the form.
 func (a action) acknowledge(ctx context.Context) (written, error) {
@@ -49,9 +60,9 @@ func (a action) silence(ctx context.Context, length time.Duration) (written, err
 		Meta: &musterv1.ObjectMeta{Name: name},
 		Spec: &musterv1.SilenceSpec{Reason: a.form.text("reason"), Duration: durationpb.New(length)},
 	}
-	for _, matcher := range a.form.Values["match"] {
-		label, value, _ := strings.Cut(matcher, "=")
-		quiet.Spec.Matchers = append(quiet.Spec.Matchers, &musterv1.Matcher{Name: label, Value: value})
+	labels := a.form.subjectLabels()
+	for _, label := range slices.Sorted(maps.Keys(labels)) {
+		quiet.Spec.Matchers = append(quiet.Spec.Matchers, &musterv1.Matcher{Name: label, Value: labels[label]})
 	}
 	r, err := a.api.Silences.UpdateSilence(ctx, &musterv1.UpdateSilenceRequest{Silence: quiet, AllowMissing: true})
 	return written{shownIn: hasSilence(r.GetSilence())}, err
@@ -101,11 +112,7 @@ func isAtLeast(have, want *musterv1.ObjectMeta) bool {
 
 // probeNow runs the stored check that is the subject of the form. If the subject is one target, only its results are shown.
 func (a action) probeNow(ctx context.Context) error {
-	labels := map[string]string{}
-	for _, matcher := range a.form.Values["match"] {
-		name, value, _ := strings.Cut(matcher, "=")
-		labels[name] = value
-	}
+	labels := a.form.subjectLabels()
 	r, err := a.api.Checks.RunCheck(ctx, &musterv1.RunCheckRequest{Namespace: labels["namespace"], Name: labels["check"]})
 	if err != nil {
 		return err

@@ -3,7 +3,6 @@ package ui
 import (
 	"context"
 	"errors"
-	"regexp"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
@@ -29,9 +28,6 @@ const (
 // errNotAToken means that a text does not have the form of a named token.
 var errNotAToken = errors.New("not a named token")
 
-// tokenForm matches the texts that fit into a cookie and into gRPC's metadata.
-var tokenForm = regexp.MustCompile(`^[A-Za-z0-9._~:+/=-]{1,512}$`)
-
 // sessions remembers the named tokens that the coordinator has accepted, and their users. It forgets a token when the coordinator
 // refuses it, or when it expires. While the coordinator is down, the remembered tokens stay valid, and no other token is accepted.
 type sessions struct {
@@ -56,9 +52,6 @@ func (s *sessions) user(token string) *musterv1.GetCallerResponse {
 // verify asks the coordinator for the user of a token, and remembers the token if it is valid. Callers get their turns in the order
 // of their arrival, so many wrong tokens delay a valid one, but never refuse it.
 func (s *sessions) verify(ctx context.Context, c *client.Client, token string) (*musterv1.GetCallerResponse, error) {
-	if !tokenForm.MatchString(token) {
-		return nil, errNotAToken
-	}
 	select {
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
@@ -100,7 +93,7 @@ func getCaller(ctx context.Context, c *client.Client, token string) (*musterv1.G
 	return c.Credentials.GetCaller(ctx, &musterv1.GetCallerRequest{})
 }
 
-// isWrongToken reports whether an error of verify or getCaller is certain to mean that the token is not valid.
+// isWrongToken reports whether an error about a token is certain to mean that the token is not valid.
 func isWrongToken(err error) bool {
 	code := status.Code(err)
 	return errors.Is(err, errNotAToken) || code == codes.Unauthenticated || code == codes.PermissionDenied

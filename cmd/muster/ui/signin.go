@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/identity"
 )
 
 // signInStyle is the path of the style sheet for the sign-in form. It is the only file that needs no token.
@@ -60,7 +61,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 	hasSharedToken := s.hasSharedToken(w, r)
 	token := s.namedToken(r)
 	user, err := s.userOf(r, token)
-	if token != "" && isWrongToken(err) {
+	// With the shared token, the page stays open. Without this, each of its polls would ask the coordinator about the wrong token again.
+	if hasSharedToken && token != "" && isWrongToken(err) {
 		s.setCookie(w, r, s.userCookie(), "")
 	}
 	page := signInPage{}
@@ -77,7 +79,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 		page.Unverified = err
 	case isPost:
 		page.Note = "Nothing was done, because you are not signed in."
-	case token != "":
+	case identity.IsAPIToken(token):
 		page.Note = "Your token has expired, or it was revoked."
 	}
 	s.askForToken(w, path, page)
@@ -87,27 +89,31 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 // userCookie returns the name of the cookie that has a visitor's named token.
 func (s *Server) userCookie() string { return "muster_user_" + s.port() }
 
-// namedToken returns the visitor's own token from the header Authorization or the cookie, or "". It is not verified yet.
+// namedToken returns the visitor's own token from the cookie or the header Authorization, or "". It is not verified yet. The cookie
+// comes first, because a proxy with its own login may set the header.
 func (s *Server) namedToken(r *http.Request) string {
 	if !s.acceptsTokens() {
 		return ""
 	}
-	if token, isBearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); isBearer && !s.isSharedToken(token) {
-		return token
-	}
 	if cookie, err := r.Cookie(s.userCookie()); err == nil {
 		return cookie.Value
+	}
+	if token, isBearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); isBearer && !s.isSharedToken(token) {
+		return token
 	}
 	return ""
 }
 
 // userOf returns the user of a named token. It asks the coordinator only about a token that is not remembered.
 func (s *Server) userOf(r *http.Request, token string) (*musterv1.GetCallerResponse, error) {
+	if !identity.IsAPIToken(token) {
+		return nil, errNotAToken
+	}
 	if user := s.sessions.user(token); user != nil {
 		return user, nil
 	}
 	// An open page sends two requests a second. None of them should wait for a coordinator that is known to be down.
-	if now := s.mirror.current.Load(); now.Unreachable && token != "" {
+	if now := s.mirror.current.Load(); now.Unreachable {
 		return nil, now.Stale
 	}
 	return s.sessions.verify(r.Context(), s.visitors, token)

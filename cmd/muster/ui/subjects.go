@@ -183,7 +183,7 @@ type actions struct {
 // Actions returns the actions for a *problem, *target, *node, *pod or *musterv1.Alert. It returns nil if there are none.
 func (v *view) Actions(object any) *actions {
 	about := v.All.subjectOf(object)
-	if len(about.labels) == 0 || !canBeSilenced(about.alert) {
+	if len(about.labels) == 0 || !silence.CanSilence(about.alert.GetName()) {
 		return nil
 	}
 	a := &actions{subject: about, View: v}
@@ -199,11 +199,6 @@ func (v *view) Actions(object any) *actions {
 	a.Urgent = !isRow || r.base().State.IsProblem()
 	a.addAlertsAndSilences(v.All.alertList)
 	return a
-}
-
-// canBeSilenced reports whether silences apply to an alert, which may be nil.
-func canBeSilenced(a *musterv1.Alert) bool {
-	return a.GetName() != "NoLeader" && a.GetName() != "NotificationsFailing"
 }
 
 // addAlertsAndSilences sets the fields Unacknowledged and Silences. The list of silences decides which ones exist, because an
@@ -275,6 +270,10 @@ func (v *view) Landed() (alerts []*musterv1.Alert) {
 // isPageOf reports whether the link in an alert's messages leads to this view.
 func (v *view) isPageOf(a *musterv1.Alert) bool {
 	path, rawQuery, _ := strings.Cut(cmp.Or(a.GetPage(), "/"), "?")
+	// A message with several alerts links to the overview. Its lines have no actions for the alerts about the whole cluster.
+	if v.Name == "overview" && path == "/nodes" {
+		return true
+	}
 	if path != "/"+v.path {
 		return false
 	}
