@@ -299,6 +299,7 @@ func (d *Cluster) run(ctx context.Context, lock *datadir.Dir) error {
 	if d.cfg.ContextFile == "" {
 		d.logf("use it with MUSTER_CONFIG=%s", d.clientConfig())
 	}
+	d.logf(`to act on the page, sign in with the token from "muster token create --api --role responder --name me"`)
 	// Print the cluster's warnings, for example that the previous start had --notify and this start does not. Ignore a failed request, because
 	// "muster status" shows the same information.
 	state, _ := musterv1.NewClusterServiceClient(conn).GetStatus(ctx, &musterv1.GetStatusRequest{})
