@@ -108,7 +108,7 @@ func newServer(
 	// those of strangers until it has seen a valid token.
 	s.unauthenticated = build(
 		grpc.MaxRecvMsgSize(maxUserMessage), grpc.MaxHeaderListSize(8<<10), grpc.MaxConcurrentStreams(maxUserStreams),
-		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(flowControlWindow),
+		grpc.StaticStreamWindowSize(64<<10), grpc.StaticConnWindowSize(64<<10),
 		grpc.RPCDecompressor(refuseGzip{}), //nolint:staticcheck // its replacement applies to the whole process
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: maxUnauthIdle, Time: keepaliveTime, Timeout: keepaliveTimeout}),
 	)

@@ -208,7 +208,7 @@ func TestAStrangerCannotMakeTheServerReadALargeRequest(t *testing.T) {
 				t.Errorf("%s: got %v, want %v", name, err, row.want)
 			}
 			synctest.Wait()
-			if got := w.received.Load(); got > 1<<20 {
+			if got := w.received.Load(); got > 512<<10 {
 				t.Errorf("%s: the server has read %d KiB", name, got>>10)
 			}
 		}
