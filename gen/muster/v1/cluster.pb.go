@@ -76,7 +76,7 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 	return file_muster_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
-// Role defines the permissions of a certificate.
+// Role defines the permissions of a certificate or a token.
 type Role int32
 
 const (

@@ -45,13 +45,15 @@ type ClusterServiceClient interface {
 	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
 	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
 	Resume(ctx context.Context, in *ResumeRequest, opts ...grpc.CallOption) (*ResumeResponse, error)
-	// Creates a token. Its secret cannot be retrieved later.
+	// Creates a token for a join, a login or metrics. Its secret cannot be retrieved later. The API does not accept such a token:
+	// see CredentialService.CreateApiToken.
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreateTokenResponse, error)
 	// Lists the tokens without their secrets.
 	ListTokens(ctx context.Context, in *ListTokensRequest, opts ...grpc.CallOption) (*ListTokensResponse, error)
 	// Revokes a token. Fails with NotFound (NOT_FOUND) if it does not exist.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
-	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
+	// Exchanges a token for a user's client certificate. The call itself needs no client certificate. It refuses a named token
+	// for the API with PermissionDenied (TOKEN_ROLE).
 	Login(ctx context.Context, in *LoginRequest, opts ...grpc.CallOption) (*LoginResponse, error)
 	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
 	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. If two other
@@ -181,13 +183,15 @@ type ClusterServiceServer interface {
 	// Resumes failover after it was frozen, or lets the deferred restarts of a Deployment proceed. A request to resume
 	// failover fails with FailedPrecondition (NOT_FROZEN) if failover is not frozen.
 	Resume(context.Context, *ResumeRequest) (*ResumeResponse, error)
-	// Creates a token. Its secret cannot be retrieved later.
+	// Creates a token for a join, a login or metrics. Its secret cannot be retrieved later. The API does not accept such a token:
+	// see CredentialService.CreateApiToken.
 	CreateToken(context.Context, *CreateTokenRequest) (*CreateTokenResponse, error)
 	// Lists the tokens without their secrets.
 	ListTokens(context.Context, *ListTokensRequest) (*ListTokensResponse, error)
 	// Revokes a token. Fails with NotFound (NOT_FOUND) if it does not exist.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
-	// Exchanges a token for a user's client certificate. The call itself needs no client certificate.
+	// Exchanges a token for a user's client certificate. The call itself needs no client certificate. It refuses a named token
+	// for the API with PermissionDenied (TOKEN_ROLE).
 	Login(context.Context, *LoginRequest) (*LoginResponse, error)
 	// Streams a consistent snapshot of the store, including the cluster's keys, in the file format of "muster snapshot".
 	// If the transfer takes too long, it fails with OutOfRange (REVISION_COMPACTED) and may be retried. If two other

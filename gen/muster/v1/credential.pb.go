@@ -23,16 +23,16 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// User describes all certificates with one name.
+// User describes all certificates and named tokens with one name.
 type User struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The common name in the certificates.
+	// The common name in the certificates, or the name of the tokens.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The highest role among the certificates that are not revoked. It is not set if all are revoked.
+	// The highest role among the certificates and tokens that are not revoked. It is not set if all are revoked.
 	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
-	// When the last certificate expires.
+	// When the last certificate or token expires.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
-	// True if the user has a role, but no certificate of the newest CA.
+	// True if all of the user's valid certificates, or all of the valid tokens, are older than the newest CA.
 	OldCa         bool `protobuf:"varint,4,opt,name=old_ca,json=oldCa,proto3" json:"old_ca,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -136,7 +136,7 @@ func (*ListUsersRequest) Descriptor() ([]byte, []int) {
 // ListUsersResponse is the response of ListUsers.
 type ListUsersResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Up to 1,000 users, sorted by name.
+	// The users, sorted by name. Up to 1,000 have certificates, and up to 1,000 have tokens.
 	Users         []*User `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -274,11 +274,11 @@ func (x *RevokeUserResponse) GetKnown() bool {
 // CreateApiTokenRequest is the request of CreateApiToken.
 type CreateApiTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The user's name, which the log and acknowledgements show. Required.
+	// The user's name, which the log and acknowledgements show: 1 to 64 letters, digits and characters of -_.@+. Required.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// VIEWER, RESPONDER, EDITOR or ADMIN. Required.
 	Role Role `protobuf:"varint,2,opt,name=role,proto3,enum=muster.v1.Role" json:"role,omitempty"`
-	// The token's lifetime, at most a year. The default is 90 days.
+	// The token's lifetime, from 1 second to 365 days. The default is 90 days.
 	Ttl           *durationpb.Duration `protobuf:"bytes,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -338,7 +338,7 @@ func (x *CreateApiTokenRequest) GetTtl() *durationpb.Duration {
 // CreateApiTokenResponse is the response of CreateApiToken.
 type CreateApiTokenResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The token, for the header "authorization: Bearer TOKEN".
+	// The token, for the header "authorization: Bearer TOKEN". It is "muster_api_" and 40 lower-case letters and digits.
 	Token string `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
 	// When the token expires.
 	ExpireTime    *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
