@@ -123,8 +123,8 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 		state := n.Accept(delivery.Acceptance{
 			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: changed, Started: n.Started, Hold: q.hold,
 		}, now)
-		recovered := len(n.source.Alert.Targets) < len(n.Alert.Targets)
-		state.PassesSilence = recovered || n.source.Silenced.Taken.replaces(n.Silenced.Taken)
+		state.LacksRecovery = len(n.source.Alert.Targets) < len(n.Alert.Targets)
+		state.LacksAcknowledgement = n.source.Silenced.Taken.replaces(n.Silenced.Taken)
 		if !n.Begun && len(n.Silenced.Targets) > 0 {
 			state.Partial = true
 			n.source.Untold = union(n.source.Untold, common(n.Silenced.Targets, n.source.Silenced.Targets))

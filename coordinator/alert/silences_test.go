@@ -324,6 +324,28 @@ func TestAnAcknowledgementWaitsForAFailingChatButNotForAnAlertmanagerThatLacksTh
 	})
 }
 
+func TestAnAcknowledgementThatIsOverNoLongerPassesASilence(t *testing.T) {
+	for name, end := range map[string]func(*fixture){
+		"end of the alert": func(f *fixture) { f.end("a") },
+		"deletion":         func(f *fixture) { f.deleteSilence(silence.AcknowledgementName(f.Alerts()[0].ID)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.silence("alertname", "a", time.Hour)
+				f.on("hook", status(500))
+				f.fire("a")
+				f.sleep(time.Minute)
+				f.acknowledge()
+				f.sleep(time.Minute)
+				end(f)
+				f.sleep(2 * time.Second)
+				f.on("hook", nil)
+				f.want(time.Minute, "hook")
+			})
+		})
+	}
+}
+
 func TestARestoreRepeatsAnAcknowledgement(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.fire("a")

@@ -66,7 +66,7 @@ func (r *record) withholds(q *queue) bool {
 	if !r.Silenced.All {
 		return false
 	}
-	n := delivery.Notification{State: r.Deliveries[q.id], Firing: r.Alert.Firing(), Silenced: true}
+	n := delivery.Notification{State: r.Deliveries[q.id], Firing: r.Alert.Firing(), Silenced: true, Acknowledged: r.Silenced.Taken.UID != ""}
 	return delivery.Withholds(delivery.Receiver{Alertmanager: q.Kind == receiver.Alertmanager}, n)
 }
 
@@ -116,12 +116,8 @@ func (a *Alerter) announceLiftLocked(r *record, m *match) {
 	r.announcements++
 	r.changed = now
 	r.Untold = minus(r.Untold, minus(r.Alert.Targets, m.Targets))
-	for id, d := range r.Deliveries {
-		// The time under the silence does not count as a delay.
-		if r.Silenced.All {
-			d.Since = now
-		}
-		r.Deliveries[id] = d.Await(now)
+	for id := range r.Deliveries {
+		r.Deliveries[id] = r.awaitDespiteSilence(id, now)
 	}
 }
 
@@ -133,19 +129,20 @@ func (a *Alerter) announceAcknowledgementLocked(r *record) {
 		d, known := r.Deliveries[q.id]
 		wouldPage := q.Kind == receiver.Alertmanager && !d.Begun
 		if known && !wouldPage {
-			r.pass(q.id, a.now())
+			d = r.awaitDespiteSilence(q.id, a.now())
+			d.LacksAcknowledgement = true
+			r.Deliveries[q.id] = d
 		}
 	}
 }
 
-// pass is like await, for a change that silences do not stop.
-func (r *record) pass(id string, now time.Time) {
+// awaitDespiteSilence returns a receiver's state after a change that silences do not stop. The time under a silence is no delay.
+func (r *record) awaitDespiteSilence(id string, now time.Time) delivery.State {
 	d := r.Deliveries[id].Await(now)
-	if r.Silenced.All && !d.PassesSilence {
+	if r.Silenced.All {
 		d.Since = now
 	}
-	d.PassesSilence = true
-	r.Deliveries[id] = d
+	return d
 }
 
 // targetsThatLeft returns the targets that are in one state of a firing alert, and not in the next one. old may be nil.
@@ -166,7 +163,9 @@ func (r *record) awaitChange(id string, left []verdict.TargetID, now time.Time) 
 	case len(left) == 0:
 		r.await(id, now)
 	case slices.ContainsFunc(left, isNews):
-		r.pass(id, now)
+		d := r.awaitDespiteSilence(id, now)
+		d.LacksRecovery = true
+		r.Deliveries[id] = d
 	}
 }
 
@@ -177,7 +176,7 @@ func (r *record) forgetSilences(queues []*queue) {
 		if r.withholds(q) && !d.Begun && !d.InDoubt {
 			delete(r.Deliveries, q.id)
 		} else if known {
-			d.PassesSilence = false
+			d.LacksRecovery = false
 			r.Deliveries[q.id] = d
 		}
 	}

@@ -46,8 +46,10 @@ type State struct {
 
 	// InDoubt means that the receiver may have the alert although Begun is false, for example after a request without a response.
 	InDoubt bool `json:",omitempty"`
-	// PassesSilence means that the waiting change is sent in spite of a silence. It is an acknowledgement, or the end for some targets.
-	PassesSilence bool `json:",omitempty"`
+	// LacksRecovery means that the waiting change is the end for some targets of the alert.
+	LacksRecovery bool `json:",omitempty"`
+	// LacksAcknowledgement means that the receiver has yet to learn who has taken the alert.
+	LacksAcknowledgement bool `json:",omitempty"`
 	// Partial means that the receiver's first message has left out silenced targets.
 	Partial bool `json:",omitempty"`
 }
@@ -68,8 +70,8 @@ type Notification struct {
 	State
 	// Firing means that the alert has not ended.
 	Firing bool
-	// Silenced means that silences match the whole alert.
-	Silenced bool
+	// Silenced means that silences match the whole alert. Acknowledged means that one of them is an acknowledgement.
+	Silenced, Acknowledged bool
 	// WantsReminders means that the alert is critical, and is still routed to this receiver.
 	WantsReminders bool
 	// Changed is when the alert last changed.

@@ -4,7 +4,8 @@ package delivery
 //
 // A receiver that has an alert still gets its end. Alertmanager also keeps getting such an alert, because it would otherwise report an end.
 func Withholds(r Receiver, n Notification) bool {
-	if !n.Silenced || n.PassesSilence {
+	tellsWhoHasTakenIt := n.Firing && n.Acknowledged && n.LacksAcknowledgement
+	if !n.Silenced || n.LacksRecovery || tellsWhoHasTakenIt {
 		return false
 	}
 	if n.Firing && !r.Alertmanager {
