@@ -142,8 +142,10 @@ func (j *judge) allowedNodeAlerts(f fault, n node) int {
 	if j.isDrained(n.name, f.from, f.to+judgeEvery) && !wasLost && !isRestored {
 		return 0
 	}
+	// A silenced NodeLost does not cover the coordinator on its machine, so the end of the silence brings both alerts.
+	alerts := 1 + oneIf(n.zone == home && j.mayBeSilenced(n.name, f.from, f.to))
 	// A drain may end the alert about a node that is already lost. Another one then follows the drain.
-	return 1 + oneIf(j.happens(f.from, f.to, n.name, drained) && !j.isDrained(n.name, f.from, f.from))
+	return alerts + oneIf(j.happens(f.from, f.to, n.name, drained) && !j.isDrained(n.name, f.from, f.from))
 }
 
 // shortTermCauses returns the times in which LeaderFlapping may fire. The first term of the history may count as one of the four.

@@ -156,8 +156,7 @@ func (j *judge) readWebhook(receiver string) {
 			last[n.Fingerprint] = span{notification: n, from: m.at}
 			repeated := before.Status == n.Status && before.StartsAt.Equal(n.StartsAt) && maps.Equal(before.Annotations, n.Annotations)
 			mayRepeat := j.mayRepeat(receiver, before.from, m.at)
-			isLifted := slices.ContainsFunc(n.subjects(), func(subject string) bool { return j.mayBeSilenced(subject, before.from-second, m.at) })
-			j.require(!repeated || mayRepeat || isLifted, "2, no repeat", n.name(), m.at)
+			j.require(!repeated || mayRepeat || j.mayBeLifted(n, before.from, m.at), "2, no repeat", n.name(), m.at)
 			if before.Status == "resolved" && mayRepeat && n.isOver() {
 				if n.Status == "firing" {
 					last[n.Fingerprint] = before

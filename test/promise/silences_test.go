@@ -21,6 +21,10 @@ func (d *drawer) drawSilences() {
 	if d.oneIn(2) {
 		return
 	}
+	if d.oneIn(4) { // a dependency fails under a silence, so it covers nothing
+		outage := d.sometime(pick(d.random, "uplink", "shop"), refuses, 15*minute)
+		d.add(outage, newFault(outage.subject, silenced, outage.from, outage.to))
+	}
 	troubles := slices.Clone(d.faults)
 	for range 8 {
 		trouble := pick(d.random, troubles...)
@@ -153,6 +157,14 @@ func (j *judge) isExcused(subject string, at time.Duration) bool {
 	return slices.ContainsFunc(j.faults, func(f fault) bool {
 		return f.silences(subject) && f.from <= at && at <= j.watched[""].after(f.to, liftTime)
 	})
+}
+
+// mayBeLifted reports whether a silence or an acknowledgement of an alert may have ended between two of its messages.
+func (j *judge) mayBeLifted(n notification, first, again time.Duration) bool {
+	isTaken := slices.ContainsFunc(j.takings, func(t taking) bool {
+		return first-second <= t.at && t.at <= again && maps.Equal(t.labels, n.Labels)
+	})
+	return isTaken || slices.ContainsFunc(n.subjects(), func(subject string) bool { return j.mayBeSilenced(subject, first-second, again) })
 }
 
 // isHeldBack reports whether a message may come later than its alert has begun, because of a silence or an acknowledgement.
