@@ -328,7 +328,6 @@ func EncodeCheck(c *check.Check, s *check.Status) JSON {
 		"reason": s.Reason, "message": s.Message, "target": s.Target, "since": timestamp(s.Since), "uptime": s.Uptime,
 		"durationSeconds": s.Duration.Seconds(), "certificateExpiry": timestamp(s.CertificateExpiry), "failureRatio": s.FailureRatio,
 		"downtimeSeconds": downtime, "pausedUntil": timestamp(s.PausedUntil), "pausedBy": s.PausedBy, "node": s.Node,
-		"responder": c.Responder,
-		"uptimeStart": timestamp(s.UptimeStart), "measuredSeconds": s.Measured.Seconds(),
+		"responder": c.Responder, "uptimeStart": timestamp(s.UptimeStart), "measuredSeconds": s.Measured.Seconds(),
 	})})
 }

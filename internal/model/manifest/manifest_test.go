@@ -324,6 +324,8 @@ func fillLeaf(v reflect.Value) {
 		v.SetBool(true)
 	case reflect.Int32, reflect.Int64, reflect.Int:
 		v.SetInt(7)
+	case reflect.Float64:
+		v.SetFloat(7.5)
 	case reflect.Map:
 		m := reflect.MakeMap(v.Type())
 		key, value := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()

@@ -185,14 +185,14 @@ var leadingZero = regexp.MustCompile(`^[-+]?0[0-9_]+$`)
 
 func (d *decoder) interpretScalar(path string, s unquoted, t reflect.Type) any {
 	number, _ := s.value.(float64)
-	isInteger := t.Kind() == reflect.Int32 || t.Kind() == reflect.Int64
+	isNumber := t.Kind() == reflect.Int32 || t.Kind() == reflect.Int64 || t.Kind() == reflect.Float64
 	switch {
 	case t == reflect.TypeFor[operand]():
 		return d.interpretOperand(path, s)
 	case math.IsInf(number, 0) || math.IsNaN(number):
 		d.add(path, validation.Invalid, s.text, "YAML reads this as a number that JSON lacks: put a text in quotes")
 		return nil
-	case isInteger && leadingZero.MatchString(s.text):
+	case isNumber && leadingZero.MatchString(s.text):
 		d.add(path, validation.Invalid, s.text, "YAML may read this number as octal: remove the leading zero")
 	case s.value == nil && mayBeText(s.text, t):
 		d.add(path, validation.Invalid, s.text, "YAML reads this as no value: put it in quotes, or remove the field")

@@ -57,14 +57,14 @@ func TestEachFieldReadsASpellingAsMeantOrNamesItself(t *testing.T) {
 	booleans := map[string]string{"off": "false", "Yes": "true", "n": "false", "TRUE": "true"}
 	texts := strings.Fields("off y True 010 0x1F 1e3 1.10 1_000 12:30 2030-01-31 .inf .nan NULL Null !word 18446744073709551616")
 	tested := 0
-	for _, form := range []*Form{CheckForm, NoticeForm} {
+	for _, form := range []*Form{CheckForm, NoticeForm, SilenceForm} {
 		head := "{apiVersion: muster.dev/v1, kind: " + form.Kind
 		places := placesOf(place{"spec", head + ", spec: ", "}", fieldTypes(form.schema)["spec"]})
 		places = append(places, placesOf(place{"metadata.labels", head + ", metadata: {labels: ", "}}", reflect.TypeFor[map[string]string]()})...)
 		for _, p := range places {
 			meanings := map[string]string{}
 			switch p.t.Kind() {
-			case reflect.Int32, reflect.Int64:
+			case reflect.Int32, reflect.Int64, reflect.Float64:
 				meanings = numbers
 			case reflect.Bool:
 				meanings = booleans
@@ -100,6 +100,8 @@ func TestValueThatWouldSilentlyDisappearIsRefused(t *testing.T) {
 		`http: {body: null, httpHeaders: [{name: A, value: }]}`:    "",
 		`from: {nodeSelector: {zone: null}}`:                       "spec.from.nodeSelector[zone]",
 		`from: {nodes: 0}`:                                         "spec.from.nodes",
+		`objective: 99.9%`:                                         "spec.objective",
+		`objective: 99`:                                            "",
 		`timeoutSeconds: 0`:                                        "spec.timeoutSeconds",
 		`failureThreshold: 0`:                                      "spec.failureThreshold",
 		`periodSeconds: ~, from: {quorum: 0}`:                      "",

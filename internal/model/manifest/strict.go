@@ -135,6 +135,12 @@ func (d *decoder) checkType(path string, v any, t reflect.Type) bool {
 		if t.Kind() == reflect.Int32 && (n < math.MinInt32 || n > math.MaxInt32) {
 			return wrong("within 32 bits")
 		}
+	case reflect.Float64:
+		_, isWhole := v.(int64)
+		_, isFraction := v.(float64)
+		if !isWhole && !isFraction {
+			return wrong("a number, without quotes or a unit")
+		}
 	}
 	return ok
 }

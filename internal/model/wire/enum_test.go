@@ -100,7 +100,10 @@ func TestEveryEnumHasNoGapsAndTextsThatMatchItsNames(t *testing.T) {
 		prefix := strings.TrimSuffix(string(values.Get(0).Name()), "UNSPECIFIED")
 		for i := 1; i < values.Len(); i++ {
 			v := values.Get(i)
-			if text := Text(e.New(v.Number())); int(v.Number()) != i || letters(prefix+text) != letters(string(v.Name())) {
+			text := Text(e.New(v.Number()))
+			isOperator := slices.Contains([]string{"=", "!=", "=~", "!~"}, text)
+			textFits := isOperator || letters(prefix+text) == letters(string(v.Name()))
+			if int(v.Number()) != i || !textFits {
 				t.Errorf("%s is value %d of its enum, with the number %d and the text %q", v.FullName(), i, v.Number(), text)
 			}
 		}
