@@ -319,7 +319,10 @@ func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matc
 
 // tidySilences deletes the silences that are over, until ctx ends. A failed write is repeated after a second.
 func (a *Alerter) tidySilences(ctx context.Context) {
-	for wake.Sleep(ctx, time.Second) {
+	for {
+		if !wake.Sleep(ctx, time.Second) {
+			return
+		}
 		changes := a.silenceChanges()
 		if len(changes) == 0 {
 			continue
