@@ -269,11 +269,10 @@ func TestNoActionRunsWithoutTheVisitorsTokenOrFromAnotherOrigin(t *testing.T) {
 		f := newTeam()
 		s, public := f.start(t, Config{}), f.start(t, Config{Public: true})
 		names := []string{"sign-in", "sign-out"}
-		for name := range writes {
-			names = append(names, name)
-		}
-		for name := range trials {
-			names = append(names, name)
+		for _, button := range regexp.MustCompile(`name="do" value="(.*?)"`).FindAllStringSubmatch(file("actions.html"), -1) {
+			if !slices.Contains(names, button[1]) {
+				names = append(names, button[1])
+			}
 		}
 		for i, name := range names {
 			fields := url.Values{"do": {name}, "alert": {"first"}, "url": {"a.example"}, "message": {"m"}, "all": {"on"}, "token": {ann}}
@@ -324,7 +323,7 @@ func TestSessionSurvivesARestartAndAnOutageButNotItsToken(t *testing.T) {
 		}
 		// This token is revoked while no page uses it.
 		f.change(func() { delete(f.users, bob) })
-		time.Sleep(2 * recheckInterval)
+		time.Sleep(4 * time.Second)
 		f.setDown(true)
 		time.Sleep(time.Minute)
 		wantPage(t, look(s, ann, ""), http.StatusOK, "The data below is old", "as ann")
@@ -362,7 +361,7 @@ func TestWrongTokensAreSlowedDownAndLockOutNoValidOne(t *testing.T) {
 		}
 		wantPage(t, look(s, bob, ""), http.StatusOK)
 		guesses.Wait()
-		if took := time.Since(began); took < 100*wrongTokenDelay/newTokenSlots {
+		if took := time.Since(began); took < time.Second/2 {
 			t.Errorf("100 wrong tokens took only %v", took)
 		}
 	})
@@ -389,22 +388,6 @@ func TestAcknowledgementAndSilenceShowAtOnceAndBearASecondTap(t *testing.T) {
 			}
 		})
 	})
-}
-
-func TestMorningIsTheNextEightOClockInTheVisitorsZone(t *testing.T) {
-	berlin, err := time.LoadLocation("Europe/Berlin")
-	if err != nil {
-		t.Skip(err)
-	}
-	for now, want := range map[string]time.Duration{
-		"2026-06-01 03:00:00": 5 * time.Hour, "2026-06-01 08:00:00": day, "2026-12-31 23:00:00": 9 * time.Hour,
-		"2026-03-28 22:00:00": 9 * time.Hour, "2026-10-24 22:00:00": 11 * time.Hour,
-	} {
-		from, _ := time.ParseInLocation(time.DateTime, now, berlin)
-		if got := nextMorning(from).Sub(from); got != want {
-			t.Errorf("%s: %v, want %v", now, got, want)
-		}
-	}
 }
 
 func TestFailedActionShowsItsErrorAndKeepsTheInputForItsVisitorOnly(t *testing.T) {

@@ -49,11 +49,11 @@ func (f *fakeCluster) dial(t *testing.T) *client.Client {
 func serveAPI(t *testing.T, cfg Config, visitors *fakeCluster) *bufconn.Listener {
 	port := bufconn.Listen(32 << 10)
 	cfg.Token = token
-	s := newServer(cfg, address{port, cfg.Listen}, newCluster(1, "x").dial(t), slog.New(slog.NewTextHandler(t.Output(), nil)))
+	log := slog.New(slog.NewTextHandler(t.Output(), nil))
 	for _, method := range []string{"GetCaller", "ListProbes", "DeleteCheck"} {
 		visitors.handlers[method] = func(stream grpc.ServerStream) { stream.SendMsg(&emptypb.Empty{}) }
 	}
-	s.visitors = visitors.dial(t)
+	s := newServer(cfg, address{port, cfg.Listen}, newCluster(1, "x").dial(t), visitors.dial(t), log)
 	var running sync.WaitGroup
 	running.Go(func() { s.Run(t.Context()) })
 	t.Cleanup(running.Wait)

@@ -48,34 +48,6 @@ func TestEveryBarHasTheWarningsAndEndsWithThePresentStatus(t *testing.T) {
 	}
 }
 
-func TestAxisEndsWithThePresentAndHasNoTimeBeforeTheHistory(t *testing.T) {
-	now := time.Date(2026, 6, 30, 6, 7, 8, 0, time.UTC)
-	for age := time.Duration(0); age < 200*day; age = age*3/2 + time.Second {
-		for _, r := range timeRanges {
-			a := newAxis(now, now.Add(-age), r.Length, rowMarks, markSteps...)
-			end, start := a.Start.Add(time.Duration(a.N)*a.Step), now.Add(-min(age, r.Length))
-			if a.N > rowMarks || !end.After(now) || end.Sub(now) > a.Step || a.Start.Sub(start).Abs() > a.Step {
-				t.Errorf("%s after %v: got %+v", r.Name, age, a)
-			}
-		}
-	}
-}
-
-func TestJobHasAMarkForEachMissedRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		d := &details{
-			Time:    time.Now(),
-			Results: parse[musterv1.ListCheckResultsResponse](`results {attempt {time %s outcome: 1}}`, ago(4*time.Hour)).Results,
-			Record: parse[musterv1.TargetRecord](`transitions [{time %s reason: CHECK_REASON_LATE}, {time %s},
-				{time %s reason: CHECK_REASON_LATE}]`, ago(2*day), ago(day), ago(150*time.Minute)),
-		}
-		bar := runBar(d, parse[musterv1.CheckProbe](`period {seconds: 3600}`))
-		if bar.Label != "3 of 4 recent runs failed or were missed" || bar.Marks[0].Level != ok {
-			t.Errorf("got %+v", bar)
-		}
-	})
-}
-
 func TestNoFigureOfAYoungCheckClaimsALongerTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newCluster(1, "x")

@@ -1,30 +1,28 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/musterhq/muster/client"
-	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/ui/action"
+	"github.com/musterhq/muster/cmd/muster/ui/health"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
 	// maxFormBytes limits the body of a POST. It has room for the longest message of an incident, and the names of 100 checks.
 	maxFormBytes = 64 << 10
-	// writeTimeout limits the calls of an action that writes. It is longer than an ordinary takeover.
-	writeTimeout = 15 * time.Second
+	// sendTime is how long a browser may take to read the response, after the longest action.
+	sendTime = 15 * time.Second
 	// showWait is how long an action waits for the mirror to have its result, so that the next view shows it.
 	showWait = 2 * time.Second
 )
@@ -36,20 +34,12 @@ type visit struct {
 	Form *form
 }
 
-// form is a submitted form and its outcome. The zero value is a form that was not submitted.
+// form is a form as a view shows it. The zero value is a form that was not submitted.
 type form struct {
-	url.Values
-	// Errors has a message for each wrong field, by the field's name. Failure is a message that belongs to no field.
-	Errors  map[string]string
-	Failure string
-	// Results has the attempts of "Probe now" or "Try", and YAML has the manifest of a new check.
-	Results []*musterv1.CheckResult
-	YAML    string
+	action.Form
 	// Homeless is true if the view no longer has this form, for example because its problem is over. The outcome then comes first.
 	Homeless bool
-
-	status int
-	shown  bool
+	shown    bool
 }
 
 // FormOf returns the submitted form if it has the given ID and the visitor sees forms. Otherwise it returns an empty form.
@@ -60,9 +50,6 @@ func (v *view) FormOf(id string) *form {
 	v.Form.shown = true
 	return v.Form
 }
-
-// Failed reports whether the form has any error.
-func (f *form) Failed() bool { return f.Failure != "" || len(f.Errors) > 0 }
 
 // Checked reports whether the form was submitted with the given value of a field.
 func (f *form) Checked(name, value string) bool { return slices.Contains(f.Values[name], value) }
@@ -75,134 +62,63 @@ func (f *form) Field(id, name string) field {
 	return field{ID: id + "-" + name, Name: name, Value: f.Get(name), Error: f.Errors[name]}
 }
 
-// text returns what the visitor has typed into a field, without the space around it. A browser sends each line break as CRLF.
-func (f *form) text(name string) string {
-	return strings.ToValidUTF8(strings.TrimSpace(strings.ReplaceAll(f.Get(name), "\r\n", "\n")), "\uFFFD")
+// trialResult is one node's result of "Probe now" or "Try".
+type trialResult struct {
+	*musterv1.CheckResult
+	State health.State
+	// ShowTarget is true if the results are about several targets.
+	ShowTarget bool
 }
 
-// fieldError is an error in one field of a form.
-type fieldError struct{ name, message string }
-
-func (e fieldError) Error() string { return e.message }
-
-// fieldPaths maps the start of a path in an error of the API to the field of a form that sets it.
-var fieldPaths = map[string]string{
-	"reason": "reason", "spec.reason": "reason", "spec.targets": "url", "metadata.name": "name",
-	"spec.message": "message", "spec.updates": "message", "spec.checks": "checks",
-}
-
-// addViolation records that the API's field with the given path is invalid.
-func (f *form) addViolation(path, description string) {
-	path, _, _ = strings.Cut(path, "[")
-	if name := fieldPaths[path]; name != "" && f.Has(name) {
-		f.Errors[name] = asSentence(description)
-		return
+// Attempts returns at most pageRows of the form's results, the worst first.
+func (f *form) Attempts() (list []trialResult) {
+	words := map[health.Level]string{health.OK: "Passed", health.Warning: "Warned", health.Failing: "Failed", health.Unknown: "Could not run"}
+	hasSeveral := slices.ContainsFunc(f.Results, func(r *musterv1.CheckResult) bool { return r.GetTarget() != f.Results[0].GetTarget() })
+	for _, r := range f.Results {
+		l := health.OutcomeLevel(r.GetAttempt().GetOutcome())
+		s := health.State{Level: l, Word: words[l], Reason: display.CheckAttempt(r.GetAttempt())}
+		list = append(list, trialResult{CheckResult: r, State: s, ShowTarget: hasSeveral})
 	}
-	f.Failure = strings.TrimSpace(f.Failure + " " + path + ": " + description + ".")
-}
-
-// asSentence turns the text of an error into a sentence.
-func asSentence(text string) string {
-	initial, size := utf8.DecodeRuneInString(text)
-	return string(unicode.ToUpper(initial)) + text[size:] + "."
-}
-
-// fail records the error of an action, and selects the HTTP status for it.
-func (f *form) fail(err error) {
-	f.status = http.StatusBadRequest
-	code := status.Code(err)
-	if code == codes.PermissionDenied || code == codes.Unauthenticated {
-		f.status = http.StatusForbidden
-	}
-	if wrong, isField := errors.AsType[fieldError](err); isField {
-		f.Errors[wrong.name] = wrong.message
-		return
-	}
-	for _, violation := range cli.FieldViolations(err) {
-		f.addViolation(violation.GetField(), violation.GetDescription())
-	}
-	switch {
-	case f.Failed():
-	case code == codes.Unavailable || code == codes.DeadlineExceeded:
-		f.status = http.StatusServiceUnavailable
-		f.Failure = "The coordinator has not confirmed this: " + message(err) + ". It is safe to try again."
-	default:
-		f.Failure = "That did not work: " + message(err) + "."
-	}
-}
-
-// action has what a visitor's action works with. All its calls carry the visitor's token.
-type action struct {
-	api  *client.Client
-	form *form
-	user string
-	// now is the cluster's state before the action.
-	now *snapshot
-}
-
-// written describes the success of an action that writes.
-type written struct {
-	// shownIn reports whether a snapshot has the result.
-	shownIn func(*snapshot) bool
-	// next is the link to the next view. If it is empty, the visitor stays.
-	next string
-}
-
-// writes has the actions that change the cluster, by the value of the field "do". A repetition of each changes nothing more.
-var writes = map[string]func(action, context.Context) (written, error){
-	"acknowledge":      action.acknowledge,
-	"silence-1h":       func(a action, ctx context.Context) (written, error) { return a.silence(ctx, time.Hour) },
-	"silence-4h":       func(a action, ctx context.Context) (written, error) { return a.silence(ctx, 4*time.Hour) },
-	"silence-morning":  action.silenceUntilMorning,
-	"end-silence":      action.endSilence,
-	"save-check":       action.saveCheck,
-	"post-incident":    action.postIncident,
-	"update-incident":  action.updateIncident,
-	"resolve-incident": action.resolveIncident,
-}
-
-// trials has the actions that store nothing. They put their result into the form.
-var trials = map[string]func(action, context.Context) error{
-	"probe":      action.probeNow,
-	"try-check":  action.tryCheck,
-	"check-yaml": action.writeYAML,
+	slices.SortStableFunc(list, func(a, b trialResult) int { return cmp.Compare(b.State.Level, a.State.Level) })
+	return first(list, pageRows)
 }
 
 // act carries out the action of a POST with the visitor's token. After a successful write, it responds with a redirect and returns
 // nil. Otherwise it returns the form with its errors or results, and the caller renders the view.
 func (s *Server) act(w http.ResponseWriter, r *http.Request, path, token, user string) *form {
-	f := &form{Values: r.PostForm, Errors: map[string]string{}, status: http.StatusOK}
-	a := action{api: s.visitors, form: f, user: user, now: s.mirror.current.Load()}
-	ctx := client.WithToken(r.Context(), token)
-	if try := trials[f.Get("do")]; try != nil {
-		// An attempt may take longer than the server allows for a response. The call fails only for a writer without deadlines.
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(trialTimeout + writeTimeout))
-		ctx, cancel := context.WithTimeout(ctx, trialTimeout)
-		defer cancel()
-		if err := try(a, ctx); err != nil {
-			f.fail(err)
-		}
-		return f
+	// An attempt may take longer than the server allows for a response. The call fails only for a writer without deadlines.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(action.Timeout + sendTime))
+	request := action.Request{Fields: r.PostForm, User: user, Checks: maps.Values(s.mirror.current.Load().checks)}
+	outcome, change := action.Do(client.WithToken(r.Context(), token), s.visitors, request)
+	if change == nil {
+		return &form{Form: *outcome}
 	}
-	write := writes[f.Get("do")]
-	if write == nil {
-		f.fail(errors.New("the page has no such action"))
-		return f
+	s.mirror.await(r.Context(), func(now *snapshot) bool { return now.shows(change) })
+	if change.Check != nil {
+		redirect(w, link("target", "name", change.Check.GetMeta().GetName()))
+	} else {
+		redirect(w, sameView(r, path))
 	}
-	// At a second tap, the browser drops its first request. That must not stop an action between two of its calls.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
-	defer cancel()
-	done, err := write(a, ctx)
-	if err != nil {
-		f.fail(err)
-		return f
-	}
-	s.mirror.await(r.Context(), done.shownIn)
-	if done.next == "" {
-		done.next = sameView(r, path)
-	}
-	redirect(w, done.next)
 	return nil
+}
+
+// shows reports whether a snapshot has the result of an action.
+func (s *snapshot) shows(change *action.Change) bool {
+	switch {
+	case change.Check != nil:
+		name, url := change.Check.GetMeta().GetName(), change.Check.GetSpec().GetTargets()[0]
+		return s.checks[key("default", name, "")] != nil && s.targets[key("default", name, url)] != nil
+	case change.Notice != nil:
+		return slices.ContainsFunc(s.Notices, func(n *notice) bool { return isAtLeast(n.Meta, change.Notice) })
+	case change.Silence != nil:
+		return slices.ContainsFunc(s.Silences, func(quiet *musterv1.Silence) bool { return isAtLeast(quiet.GetMeta(), change.Silence) })
+	}
+	return !slices.ContainsFunc(s.Silences, func(quiet *musterv1.Silence) bool { return quiet.GetMeta().GetName() == change.EndedSilence })
+}
+
+// isAtLeast reports whether have describes the same object as want, in the same version or a later one.
+func isAtLeast(have, want *musterv1.ObjectMeta) bool {
+	return have.GetUid() == want.GetUid() && have.GetRevision() >= want.GetRevision()
 }
 
 // await polls the alerts, silences and notices at once. It returns when a snapshot meets the condition, or after showWait.

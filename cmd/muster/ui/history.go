@@ -10,6 +10,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/phrase"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -58,7 +60,7 @@ type outage struct {
 // outageTable is the data of the template "outage rows". Quote formats their reasons.
 type outageTable struct {
 	Rows  []*outage
-	Quote func(string) quote
+	Quote func(string) phrase.Quote
 }
 
 // OutageTable prepares outages for the template "outage rows".
@@ -196,7 +198,7 @@ func newHistory(d *details, selected timeRange, period *durationpb.Duration) (*h
 	}
 	h.HasAttempts = d.Time.Sub(h.From) <= time.Hour
 	for _, r := range d.Results {
-		if a := r.GetAttempt(); h.HasAttempts && slices.Contains([]level{ok, warning}, outcomeLevel(a.GetOutcome())) {
+		if a := r.GetAttempt(); h.HasAttempts && slices.Contains([]health.Level{health.OK, health.Warning}, health.OutcomeLevel(a.GetOutcome())) {
 			p.Attempts = append(p.Attempts, [2]float64{unix(a.GetTime().AsTime()), millis(a.GetDuration())})
 		}
 	}
@@ -271,8 +273,8 @@ func (p *plot) refine(attempts []*musterv1.CheckResult, step time.Duration) {
 	var passed, failed, sum, longest float64
 	for _, r := range attempts {
 		a := r.GetAttempt()
-		level := outcomeLevel(a.GetOutcome())
-		if level == unknown {
+		level := health.OutcomeLevel(a.GetOutcome())
+		if level == health.Unknown {
 			continue
 		}
 		start := unix(a.GetTime().AsTime().Truncate(step))
@@ -280,7 +282,7 @@ func (p *plot) refine(attempts []*musterv1.CheckResult, step time.Duration) {
 			fine = append(fine, [5]float64{start, start + step.Seconds()})
 			passed, failed, sum, longest = 0, 0, 0, 0
 		}
-		if level == failing {
+		if level == health.Failing {
 			failed++
 		} else {
 			passed++

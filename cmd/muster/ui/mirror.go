@@ -15,6 +15,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/places"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
 	"github.com/musterhq/muster/internal/wake"
@@ -73,7 +75,7 @@ type copied struct {
 	jobs         map[string]*musterv1.Job
 	diagnoses    map[string]diagnosis       // by the pod's UID
 	usages       map[string]*musterv1.Usage // by the node's name
-	latencies    map[voteID]latencies
+	latencies    places.Latencies
 	coordinators *musterv1.ListCoordinatorsResponse
 	status       *musterv1.GetStatusResponse
 	failovers    *musterv1.ListFailoversResponse
@@ -374,17 +376,14 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 	m.mu.Unlock()
 	req := &musterv1.ListCheckTargetsRequest{Filter: m.targetFilter(), IncludeDays: true, PageSize: 5000}
 	pause := 5 * time.Second
-	seen := map[voteID]latencies{}
+	seen := places.Latencies{}
 	for listed, err := range client.List[*musterv1.CheckTarget](ctx, m.client, req) {
 		if err != nil {
 			return 0, err
 		}
 		pause += 3 * time.Millisecond
-		for _, v := range listed.GetVotes() {
-			// Reading the field needs no lock, because only this goroutine writes it.
-			id := voteID{targetKey(listed), v.GetNode()}
-			seen[id] = m.latencies[id].with(v.GetCause())
-		}
+		// Reading the field needs no lock, because only this goroutine writes it.
+		seen.Add(listed, m.latencies)
 		// The listed target can be older or newer than the last event of the watch. Use the listed target only if the watch
 		// has not changed the target since this poll began, and if both versions show the same state. So the list never
 		// overwrites a newer event, and never shows a change before the watch does.
@@ -432,7 +431,7 @@ func (m *mirror) diagnose(ctx context.Context) {
 		// After an error, the diagnosis is empty, and the page shows the message from the pod's status instead.
 		r, _ := m.client.Pods.GetPodDiagnosis(call, &musterv1.GetPodDiagnosisRequest{Namespace: meta.GetNamespace(), Name: meta.GetName()})
 		cancel()
-		next[meta.GetUid()] = diagnosis{p.State.Word, explanation(r.GetDiagnosis()), time.Now()}
+		next[meta.GetUid()] = diagnosis{p.State.Word, health.Explanation(r.GetDiagnosis()), time.Now()}
 		known = next
 		m.update(func() { m.diagnoses = next })
 	}

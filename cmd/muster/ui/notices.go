@@ -110,3 +110,37 @@ func describeForTeam(n *musterv1.Notice) []string {
 	}
 	return about
 }
+
+// incidentChoices has what the form for a new incident offers. A notice belongs to one namespace.
+type incidentChoices struct {
+	Namespace string
+	// Namespaces has all namespaces that have checks.
+	Namespaces []string
+	// Checks has the worst target of each of the first pageRows checks that match the view's filter, and Total counts all those checks.
+	Checks []*target
+	Total  int
+}
+
+// IncidentChoices returns the choices for the namespace in the view's URL. The default is the namespace of the worst target.
+func (v *view) IncidentChoices() (c incidentChoices) {
+	for _, t := range v.All.Targets {
+		if !slices.Contains(c.Namespaces, t.GetNamespace()) {
+			c.Namespaces = append(c.Namespaces, t.GetNamespace())
+		}
+	}
+	c.Namespace = v.query.Get("namespace")
+	if len(c.Namespaces) > 0 {
+		c.Namespace = cmp.Or(c.Namespace, c.Namespaces[0])
+	}
+	slices.Sort(c.Namespaces)
+	seen := map[string]bool{}
+	for _, t := range filtered(v.All.Targets, v.Filter, targetWords) {
+		if t.GetNamespace() == c.Namespace && !seen[t.GetCheck()] {
+			seen[t.GetCheck()] = true
+			c.Checks = append(c.Checks, t)
+		}
+	}
+	c.Total = len(c.Checks)
+	c.Checks = first(c.Checks, pageRows)
+	return c
+}

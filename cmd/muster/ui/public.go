@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -89,36 +90,36 @@ func (s *snapshot) addPublic(c *copied) {
 	s.PastOutages = first(outages, feedOutages)
 	s.OutagesOmitted = len(c.outages.Omitted) > 0 || len(outages) > feedOutages
 
-	var h headline
+	var h health.Headline
 	for _, ch := range checks {
-		h.add("service", len(checks), ch.State)
+		h.Add("service", len(checks), ch.State)
 	}
 	// An Incident may be about a fault that no check detects. The headline must then not say that all services are up.
 	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == "Active" && n.Type == string(check.NoticeIncident) }) {
-		h.add("", 0, state{Level: warning, claim: "there is an incident"})
+		h.Add("", 0, health.State{Level: health.Warning, Claim: "there is an incident"})
 	}
-	s.Headline = h.sentence("All services are up")
+	s.Headline = h.Sentence("All services are up")
 	if len(checks) == 0 {
-		s.Headline = state{Level: neutral, Word: "No services are listed"}
+		s.Headline = health.State{Level: health.Neutral, Word: "No services are listed"}
 	}
 }
 
 func newCheck(pb *musterv1.Check, targets []*musterv1.CheckTarget) *publicCheck {
 	meta := pb.GetMeta()
 	ch := &publicCheck{name: title(meta.GetNamespace(), meta.GetName()), targets: targets}
-	ch.row = checkRow(meta.GetNamespace(), meta.GetName(), meta, verdictState(pb.GetStatus().GetVerdict(), false))
+	ch.row = checkRow(meta.GetNamespace(), meta.GetName(), meta, health.OfVerdict(pb.GetStatus().GetVerdict(), false))
 	ch.State.Since = pb.GetStatus().GetSince()
 	// Discovery pauses single targets. That must not hide the state of the others.
 	allPaused := !slices.ContainsFunc(targets, func(t *musterv1.CheckTarget) bool { return !t.GetPaused() })
 	troubled := func(t *musterv1.CheckTarget) bool {
-		return t.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_UP && !isRecovering(t)
+		return t.GetVerdict() != musterv1.CheckVerdict_CHECK_VERDICT_UP && !health.IsRecovering(t)
 	}
 	switch {
 	case allPaused && len(targets) > 0:
-		ch.State = state{Level: paused, Word: "Maintenance", Until: targets[0].GetPausedUntil(), claim: "is under maintenance"}
-	case ch.State.Level == warning && slices.ContainsFunc(targets, isRecovering) && !slices.ContainsFunc(targets, troubled):
+		ch.State = health.State{Level: health.Paused, Word: "Maintenance", Until: targets[0].GetPausedUntil(), Claim: "is under maintenance"}
+	case ch.State.Level == health.Warning && slices.ContainsFunc(targets, health.IsRecovering) && !slices.ContainsFunc(targets, troubled):
 		ch.Recovering = true
-		ch.State.Word, ch.State.claim = "Recovering", "is recovering"
+		ch.State.Word, ch.State.Claim = "Recovering", "is recovering"
 	}
 	for _, t := range targets {
 		ch.FailureRatio = max(ch.FailureRatio, t.GetFailureRatio())
@@ -216,7 +217,7 @@ func publicJSON(v *view) any {
 		s, recovering := c.State, c.Recovering
 		switch {
 		case v.Stale != nil:
-			s, recovering = state{Word: "Unknown"}, false
+			s, recovering = health.State{Word: "Unknown"}, false
 		case recovering:
 			s.Word = string(check.Warning)
 		}
@@ -326,9 +327,11 @@ func newBadge(c *publicCheck, stale error) badge {
 	level := c.State.Level
 	value := strings.TrimSuffix(c.State.Word+" "+display.UptimeOf(c.Uptime, c.Measured), " -")
 	if stale != nil {
-		level, value = unknown, "Unknown"
+		level, value = health.Unknown, "Unknown"
 	}
-	colours := [...]string{ok: "#2c7347", paused: "#1a56b0", unknown: "#6b737d", warning: "#8a5700", failing: "#c01c28"}
+	colours := [...]string{
+		health.OK: "#2c7347", health.Paused: "#1a56b0", health.Unknown: "#6b737d", health.Warning: "#8a5700", health.Failing: "#c01c28",
+	}
 	b := badge{Name: c.Title, Value: value, Colour: colours[level]}
 	b.NameWidth = 7*utf8.RuneCountInString(b.Name) + 14
 	b.ValueWidth = 7*len(b.Value) + 14

@@ -14,6 +14,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/musterhq/muster/cmd/muster/ui/chart"
+	"github.com/musterhq/muster/cmd/muster/ui/health"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -72,7 +74,7 @@ func TestPausedCheckIsUnderMaintenanceOnThePublicPage(t *testing.T) {
 func TestAPausedTargetDoesNotHideTheOutageOfAnother(t *testing.T) {
 	c := parse[musterv1.Check]("status {verdict: CHECK_VERDICT_DOWN}")
 	for _, targets := range [][]*musterv1.CheckTarget{{{Paused: true}, {}}, {{}, {Paused: true}}} {
-		if got := newCheck(c, targets).State; got.Level != failing {
+		if got := newCheck(c, targets).State; got.Level != health.Failing {
 			t.Errorf("got %+v", got)
 		}
 	}
@@ -109,7 +111,7 @@ func TestTheBarOfTheFirstWeekIsGreenOnlyWhereItWasMeasured(t *testing.T) {
 			history += fmt.Sprintf("transitions {time %s %s} ", ago(time.Duration(80-10*i)*time.Minute), state)
 		}
 		s := &view{snapshot: &snapshot{Time: time.Now(), Stale: errors.New("unreachable"), Contact: time.Now().Add(-10 * time.Minute)}}
-		s.Axis = s.longAxis(s.Time.Add(-89*time.Minute), true)
+		s.Axis = chart.NewWideAxis(s.Time, s.Time.Add(-89*time.Minute), true)
 		var got []string
 		target := parse[musterv1.CheckTarget]("history {%s}", history)
 		for _, m := range slices.Compact(s.Bar(&publicCheck{targets: []*musterv1.CheckTarget{target}}).Marks[:s.Axis.N]) {

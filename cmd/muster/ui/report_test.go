@@ -96,7 +96,7 @@ func TestVisitorsCauseFewReadsOfReports(t *testing.T) {
 		visitors.Wait()
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if calls := f.calls["ListCheckReports"]; calls == 0 || calls > 1+int(time.Since(began)/reportInterval) {
+		if calls := f.calls["ListCheckReports"]; calls == 0 || calls > 1+int(2*time.Since(began).Seconds()) {
 			t.Errorf("%d calls in %v", calls, time.Since(began))
 		}
 	})

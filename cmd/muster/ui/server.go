@@ -1,13 +1,17 @@
 // Package ui implements "muster ui": a page about a cluster, and a public status page. It is a client of the gRPC API.
 //
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
-// (snapshot.go, state.go). A request renders a part of the latest snapshot (views.go, marks.go and the templates in assets). The view
-// of one object adds shared details (details.go, history.go). The public page has its own rows (public.go).
+// (snapshot.go). A request renders a part of the latest snapshot (views.go and the templates in assets). The view of one object adds
+// shared details (details.go, history.go). The public page has its own rows (public.go).
 // An open page reloads its own HTML twice a second, and merges the changes into the document.
 //
-// A visitor with a named token can also act (signin.go, sessions.go). Each action is a POST to the URL of its view, and calls the API
-// with that token, never with the mirror's certificate (forms.go, oncall.go, addcheck.go, incidents.go). subjects.go finds the alerts
-// and silences that belong to a problem.
+// A visitor with a named token can also act (signin.go). Each action is a POST to the URL of its view, and calls the API with that
+// token, never with the mirror's certificate (forms.go). subjects.go finds the alerts and silences that belong to a problem.
+//
+// The packages below this one know nothing of the mirror, the snapshots or the templates:
+//   - health decides the status of each object, and phrase has shared wording.
+//   - chart, places and monthly prepare the pictures, the grid of places, and the report of a month for the templates.
+//   - session verifies named tokens, action carries out the forms, and gateway serves JSON over HTTP.
 //
 // This file serves HTTP, and access.go decides who gets a response. docs/page.md describes the page for users.
 package ui
@@ -38,6 +42,8 @@ import (
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/ui/gateway"
+	"github.com/musterhq/muster/cmd/muster/ui/monthly"
+	"github.com/musterhq/muster/cmd/muster/ui/session"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/wake"
@@ -84,12 +90,12 @@ type Server struct {
 	listener net.Listener
 	mirror   *mirror
 	// visitors is a client without a certificate. Its calls have only the rights of the token that client.WithToken adds.
-	// It is nil on the public page.
+	// It is nil on the public page, and so is sessions.
 	visitors  *client.Client
-	sessions  *sessions
+	sessions  *session.Cache
 	origins   *http.CrossOriginProtection
 	details   detailCache
-	reports   *reportReader
+	reports   *monthly.Reader
 	templates *template.Template
 	assets    map[string]*response
 }
@@ -113,25 +119,27 @@ func New(cfg Config, listener net.Listener, cluster clientconfig.Context, log *s
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
 	}
 	cfg.Site = cmp.Or(cfg.Site, cluster.Name)
-	s := newServer(cfg, listener, c, log)
 	if cfg.Public {
-		return s, nil
+		return newServer(cfg, listener, c, nil, log), nil
 	}
-	s.visitors, err = c.WithoutCertificate()
+	visitors, err := c.WithoutCertificate()
 	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("context %q: %w", cluster.Name, err)
 	}
-	return s, nil
+	return newServer(cfg, listener, c, visitors, log), nil
 }
 
-func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Logger) *Server {
+func newServer(cfg Config, listener net.Listener, c, visitors *client.Client, log *slog.Logger) *Server {
 	s := &Server{cfg: cfg, log: log, listener: listener, templates: parseTemplates(), assets: assets()}
 	s.assets["logo"] = cfg.logo
-	s.sessions = newSessions()
+	if !cfg.Public {
+		s.visitors = visitors
+		s.sessions = session.NewCache(visitors.Credentials)
+	}
 	s.origins = newOriginCheck(cfg.ExternalURL)
 	s.mirror = newMirror(c, &s.cfg, log)
-	s.reports = newReportReader(c.Checks)
+	s.reports = monthly.NewReader(c.Checks)
 	s.details.client = c
 	s.details.views = map[string]*cachedView{}
 	return s
@@ -140,7 +148,7 @@ func newServer(cfg Config, listener net.Listener, c *client.Client, log *slog.Lo
 // Run serves until ctx ends. It returns an error only if the port fails.
 func (s *Server) Run(ctx context.Context) error {
 	defer s.mirror.client.Close()
-	if s.visitors != nil {
+	if !s.cfg.Public {
 		defer s.visitors.Close()
 	}
 	var mirroring sync.WaitGroup
@@ -150,7 +158,9 @@ func (s *Server) Run(ctx context.Context) error {
 	defer cancel()
 	s.details.work = ctx
 	mirroring.Go(func() { s.mirror.run(ctx) })
-	mirroring.Go(func() { s.sessions.recheck(ctx, s.visitors) })
+	if !s.cfg.Public {
+		mirroring.Go(func() { s.sessions.Recheck(ctx) })
+	}
 	// The server speaks only HTTP/1, so the limit of connections also limits the requests.
 	server := &http.Server{
 		Handler: s.withAPI(gzhttp.GzipHandler(s)), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
@@ -248,7 +258,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.NotFound(w, r)
 	case v.Form != nil:
 		h.Set("Content-Type", resp.contentType)
-		w.WriteHeader(v.Form.status)
+		w.WriteHeader(v.Form.Status)
 		_, _ = io.WriteString(w, resp.body) // fails only if the client has gone
 	case has == resp.etag:
 		h.Set("ETag", resp.etag)

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/musterhq/muster/cmd/muster/ui/phrase"
+	"github.com/musterhq/muster/cmd/muster/ui/session"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 )
@@ -62,7 +64,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 	token := s.namedToken(r)
 	user, err := s.userOf(r, token)
 	// With the shared token, the page stays open. Without this, each of its polls would ask the coordinator about the wrong token again.
-	if hasSharedToken && token != "" && isWrongToken(err) {
+	if hasSharedToken && token != "" && session.IsWrongToken(err) {
 		s.setCookie(w, r, s.userCookie(), "")
 	}
 	page := signInPage{}
@@ -75,7 +77,7 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v v
 		return visit{Visitor: newVisitor(user)}, false
 	case hasSharedToken && !isPost:
 		return visit{Visitor: visitor{CanSignIn: s.acceptsTokens()}}, false
-	case !isWrongToken(err):
+	case !session.IsWrongToken(err):
 		page.Unverified = err
 	case isPost:
 		page.Note = "Nothing was done, because you are not signed in."
@@ -107,16 +109,16 @@ func (s *Server) namedToken(r *http.Request) string {
 // userOf returns the user of a named token. It asks the coordinator only about a token that is not remembered.
 func (s *Server) userOf(r *http.Request, token string) (*musterv1.GetCallerResponse, error) {
 	if !identity.IsAPIToken(token) {
-		return nil, errNotAToken
+		return nil, session.ErrNotAToken
 	}
-	if user := s.sessions.user(token); user != nil {
+	if user := s.sessions.User(token); user != nil {
 		return user, nil
 	}
 	// An open page sends two requests a second. None of them should wait for a coordinator that is known to be down.
 	if now := s.mirror.current.Load(); now.Unreachable {
 		return nil, now.Stale
 	}
-	return s.sessions.verify(r.Context(), s.visitors, token)
+	return s.sessions.Verify(r.Context(), token)
 }
 
 // signIn verifies the submitted token, and stores it in a cookie. The form is sent to the URL that the visitor has asked for, so no
@@ -135,12 +137,12 @@ func (s *Server) signIn(w http.ResponseWriter, r *http.Request, path string) {
 	case err == nil:
 		s.setCookie(w, r, s.userCookie(), token)
 		redirect(w, sameView(r, path))
-	case errors.Is(err, errNotAToken):
+	case errors.Is(err, session.ErrNotAToken):
 		s.askForToken(w, path, signInPage{Error: "This is not a token for the API. Paste all that the command below prints."})
-	case isWrongToken(err):
-		s.askForToken(w, path, signInPage{Error: "The cluster does not accept this token: " + message(err) + "."})
+	case session.IsWrongToken(err):
+		s.askForToken(w, path, signInPage{Error: "The cluster does not accept this token: " + phrase.Cause(err) + "."})
 	default:
-		s.askForToken(w, path, signInPage{Error: "The coordinator can't verify the token now: " + message(err) + ". Try again."})
+		s.askForToken(w, path, signInPage{Error: "The coordinator can't verify the token now: " + phrase.Cause(err) + ". Try again."})
 	}
 }
 

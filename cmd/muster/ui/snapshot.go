@@ -13,6 +13,8 @@ import (
 
 	lru "github.com/hashicorp/golang-lru/v2"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/places"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind"
@@ -34,7 +36,7 @@ const (
 // details. It is never modified. In its lists, the objects with problems come first.
 type snapshot struct {
 	Time     time.Time
-	Headline state // only Level and Word are set
+	Headline health.State // only Level and Word are set
 	// Stale is the error because of which the data may be out of date, or nil. Contact is
 	// the last time at which all data was up to date, or zero.
 	Stale       error
@@ -65,7 +67,7 @@ type snapshot struct {
 	nodes     map[string]*node
 	pods      map[string]*pod
 	jobs      map[string]*musterv1.Job
-	latencies map[voteID]latencies
+	latencies places.Latencies
 	// unexplained has the pods for which the mirror requests a diagnosis. It has one pod for each
 	// line about pods in Problems, and at most maxExplained pods.
 	unexplained []*pod
@@ -74,7 +76,7 @@ type snapshot struct {
 
 // row has what all kinds of rows have in common.
 type row struct {
-	State state
+	State health.State
 	// Title is a check's display name, or else the object's name. It has the namespace as a prefix, unless that is
 	// "default".
 	Title string
@@ -83,13 +85,13 @@ type row struct {
 	order string
 }
 
-func newRow(meta *musterv1.ObjectMeta, s state) row {
+func newRow(meta *musterv1.ObjectMeta, s health.State) row {
 	return row{State: s, Title: title(meta.GetNamespace(), meta.GetName()), meta: meta}
 }
 
 // checkRow returns a row about a check. meta may be nil, because the watch of targets can be ahead of the watch of
 // checks.
-func checkRow(namespace, name string, meta *musterv1.ObjectMeta, s state) row {
+func checkRow(namespace, name string, meta *musterv1.ObjectMeta, s health.State) row {
 	text := cmp.Or(strings.TrimSpace(meta.GetAnnotations()[spec.AnnotationDisplayName]), title(namespace, name))
 	return row{State: s, Title: text, meta: meta, order: strings.ToLower(text) + " "}
 }
@@ -123,7 +125,7 @@ type (
 
 // problem is one line of the overview. Objects that have the same owner and the same status share one line.
 type problem struct {
-	State state
+	State health.State
 	// Kind and Title name the first object, and URL is set if that is a target.
 	Kind, Title, URL string
 	// Of names the owner of the objects on this line, such as "check shop". Count is the number of these objects.
@@ -138,7 +140,7 @@ type problem struct {
 }
 
 type count struct {
-	State state
+	State health.State
 	N     int
 }
 
@@ -152,9 +154,12 @@ func link(view string, query ...string) string {
 	return strings.TrimSuffix("./"+view+"?"+values.Encode(), "?")
 }
 
-func (t *target) Link() string {
-	return link("target", "namespace", t.GetNamespace(), "name", t.GetCheck(), "target", t.GetTarget(), "node", t.GetNode())
+// targetLink returns the URL of a target's view. With eachNode and an empty node, that view lists the targets of all nodes.
+func targetLink(t *musterv1.CheckTarget, node string) string {
+	return link("target", "namespace", t.GetNamespace(), "name", t.GetCheck(), "target", t.GetTarget(), "node", node)
 }
+
+func (t *target) Link() string { return targetLink(t.CheckTarget, t.GetNode()) }
 
 // Name returns the target's URL, and its node if the check has eachNode.
 func (t *target) Name() string { return display.Target(t) }
@@ -227,7 +232,7 @@ func rows[M any, R hasRow](objects map[string]M, convert func(M) R) (map[string]
 	}
 	slices.SortFunc(list, func(x, y R) int {
 		a, b := x.base(), y.base()
-		if order := max(b.State.Level, neutral) - max(a.State.Level, neutral); order != 0 {
+		if order := max(b.State.Level, health.Neutral) - max(a.State.Level, health.Neutral); order != 0 {
 			return int(order)
 		}
 		return strings.Compare(a.order, b.order)
@@ -254,17 +259,17 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 	}
 	s.targets, s.Targets = rows(c.targets, func(t *musterv1.CheckTarget) *target {
 		check := c.checks[key(t.GetNamespace(), t.GetCheck(), "")]
-		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), targetState(t))
+		r := checkRow(t.GetNamespace(), t.GetCheck(), check.GetMeta(), health.OfTarget(t))
 		// Put the namespace in front of the title, even if the title is a custom display name. The title may
 		// already begin with the namespace, so remove that prefix first.
 		r.Title = title(t.GetNamespace(), strings.TrimPrefix(r.Title, t.GetNamespace()+"/"))
 		return &target{t, r, check.GetSpec()}
 	})
 	s.nodes, s.Nodes = rows(c.nodes, func(n *musterv1.Node) *node {
-		return &node{Node: n, row: newRow(n.GetMeta(), nodeState(n)), Usage: c.usages[n.GetMeta().GetName()]}
+		return &node{Node: n, row: newRow(n.GetMeta(), health.OfNode(n)), Usage: c.usages[n.GetMeta().GetName()]}
 	})
 	s.pods, s.Pods = rows(c.pods, func(p *musterv1.Pod) *pod {
-		state := podState(p, now)
+		state := health.OfPod(p, now)
 		if d := c.diagnoses[p.GetMeta().GetUid()]; d.word == state.Word && d.summary != "" {
 			state.Reason = d.summary
 		}
@@ -309,6 +314,20 @@ func (s *snapshot) addVotes() {
 	}
 }
 
+// newGrid arranges a sorted list of targets by place. The other parameters are those of places.NewGrid.
+func (s *snapshot) newGrid(targets []*target, by, zone string) *places.Grid {
+	c := places.Cluster{Targets: make([]places.Target, len(targets)), Lost: map[string]places.LostNode{}, Latencies: s.latencies}
+	for i, t := range targets {
+		c.Targets[i] = places.Target{CheckTarget: t.CheckTarget, Title: t.Title, State: t.State, HasSiblings: len(t.Spec.GetTargets()) > 1}
+	}
+	for _, n := range problemsOf(s.Nodes) {
+		if n.State.Level == health.Failing {
+			c.Lost[n.Title] = places.LostNode{Zone: n.Zone(), State: n.State}
+		}
+	}
+	return places.NewGrid(c, by, zone)
+}
+
 func counts[R hasRow](list []R) (all []count) {
 	for _, r := range list {
 		s := r.base().State
@@ -324,13 +343,13 @@ func counts[R hasRow](list []R) (all []count) {
 
 // addProblems builds the overview's list and its headline. Causes come before their effects: the cluster, nodes, targets and pods.
 func (s *snapshot) addProblems(c *copied) {
-	var h headline
+	var h health.Headline
 	groups := map[string]*problem{}
 	add := func(total int, p problem) (first bool) {
 		if !p.State.IsProblem() {
 			return false
 		}
-		h.add(p.Kind, total, p.State)
+		h.Add(p.Kind, total, p.State)
 		group := key(p.Kind, p.State.Word, p.Of)
 		first = p.Of == "" || groups[group] == nil
 		if first {
@@ -342,10 +361,11 @@ func (s *snapshot) addProblems(c *copied) {
 	}
 	if why := c.status.GetFrozenReason(); why != "" {
 		reason := why + `. If the nodes are really down, run "muster resume".`
-		add(0, problem{Title: "Failover", State: state{Level: failing, Word: "Frozen", Reason: reason, claim: "failover is frozen"}})
+		frozen := health.State{Level: health.Failing, Word: "Frozen", Reason: reason, Claim: "failover is frozen"}
+		add(0, problem{Title: "Failover", State: frozen})
 	}
 	if c.status != nil && !c.status.GetWritable() {
-		add(0, problem{Title: "Store", State: state{Level: failing, Word: "Read-only", claim: "the store is read-only"}})
+		add(0, problem{Title: "Store", State: health.State{Level: health.Failing, Word: "Read-only", Claim: "the store is read-only"}})
 	}
 	for i, w := range c.status.GetWarnings() {
 		reason := kind.DetailOfWarning(c.status.GetWarningDetails(), i).GetReason()
@@ -358,11 +378,11 @@ func (s *snapshot) addProblems(c *copied) {
 		if reason == musterv1.WarningReason_WARNING_REASON_RECEIVER_FAILS {
 			claim = "alerts do not reach a receiver"
 		}
-		add(0, problem{Title: "Cluster", State: state{Level: warning, Word: "Warning", Reason: w, claim: claim}})
+		add(0, problem{Title: "Cluster", State: health.State{Level: health.Warning, Word: "Warning", Reason: w, Claim: claim}})
 	}
 	for _, co := range c.coordinators.GetCoordinators() {
-		state := coordinatorState(co)
-		if state.Level == failing {
+		state := health.OfCoordinator(co)
+		if state.Level == health.Failing {
 			state.Reason += ". The quorum is " + display.Quorum(c.coordinators.GetFailuresTolerated())
 		}
 		line := problem{Kind: "coordinator", Title: co.GetName(), State: state, Link: link("nodes"), object: co}
@@ -371,8 +391,8 @@ func (s *snapshot) addProblems(c *copied) {
 	for _, n := range s.Nodes {
 		// Count this node in the headline, but give it no line. The cluster's warnings already have one line for all
 		// nodes that are blocked for the same reason.
-		if n.State.claim == claimBlocked {
-			h.add("node", len(s.Nodes), n.State)
+		if n.State.Claim == health.ClaimBlocked {
+			h.Add("node", len(s.Nodes), n.State)
 			continue
 		}
 		add(len(s.Nodes), problem{Kind: "node", Title: n.Title, State: n.State, Link: n.Link(), object: n})
@@ -399,18 +419,20 @@ func (s *snapshot) addProblems(c *copied) {
 	for _, k := range slices.Sorted(maps.Keys(c.deployments)) {
 		d := c.deployments[k]
 		name := title(d.GetMeta().GetNamespace(), d.GetMeta().GetName())
-		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: deploymentState(d), Link: link("pods", "q", name), object: d})
+		add(len(c.deployments), problem{Kind: "deployment", Title: name, State: health.OfDeployment(d), Link: link("pods", "q", name), object: d})
 	}
-	for _, j := range failedJobs(c.jobs) {
+	for _, j := range health.FailedJobs(c.jobs) {
 		name := title(j.GetMeta().GetNamespace(), j.GetMeta().GetName())
 		end := kind.JobCondition(j, spec.JobFailed)
-		failed := state{Level: failing, Word: "Failed", Reason: end.GetMessage(), Since: end.GetTransitionTime(), claim: "has failed"}
+		failed := health.State{
+			Level: health.Failing, Word: "Failed", Reason: end.GetMessage(), Since: end.GetTransitionTime(), Claim: "has failed",
+		}
 		add(len(c.jobs), problem{Kind: "job", Title: name, State: failed, Link: link("pods", "q", name), object: j})
 	}
 	slices.SortStableFunc(s.Problems, func(a, b *problem) int { return int(b.State.Level - a.State.Level) })
-	s.Headline = h.sentence("Nothing is wrong")
+	s.Headline = h.Sentence("Nothing is wrong")
 	if len(s.Problems)+len(s.Targets)+len(s.Pods) == 0 {
-		s.Headline = state{Level: neutral, Word: "There are no checks or pods yet"}
+		s.Headline = health.State{Level: health.Neutral, Word: "There are no checks or pods yet"}
 	}
 }
 
@@ -422,50 +444,16 @@ func problemsOf[R hasRow](list []R) []R {
 	return list
 }
 
-// headline counts problems, and puts them into one sentence.
-type headline []clause
-
-type clause struct {
-	level level
-	// noun is the kind of the objects, such as "node". claim describes their problem, such as "is
-	// lost". If noun is empty, claim is the whole text of the clause.
-	noun, claim string
-	n, total    int
-}
-
-func (h *headline) add(noun string, total int, s state) {
-	if s.Level < paused {
-		return
-	}
-	i := slices.IndexFunc(*h, func(c clause) bool { return c.noun == noun && c.claim == s.claim })
-	if i < 0 {
-		i = len(*h)
-		*h = append(*h, clause{level: s.Level, noun: noun, claim: s.claim, total: total})
-	}
-	(*h)[i].n++
-}
-
-// sentence returns a text such as "2 of 140 targets are down; 1 of 3 nodes is lost". If something fails, it leaves out the warnings.
-func (h headline) sentence(otherwise string) (s state) {
-	var clauses []string
-	slices.SortStableFunc(h, func(a, b clause) int { return int(b.level - a.level) })
-	for _, c := range h {
-		s.Level = max(s.Level, c.level)
-		if s.Level == failing && c.level != failing {
-			break
+// firstAdded returns the time at which the oldest of the targets was added, or zero if no target has a history.
+func firstAdded(targets map[string]*musterv1.CheckTarget) (oldest time.Time) {
+	for _, t := range targets {
+		created := t.GetHistory().GetCreateTime()
+		if created == nil {
+			continue
 		}
-		switch plural := strings.NewReplacer("is ", "are ", "has ", "have ").Replace(c.claim); {
-		case c.noun == "":
-			clauses = append(clauses, c.claim)
-		case c.total == 1:
-			clauses = append(clauses, fmt.Sprintf("1 %s %s", c.noun, c.claim))
-		case c.n == 1:
-			clauses = append(clauses, fmt.Sprintf("1 of %d %ss %s", c.total, c.noun, c.claim))
-		default:
-			clauses = append(clauses, fmt.Sprintf("%d of %d %ss %s", c.n, c.total, c.noun, plural))
+		if oldest.IsZero() || created.AsTime().Before(oldest) {
+			oldest = created.AsTime()
 		}
 	}
-	text := cmp.Or(strings.Join(clauses, "; "), otherwise)
-	s.Word = strings.ToUpper(text[:1]) + text[1:]
-	return s
+	return oldest
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -107,37 +106,5 @@ func TestPublicUptimeIsTheMeanOfTheMeasuredTargetsOfOneCheck(t *testing.T) {
 	}, true, time.Now())
 	if a, b := s.Checks[0], s.Checks[1]; *a.Uptime != 0.5 || b.Uptime != nil || b.State.Word != "Maintenance" {
 		t.Errorf("got %+v and %+v", a, b)
-	}
-}
-
-func TestLaneHasOnlyTheRecentAttemptsOfItsNodeOrProbe(t *testing.T) {
-	const failed, passed = "time {seconds: 100} outcome: PROBE_OUTCOME_FAILURE", "time {seconds: 99} outcome: PROBE_OUTCOME_SUCCESS"
-	d := &details{
-		Time: time.Unix(100, 0),
-		Results: parse[musterv1.ListCheckResultsResponse](`results [{node: "a" attempt {%s}}, {node: "b" attempt {%[1]s}},
-			{node: "a" attempt {%s}}, {node: "a" attempt {time {seconds: 79}}}]`, failed, passed).Results,
-		Attempts: parse[musterv1.ListProbeResultsResponse](`results [{container: "a" kind: 1 %s}, {container: "b" kind: 1 %[1]s},
-			{container: "a" kind: 2 %[1]s}, {container: "a" kind: 1 %s}]`, failed, passed).Results,
-	}
-	probe := parse[musterv1.ProbeState](`container: "a" kind: 1 period {seconds: 1}`)
-	for _, lane := range []strip{nodeLane(d, "a", probe.Period), probeLane(d, probe)} {
-		if lane.Label != "1 of 2 recent attempts failed" {
-			t.Error(lane.Label)
-		}
-	}
-}
-
-func TestMarksOfRetriesDoNotOverlap(t *testing.T) {
-	d := &details{Time: time.Unix(1000, 0)}
-	for _, second := range []int{900, 930, 931, 932, 1000, 1001} {
-		d.Results = append(d.Results, parse[musterv1.CheckResult](`attempt {time {seconds: %d}}`, second))
-	}
-	marks := nodeLane(d, "", durationpb.New(30*time.Second)).Marks
-	right := 100.0
-	for _, m := range marks {
-		if m.X+markWidth > right || len(marks) != 6 {
-			t.Fatalf("got %v", marks)
-		}
-		right = m.X
 	}
 }

@@ -9,18 +9,16 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/musterhq/muster/cmd/muster/ui/action"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/model/wire"
 )
 
-const (
-	// maxAcknowledged limits the alerts that one tap acknowledges. The button stays if there are more.
-	maxAcknowledged = 50
-	// maxBeside limits the silences that are shown under one problem, and the alerts that are shown at the top of a view.
-	maxBeside = 3
-)
+// maxBeside limits the silences that are shown under one problem, and the alerts that are shown at the top of a view.
+const maxBeside = 3
 
 // subject is the thing that the buttons under a problem act on: a check or one of its targets, a node, a workload or an alert.
 type subject struct {
@@ -229,7 +227,7 @@ func (a *actions) addAlertsAndSilences(all alertList) {
 			a.Silences = append(a.Silences, quiet)
 		}
 	}
-	a.Unacknowledged = first(firing, maxAcknowledged)
+	a.Unacknowledged = first(firing, action.MaxAcknowledged)
 	a.Silences = first(a.Silences, maxBeside)
 }
 
@@ -240,12 +238,7 @@ func (v *view) newFormID(text string) string {
 		v.formIDs = map[string]int{}
 	}
 	v.formIDs[text]++
-	return "act-" + shortHash(fmt.Sprint(text, " ", v.formIDs[text]))
-}
-
-func shortHash(text string) string {
-	sum := sha256.Sum256([]byte(text))
-	return fmt.Sprintf("%x", sum[:6])
+	return fmt.Sprintf("act-%.6x", sha256.Sum256(fmt.Append(nil, text, " ", v.formIDs[text])))
 }
 
 // Landed returns the firing alerts whose messages link to this view, unless the view has other actions for them.
@@ -284,4 +277,27 @@ func (v *view) isPageOf(a *musterv1.Alert) bool {
 		}
 	}
 	return true
+}
+
+// silenceRow is the data of the template "silence".
+type silenceRow struct {
+	*musterv1.Silence
+	CanEnd bool
+}
+
+// Silence returns the data for one silence.
+func (v *view) Silence(quiet *musterv1.Silence) silenceRow {
+	return silenceRow{quiet, v.Visitor.CanAct}
+}
+
+// Covers describes the alerts that a silence matches.
+func (r silenceRow) Covers() string {
+	if taken := r.GetSpec().GetAcknowledgement(); taken != nil {
+		return taken.GetTitle()
+	}
+	var texts []string
+	for _, m := range r.GetSpec().GetMatchers() {
+		texts = append(texts, m.GetName()+wire.Text(m.GetMatchType())+m.GetValue())
+	}
+	return strings.Join(texts, ", ")
 }

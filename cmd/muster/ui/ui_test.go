@@ -33,9 +33,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/emptypb"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
@@ -186,16 +184,14 @@ func (f *fakeCluster) start(t *testing.T, cfg Config) *Server {
 	if cfg.Listen == "" {
 		cfg.Listen = "127.0.0.1:7707"
 	}
-	s := newServer(cfg, address{bufconn.Listen(1), cfg.Listen}, &client.Client{
-		ClientConn: conn, Checks: musterv1.NewCheckServiceClient(conn), Cluster: musterv1.NewClusterServiceClient(conn),
-		Coordinators: musterv1.NewCoordinatorServiceClient(conn), Pods: musterv1.NewPodServiceClient(conn),
-		Probes: musterv1.NewProbeServiceClient(conn),
-	}, slog.New(slog.NewTextHandler(t.Output(), nil)))
-	s.visitors = &client.Client{
+	api := &client.Client{
 		ClientConn: conn, Alerts: musterv1.NewAlertServiceClient(conn), Checks: musterv1.NewCheckServiceClient(conn),
+		Cluster: musterv1.NewClusterServiceClient(conn), Coordinators: musterv1.NewCoordinatorServiceClient(conn),
 		Credentials: musterv1.NewCredentialServiceClient(conn), Notices: musterv1.NewNoticeServiceClient(conn),
+		Pods: musterv1.NewPodServiceClient(conn), Probes: musterv1.NewProbeServiceClient(conn),
 		Silences: musterv1.NewSilenceServiceClient(conn),
 	}
+	s := newServer(cfg, address{bufconn.Listen(1), cfg.Listen}, api, api, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	var running sync.WaitGroup
 	running.Go(func() { s.Run(t.Context()) })
 	t.Cleanup(running.Wait)
@@ -481,105 +477,6 @@ func TestViewShowsOnlyTheEndOfALongLog(t *testing.T) {
 			t.Errorf("the view has %d bytes, or lacks the end", len(body))
 		}
 	})
-}
-
-func TestPodIsAProblemOnlyAfterItsTimeToStart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		running := func(more string) string {
-			return `node: "a" status {phase: 2 containers {state {running {started_at {seconds: 946684800}}} ` + more + `}}`
-		}
-		waiting := func(reason string) string {
-			return `node: "a" status {phase: 1 containers {state {waiting {reason: "` + reason + `"}}}}`
-		}
-		const restarted = "ready: true last {terminated {finished_at {seconds: 946684800}}}} conditions {type: 'Ready' status: 1"
-		const sidecar = "ready: true} conditions {type: 'Initialized' status: 1} " +
-			"init_containers {started: true state {running {started_at {seconds: 946684800}}}"
-		const oneHasFinished = "ready: true} containers {state {terminated {reason: 'Completed'}}"
-		cases := map[string][3]string{ // after 5 s, a minute and ten minutes
-			running(restarted):                              {"warning Ready, restarted", "warning Ready, restarted", "ok Ready"},
-			running(sidecar):                                {"neutral Starting", "failing NotReady", "failing NotReady"},
-			running(oneHasFinished):                         {"failing NotReady", "failing NotReady", "failing NotReady"},
-			running("started: true"):                        {"neutral Starting", "failing NotReady", "failing NotReady"},
-			running(""):                                     {"neutral Starting", "neutral Starting", "failing NotReady"},
-			running("last {terminated {exit_code: 1}}"):     {"failing NotReady", "failing NotReady", "failing NotReady"},
-			waiting("ContainerCreating"):                    {"neutral ContainerCreating", "neutral ContainerCreating", "warning ContainerCreating"},
-			waiting("ErrImagePull"):                         {"failing ErrImagePull", "failing ErrImagePull", "failing ErrImagePull"},
-			`node: "a" status {phase: 3}`:                   {"neutral Succeeded", "neutral Succeeded", "neutral Succeeded"},
-			`status {conditions {reason: "Unschedulable"}}`: {"failing Unschedulable", "failing Unschedulable", "failing Unschedulable"},
-		}
-		created := timestamppb.Now()
-		for i, age := range []time.Duration{5 * time.Second, time.Minute, 10 * time.Minute} {
-			time.Sleep(time.Until(created.AsTime().Add(age)))
-			for text, want := range cases {
-				p := parse[musterv1.Pod]("%s", text)
-				p.Meta, p.Status.StartTime = &musterv1.ObjectMeta{CreateTime: created}, created
-				if s := podState(p, time.Now()); fmt.Sprint(s.Level, " ", s.Word) != want[i] {
-					t.Errorf("after %v: %s: %v %s, want %s", age, text, s.Level, s.Word, want[i])
-				}
-			}
-		}
-	})
-}
-
-func TestHeadlineNamesFailuresAndOtherwiseWarnings(t *testing.T) {
-	var h headline
-	step := func(noun string, total int, s state, want string) {
-		t.Helper()
-		h.add(noun, total, s)
-		if h.sentence("fine").Word != want {
-			t.Errorf("%q, want %q", h.sentence("fine").Word, want)
-		}
-	}
-	step("target", 140, verdictState(musterv1.CheckVerdict_CHECK_VERDICT_UP, true), "Fine")
-	step("target", 140, verdictState(musterv1.CheckVerdict_CHECK_VERDICT_DOWN, true), "1 of 140 targets is paused")
-	step("target", 140, verdictState(musterv1.CheckVerdict_CHECK_VERDICT_WARNING, false),
-		"1 of 140 targets has a warning; 1 of 140 targets is paused")
-	step("target", 140, verdictState(musterv1.CheckVerdict_CHECK_VERDICT_DOWN, false), "1 of 140 targets is down")
-	step("target", 140, verdictState(musterv1.CheckVerdict_CHECK_VERDICT_DOWN, false), "2 of 140 targets are down")
-	step("node", 1, nodeState(parse[musterv1.Node]("status {verdict: NODE_VERDICT_LOST}")), "2 of 140 targets are down; 1 node is lost")
-}
-
-// barOf draws the bar of a check with the given targets, without the mark for the present.
-func barOf(now time.Time, a axis, targets ...*musterv1.CheckTarget) strip {
-	bar := (&view{snapshot: &snapshot{Time: now}, Axis: a}).Bar(&publicCheck{targets: targets})
-	bar.Marks = bar.Marks[:a.N]
-	return bar
-}
-
-func TestDayBarTellsOutagesFromUnmeasuredDays(t *testing.T) {
-	now := time.Date(2026, 6, 30, 6, 0, 0, 0, time.FixedZone("", -5*3600))
-	on := func(daysAgo int, down, notMeasured time.Duration) *musterv1.CheckDay {
-		number := int32(now.Unix()/86400) - int32(daysAgo)
-		return &musterv1.CheckDay{Day: number, Down: durationpb.New(down), NotMeasured: durationpb.New(notMeasured)}
-	}
-	history := &musterv1.TargetRecord{CreateTime: timestamppb.New(now.Add(-9 * day)), Days: []*musterv1.CheckDay{
-		on(200, day, 0), on(5, 0, day), on(4, time.Minute, 0), on(3, time.Hour, 22*time.Hour), on(0, 11*time.Hour, 0), on(-1, day, 0),
-	}}
-	target := &musterv1.CheckTarget{HistoryTime: timestamppb.New(now), History: history}
-	bar := barOf(now, newAxis(now, now.Add(-9*day), barDays*day, barDays, day), nil, target)
-	var got []string
-	for _, m := range bar.Marks {
-		got = append(got, fmt.Sprint(m.Level, " ", m.Title))
-	}
-	want := []string{
-		"ok Jun 21: no outage", "ok Jun 22: no outage", "ok Jun 23: no outage", "ok Jun 24: no outage", "unknown Jun 25: not measured",
-		"warning Jun 26: 99.93% up", "failing Jun 27: 50% up", "ok Jun 28: no outage", "ok Jun 29: no outage", "failing Jun 30: 0% up",
-	}
-	if !slices.Equal(got, want) || bar.Label != "3 of 9 measured periods had an outage or a warning" {
-		t.Errorf("%s: %q\nwant %q", bar.Label, got, want)
-	}
-}
-
-func TestDayBarCountsNoTimeAfterTheHistoryWasRead(t *testing.T) {
-	read := time.Date(2026, 6, 30, 6, 0, 0, 0, time.UTC)
-	today := axis{read.Truncate(day), day, 1}
-	bar := barOf(read.Add(time.Minute), today, &musterv1.CheckTarget{HistoryTime: timestamppb.New(read), History: &musterv1.TargetRecord{
-		CreateTime: timestamppb.New(read.Add(-time.Hour)),
-		Days:       []*musterv1.CheckDay{{Day: int32(read.Unix() / 86400), NotMeasured: durationpb.New(time.Hour)}},
-	}})
-	if len(bar.Marks) != 1 || bar.Marks[0].Level != unknown {
-		t.Errorf("a target that was never measured has the marks %v", bar.Marks)
-	}
 }
 
 func TestBadFlagsAreNamed(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"embed"
-	"errors"
 	"fmt"
 	"html/template"
 	"maps"
@@ -14,19 +13,18 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/ui/chart"
+	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/phrase"
+	"github.com/musterhq/muster/cmd/muster/ui/places"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
-	"github.com/musterhq/muster/internal/reason"
 	"github.com/musterhq/muster/internal/web"
 	"github.com/musterhq/muster/internal/web/uplot"
 )
@@ -39,6 +37,9 @@ const (
 	pageSquares, nodeSquares = 400, 120
 	// maxFilter limits the text of a filter, in bytes. The rest is ignored.
 	maxFilter = 256
+	// overviewRows limits the rows of the grid on the overview.
+	overviewRows = 6
+	day          = spec.Day
 )
 
 // files has the templates, the script, and an unmodified copy of Idiomorph 0.8.0 from npm
@@ -61,7 +62,7 @@ func assets() map[string]*response {
 	}
 	all[signInStyle] = all["page.css"]
 	all["report.css"] = newResponse("text/css", file("report.css"))
-	for l := range failing + 1 {
+	for l := range health.Failing + 1 {
 		all[l.String()+".svg"] = newResponse("image/svg+xml", file(l.String()+".svg"))
 	}
 	return all
@@ -70,21 +71,19 @@ func assets() map[string]*response {
 // parseTemplates returns the templates. Each view is the template of its name.
 func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"voteState": voteState, "probeState": probeState, "coordinatorState": coordinatorState, "verdictState": verdictState,
-		"runBar": runBar, "history": newHistory, "quote": quoteOf,
-		"nodeLane": nodeLane, "probeLane": probeLane, "laneStart": laneStart, "stack": stack,
-		"pathPicture": newPathPicture, "pathText": display.PathText,
-		"attemptScale": func(votes []*musterv1.NodeVote) time.Duration {
-			return longest(votes, func(v *musterv1.NodeVote) *durationpb.Duration { return v.GetCause().GetDuration() })
-		},
-		"failoverScale": func(list []*musterv1.Failover) time.Duration { return longest(list, display.FailoverDuration) },
+		"voteState": health.OfVote, "probeState": health.OfProbe, "coordinatorState": health.OfCoordinator, "verdictState": health.OfVerdict,
+		"runBar": chart.RunBar, "history": newHistory, "quote": phrase.QuoteOf,
+		"nodeLane": chart.NodeLane, "probeLane": chart.ProbeLane, "laneStart": chart.LaneStart, "stack": chart.Stack,
+		"pathPicture": chart.NewPaths, "pathText": display.PathText,
+		"attemptScale": chart.AttemptScale, "failoverScale": chart.FailoverScale,
 
 		"checkPhases": display.CheckPhases, "failoverPhases": display.FailoverPhases, "failoverTotal": display.FailoverTotal,
 		"latency": display.Latency, "uptime": display.Uptime, "uptimeOf": display.UptimeOf, "failing": display.Failing,
 		"summary": display.TargetSummary, "notes": display.TargetNotes,
-		"certificate": certificate, "restarts": restarts, "quorum": display.Quorum, "text": wire.Text,
+		"certificate": certificate, "restarts": health.Restarts, "quorum": display.Quorum, "text": wire.Text,
 
-		"link": link, "title": title, "containers": containers, "badge": newBadge, "message": message, "explanation": explanation,
+		"link": link, "targetLink": targetLink,
+		"title": title, "containers": containers, "badge": newBadge, "message": phrase.Cause, "explanation": health.Explanation,
 		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
 		"add":      func(a, b int) int { return a + b },
 		"ranges":   func() []timeRange { return timeRanges },
@@ -108,20 +107,6 @@ var views = []string{
 	"checks", "places", "target", "outages", "nodes", "node", "pods", "pod", "failovers", "alerts", "add-check", "incidents", reportPath,
 }
 
-// message returns the cause of a failed call.
-func message(err error) string {
-	switch s := status.Convert(err); {
-	case s.Code() == codes.DeadlineExceeded:
-		return "no answer in time"
-	case errors.Is(err, clientconfig.ErrCertificate):
-		return "the certificate of muster ui is not accepted: " + cli.TransportCause(s.Message())
-	case s.Code() == codes.Unavailable && reason.Of(err) == "":
-		return cli.TransportCause(s.Message())
-	default:
-		return s.Message()
-	}
-}
-
 // view is the data of a template.
 type view struct {
 	// The embedded snapshot is a copy whose lists have only the rows that this view shows. All is the original, with the complete lists.
@@ -135,13 +120,13 @@ type view struct {
 	Range           timeRange
 	Pager           pager
 	// Axis is the time axis of the view's bars.
-	Axis axis
+	Axis chart.Axis
 	// Feed is the full URL of the public page's feed, or "" if only the browser knows it.
 	Feed string
 
 	// Groups has groups of targets, of pods, or of the checks of the public page.
 	Groups  any
-	Grid    *grid
+	Grid    *places.Grid
 	Outages []*outage
 	Votes   []nodeTarget
 	// Object is the row that the view is about, if any.
@@ -158,16 +143,16 @@ type view struct {
 }
 
 // Top returns the headline, or what replaces it while the data is old.
-func (v *view) Top() state {
+func (v *view) Top() health.State {
 	switch {
 	case v.Stale == nil:
 		return v.Headline
 	case v.Public:
-		return state{Level: unknown, Word: "The current status is not known"}
+		return health.State{Level: health.Unknown, Word: "The current status is not known"}
 	case v.Unreachable:
-		return state{Level: failing, Word: "The coordinator can't be reached"}
+		return health.State{Level: health.Failing, Word: "The coordinator can't be reached"}
 	}
-	return state{Level: unknown, Word: "Reading the state of the cluster"}
+	return health.State{Level: health.Unknown, Word: "Reading the state of the cluster"}
 }
 
 // With returns a link to the same view with a new value for one query parameter. Changing any parameter other than
@@ -252,7 +237,7 @@ func (v *view) selectRows(query url.Values) {
 	case "status":
 		v.Groups = pagedGroups(v, v.Checks)
 		v.Range = selectRange(nil, "30d")
-		v.Axis = v.longAxis(v.Began, v.hasAllTransitions)
+		v.Axis = chart.NewWideAxis(v.Time, v.Began, v.hasAllTransitions)
 		v.PastOutages = first(v.PastOutages, publicOutages)
 	case "overview":
 		v.Problems = paged(v, v.Problems, pageRows/2)
@@ -260,19 +245,19 @@ func (v *view) selectRows(query url.Values) {
 		v.Groups = overviewGroups(targets, v.Filter == "" && len(targets) > maxUnfolded)
 		v.selectAxis()
 		v.Grid = v.All.newGrid(targets, "", "")
-		v.Grid.sortRows(overviewRows)
-		v.Grid.show(first(v.Grid.Rows, overviewRows))
+		v.Grid.SortRows(overviewRows)
+		v.Grid.Show(first(v.Grid.Rows, overviewRows))
 		v.Nodes, v.Failovers = first(v.Nodes, min(8, nodesPerPage)), first(v.Failovers, 3)
 	case "checks":
 		v.Groups = pagedGroups(v, filtered(v.Targets, v.Filter, targetWords))
 		v.selectAxis()
 	case "places":
 		v.Grid = v.All.newGrid(filtered(v.Targets, v.Filter, targetWords), query.Get("by"), query.Get("zone"))
-		v.Grid.sortRows(pageRows)
-		v.Grid.show(paged(v, v.Grid.Rows, pageRows))
+		v.Grid.SortRows(pageRows)
+		v.Grid.Show(paged(v, v.Grid.Rows, pageRows))
 	case "target":
 		history := v.Object.(*target).GetHistory()
-		v.Axis = v.longAxis(plainTime(history.GetCreateTime()), history.GetTransitionsSince() == nil)
+		v.Axis = chart.NewWideAxis(v.Time, plainTime(history.GetCreateTime()), history.GetTransitionsSince() == nil)
 	case "outages":
 		v.Range = selectRange(query, "30d")
 		v.Outages = paged(v, filtered(v.outagesSince(v.Time.Add(-v.Range.Length)), v.Filter, outageWords), pageRows/2)
@@ -298,15 +283,24 @@ func (v *view) selectRows(query url.Values) {
 // selectAxis sets the range and the axis of a list of targets.
 func (v *view) selectAxis() {
 	v.Range = selectRange(v.query, "24h")
-	v.Axis = newAxis(v.Time, v.Began, v.Range.Length, rowMarks, markSteps...)
+	v.Axis = chart.NewListAxis(v.Time, v.Began, v.Range.Length)
 }
 
-// longAxis returns the axis of a wide bar, which has the whole history. Only complete transitions can fill marks below a day.
-func (v *view) longAxis(began time.Time, hasAllTransitions bool) axis {
-	if !hasAllTransitions {
-		return newAxis(v.Time, began, barDays*day, barDays, day)
+// hasBar is a row whose bar shows the verdicts of some targets.
+type hasBar interface {
+	hasRow
+	barTargets() []*musterv1.CheckTarget
+}
+
+func (t *target) barTargets() []*musterv1.CheckTarget      { return []*musterv1.CheckTarget{t.CheckTarget} }
+func (c *publicCheck) barTargets() []*musterv1.CheckTarget { return c.targets }
+
+// Bar draws the verdicts of a row on the view's axis. Old data says nothing about the time since the last contact.
+func (v *view) Bar(r hasBar) chart.Strip {
+	if v.Stale != nil {
+		return chart.VerdictBar(v.Axis, v.Contact, r.barTargets(), health.State{Level: health.Unknown, Word: "Unknown"})
 	}
-	return newAxis(v.Time, began, barDays*day, barDays, markSteps...)
+	return chart.VerdictBar(v.Axis, v.Time, r.barTargets(), r.base().State)
 }
 
 // IsYoung reports whether the oldest target is younger than the view's range.
@@ -341,7 +335,7 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 	}
 	n := v.nodes[key("", name, "")]
 	p := v.pods[id]
-	get := func(view string, s state, needs parts) *details {
+	get := func(view string, s health.State, needs parts) *details {
 		if v.Unreachable {
 			needs = nil
 		}
@@ -361,11 +355,11 @@ func (v *view) selectObject(ctx context.Context, cache *detailCache, query url.V
 		}
 		v.Object, v.Details = n, get("node "+name, n.State, needs)
 	case v.Name == "pods" && len(v.Pods) > 0 && len(v.Pods) <= maxProbedPods:
-		v.Details = get("pods", state{}, parts{"Probes": probesOf(nil)})
+		v.Details = get("pods", health.State{}, parts{"Probes": probesOf(nil)})
 	case v.Name == "pod" && p != nil:
 		v.Container = query.Get("container")
 		if !slices.Contains(containers(p), v.Container) {
-			v.Container = troubledContainer(p)
+			v.Container = cmp.Or(health.TroubledContainer(p.Pod), containers(p)[0])
 		}
 		v.Object, v.Details = p, get("pod "+id+v.Container, p.State, podParts(p, v.Container))
 	case v.Name == "target" || v.Name == "node" || v.Name == "pod":
@@ -380,16 +374,6 @@ func containers(p *pod) (names []string) {
 	return names
 }
 
-// troubledContainer returns the first container that is neither ready nor done, or else the first of all.
-func troubledContainer(p *pod) string {
-	for _, c := range containerStatuses(p.Pod) {
-		if !c.GetReady() && !finished(c) {
-			return c.GetName()
-		}
-	}
-	return containers(p)[0]
-}
-
 // certificate returns the expiry time of the target's TLS certificate, or nil. If nodes have seen different times, it returns the earliest.
 func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 	for _, v := range t.GetVotes() {
@@ -402,11 +386,4 @@ func certificate(t *musterv1.CheckTarget) (expiry *timestamppb.Timestamp) {
 		}
 	}
 	return expiry
-}
-
-func restarts(p *pod) (n int32) {
-	for _, c := range containerStatuses(p.Pod) {
-		n += c.GetRestarts()
-	}
-	return n
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/musterhq/muster/client"
+	"github.com/musterhq/muster/cmd/muster/ui/chart"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
 )
@@ -56,7 +57,7 @@ func probesOf(filter *musterv1.ProbeFilter) func(context.Context, *client.Client
 // probeBar has the last attempts of one probe. Name is the probe's kind.
 type probeBar struct {
 	Name string
-	strip
+	chart.Strip
 }
 
 // ProbeBars draws the probes of a pod for a list of pods. A startup probe that has passed is over, and gets no bar.
@@ -67,19 +68,11 @@ func (v *view) ProbeBars(p *pod) (bars []probeBar) {
 		if !ofPod || over {
 			continue
 		}
-		var bar strip
-		for _, a := range probe.GetRecent() {
-			bar.Marks = append(bar.Marks, mark{Level: outcomeLevel(a.GetOutcome())})
-		}
-		// Without contact to the node, the last attempts say nothing about the present.
-		if probe.GetStale() {
-			bar.Marks = append(bar.Marks, mark{Level: unknown})
-		}
 		name := display.ProbeKind(probe.GetKind())
 		if len(containers(p)) > 1 {
 			name += " of " + probe.GetContainer()
 		}
-		bars = append(bars, probeBar{name, bar.ofAttempts()})
+		bars = append(bars, probeBar{name, chart.ProbeBar(probe)})
 	}
 	return bars
 }

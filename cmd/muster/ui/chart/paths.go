@@ -1,10 +1,12 @@
-package ui
+package chart
 
 import (
 	"cmp"
 	"fmt"
 	"slices"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/phrase"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -19,13 +21,13 @@ const (
 	maxStopLabel = 39
 )
 
-// pathPicture draws the network paths from several nodes to a target, from top to bottom, like the graph of a Git history. Each stop (a
+// Paths draws the network paths from several nodes to a target, from top to bottom, like the graph of a Git history. Each stop (a
 // point on a path, such as a router) has its own row, so labels never overlap. Each node has its own column, called a track. If several
 // nodes share a stop or a line, the shared part is drawn on the track of the first of these nodes.
-type pathPicture struct {
+type Paths struct {
 	// Votes has the results of the nodes that have traced a path to the target.
 	Votes []*musterv1.NodeVote
-	Stops []*stop
+	Stops []*Stop
 	// LabelX is where the labels begin.
 	LabelX, Width, Height int
 }
@@ -36,49 +38,49 @@ type stopKey struct {
 	Class, Label, Note string
 	// after is the previous stop on the path. It is set only for silent hops and loops, which have no address to tell
 	// them apart.
-	after *stop
+	after *Stop
 }
 
-// stop is one row in the picture of network paths. It stands for a node, a router, or the end of a path. It can
+// Stop is one row in the picture of network paths. It stands for a node, a router, or the end of a path. It can
 // also stand for consecutive hops that did not answer or that form a loop.
-type stop struct {
+type Stop struct {
 	stopKey
 	X, Y int
 	// Lines has the lines that lead from other stops to this stop.
-	Lines []*line
+	Lines []*Line
 	// lastOf counts the broken paths that end after this stop; see check.Path.End.
 	lastOf int
 }
 
-// line connects two stops in the picture. The field x is the horizontal position of the line's vertical part.
-type line struct {
-	from, to *stop
+// Line connects two stops in the picture. The field x is the horizontal position of the line's vertical part.
+type Line struct {
+	from, to *Stop
 	x        int
 	// Complete is true if the line is part of a path that has reached the target's address.
 	Complete bool
 }
 
 // Shape returns the line as SVG path data.
-func (l *line) Shape() string {
+func (l *Line) Shape() string {
 	const bend = stopHeight / 2
 	leave := fmt.Sprintf("M%d %d Q%d %d %d %d", l.from.X, l.from.Y, l.x, l.from.Y, l.x, l.from.Y+bend)
 	return fmt.Sprintf("%s V%d Q%d %d %d %d", leave, l.to.Y-bend, l.x, l.to.Y, l.to.X, l.to.Y)
 }
 
 // connect adds a line from another stop to s. If that line already exists, connect only updates its field Complete.
-func (s *stop) connect(from *stop, track int, complete bool) {
+func (s *Stop) connect(from *Stop, track int, complete bool) {
 	for _, l := range s.Lines {
 		if l.from == from {
 			l.Complete = l.Complete || complete
 			return
 		}
 	}
-	s.Lines = append(s.Lines, &line{from, s, track, complete})
+	s.Lines = append(s.Lines, &Line{from, s, track, complete})
 }
 
-// newPathPicture draws the network paths that the nodes have traced to a target. It returns nil if no node has reported a path.
-func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
-	p := &pathPicture{}
+// NewPaths draws the network paths that the nodes have traced to a target. It returns nil if no node has reported a path.
+func NewPaths(votes []*musterv1.NodeVote) *Paths {
+	p := &Paths{}
 	for _, vote := range votes {
 		if vote.GetPath() != nil {
 			p.Votes = append(p.Votes, vote)
@@ -94,7 +96,7 @@ func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
 		p.Height += stopHeight
 		if s.lastOf > 0 {
 			s.Class += " last"
-			s.Note = "last answer on " + counted(s.lastOf, "path")
+			s.Note = "last answer on " + phrase.Counted(s.lastOf, "path")
 		}
 		if s.Note != "" {
 			p.Height += noteHeight
@@ -106,17 +108,17 @@ func newPathPicture(votes []*musterv1.NodeVote) *pathPicture {
 
 // add merges one node's network path into the picture. The path shares a stop (a row, such as a router) with an earlier path
 // only if that stop is below the path's previous stop. So all lines lead downwards.
-func (p *pathPicture) add(vote *musterv1.NodeVote, track int) {
-	var previous, lastAnswer *stop
+func (p *Paths) add(vote *musterv1.NodeVote, track int) {
+	var previous, lastAnswer *Stop
 	// own has the stops that only this path uses, since the last stop that it shares with another path.
-	var own []*stop
+	var own []*Stop
 	next, complete := 0, vote.GetPath().GetReached()
 	for _, key := range stopsOf(vote) {
 		if key.Class == "silent" || key.Class == "loop" {
 			key.after = previous
 		}
-		s := &stop{stopKey: key, X: track}
-		if i := slices.IndexFunc(p.Stops[next:], func(other *stop) bool { return other.stopKey == key }); i >= 0 {
+		s := &Stop{stopKey: key, X: track}
+		if i := slices.IndexFunc(p.Stops[next:], func(other *Stop) bool { return other.stopKey == key }); i >= 0 {
 			s = p.Stops[next+i]
 			p.Stops = slices.Insert(p.Stops, next+i, own...)
 			next += i + len(own) + 1
@@ -140,7 +142,7 @@ func (p *pathPicture) add(vote *musterv1.NodeVote, track int) {
 
 // stopsOf returns the stops of a vote's path, from the node to the traced address.
 func stopsOf(vote *musterv1.NodeVote) []stopKey {
-	path, level := vote.GetPath(), voteState(vote).Level
+	path, level := vote.GetPath(), health.OfVote(vote).Level
 	stops := []stopKey{{Class: "node " + level.String(), Label: excerpt.Truncate(vote.GetNode(), maxStopLabel)}}
 	if path.GetMessage() != "" {
 		return append(stops, stopKey{Class: "silent", Label: "no trace"})
@@ -174,7 +176,7 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 			run = 0
 		}
 		run++
-		stops[len(stops)-1].Label = counted(run, "hop") + runWords[class]
+		stops[len(stops)-1].Label = phrase.Counted(run, "hop") + runWords[class]
 	}
 	if wire.PathFromProto(path).Answered() < len(path.GetHops()) {
 		stops[len(stops)-1].Label = display.SilentEnd(path)
@@ -182,7 +184,7 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 	end := stopKey{Class: "goal unknown", Label: path.GetAddress(), Note: "not reached"}
 	if path.GetReached() {
 		end.Class, end.Note = "goal ok", "reached"
-	} else if level == failing {
+	} else if level == health.Failing {
 		end.Class = "goal failing"
 	}
 	return append(stops, end)
@@ -190,11 +192,3 @@ func stopsOf(vote *musterv1.NodeVote) []stopKey {
 
 // runWords has the end of the label for consecutive hops that share one row, as in "3 hops in a loop". The key is the row's CSS class.
 var runWords = map[string]string{"silent": " without an answer", "loop": " in a loop"}
-
-// counted returns a text such as "1 hop" or "2 hops".
-func counted(n int, noun string) string {
-	if n != 1 {
-		noun += "s"
-	}
-	return fmt.Sprint(n, " ", noun)
-}

@@ -1,4 +1,4 @@
-package ui
+package action
 
 import (
 	"cmp"
@@ -44,7 +44,7 @@ func (a action) newCheck() (*musterv1.Check, error) {
 	// The hidden field "derived" has the name that the page has suggested. That name follows the URL until the visitor changes it.
 	name := a.form.text("name")
 	if name == "" || name == a.form.Get("derived") {
-		name = a.now.nameFor(url, target.Host)
+		name = a.nameFor(url, target.Host)
 		a.form.Set("derived", name)
 	}
 	a.form.Set("name", name)
@@ -63,16 +63,20 @@ func (a action) newCheck() (*musterv1.Check, error) {
 
 // nameFor suggests a name for a check of the given URL, such as "shop-example-com". It adds a number if a check of another URL has
 // that name.
-func (s *snapshot) nameFor(url, host string) string {
+func (a action) nameFor(url, host string) string {
 	words := strings.NewReplacer(".", "-", "_", "-").Replace(strings.TrimPrefix(strings.ToLower(host), "www."))
 	base := cmp.Or(display.LabelText(fmt.Sprintf("%.50s", words)), "check")
-	name := base
-	for n := 2; ; n++ {
-		if existing := s.checks[key("default", name, "")]; existing == nil || hasOnlyTarget(existing, url) {
-			return name
+	taken := map[string]bool{}
+	for c := range a.checks {
+		if c.GetMeta().GetNamespace() == "default" && !hasOnlyTarget(c, url) {
+			taken[c.GetMeta().GetName()] = true
 		}
+	}
+	name := base
+	for n := 2; taken[name]; n++ {
 		name = fmt.Sprint(base, "-", n)
 	}
+	return name
 }
 
 func hasOnlyTarget(c *musterv1.Check, url string) bool {
@@ -104,10 +108,10 @@ func (a action) writeYAML(context.Context) error {
 }
 
 // saveCheck creates the check. It never changes an existing one, but succeeds if that has the same URL.
-func (a action) saveCheck(ctx context.Context) (written, error) {
+func (a action) saveCheck(ctx context.Context) (*Change, error) {
 	c, err := a.newCheck()
 	if err != nil {
-		return written{}, err
+		return nil, err
 	}
 	name, url := c.GetMeta().GetName(), c.GetSpec().GetTargets()[0]
 	_, err = a.api.Checks.CreateCheck(ctx, &musterv1.CreateCheckRequest{Check: c})
@@ -118,8 +122,5 @@ func (a action) saveCheck(ctx context.Context) (written, error) {
 			err = fieldError{"name", "Another check has this name."}
 		}
 	}
-	shownIn := func(s *snapshot) bool {
-		return s.checks[key("default", name, "")] != nil && s.targets[key("default", name, url)] != nil
-	}
-	return written{shownIn: shownIn, next: link("target", "name", name)}, err
+	return &Change{Check: c}, err
 }

@@ -1,7 +1,6 @@
-package ui
+package action
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,43 +18,9 @@ import (
 // errNoMessage is the error for an incident or an update without a text.
 var errNoMessage = fieldError{"message", "Enter a text."}
 
-// incidentChoices has what the form for a new incident offers. A notice belongs to one namespace.
-type incidentChoices struct {
-	Namespace string
-	// Namespaces has all namespaces that have checks.
-	Namespaces []string
-	// Checks has the worst target of each of the first pageRows checks that match the view's filter, and Total counts all those checks.
-	Checks []*target
-	Total  int
-}
-
-// IncidentChoices returns the choices for the namespace in the view's URL. The default is the namespace of the worst target.
-func (v *view) IncidentChoices() (c incidentChoices) {
-	for _, t := range v.All.Targets {
-		if !slices.Contains(c.Namespaces, t.GetNamespace()) {
-			c.Namespaces = append(c.Namespaces, t.GetNamespace())
-		}
-	}
-	c.Namespace = v.query.Get("namespace")
-	if len(c.Namespaces) > 0 {
-		c.Namespace = cmp.Or(c.Namespace, c.Namespaces[0])
-	}
-	slices.Sort(c.Namespaces)
-	seen := map[string]bool{}
-	for _, t := range filtered(v.All.Targets, v.Filter, targetWords) {
-		if t.GetNamespace() == c.Namespace && !seen[t.GetCheck()] {
-			seen[t.GetCheck()] = true
-			c.Checks = append(c.Checks, t)
-		}
-	}
-	c.Total = len(c.Checks)
-	c.Checks = first(c.Checks, pageRows)
-	return c
-}
-
 // postIncident creates an Incident with a name such as "incident-2026-11-30-1". It creates none if an active one of the same day
 // says the same.
-func (a action) postIncident(ctx context.Context) (written, error) {
+func (a action) postIncident(ctx context.Context) (*Change, error) {
 	want := &musterv1.NoticeSpec{
 		Type: musterv1.NoticeType_NOTICE_TYPE_INCIDENT, Message: a.form.text("message"), Public: a.form.Has("public"),
 		AllChecks: a.form.Has("all"),
@@ -64,10 +29,10 @@ func (a action) postIncident(ctx context.Context) (written, error) {
 		want.Checks = a.form.Values["checks"]
 	}
 	if want.Message == "" {
-		return written{}, errNoMessage
+		return nil, errNoMessage
 	}
 	if !want.AllChecks && len(want.Checks) == 0 {
-		return written{}, fieldError{"checks", "Select at least one check, or all."}
+		return nil, fieldError{"checks", "Select at least one check, or all."}
 	}
 	namespace, date := a.form.Get("namespace"), time.Now().UTC().Format(time.DateOnly)
 	// The loop ends with ctx at the latest.
@@ -75,14 +40,14 @@ func (a action) postIncident(ctx context.Context) (written, error) {
 		meta := &musterv1.ObjectMeta{Namespace: namespace, Name: fmt.Sprint("incident-", date, "-", n)}
 		created, err := a.api.Notices.CreateNotice(ctx, &musterv1.CreateNoticeRequest{Notice: &musterv1.Notice{Meta: meta, Spec: want}})
 		if status.Code(err) != codes.AlreadyExists {
-			return written{shownIn: hasNotice(created.GetNotice())}, err
+			return &Change{Notice: created.GetNotice().GetMeta()}, err
 		}
 		r, err := a.api.Notices.GetNotice(ctx, &musterv1.GetNoticeRequest{Namespace: namespace, Name: meta.GetName()})
 		if err != nil {
-			return written{}, err
+			return nil, err
 		}
 		if r.GetNotice().GetStatus().GetActive() && saysTheSame(r.GetNotice().GetSpec(), want) {
-			return written{shownIn: hasNotice(r.GetNotice())}, nil
+			return &Change{Notice: r.GetNotice().GetMeta()}, nil
 		}
 	}
 }
@@ -91,14 +56,14 @@ func saysTheSame(a, b *musterv1.NoticeSpec) bool {
 	return a.GetMessage() == b.GetMessage() && a.GetPublic() == b.GetPublic() && slices.Equal(a.GetChecks(), b.GetChecks())
 }
 
-func (a action) updateIncident(ctx context.Context) (written, error) {
+func (a action) updateIncident(ctx context.Context) (*Change, error) {
 	if a.form.text("message") == "" {
-		return written{}, errNoMessage
+		return nil, errNoMessage
 	}
 	return a.editIncident(ctx, func(*musterv1.Notice) {})
 }
 
-func (a action) resolveIncident(ctx context.Context) (written, error) {
+func (a action) resolveIncident(ctx context.Context) (*Change, error) {
 	return a.editIncident(ctx, func(n *musterv1.Notice) {
 		if n.GetStatus().GetActive() {
 			n.Spec.EndTime = timestamppb.Now()
@@ -108,13 +73,13 @@ func (a action) resolveIncident(ctx context.Context) (written, error) {
 
 // editIncident adds the form's text to the form's incident, unless it is empty or already the last update. It also applies the given
 // change. If another user has changed the incident at the same time, it begins again.
-func (a action) editIncident(ctx context.Context, change func(*musterv1.Notice)) (written, error) {
+func (a action) editIncident(ctx context.Context, change func(*musterv1.Notice)) (*Change, error) {
 	text := a.form.text("message")
 	// The loop ends with ctx at the latest.
 	for {
 		r, err := a.api.Notices.GetNotice(ctx, &musterv1.GetNoticeRequest{Namespace: a.form.Get("namespace"), Name: a.form.Get("notice")})
 		if err != nil {
-			return written{}, err
+			return nil, err
 		}
 		incident := r.GetNotice()
 		updates := incident.GetSpec().GetUpdates()
@@ -125,14 +90,7 @@ func (a action) editIncident(ctx context.Context, change func(*musterv1.Notice))
 		change(incident)
 		updated, err := a.api.Notices.UpdateNotice(ctx, &musterv1.UpdateNoticeRequest{Notice: incident})
 		if !errors.Is(err, client.ErrRevisionConflict) {
-			return written{shownIn: hasNotice(updated.GetNotice())}, err
+			return &Change{Notice: updated.GetNotice().GetMeta()}, err
 		}
-	}
-}
-
-// hasNotice returns a function that reports whether a snapshot has the given version of a notice, or a later one.
-func hasNotice(stored *musterv1.Notice) func(*snapshot) bool {
-	return func(s *snapshot) bool {
-		return slices.ContainsFunc(s.Notices, func(n *notice) bool { return isAtLeast(n.Meta, stored.GetMeta()) })
 	}
 }

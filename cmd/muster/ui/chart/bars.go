@@ -1,10 +1,11 @@
-package ui
+package chart
 
 import (
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -28,9 +29,9 @@ var markSteps = []time.Duration{
 	time.Hour, 2 * time.Hour, 4 * time.Hour, day,
 }
 
-// axis is the time axis that all bars of a view share. It has N marks, and the last one contains the present. The marks begin at
+// Axis is the time axis that all bars of a view share. It has N marks, and the last one contains the present. The marks begin at
 // multiples of Step, so the HTML of a bar stays the same for a whole step.
-type axis struct {
+type Axis struct {
 	Start time.Time
 	Step  time.Duration
 	N     int
@@ -38,11 +39,11 @@ type axis struct {
 
 // newAxis returns an axis for the given length of time before now, with the first of the steps that needs at most maxMarks marks.
 // The axis is shorter if the history has begun later, so the bars of a new cluster are not mostly empty.
-func newAxis(now, began time.Time, length time.Duration, maxMarks int, steps ...time.Duration) (a axis) {
+func newAxis(now, began time.Time, length time.Duration, maxMarks int, steps ...time.Duration) (a Axis) {
 	for _, step := range steps {
 		last := now.Truncate(step)
 		n := max(1, min(length/step, last.Sub(began.Truncate(step))/step+1))
-		a = axis{last.Add(-(n - 1) * step), step, int(n)}
+		a = Axis{last.Add(-(n - 1) * step), step, int(n)}
 		if a.N <= maxMarks {
 			break
 		}
@@ -51,7 +52,7 @@ func newAxis(now, began time.Time, length time.Duration, maxMarks int, steps ...
 }
 
 // Days returns the number of days before today on an axis of whole days, and otherwise 0.
-func (a axis) Days() int {
+func (a Axis) Days() int {
 	if a.Step < day {
 		return 0
 	}
@@ -59,69 +60,57 @@ func (a axis) Days() int {
 }
 
 // Middle returns the time at the middle of the axis.
-func (a axis) Middle() time.Time { return a.Start.Add(time.Duration(a.N) * a.Step / 2) }
+func (a Axis) Middle() time.Time { return a.Start.Add(time.Duration(a.N) * a.Step / 2) }
 
-// firstAdded returns the time at which the oldest of the targets was added, or zero if no target has a history.
-func firstAdded(targets map[string]*musterv1.CheckTarget) (oldest time.Time) {
-	for _, t := range targets {
-		created := t.GetHistory().GetCreateTime()
-		if created == nil {
-			continue
-		}
-		if oldest.IsZero() || created.AsTime().Before(oldest) {
-			oldest = created.AsTime()
-		}
-	}
-	return oldest
+// NewListAxis returns the axis for the narrow bars in a list of targets. It covers the given length of time before now, but no time
+// before the history began.
+func NewListAxis(now, began time.Time, length time.Duration) Axis {
+	return newAxis(now, began, length, rowMarks, markSteps...)
 }
 
-// hasBar is a row whose bar shows the verdicts of some targets.
-type hasBar interface {
-	hasRow
-	barTargets() []*musterv1.CheckTarget
+// NewWideAxis returns the axis of a wide bar, which has the whole history. Only complete transitions can fill marks below a day.
+func NewWideAxis(now, began time.Time, hasAllTransitions bool) Axis {
+	if !hasAllTransitions {
+		return newAxis(now, began, barDays*day, barDays, day)
+	}
+	return newAxis(now, began, barDays*day, barDays, markSteps...)
 }
 
-func (t *target) barTargets() []*musterv1.CheckTarget      { return []*musterv1.CheckTarget{t.CheckTarget} }
-func (c *publicCheck) barTargets() []*musterv1.CheckTarget { return c.targets }
-
-// Bar draws the verdicts of a row on the view's axis. One more mark follows, which has the row's present status.
-func (v *view) Bar(r hasBar) strip {
-	end, present := v.Time, r.base().State
-	if v.Stale != nil {
-		end, present = v.Contact, state{Level: unknown, Word: "Unknown"}
+// VerdictBar draws the verdicts of some targets on an axis. It assumes that the latest verdicts have lasted until end. One more mark
+// follows, which has the present status.
+func VerdictBar(a Axis, end time.Time, targets []*musterv1.CheckTarget, present health.State) Strip {
+	bar := Strip{Marks: verdictMarks(a, end, targets), Axis: a}
+	if a.Step == day {
+		countDays(bar.Marks, a.Start, targets)
 	}
-	bar := strip{Marks: verdictMarks(v.Axis, end, r.barTargets())}
-	if v.Axis.Step == day {
-		countDays(bar.Marks, v.Axis.Start, r.barTargets())
-	}
-	marks := map[level]int{}
+	marks := map[health.Level]int{}
 	for _, m := range bar.Marks {
 		marks[m.Level]++
 	}
-	bar.Label = fmt.Sprintf("%d of %d measured periods had an outage or a warning", marks[warning]+marks[failing], v.Axis.N-marks[unknown])
-	bar.Marks = append(bar.Marks, mark{Level: present.Level, Title: "Now: " + present.Word})
-	bar.Axis = v.Axis
+	troubled, measured := marks[health.Warning]+marks[health.Failing], a.N-marks[health.Unknown]
+	bar.Label = fmt.Sprintf("%d of %d measured periods had an outage or a warning", troubled, measured)
+	bar.Marks = append(bar.Marks, Mark{Level: present.Level, Title: "Now: " + present.Word})
 	return bar
 }
 
 // verdictMarks gives each mark of an axis the worst verdict that one of the targets had in its time. It reads their transitions, and
 // assumes that the latest verdicts have lasted until end. A mark without a verdict is unknown.
-func verdictMarks(a axis, end time.Time, targets []*musterv1.CheckTarget) []mark {
-	marks := slices.Repeat([]mark{{Level: unknown}}, a.N)
+func verdictMarks(a Axis, end time.Time, targets []*musterv1.CheckTarget) []Mark {
+	marks := slices.Repeat([]Mark{{Level: health.Unknown}}, a.N)
 	for _, t := range targets {
 		earliest := spec.Later(a.Start, t.GetHistory().GetTransitionsSince().AsTime())
 		next := end
 		for _, change := range slices.Backward(t.GetHistory().GetTransitions()) {
 			from, to := spec.Later(earliest, change.GetTime().AsTime()), next
 			next = spec.Earlier(next, from)
-			level := verdictState(change.GetVerdict(), false).Level
-			if level == unknown || change.GetPaused() || !from.Before(to) {
+			level := health.OfVerdict(change.GetVerdict(), false).Level
+			if level == health.Unknown || change.GetPaused() || !from.Before(to) {
 				continue
 			}
 			first := int(from.Sub(a.Start) / a.Step)
 			last := min(a.N-1, int((to.Sub(a.Start)-1)/a.Step))
 			for i := first; i <= last; i++ {
-				if marks[i].Level == unknown || level > marks[i].Level {
+				if marks[i].Level == health.Unknown || level > marks[i].Level {
 					marks[i].Level = level
 				}
 			}
@@ -132,7 +121,7 @@ func verdictMarks(a axis, end time.Time, targets []*musterv1.CheckTarget) []mark
 
 // countDays corrects marks that stand for whole days. The daily counters reach further back than the transitions, but have no warnings.
 // So a mark keeps only a warning of the transitions. The parameter start is the beginning of the first day.
-func countDays(marks []mark, start time.Time, targets []*musterv1.CheckTarget) {
+func countDays(marks []Mark, start time.Time, targets []*musterv1.CheckTarget) {
 	var measured, down [barDays]time.Duration
 	for _, t := range targets {
 		r := t.GetHistory()
@@ -149,44 +138,44 @@ func countDays(marks []mark, start time.Time, targets []*musterv1.CheckTarget) {
 		}
 	}
 	for i := range marks {
-		m := mark{Level: ok, Title: "no outage"}
+		m := Mark{Level: health.OK, Title: "no outage"}
 		switch {
 		case down[i] > 0:
 			share := down[i].Seconds() / max(measured[i], down[i]).Seconds()
-			m.Level, m.Title = failing, display.Uptime(new(1-share))+" up"
+			m.Level, m.Title = health.Failing, display.Uptime(new(1-share))+" up"
 			if share < minorOutage {
-				m.Level = warning
+				m.Level = health.Warning
 			}
-		case marks[i].Level == warning:
-			m.Level, m.Title = warning, "a warning, but no outage"
+		case marks[i].Level == health.Warning:
+			m.Level, m.Title = health.Warning, "a warning, but no outage"
 		case measured[i] < time.Millisecond:
 			// A measured time below 1 ms counts as not measured. The coordinator computes the unmeasured time with the monotonic clock, so
 			// subtracting that time from the length of a day can leave a small remainder.
-			m.Level, m.Title = unknown, "not measured"
+			m.Level, m.Title = health.Unknown, "not measured"
 		}
 		m.Title = start.Add(time.Duration(i)*day).UTC().Format("Jan 2: ") + m.Title
 		marks[i] = m
 	}
 }
 
-// runBar draws the last runs of a push check's job, oldest first, including those that the job has missed. A job that is late has missed
+// RunBar draws the last runs of a push check's job, oldest first, including those that the job has missed. A job that is late has missed
 // one run, and one more in each further period. A job with a schedule gets one mark for each time that it was late.
-func runBar(d *details, probe *musterv1.CheckProbe) strip {
+func RunBar(results []*musterv1.CheckResult, record *musterv1.TargetRecord, now time.Time, probe *musterv1.CheckProbe) Strip {
 	type run struct {
 		time time.Time
-		mark
+		Mark
 	}
 	var runs []run
 	// The coordinator keeps the runs only in memory. Misses from before the oldest run would lack the runs between them.
-	oldest := d.Time
-	for _, r := range d.Results {
+	oldest := now
+	for _, r := range results {
 		a := r.GetAttempt()
 		title := excerpt.OneLine(display.ProbeOutcome(a.GetOutcome()) + " " + a.GetMessage())
-		runs = append(runs, run{a.GetTime().AsTime(), mark{Level: outcomeLevel(a.GetOutcome()), Title: title}})
+		runs = append(runs, run{a.GetTime().AsTime(), Mark{Level: health.OutcomeLevel(a.GetOutcome()), Title: title}})
 		oldest = spec.Earlier(oldest, a.GetTime().AsTime())
 	}
-	end := d.Time
-	for _, change := range slices.Backward(d.Record.GetTransitions()) {
+	end := now
+	for _, change := range slices.Backward(record.GetTransitions()) {
 		start := change.GetTime().AsTime()
 		late := change.GetReason() == musterv1.CheckReason_CHECK_REASON_LATE && !change.GetPaused()
 		if late && !end.Before(oldest) {
@@ -195,15 +184,15 @@ func runBar(d *details, probe *musterv1.CheckProbe) strip {
 				missed += int(end.Sub(start) / period)
 			}
 			for range min(missed, rowMarks) {
-				runs = append(runs, run{start, mark{Level: failing, Title: "Missed", Hollow: true}})
+				runs = append(runs, run{start, Mark{Level: health.Failing, Title: "Missed", Hollow: true}})
 			}
 		}
 		end = start
 	}
 	slices.SortStableFunc(runs, func(a, b run) int { return a.time.Compare(b.time) })
-	var bar strip
+	var bar Strip
 	for _, r := range runs[max(0, len(runs)-rowMarks):] {
-		bar.Marks = append(bar.Marks, r.mark)
+		bar.Marks = append(bar.Marks, r.Mark)
 	}
 	bar.Label = fmt.Sprintf("%d of %d recent runs failed or were missed", bar.failures(), len(bar.Marks))
 	return bar

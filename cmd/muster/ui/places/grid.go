@@ -1,4 +1,6 @@
-package ui
+// Package places arranges targets in a grid, with one column for each place that probes them. A place is a node or a zone. A bad place
+// shows as a column, and an outage as a row. The package makes no calls, and has no clock.
+package places
 
 import (
 	"cmp"
@@ -8,6 +10,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/phrase"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -15,8 +19,8 @@ import (
 )
 
 const (
-	// maxPlaces limits the columns of the grid to what a wide screen can show. overviewRows limits its rows on the overview.
-	maxPlaces, overviewRows = 12, 6
+	// maxPlaces limits the columns of the grid to what a wide screen can show.
+	maxPlaces = 12
 	// A place is slow for a target if it takes slowFactor times as long as the other places, and slowMargin longer. The margin hides
 	// differences that matter to no user.
 	slowFactor, slowMargin = 2, 50 * time.Millisecond
@@ -28,26 +32,51 @@ const (
 	noZone = "no zone"
 )
 
-// grid is a table of targets by place. A place is a node or a zone. A bad place shows as a column, and an outage as a row.
-type grid struct {
+// Target is a target with what the page says about it.
+type Target struct {
+	*musterv1.CheckTarget
+	Title string
+	State health.State
+	// HasSiblings is true if the check has several URLs, so that the title does not identify the target.
+	HasSiblings bool
+}
+
+// LostNode is a node whose state is failing. Zone may be empty.
+type LostNode struct {
+	Zone  string
+	State health.State
+}
+
+// Cluster is what a grid is made from.
+type Cluster struct {
+	// Targets must be sorted with the problems first.
+	Targets []Target
+	// Lost has the failing nodes by name.
+	Lost      map[string]LostNode
+	Latencies Latencies
+}
+
+// Grid is a table of targets by place.
+type Grid struct {
 	// ByZone is true if the places are zones. HasZones is true if the nodes are in several zones.
 	ByZone, HasZones bool
 	// Zone is set if only the nodes of that zone have their own columns.
 	Zone   string
-	Places []*place
+	Places []*Place
 	// Shared is true if several places share the last column.
 	Shared bool
-	Rows   []*gridRow
+	Rows   []*Row
 	// Pushes counts the push checks, which the grid leaves out because no node probes them.
 	Pushes int
 }
 
-// place is a column of the grid.
-type place struct {
-	// Link is empty for a column that several places share.
-	Name, Note, Link string
+// Place is a column of the grid.
+type Place struct {
+	Name, Note string
+	// Several is true for the column that several places share.
+	Several bool
 	// State is set if the place is a node with a problem.
-	State state
+	State health.State
 	// Votes counts all votes of the place. Failing counts its failures of targets that pass elsewhere.
 	Votes, Failing, Slow, Missing int
 
@@ -57,59 +86,37 @@ type place struct {
 	shared bool
 }
 
-// gridRow is a target. The targets of a check with eachNode share one row for each URL, and the embedded target is the worst of them.
-type gridRow struct {
-	*target
-	// Cells has one entry for each column. It is nil until grid.show has run.
-	Cells []cell
+// Row is a target. The targets of a check with eachNode share one row for each URL, and the embedded target is the worst of them.
+type Row struct {
+	*Target
+	// Cells has one entry for each column. It is nil until Grid.Show has run.
+	Cells []Cell
 	votes []placedVote
 }
 
 // placedVote is the vote of one node for one target.
 type placedVote struct {
-	nodeTarget
-	place *place
-	level level
+	target *Target
+	vote   *musterv1.NodeVote
+	place  *Place
+	level  health.Level
 	// times is how many times longer than the other places the node has taken. It is 0 unless the node is slow.
 	times int
 }
 
-// cell shows the worst vote of a place for a target. Class is empty if the place does not probe the target.
-type cell struct {
+// Cell shows the worst vote of a place for a target. Class is empty if the place does not probe the target.
+type Cell struct {
 	// Class is a level, or "slow". Word says the same to a screen reader.
 	Class, Word, Text, Note, Title string
-	// Link is set if the cell has its own target.
-	Link string
+	// Node is set if the cell has its own target, which is the one of that node.
+	Node string
 }
 
-// voteID identifies the vote of one node for one target. The field target is a key of the mirror.
-type voteID struct{ target, node string }
-
-// latencies has the durations of the last passing attempts that the mirror has seen of one vote, newest first. Unused entries are 0.
-type latencies struct {
-	newest time.Time
-	took   [3]time.Duration
-}
-
-// with returns the latencies after an attempt, which may be the newest one again.
-func (l latencies) with(a *musterv1.CheckAttempt) latencies {
-	passed := outcomeLevel(a.GetOutcome()) == ok || outcomeLevel(a.GetOutcome()) == warning
-	if at := a.GetTime().AsTime(); passed && !at.Equal(l.newest) {
-		return latencies{at, [3]time.Duration{a.GetDuration().AsDuration(), l.took[0], l.took[1]}}
-	}
-	return l
-}
-
-// allReach reports whether each known attempt has taken at least the given time.
-func (l latencies) allReach(limit time.Duration) bool {
-	return !slices.ContainsFunc(l.took[:], func(took time.Duration) bool { return took > 0 && took < limit })
-}
-
-// newGrid arranges a sorted list of targets by place. The parameter by is "node" or "zone". With any other value, the places are zones
+// NewGrid arranges the targets by place. The parameter by is "node" or "zone". With any other value, the places are zones
 // if the nodes are too many. If zone is set, the grid has only the targets that this zone probes, and compares its nodes with the rest.
-func (s *snapshot) newGrid(targets []*target, by, zone string) *grid {
-	g := &grid{Zone: zone}
-	g.addRows(targets)
+func NewGrid(c Cluster, by, zone string) *Grid {
+	g := &Grid{Zone: zone}
+	g.addRows(c.Targets)
 	zones := g.zonesOfNodes()
 	sizes := map[string]int{}
 	for _, name := range zones {
@@ -122,24 +129,24 @@ func (s *snapshot) newGrid(targets []*target, by, zone string) *grid {
 	}
 	g.ByZone = wantsZones && g.HasZones && zone == ""
 
-	places := map[string]*place{}
+	places := map[string]*Place{}
 	if g.ByZone {
 		for name, size := range sizes {
-			places[name] = &place{Name: name, Note: counted(size, "node"), Link: link("places", "zone", name)}
+			places[name] = &Place{Name: name, Note: phrase.Counted(size, "node")}
 		}
 	} else {
-		places = g.nodePlaces(zones, s.Nodes)
+		places = g.nodePlaces(zones, c.Lost)
 	}
 	for _, r := range g.Rows {
 		for i := range r.votes {
-			name := r.votes[i].Vote.GetNode()
+			name := r.votes[i].vote.GetNode()
 			if g.ByZone {
 				name = zones[name]
 			}
 			r.votes[i].place = places[name]
-			r.votes[i].level = s.placeLevel(r.votes[i].Vote)
+			r.votes[i].level = placeLevel(r.votes[i].vote, c.Lost)
 		}
-		r.compare(s.latencies)
+		r.compare(c.Latencies)
 	}
 	g.selectColumns(slices.Collect(maps.Values(places)))
 	return g
@@ -147,64 +154,67 @@ func (s *snapshot) newGrid(targets []*target, by, zone string) *grid {
 
 func zoneOf(v *musterv1.NodeVote) string { return cmp.Or(v.GetZone(), noZone) }
 
-func (g *grid) addRows(targets []*target) {
-	eachNode := map[string]*gridRow{}
-	for _, t := range targets {
+func (g *Grid) addRows(targets []Target) {
+	type rowID struct{ namespace, check, url string }
+	eachNode := map[rowID]*Row{}
+	for i := range targets {
+		t := &targets[i]
 		if check.HandlerOf(t.GetTarget()) == check.HandlerPush {
 			g.Pushes++
 			continue
 		}
-		var r *gridRow
+		id := rowID{t.GetNamespace(), t.GetCheck(), t.GetTarget()}
+		var r *Row
 		if t.GetNode() != "" {
-			r = eachNode[key(t.GetNamespace(), t.GetCheck(), t.GetTarget())]
+			r = eachNode[id]
 		}
 		if r == nil {
-			r = &gridRow{target: t, votes: make([]placedVote, 0, len(t.GetVotes()))}
+			r = &Row{Target: t, votes: make([]placedVote, 0, len(t.GetVotes()))}
 			g.Rows = append(g.Rows, r)
 		}
 		if t.GetNode() != "" {
-			eachNode[key(t.GetNamespace(), t.GetCheck(), t.GetTarget())] = r
+			eachNode[id] = r
 		}
 		for _, v := range t.GetVotes() {
-			r.votes = append(r.votes, placedVote{nodeTarget: nodeTarget{t, v}})
+			r.votes = append(r.votes, placedVote{target: t, vote: v})
 		}
 	}
 	if g.Zone != "" {
-		inZone := func(v placedVote) bool { return zoneOf(v.Vote) == g.Zone }
-		g.Rows = slices.DeleteFunc(g.Rows, func(r *gridRow) bool { return !slices.ContainsFunc(r.votes, inZone) })
+		inZone := func(v placedVote) bool { return zoneOf(v.vote) == g.Zone }
+		g.Rows = slices.DeleteFunc(g.Rows, func(r *Row) bool { return !slices.ContainsFunc(r.votes, inZone) })
 	}
 }
 
 // placeLevel returns the level of a vote in the grid. The votes of a node that fails many targets stop counting, and become missing.
 // That node is the bad place that the grid must show, so a missing vote fails if its latest attempt has failed. The latest attempt of a
 // lost node is old, and does not count.
-func (s *snapshot) placeLevel(v *musterv1.NodeVote) level {
-	level := voteLevel(v.GetVote())
-	if level != unknown || outcomeLevel(v.GetCause().GetOutcome()) != failing {
+func placeLevel(v *musterv1.NodeVote, lost map[string]LostNode) health.Level {
+	level := health.VoteLevel(v.GetVote())
+	if level != health.Unknown || health.OutcomeLevel(v.GetCause().GetOutcome()) != health.Failing {
 		return level
 	}
-	if n := s.nodes[key("", v.GetNode(), "")]; n != nil && n.State.Level == failing {
-		return unknown
+	if _, isLost := lost[v.GetNode()]; isLost {
+		return health.Unknown
 	}
-	return failing
+	return health.Failing
 }
 
 // zonesOfNodes returns the zone of each node that has a vote in the grid.
-func (g *grid) zonesOfNodes() map[string]string {
+func (g *Grid) zonesOfNodes() map[string]string {
 	zones := map[string]string{}
 	for _, r := range g.Rows {
 		for _, v := range r.votes {
-			zones[v.Vote.GetNode()] = zoneOf(v.Vote)
+			zones[v.vote.GetNode()] = zoneOf(v.vote)
 		}
 	}
 	return zones
 }
 
 // nodePlaces returns a place for each node that votes. A lost node has given its targets to others, and gets an empty column.
-func (g *grid) nodePlaces(zones map[string]string, nodes []*node) map[string]*place {
-	places := map[string]*place{}
+func (g *Grid) nodePlaces(zones map[string]string, lost map[string]LostNode) map[string]*Place {
+	places := map[string]*Place{}
 	add := func(name, zone string) {
-		places[name] = &place{Name: name, Link: link("node", "name", name), zone: zone, shared: g.Zone != "" && zone != g.Zone}
+		places[name] = &Place{Name: name, zone: zone, shared: g.Zone != "" && zone != g.Zone}
 		if g.HasZones {
 			places[name].Note = zone
 		}
@@ -212,24 +222,21 @@ func (g *grid) nodePlaces(zones map[string]string, nodes []*node) map[string]*pl
 	for name, zone := range zones {
 		add(name, zone)
 	}
-	for _, n := range problemsOf(nodes) {
-		if n.State.Level != failing {
-			continue
+	for name, n := range lost {
+		if places[name] == nil {
+			add(name, cmp.Or(n.Zone, noZone))
 		}
-		if places[n.Title] == nil {
-			add(n.Title, cmp.Or(n.Zone(), noZone))
-		}
-		places[n.Title].State = n.State
+		places[name].State = n.State
 	}
 	return places
 }
 
-func (v placedVote) passes() bool        { return v.level == ok || v.level == warning }
-func (v placedVote) took() time.Duration { return v.Vote.GetCause().GetDuration().AsDuration() }
+func (v placedVote) passes() bool        { return v.level == health.OK || v.level == health.Warning }
+func (v placedVote) took() time.Duration { return v.vote.GetCause().GetDuration().AsDuration() }
 
 // compare finds the slow votes of a row, and adds the row's votes to the counters of their places.
 // One slow attempt is common, so a vote is slow only if its earlier attempts were slow too.
-func (r *gridRow) compare(earlier map[voteID]latencies) {
+func (r *Row) compare(earlier Latencies) {
 	// An outage is the fault of the target, even if one place still reaches it. With eachNode, each verdict is about one place.
 	isOutage := r.GetVerdict() == musterv1.CheckVerdict_CHECK_VERDICT_DOWN && r.GetNode() == ""
 	blamesPlace := !isOutage && slices.ContainsFunc(r.votes, placedVote.passes)
@@ -241,9 +248,9 @@ func (r *gridRow) compare(earlier map[voteID]latencies) {
 		v := &r.votes[i]
 		v.place.Votes++
 		switch {
-		case v.level == failing && blamesPlace:
+		case v.level == health.Failing && blamesPlace:
 			v.place.Failing++
-		case v.level == unknown:
+		case v.level == health.Unknown:
 			v.place.Missing++
 		case v.passes() && v.took() >= slowMargin:
 			if len(r.votes) < manyVotes {
@@ -253,7 +260,7 @@ func (r *gridRow) compare(earlier map[voteID]latencies) {
 			if usual == 0 || v.took() < limit {
 				continue
 			}
-			if earlier[voteID{targetKey(v.CheckTarget), v.Vote.GetNode()}].allReach(limit) {
+			if earlier[idOf(v.target.CheckTarget, v.vote)].allReach(limit) {
 				v.times = int(v.took() / usual)
 				v.place.Slow++
 			}
@@ -262,7 +269,7 @@ func (r *gridRow) compare(earlier map[voteID]latencies) {
 }
 
 // medianWithout returns the median duration of the passing votes of the other places, or 0 if there are none.
-func (r *gridRow) medianWithout(p *place) time.Duration {
+func (r *Row) medianWithout(p *Place) time.Duration {
 	times := make([]time.Duration, 0, manyVotes)
 	for _, v := range r.votes {
 		if v.place != p && v.passes() && v.took() > 0 {
@@ -277,7 +284,7 @@ func (r *gridRow) medianWithout(p *place) time.Duration {
 }
 
 // trouble ranks a place. Single slow or missing votes come and go, and must not move the columns.
-func (p *place) trouble() int {
+func (p *Place) trouble() int {
 	switch {
 	case p.Failing > 0:
 		return 3
@@ -290,12 +297,12 @@ func (p *place) trouble() int {
 }
 
 // selectColumns gives columns to the places with the most trouble, and then to those with the most votes. The rest share the last column.
-func (g *grid) selectColumns(all []*place) {
-	slices.SortFunc(all, func(a, b *place) int {
+func (g *Grid) selectColumns(all []*Place) {
+	slices.SortFunc(all, func(a, b *Place) int {
 		return cmp.Or(b.trouble()-a.trouble(), b.Failing-a.Failing, b.Votes-a.Votes, cmp.Compare(a.Name, b.Name))
 	})
 	crowded := len(all) > maxPlaces
-	var own []*place
+	var own []*Place
 	for _, p := range all {
 		// Among many places, most probe few of the targets. Their columns would be almost empty.
 		sparse := p.trouble() == 0 && p.Votes < len(g.Rows)/10
@@ -308,7 +315,7 @@ func (g *grid) selectColumns(all []*place) {
 		}
 	}
 	// A phone shows only the first columns without scrolling, so those are the ones with trouble.
-	slices.SortFunc(own, func(a, b *place) int {
+	slices.SortFunc(own, func(a, b *Place) int {
 		return cmp.Or(b.trouble()-a.trouble(), cmp.Compare(a.zone, b.zone), cmp.Compare(a.Name, b.Name))
 	})
 	for i, p := range own {
@@ -318,9 +325,9 @@ func (g *grid) selectColumns(all []*place) {
 	if len(own) == len(all) {
 		return
 	}
-	others := &place{Name: "Others", Note: counted(len(all)-len(own), "node")}
+	others := &Place{Name: "Others", Several: true, Note: phrase.Counted(len(all)-len(own), "node")}
 	if g.ByZone {
-		others.Note = counted(len(all)-len(own), "zone")
+		others.Note = phrase.Counted(len(all)-len(own), "zone")
 	}
 	if len(own) == 0 {
 		others.Name = "All"
@@ -338,17 +345,17 @@ func (g *grid) selectColumns(all []*place) {
 	g.Places = append(g.Places, others)
 }
 
-// sortRows puts the problems first, and then the rows in which a place disagrees. The order of the other rows stays the same while the
+// SortRows puts the problems first, and then the rows in which a place disagrees. The order of the other rows stays the same while the
 // latencies change, unless the view has no room for all rows. The rows with a slow place then follow.
-func (g *grid) sortRows(room int) {
+func (g *Grid) SortRows(room int) {
 	const problem, disagreement, slow, inOwnColumn, other = 0, 1, 2, 3, 4
 	crowded := len(g.Rows) > room
-	var ranks [other + 1][]*gridRow
+	var ranks [other + 1][]*Row
 	for _, r := range g.Rows {
 		rank := other
 		for _, v := range r.votes {
 			switch {
-			case v.level >= warning:
+			case v.level >= health.Warning:
 				rank = min(rank, disagreement)
 			case crowded && v.times > 0:
 				rank = min(rank, slow)
@@ -356,7 +363,7 @@ func (g *grid) sortRows(room int) {
 				rank = min(rank, inOwnColumn)
 			}
 		}
-		if r.State.Level >= warning {
+		if r.State.Level >= health.Warning {
 			rank = problem
 		}
 		ranks[rank] = append(ranks[rank], r)
@@ -364,8 +371,8 @@ func (g *grid) sortRows(room int) {
 	g.Rows = slices.Concat(ranks[:]...)
 }
 
-// show keeps only the given rows, and fills their cells.
-func (g *grid) show(rows []*gridRow) {
+// Show keeps only the given rows, and fills their cells.
+func (g *Grid) Show(rows []*Row) {
 	g.Rows = rows
 	for _, r := range rows {
 		columns := make([][]placedVote, len(g.Places))
@@ -378,43 +385,36 @@ func (g *grid) show(rows []*gridRow) {
 	}
 }
 
-// Link returns the URL of the row's target. With eachNode, that view lists the targets of all nodes.
-func (r *gridRow) Link() string {
-	return link("target", "namespace", r.GetNamespace(), "name", r.GetCheck(), "target", r.GetTarget())
-}
-
 // severity orders the votes of one cell. A missing vote shows only if the place has no other.
 func (v placedVote) severity() int {
-	if v.level == unknown {
+	if v.level == health.Unknown {
 		return -1
 	}
 	return int(v.level)
 }
 
-func newCell(votes []placedVote) cell {
+func newCell(votes []placedVote) Cell {
 	if len(votes) == 0 {
-		return cell{}
+		return Cell{}
 	}
 	worst := slices.MaxFunc(votes, func(a, b placedVote) int {
 		return cmp.Or(a.severity()-b.severity(), a.times-b.times, cmp.Compare(a.took(), b.took()))
 	})
-	s, cause := voteState(worst.Vote), worst.Vote.GetCause()
-	c := cell{Class: worst.level.String(), Text: display.Latency(cause.GetDuration()), Title: worst.Vote.GetNode() + ": " + s.Word}
+	s, cause := health.OfVote(worst.vote), worst.vote.GetCause()
+	c := Cell{Class: worst.level.String(), Text: display.Latency(cause.GetDuration()), Title: worst.vote.GetNode() + ": " + s.Word}
 	if s.Reason != "" {
-		c.Title += ", " + quoteOf(s.Reason).Text
+		c.Title += ", " + phrase.QuoteOf(s.Reason).Text
 	}
-	if worst.GetNode() != "" {
-		c.Link = worst.Link()
-	}
+	c.Node = worst.target.GetNode()
 	switch {
-	case worst.level == failing:
+	case worst.level == health.Failing:
 		c.Word, c.Text = "fails:", cmp.Or(wire.Text(cause.GetReason()), "Fail")
 		if cause.GetReason() == musterv1.CheckReason_CHECK_REASON_STATUS && cause.GetStatusCode() != 0 {
 			c.Text = strconv.Itoa(int(cause.GetStatusCode()))
 		}
-	case worst.level == warning:
+	case worst.level == health.Warning:
 		c.Word = "warns:"
-	case worst.level == unknown:
+	case worst.level == health.Unknown:
 		c.Text = "no vote"
 	case worst.times > 0:
 		c.Class, c.Word, c.Note = "slow", "slow:", fmt.Sprint(worst.times, "×")
@@ -425,7 +425,7 @@ func newCell(votes []placedVote) cell {
 			alike++
 		}
 	}
-	if worst.level >= warning && alike < len(votes) {
+	if worst.level >= health.Warning && alike < len(votes) {
 		c.Note = fmt.Sprintf("%d of %d", alike, len(votes))
 	}
 	return c

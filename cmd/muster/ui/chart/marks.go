@@ -1,4 +1,6 @@
-package ui
+// Package chart lays out the small pictures of the page: bars of verdicts (bars.go), lanes of attempts and stacks of phases (marks.go),
+// and network paths (paths.go). It returns positions and texts, which the page's templates draw. It makes no calls, and has no clock.
+package chart
 
 import (
 	"fmt"
@@ -10,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/ui/health"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/kind/display"
@@ -23,9 +26,9 @@ const (
 	markWidth = 2
 )
 
-// mark is a rectangle in an uptime bar, or in a lane (a time axis of attempts). Both its colour and its height show its level.
-type mark struct {
-	Level level
+// Mark is a rectangle in an uptime bar, or in a lane (a time axis of attempts). Both its colour and its height show its level.
+type Mark struct {
+	Level health.Level
 	// X is the horizontal position of the mark on a time axis, in percent of the axis. It is not used in an uptime bar.
 	X     float64
 	Title string
@@ -33,17 +36,17 @@ type mark struct {
 	Hollow bool
 }
 
-// strip is a row of marks, with a description for screen readers.
-type strip struct {
-	Marks []mark
+// Strip is a row of marks, with a description for screen readers.
+type Strip struct {
+	Marks []Mark
 	Label string
 	// Axis is set if each mark stands for a fixed time.
-	Axis axis
+	Axis Axis
 }
 
 // HTML returns the marks of a bar as HTML. It builds the text directly, because a page has thousands of marks, and a
 // template would be several times slower.
-func (s strip) HTML() template.HTML {
+func (s Strip) HTML() template.HTML {
 	var b strings.Builder
 	for _, m := range s.Marks {
 		b.WriteString(`<i class="` + m.Level.String())
@@ -59,9 +62,9 @@ func (s strip) HTML() template.HTML {
 }
 
 // failures counts the failing marks.
-func (s strip) failures() (n int) {
+func (s Strip) failures() (n int) {
 	for _, m := range s.Marks {
-		if m.Level == failing {
+		if m.Level == health.Failing {
 			n++
 		}
 	}
@@ -69,7 +72,7 @@ func (s strip) failures() (n int) {
 }
 
 // ofAttempts returns the strip with a label that counts the failed attempts.
-func (s strip) ofAttempts() strip {
+func (s Strip) ofAttempts() Strip {
 	s.Label = fmt.Sprintf("%d of %d recent attempts failed", s.failures(), len(s.Marks))
 	return s
 }
@@ -82,58 +85,72 @@ type attempt interface {
 
 // lane draws the attempts of the last 20 periods as marks on a time axis. The parameter end is the time at the right edge. If a retry
 // follows closely, the mark before it moves to the left, so that both are visible.
-func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, describe func(A) string) (s strip) {
+func lane[A attempt](attempts []A, end time.Time, period *durationpb.Duration, describe func(A) string) (s Strip) {
 	x := 100.0
 	newestFirst := func(a, b A) int { return b.GetTime().AsTime().Compare(a.GetTime().AsTime()) }
 	for _, a := range slices.SortedFunc(slices.Values(attempts), newestFirst) {
 		age := end.Sub(a.GetTime().AsTime()).Seconds() / max(lanePeriods*period.AsDuration(), 1).Seconds()
 		x = min(x-markWidth, (1-age)*(100-markWidth))
 		if x >= 0 {
-			s.Marks = append(s.Marks, mark{Level: outcomeLevel(a.GetOutcome()), X: x, Title: describe(a)})
+			s.Marks = append(s.Marks, Mark{Level: health.OutcomeLevel(a.GetOutcome()), X: x, Title: describe(a)})
 		}
 	}
 	return s.ofAttempts()
 }
 
-// laneStart returns the time at the left edge of a lane (a time axis with one mark for each attempt).
-func laneStart(end time.Time, period *durationpb.Duration) time.Time {
+// LaneStart returns the time at the left edge of a lane (a time axis with one mark for each attempt).
+func LaneStart(end time.Time, period *durationpb.Duration) time.Time {
 	return end.Add(-lanePeriods * period.AsDuration())
 }
 
-func nodeLane(d *details, node string, period *durationpb.Duration) strip {
+// NodeLane draws the attempts of one node on a time axis that ends at the given time.
+func NodeLane(results []*musterv1.CheckResult, node string, end time.Time, period *durationpb.Duration) Strip {
 	var attempts []*musterv1.CheckAttempt
-	for _, r := range d.Results {
+	for _, r := range results {
 		if r.GetNode() == node {
 			attempts = append(attempts, r.GetAttempt())
 		}
 	}
-	return lane(attempts, d.Time, period, func(a *musterv1.CheckAttempt) string {
+	return lane(attempts, end, period, func(a *musterv1.CheckAttempt) string {
 		return excerpt.OneLine(display.ProbeOutcome(a.GetOutcome()) + " in " + display.Latency(a.GetDuration()) + " " + display.CheckAttempt(a))
 	})
 }
 
-// probeLane draws the attempts of one probe. It prefers the attempts that the agent has returned. The coordinator has
+// ProbeLane draws the attempts of one probe. It prefers the attempts that the agent has returned. The coordinator has
 // only the last eight, and most of those lack their output.
-func probeLane(d *details, p *musterv1.ProbeState) strip {
-	attempts := slices.DeleteFunc(slices.Clone(d.Attempts), func(a *musterv1.ProbeAttempt) bool {
+func ProbeLane(fromAgent []*musterv1.ProbeAttempt, p *musterv1.ProbeState, end time.Time) Strip {
+	attempts := slices.DeleteFunc(slices.Clone(fromAgent), func(a *musterv1.ProbeAttempt) bool {
 		return a.GetContainer() != p.GetContainer() || a.GetKind() != p.GetKind()
 	})
 	if len(attempts) < len(p.GetRecent()) {
 		attempts = p.GetRecent()
 	}
-	return lane(attempts, d.Time, p.GetPeriod(), display.AttemptSummary)
+	return lane(attempts, end, p.GetPeriod(), display.AttemptSummary)
 }
 
-// segment is a phase in a stacked bar. X and Width are percentages, and Index selects its colour.
-type segment struct {
+// ProbeBar draws the last attempts of one probe side by side, without a time axis.
+func ProbeBar(p *musterv1.ProbeState) Strip {
+	var bar Strip
+	for _, a := range p.GetRecent() {
+		bar.Marks = append(bar.Marks, Mark{Level: health.OutcomeLevel(a.GetOutcome())})
+	}
+	// Without contact to the node, the last attempts say nothing about the present.
+	if p.GetStale() {
+		bar.Marks = append(bar.Marks, Mark{Level: health.Unknown})
+	}
+	return bar.ofAttempts()
+}
+
+// Segment is a phase in a stacked bar. X and Width are percentages, and Index selects its colour.
+type Segment struct {
 	display.Phase
 	Index    int
 	X, Width float64
 }
 
-// stack draws the phases that took any time as segments of one bar. The parameter scale is the duration that the full width of the bar
+// Stack draws the phases that took any time as segments of one bar. The parameter scale is the duration that the full width of the bar
 // represents. If the sum of the phases is longer, the full width represents that sum.
-func stack(phases []display.Phase, scale time.Duration) (segments []segment) {
+func Stack(phases []display.Phase, scale time.Duration) (segments []Segment) {
 	var total time.Duration
 	for _, p := range phases {
 		total += p.Took.AsDuration()
@@ -142,7 +159,7 @@ func stack(phases []display.Phase, scale time.Duration) (segments []segment) {
 	for i, p := range phases {
 		if p.Took.AsDuration() > 0 {
 			width := 100 * p.Took.AsDuration().Seconds() / max(total, scale).Seconds()
-			segments = append(segments, segment{p, i, x, width})
+			segments = append(segments, Segment{p, i, x, width})
 			x += width
 		}
 	}
@@ -155,4 +172,14 @@ func longest[T any](list []T, duration func(T) *durationpb.Duration) (scale time
 		scale = max(scale, duration(item).AsDuration())
 	}
 	return scale
+}
+
+// AttemptScale returns the scale for the stacks of some votes.
+func AttemptScale(votes []*musterv1.NodeVote) time.Duration {
+	return longest(votes, func(v *musterv1.NodeVote) *durationpb.Duration { return v.GetCause().GetDuration() })
+}
+
+// FailoverScale returns the scale for the stacks of some failovers.
+func FailoverScale(list []*musterv1.Failover) time.Duration {
+	return longest(list, display.FailoverDuration)
 }
