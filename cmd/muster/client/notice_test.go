@@ -116,6 +116,7 @@ func TestNoticeSelectsNamedChecksOrAllFromItsStart(t *testing.T) {
 	s.shows("get notice later -o jsonpath={.spec.startTime},{.spec.endTime}", `^2099-01-31T21:00:00Z,2099-01-31T23:00:00Z`)
 	s.shows("get notices -o wide", `later .*false .* 2 .*all checks.*\none .*true .* 1 .*check/a,check/c`)
 	s.ok("wait", "--for=jsonpath={.status.pausedBy}=one", "check/a", "--timeout", "1m")
+	s.shows("create update later --message Cancelled --resolve", `still begins at 21:00 .*"muster delete notice/later"`)
 	s.shows("resume check/b", `is not paused`)
 	s.shows("resume notice/one", `ended`)
 	s.shows("create notice now --all --for 1h", `created`)
@@ -123,6 +124,7 @@ func TestNoticeSelectsNamedChecksOrAllFromItsStart(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--all -l a": "one of --check", "--all --check a": "one of --check", "--all --start tonight": "--start",
 		"--all --start 2099-01-31T22:00 --schedule @daily": "--start and", "--all --start 2099-01-31T22:00 --time-zone Mars": "--time-zone",
+		"--all --time-zone UTC": "only to --schedule or --start",
 	} {
 		s.shows("create notice bad --for 1h "+flags, `(?s)`+want+`.*exit 2`)
 	}

@@ -120,6 +120,8 @@ func (r *noticeFlags) setTimes() (err error) {
 	case s.Schedule != "":
 		s.Duration = r.length
 		return nil
+	case s.TimeZone != "" && r.start == "":
+		return cli.Usagef("--time-zone applies only to --schedule or --start")
 	}
 	start := time.Now()
 	if r.start != "" {
@@ -224,7 +226,13 @@ func endNotice(ctx context.Context, c *object.Client, ref object.Ref) (done stri
 // closeWindow changes an active notice so that it ends now, and returns a text for the user. If the notice repeats on a schedule, only the
 // current period ends.
 func closeWindow(notice *musterv1.Notice) string {
-	if !notice.GetStatus().GetActive() {
+	status := notice.GetStatus()
+	switch {
+	case status.GetActive():
+	case status.GetStartTime() != nil:
+		return fmt.Sprintf(`is not active, and still begins at %s: "muster delete notice/%s" cancels it`,
+			spec.FormatMinute(status.GetStartTime().AsTime()), notice.GetMeta().GetName())
+	default:
 		return "is not active"
 	}
 	if notice.Spec.Schedule == "" {
