@@ -87,7 +87,7 @@ func encodeReport(row *report.Row) *musterv1.CheckReport {
 		Uptime:   check.Measurement{Measured: f.Measured, Down: f.Down}.Uptime(),
 		Measured: durationpb.New(f.Measured), Downtime: durationpb.New(f.Down),
 		Excluded: durationpb.New(f.Excluded), Paused: durationpb.New(f.Paused),
-		Objective: row.Objective, OutageCount: row.OutageCount, OutagesIncomplete: row.Incomplete,
+		Objective: row.Objective, OutageCount: row.OutageCount, OutagesIncomplete: f.Incomplete,
 	}
 	if row.Objective > 0 && pb.Uptime != nil {
 		budget := f.ErrorBudget(row.Objective)

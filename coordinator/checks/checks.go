@@ -6,7 +6,7 @@
 // Prometheus through scrape.go. otlp.go exports the same metrics. clock.go follows the steps of the wall clock.
 //
 // Attempts and votes stay in memory. records.go stores the changes of verdicts, and frames.go stores the latencies. While no verdict
-// changes, only the latencies are written. reports.go stores the monthly totals of the targets that no longer exist.
+// changes, only the latencies are written. reports.go stores the monthly totals of removed targets, and the old outages.
 package checks
 
 import (

@@ -33,6 +33,7 @@ func archiveKey(name spec.ObjectName) store.Key {
 // loadArchive reads the stored archive.
 func (c *Checks) loadArchive() {
 	c.archive = report.NewArchive()
+	c.table.Archived = c.archive.HasTotals
 	view := c.deps.Cache.View()
 	for stored := range view.All(store.CheckSeries) {
 		if stored.Key.Namespace == "" {
@@ -71,8 +72,9 @@ func (c *Checks) describeLocked(name spec.ObjectName, now time.Time) {
 	}
 }
 
-// archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be deleted or replaced. If it may be that of
-// a removed target, the totals of that target move to the archive in the same commit. So a new leader finds them in exactly one place.
+// archiveRemovedLocked implements backlog.Owner.Companion. The record of a target is about to be deleted or replaced. The totals of a
+// removed target, and the outages that the record has dropped, move to the archive in the same commit. So a new leader finds them in
+// exactly one place.
 func (c *Checks) archiveRemovedLocked(id verdict.TargetID) (entry verdict.TargetID, moved bool) {
 	months := c.table.TakeRemoved(id)
 	if months == nil {

@@ -291,7 +291,7 @@ func TestReportEqualsTheHistoryOfVerdictsToTheSecond(t *testing.T) {
 		row, figures := f.report("shop", february)
 		t.Logf("%d outages, %d takeovers, %v Down, %v paused, %v excluded",
 			row.OutageCount, takeovers, figures.Down, figures.Paused, figures.Excluded)
-		if row.OutageCount < 500 || !row.Incomplete || figures.Paused < 20*time.Hour || figures.Excluded-figures.Paused < 10*time.Hour {
+		if row.OutageCount < 500 || !figures.Incomplete || figures.Paused < 20*time.Hour || figures.Excluded-figures.Paused < 10*time.Hour {
 			t.Error("the month is too quiet, or its list of outages seems complete")
 		}
 	})
@@ -337,8 +337,8 @@ func (f *calendarFixture) compare(name string, month check.Month, lines []*timel
 			f.t.Errorf("%s in %v: the outage %+v is not in the history", name, month, outage)
 		}
 	}
-	if row.Incomplete != (listed < down) {
-		f.t.Errorf("%s in %v: the list has %v of %v, and incomplete is %t", name, month, listed, down, row.Incomplete)
+	if got.Incomplete != (listed < down) {
+		f.t.Errorf("%s in %v: the list has %v of %v, and incomplete is %t", name, month, listed, down, got.Incomplete)
 	}
 }
 
@@ -391,6 +391,59 @@ func TestRemovedTargetsCountOnceWhereverTheLeaderDies(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestMonthKeepsItsLongestOutagesWhateverFollows(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates 340 outages")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		f := startAt(t, february.Start().Add(-spec.Day))
+		f.set("shop", 0, shopURL)
+		f.pass(time.Minute)
+		// Each outage is a second shorter than the one before, so the longest leave the target's record first.
+		length := 6 * time.Minute
+		outages := func(count int) {
+			for i := range count {
+				f.votes[shopURL] = check.VoteFail
+				f.pass(length)
+				length -= time.Second
+				clear(f.votes)
+				f.probe(0)
+				if _, got := f.report("shop", january); got.Incomplete {
+					t.Fatalf("January lacks an outage before the write: it lists %d", len(got.Outages))
+				}
+				if i%7 == 0 {
+					f.takeOver(0) // before the end of the outage is stored
+				}
+				f.pass(6 * time.Minute)
+			}
+		}
+		wantList := func(month check.Month, count int, longest time.Duration, incomplete bool) {
+			t.Helper()
+			_, got := f.report("shop", month)
+			if len(got.Outages) != count || got.Incomplete != incomplete {
+				t.Fatalf("%v lists %d outages, and incomplete is %t", month, len(got.Outages), got.Incomplete)
+			}
+			for i, outage := range got.Outages {
+				if want := longest - time.Duration(i)*time.Second; outage.Duration != want {
+					t.Fatalf("%v: outage %d has %v, want %v", month, i, outage.Duration, want)
+				}
+			}
+		}
+		outages(80)
+		f.pass(time.Until(february.Start()))
+		outages(260)
+		for _, urls := range [][]string{{shopURL}, {"http://shop/new"}, nil} {
+			f.set("shop", 0, urls...)
+			for range 2 {
+				wantList(january, 80, 360*time.Second, false)
+				wantList(february, 100, 280*time.Second, true)
+				f.pass(0)
+				f.takeOver(0)
+			}
+		}
+	})
 }
 
 func TestOutageIsCutAtTheBorderOfTheMonth(t *testing.T) {
@@ -507,9 +560,9 @@ func TestRecordOfAnOlderBuildGivesItsLast90Days(t *testing.T) {
 			f.takeOver(0)
 			f.pass(0)
 			f.wantTimes("shop", january+3, 28*spec.Day-time.Hour, time.Minute, time.Hour)
-			april, figures := f.report("shop", january+3)
-			if !figures.Start.Equal(time.Date(2000, 4, 3, 0, 0, 0, 0, time.UTC)) || !april.Incomplete {
-				t.Errorf("April begins at %v, and incomplete is %t", figures.Start, april.Incomplete)
+			_, figures := f.report("shop", january+3)
+			if !figures.Start.Equal(time.Date(2000, 4, 3, 0, 0, 0, 0, time.UTC)) || !figures.Incomplete {
+				t.Errorf("April begins at %v, and incomplete is %t", figures.Start, figures.Incomplete)
 			}
 			if _, june := f.report("shop", january+5); june.Paused != time.Hour || june.Excluded != time.Hour {
 				t.Errorf("June is %+v", june)
@@ -519,6 +572,27 @@ func TestRecordOfAnOlderBuildGivesItsLast90Days(t *testing.T) {
 			}
 			f.takeOver(40 * spec.Day)
 			f.Flush(t.Context())
+		}
+	})
+}
+
+func TestPreviousURLCountsOnceAfterADowngrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startAt(t, february.Start())
+		f.set("shop", 0, "http://shop/old")
+		f.pass(time.Minute)
+		f.outage(time.Minute, "http://shop/old")
+		f.set("shop", 0, shopURL)
+		f.pass(time.Minute)
+		f.outage(time.Minute, shopURL)
+		// An older build drops the fields that it does not know.
+		record := f.table.Record(shopID)
+		record.Months, record.MonthsSince = nil, time.Time{}
+		f.put(recordKey(shopID), record)
+		f.takeOver(0)
+		f.wantTimes("shop", february, 4*time.Minute, 2*time.Minute, 0)
+		if row, _ := f.report("shop", february); row.OutageCount != 2 || len(row.Outages) != 2 {
+			t.Errorf("got %d outages: %+v", row.OutageCount, row.Outages)
 		}
 	})
 }

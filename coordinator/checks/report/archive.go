@@ -18,10 +18,13 @@ const (
 	keyBytes = 200
 	// maxLabels limits the labels that are kept of a check, so that its entry always fits into the store.
 	maxLabels = 100
+	// The months of a check share sharedOutages, and the newest are served first. That is enough for the running month and the last
+	// one. A month that gets no share still keeps its minOutages longest.
+	sharedOutages, minOutages = 2 * maxOutages, 10
 )
 
 // Archive has what reports need besides the records of the current targets. A check has an entry only if it has labels, a display name
-// or an objective, or if it has lost a target. An Archive is not safe for concurrent use.
+// or an objective, or if it has lost a target or an outage. An Archive is not safe for concurrent use.
 type Archive struct {
 	entries map[spec.ObjectName]*entry
 	// Lacking has the months of which Prune has dropped a deleted check to save space, oldest first.
@@ -34,7 +37,7 @@ type entry struct {
 	DisplayName string            `json:",omitzero"`
 	// Objectives has one item for each month in which the objective has changed, oldest first.
 	Objectives []objective `json:",omitempty"`
-	// Months has the totals of the targets that no longer exist, oldest first.
+	// Months has the totals of the targets that no longer exist, and the outages that records have dropped, oldest first.
 	Months []Totals `json:",omitempty"`
 	// DeleteTime is in steady time. It is zero while the check exists.
 	DeleteTime time.Time `json:",omitzero"`
@@ -71,7 +74,7 @@ func (a *Archive) Load(name spec.ObjectName, data []byte) error {
 	return nil
 }
 
-// Encode returns what must be stored about a check, or nil if it has no entry. The result has less than 300 kB.
+// Encode returns what must be stored about a check, or nil if it has no entry. The result has less than 800 kB.
 func (a *Archive) Encode(name spec.ObjectName) []byte {
 	e := a.entries[name]
 	if e == nil {
@@ -135,7 +138,7 @@ func (a *Archive) NoteDeletion(name spec.ObjectName, now time.Time) bool {
 	return true
 }
 
-// Add adds the totals of a target that no longer exists.
+// Add adds the totals of a target that no longer exists, or the outages that a record has dropped.
 func (a *Archive) Add(name spec.ObjectName, months []Totals) {
 	e := a.lookup(name)
 	a.entries[name] = e
@@ -147,9 +150,9 @@ func (a *Archive) Add(name spec.ObjectName, months []Totals) {
 		e.Months[i].Add(added)
 	}
 	e.Months = newest(e.Months, check.KeptMonths+1)
-	room := maxOutages
+	room := sharedOutages
 	for i := range slices.Backward(e.Months) {
-		e.Months[i].keepLongest(room)
+		e.Months[i].keepLongest(max(room, minOutages))
 		room -= len(e.Months[i].Outages)
 	}
 }
@@ -163,6 +166,9 @@ type Row struct {
 	Objective float64
 	Totals
 }
+
+// HasTotals reports whether Add has added anything to a check.
+func (a *Archive) HasTotals(name spec.ObjectName) bool { return len(a.lookup(name).Months) > 0 }
 
 // Labels returns the last labels of a check. They must not be modified.
 func (a *Archive) Labels(name spec.ObjectName) map[string]string { return a.lookup(name).Labels }

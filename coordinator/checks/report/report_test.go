@@ -53,6 +53,15 @@ func TestFiguresAreTheMeanOfTheTargetsAndAddUp(t *testing.T) {
 	}
 }
 
+func TestOutagesOfOneTargetAddUpToItsDowntime(t *testing.T) {
+	totals := lived(0, 1000, 3*20.4, 1)
+	totals.Outages = slices.Repeat([]Outage{{Duration: 20400 * time.Millisecond}}, 3)
+	f := totals.Figures()
+	if listed := f.Outages[0].Duration + f.Outages[1].Duration + f.Outages[2].Duration; listed != f.Down || f.Incomplete {
+		t.Errorf("the list has %v of %v, and incomplete is %t", listed, f.Down, f.Incomplete)
+	}
+}
+
 func TestErrorBudgetIsExactOrRoundedDown(t *testing.T) {
 	f := Figures{Measured: 30 * spec.Day}
 	for objective, want := range map[float64]time.Duration{99.9: 2592, 99.99: 259, 99.95: 1296, 99.7: 7776, 99.99999: 0} {
@@ -79,7 +88,8 @@ func TestEntryOfTheWorstCheckFitsIntoTheStore(t *testing.T) {
 		}
 	}
 	oldest := archive.Row(c.Key(), november+29-check.KeptMonths)
-	if size := len(archive.Encode(c.Key())); size > 300_000 || oldest.Down != 6*2*maxSpans || !oldest.Incomplete || oldest.Objective == 0 {
+	size := len(archive.Encode(c.Key()))
+	if size > 800_000 || oldest.Down != 6*2*maxSpans || len(oldest.Outages) != minOutages || oldest.Objective == 0 {
 		t.Errorf("the entry has %d bytes, and its oldest month is %+v", size, oldest)
 	}
 }

@@ -2,6 +2,7 @@
 //
 // Each moment of a target is counted in exactly one place. While the target exists, that place is its own record; see package verdict.
 // After that, it is the [Archive], which also keeps what a report must know about a deleted check. totals.go adds up both.
+// In the same way, an outage moves to the Archive when the record of its target drops it.
 package report
 
 import (
@@ -15,7 +16,7 @@ import (
 )
 
 const (
-	// maxOutages limits the outages that a report lists. It also limits those that the Archive keeps of one check.
+	// maxOutages limits the outages that a report lists.
 	maxOutages = 100
 	// maxSpans limits Totals.Spans, for a check that is deleted and created again many times.
 	maxSpans = 20
@@ -31,9 +32,9 @@ type Totals struct {
 	// These fields are sums over the targets, in seconds. Down is a part of Measured. A time.Duration would overflow at 3,400 targets.
 	Measured, Down, Paused, Unknown float64 `json:",omitzero"`
 	OutageCount                     int32   `json:",omitzero"`
-	// Outages is not sorted. Incomplete is true if it lacks an outage.
-	Outages    []Outage `json:",omitempty"`
-	Incomplete bool     `json:",omitzero"`
+	// Outages is not sorted. Shortened is true if keepLongest has removed an outage from it.
+	Outages   []Outage `json:",omitempty"`
+	Shortened bool     `json:",omitzero"`
 }
 
 // Span is an interval of wall time.
@@ -57,7 +58,7 @@ func (t *Totals) Add(other Totals) {
 	t.Paused += other.Paused
 	t.Unknown += other.Unknown
 	t.OutageCount += other.OutageCount
-	t.Incomplete = t.Incomplete || other.Incomplete
+	t.Shortened = t.Shortened || other.Shortened
 	t.Outages = append(t.Outages, other.Outages...)
 	t.keepLongest(maxOutages)
 	for _, span := range other.Spans {
@@ -72,7 +73,7 @@ func (t *Totals) keepLongest(count int) {
 	}
 	slices.SortStableFunc(t.Outages, func(a, b Outage) int { return cmp.Compare(b.Duration, a.Duration) })
 	t.Outages = t.Outages[:count]
-	t.Incomplete = true
+	t.Shortened = true
 }
 
 func (t *Totals) addSpan(added Span) {
@@ -111,8 +112,9 @@ type Figures struct {
 	Start, End                       time.Time
 	Targets                          int32
 	Measured, Down, Excluded, Paused time.Duration
-	// Outages is sorted by the start.
-	Outages []Outage
+	// Outages is sorted by the start. Incomplete is true if it lacks an outage.
+	Outages    []Outage
+	Incomplete bool
 }
 
 // tolerance is the error that the sums may have from floating-point arithmetic, in seconds or targets.
@@ -143,11 +145,17 @@ func (t *Totals) Figures() Figures {
 	f.Outages = slices.SortedFunc(slices.Values(t.Outages), func(a, b Outage) int {
 		return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Target, b.Target))
 	})
+	// The running sum is rounded, and not each outage. So the outages of one target add up to its downtime.
+	var listed, shown float64
 	for i := range f.Outages {
 		outage := &f.Outages[i]
 		outage.Start, outage.End = outage.Start.Truncate(time.Second), outage.End.Truncate(time.Second)
-		outage.Duration = max(time.Second, outage.Duration.Round(time.Second))
+		listed += outage.Duration.Seconds()
+		seconds := max(1, math.Ceil(listed-tolerance)-shown)
+		shown += seconds
+		outage.Duration = time.Duration(seconds) * time.Second
 	}
+	f.Incomplete = t.Shortened || listed < t.Down-tolerance
 	return f
 }
 

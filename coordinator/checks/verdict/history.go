@@ -90,6 +90,9 @@ func (t *Table) transition(target *targetState, verdict check.Verdict, paused bo
 	record.Days = t.countDays(record.Days, was, next.Time, 1)
 	t.countMonths(record, record.Transitions, next.Time, 1)
 	addOutage(record, record.Transitions, next.Time, t.gaps)
+	if oldest, dropped := dropOutage(record); dropped {
+		t.keepOutage(target, oldest)
+	}
 	record.Transitions = slices.Concat(record.Transitions, []check.Transition{next})
 	if len(record.Transitions) > maxTransitions {
 		dropTransitions(record, t.gaps, Window(target.check.Check))

@@ -138,10 +138,10 @@ func (t *Table) alignMonths(record *check.TargetRecord) {
 }
 
 // loadRecord converts a stored record to wall time. It does not modify its argument.
-func (t *Table) loadRecord(stored *check.TargetRecord, now time.Time) *check.TargetRecord {
+func (t *Table) loadRecord(name spec.ObjectName, stored *check.TargetRecord, now time.Time) *check.TargetRecord {
 	record := new(*shiftedRecord(stored, t.offset))
 	if record.MonthsSince.IsZero() {
-		t.beginMonths(record, now)
+		t.beginMonths(record, t.Archived(name), now)
 	}
 	t.alignMonths(record)
 	return record
@@ -149,11 +149,22 @@ func (t *Table) loadRecord(stored *check.TargetRecord, now time.Time) *check.Tar
 
 // beginMonths computes the months of a record from an older build. That build has kept the days and the gaps for check.KeptDays, so the
 // months begin no earlier. Its days don't say what was a pause, so only the known transitions give paused time.
-func (t *Table) beginMonths(record *check.TargetRecord, now time.Time) {
+//
+// After a downgrade, the older build may have rewritten a record whose URL has changed. Its days include the previous URL, whose totals
+// were already taken. So if the check is archived, the months begin with the last change of the URL.
+func (t *Table) beginMonths(record *check.TargetRecord, archived bool, now time.Time) {
 	firstDay := dayOf(now.Add(-t.offset)) - check.KeptDays + 1
 	record.MonthsSince = spec.Later(record.CreateTime, startOf(firstDay).Add(t.offset))
 	record.MonthsOffset = t.offset
-	for _, day := range t.daysBefore(record, knownTransitions(record)) {
+	known := knownTransitions(record)
+	days := t.daysBefore(record, known)
+	for _, state := range known {
+		if archived && state.URLChanged {
+			record.MonthsSince = spec.Later(record.MonthsSince, state.Time)
+			days = nil
+		}
+	}
+	for _, day := range days {
 		if day.Day >= firstDay {
 			month := check.MonthOf(startOf(day.Day).Add(t.offset + spec.Day/2))
 			record.Months = addMonth(record.Months, check.MonthSummary{Month: month, Down: day.Down, Unknown: day.NotMeasured}, 1)
@@ -190,54 +201,77 @@ func (t *Table) totalsOf(record *check.TargetRecord, targets int, month check.Mo
 		Down:     sum.Down.Seconds(), Paused: sum.Paused.Seconds(), Unknown: sum.Unknown.Seconds(),
 	}
 	if sum.Down > 0 {
-		var unlisted time.Duration
-		totals.Outages, unlisted = t.outagesBetween(*record, from, to, end, sum.Down)
-		totals.Incomplete = unlisted > 0 && record.OutagesSince.After(from)
+		totals.Outages = t.outagesBetween(*record, from, to, end, sum.Down)
 	}
 	return totals
 }
 
-// outagesBetween returns the parts of a record's outages that lie between from and to. down is the target's downtime in that interval, and
-// unlisted is the part of it that the outages lack.
-func (t *Table) outagesBetween(record check.TargetRecord, from, to, now time.Time,
-	down time.Duration) (outages []report.Outage, unlisted time.Duration) {
+// outagesBetween returns the parts of a record's outages that lie between from and to. down is the target's downtime in that interval.
+func (t *Table) outagesBetween(record check.TargetRecord, from, to, now time.Time, down time.Duration) (outages []report.Outage) {
 	addOutage(&record, record.Transitions, now, t.gaps)
-	// An outage may have breaks. If it is cut, and its transitions were dropped, then its share of the downtime must be estimated.
 	estimated := -1
+	unlisted := down
 	for _, whole := range record.Outages {
-		part := report.Outage{
-			Target: cmp.Or(whole.PreviousTarget, excerpt.Truncate(record.Target, maxOutageText)), Node: record.Node,
-			Start: spec.Later(whole.StartTime, from).UTC(), End: spec.Earlier(whole.EndTime, to).UTC(),
-			Duration: whole.Duration, Reason: whole.Reason, Count: whole.Count,
-		}
-		length, wholeLength := part.End.Sub(part.Start), whole.EndTime.Sub(whole.StartTime)
-		switch {
-		case length <= 0:
-			continue
-		case length == wholeLength:
-		case whole.Duration == wholeLength:
-			part.Duration = length
-		case !part.Start.Before(record.TransitionsSince):
-			part.Duration = t.downtime(record.Transitions, part.Start, part.End)
-		default:
-			part.Duration = min(down, time.Duration(float64(whole.Duration)*length.Seconds()/wholeLength.Seconds()))
+		part, exact := t.cutOutage(&record, whole, from, to)
+		if !exact {
+			part.Duration = min(part.Duration, down)
 			estimated = len(outages)
 		}
 		outages = append(outages, part)
 		unlisted -= part.Duration
 	}
-	unlisted += down
 	// If no outage was dropped, the estimated one has all the downtime that the others leave.
 	if estimated >= 0 && !record.OutagesSince.After(from) {
 		outages[estimated].Duration += unlisted
-		unlisted = 0
 	}
-	return slices.DeleteFunc(outages, func(part report.Outage) bool { return part.Duration <= 0 }), unlisted
+	return slices.DeleteFunc(outages, func(part report.Outage) bool { return part.Duration <= 0 })
 }
 
-// Totals returns the totals of a check's targets in a month. They include the removed targets that TakeRemoved has not returned yet.
+// cutOutage returns the part of a record's outage that lies between from and to. Its duration is 0 if there is none. An outage may have
+// breaks. If it is cut, and its transitions were dropped, then the duration of the part is an estimate.
+func (t *Table) cutOutage(record *check.TargetRecord, whole check.Outage, from, to time.Time) (part report.Outage, exact bool) {
+	part = report.Outage{
+		Target: cmp.Or(whole.PreviousTarget, excerpt.Truncate(record.Target, maxOutageText)), Node: record.Node,
+		Start: spec.Later(whole.StartTime, from).UTC(), End: spec.Earlier(whole.EndTime, to).UTC(),
+		Reason: whole.Reason, Count: whole.Count,
+	}
+	length, wholeLength := part.End.Sub(part.Start), whole.EndTime.Sub(whole.StartTime)
+	switch {
+	case length <= 0:
+	case length == wholeLength:
+		part.Duration = whole.Duration
+	case whole.Duration == wholeLength:
+		part.Duration = length
+	case !part.Start.Before(record.TransitionsSince):
+		part.Duration = t.downtime(record.Transitions, part.Start, part.End)
+	default:
+		part.Duration = time.Duration(float64(whole.Duration) * length.Seconds() / wholeLength.Seconds())
+		return part, false
+	}
+	return part, true
+}
+
+// keepOutage keeps an outage that a target's record has dropped until TakeRemoved. So later outages don't empty the list of a month.
+func (t *Table) keepOutage(target *targetState, dropped check.Outage) {
+	id := target.id()
+	for month := check.MonthOf(dropped.StartTime); month <= check.MonthOf(dropped.EndTime); month++ {
+		part, _ := t.cutOutage(&target.record, dropped, spec.Later(target.record.MonthsSince, month.Start()), month.End())
+		if part.Duration > 0 {
+			t.droppedOutages[id] = append(t.droppedOutages[id], report.Totals{Month: month, Outages: []report.Outage{part}})
+		}
+	}
+}
+
+// Totals returns the totals of a check's targets in a month. They include what TakeRemoved has not returned yet.
 func (t *Table) Totals(name spec.ObjectName, month check.Month, now time.Time) report.Totals {
 	sum := report.Totals{Month: month}
+	addDropped := func(id TargetID) {
+		for _, dropped := range t.droppedOutages[id] {
+			if dropped.Month == month {
+				sum.Add(dropped)
+			}
+		}
+	}
 	targets := t.targetsOf(name)
 	for _, target := range targets {
 		totals := t.totalsOf(&target.record, len(targets), month, now)
@@ -246,8 +280,12 @@ func (t *Table) Totals(name spec.ObjectName, month check.Month, now time.Time) r
 			totals.Outages[last].End = time.Time{}
 		}
 		sum.Add(totals)
+		addDropped(target.id())
 	}
-	for _, removals := range t.removed[name] {
+	for id, removals := range t.removed[name] {
+		if t.target(id) == nil {
+			addDropped(id)
+		}
 		for _, gone := range removals {
 			sum.Add(t.totalsOf(&gone.record, gone.targets, month, gone.end))
 		}
@@ -278,13 +316,15 @@ func (t *Table) AdoptRecord(id TargetID, stored *check.TargetRecord, targets int
 	}
 	// SetCheck may have repeated the edit that removed the target, but at a later time.
 	delete(t.removed[id.Check], id)
-	record := t.loadRecord(stored, end)
+	record := t.loadRecord(id.Check, stored, end)
 	t.keepRemoved(id, removal{*record, spec.Later(end, stateStart(record, record.Transitions)), targets})
 }
 
-// TakeRemoved returns the monthly totals of the removed targets that had an ID, and forgets these targets. The caller must store the totals
-// in the same transaction that deletes or replaces the record of that ID.
-func (t *Table) TakeRemoved(id TargetID) (months []report.Totals) {
+// TakeRemoved returns what the record of an ID no longer has, and forgets it: the monthly totals of removed targets, and the outages that
+// were dropped. The caller must store the result in the same transaction that deletes or replaces that record.
+func (t *Table) TakeRemoved(id TargetID) []report.Totals {
+	months := t.droppedOutages[id]
+	delete(t.droppedOutages, id)
 	for _, gone := range t.removed[id.Check][id] {
 		last := check.MonthOf(gone.end)
 		for month := max(last-check.KeptMonths, check.MonthOf(gone.record.MonthsSince)-1); month <= last; month++ {

@@ -59,10 +59,16 @@ func addOutage(record *check.TargetRecord, transitions []check.Transition, end t
 		outages[first].Count += part.Count
 	}
 	record.Outages = outages[:first+1]
-	if first == maxOutages {
-		record.OutagesSince = outages[0].EndTime
-		record.Outages = record.Outages[1:]
+}
+
+// dropOutage removes the oldest outage from a record that has more than maxOutages, and returns it.
+func dropOutage(record *check.TargetRecord) (oldest check.Outage, dropped bool) {
+	if len(record.Outages) <= maxOutages {
+		return oldest, false
 	}
+	oldest = record.Outages[0]
+	record.Outages, record.OutagesSince = record.Outages[1:], oldest.EndTime
+	return oldest, true
 }
 
 // continuesOutage reports whether only pauses and the verdict Unknown are between the last transition and an earlier outage.

@@ -154,6 +154,7 @@ func (t *Table) Outages(id TargetID, now time.Time) (outages []check.Outage, sin
 	}
 	record := target.record
 	addOutage(&record, record.Transitions, now, t.gaps)
+	dropOutage(&record)
 	if len(record.Outages) > 0 && outageGoesOn(record.Transitions) {
 		record.Outages = slices.Clone(record.Outages)
 		record.Outages[len(record.Outages)-1].EndTime = time.Time{}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator/checks/paths"
 	"github.com/musterhq/muster/coordinator/checks/push"
+	"github.com/musterhq/muster/coordinator/checks/report"
 	"github.com/musterhq/muster/coordinator/checks/series"
 	"github.com/musterhq/muster/internal/model/check"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -47,6 +48,8 @@ type Table struct {
 	// Series records the latencies of the attempts. New sets it to a Recorder that keeps nothing. To keep
 	// latencies, replace it before the first SetCheck.
 	Series *series.Recorder
+	// Archived reports whether the caller has stored totals of a check from TakeRemoved. New sets it to a function that reports false.
+	Archived func(spec.ObjectName) bool
 
 	nodes   map[string]*nodeState
 	checks  map[spec.ObjectName]*checkState
@@ -56,6 +59,8 @@ type Table struct {
 	changes Changes
 	// removed has the targets for TakeRemoved. A URL may have been added and removed several times.
 	removed map[spec.ObjectName]map[TargetID][]removal
+	// droppedOutages has the outages for TakeRemoved. Each item has one outage, and no times.
+	droppedOutages map[TargetID][]report.Totals
 
 	// eachNodeChecks has the checks with from.eachNode. They get no further pairs while the Table has maxTargets targets.
 	eachNodeChecks map[spec.ObjectName]*checkState
@@ -128,8 +133,9 @@ func New(gaps []Gap) *Table {
 		nodes: map[string]*nodeState{}, checks: map[spec.ObjectName]*checkState{}, handles: map[uint64]*targetState{}, pools: map[string]*pool{},
 		unsettled: map[spec.ObjectName]*checkState{}, active: map[*targetState]bool{}, gaps: gaps, changes: newChanges(),
 		tokenUsers: map[string][]*targetState{}, eachNodeChecks: map[spec.ObjectName]*checkState{}, maxTargets: check.MaxClusterTargets,
-		removed: map[spec.ObjectName]map[TargetID][]removal{},
-		Series:  series.New(series.Config{}, func(int) []byte { return nil }, nil),
+		removed: map[spec.ObjectName]map[TargetID][]removal{}, droppedOutages: map[TargetID][]report.Totals{},
+		Series:   series.New(series.Config{}, func(int) []byte { return nil }, nil),
+		Archived: func(spec.ObjectName) bool { return false },
 	}
 }
 
