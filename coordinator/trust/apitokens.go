@@ -93,9 +93,10 @@ func (a *Authority) CreateAPIToken(ctx context.Context, name string, role identi
 	text string, token APIToken, revision int64, err error,
 ) {
 	ttl = cmp.Or(ttl, defaultAPITokenTTL)
+	if err := checkUserName(name); err != nil {
+		return "", token, 0, err
+	}
 	switch {
-	case checkUserName(name) != nil:
-		return "", token, 0, fmt.Errorf("%w: name %.80q: %s", ErrTokenBounds, name, userNameRule)
 	case !role.ForUsers():
 		return "", token, 0, fmt.Errorf("%w: role %q: want viewer, responder, editor or admin", ErrTokenBounds, role)
 	case ttl < minAPITokenTTL || ttl > maxAPITokenTTL:

@@ -65,7 +65,8 @@ func TestAnAPITokenLastsNinetyDaysAndAYearAtMost(t *testing.T) {
 		{"role", "ada", identity.RoleNode, 0}, {"role", "ada", "", 0},
 	} {
 		_, _, _, err := c.CreateAPIToken(t.Context(), row.name, row.role, row.ttl)
-		if !errors.Is(err, ErrTokenBounds) || !strings.Contains(err.Error(), row.field) {
+		isInvalid := errors.Is(err, ErrTokenBounds) || errors.Is(err, ErrRequest)
+		if !isInvalid || !strings.Contains(err.Error(), row.field) {
 			t.Errorf("%+v: %v", row, err)
 		}
 	}
@@ -149,6 +150,15 @@ func TestRevokingANameEndsItsTokensButNotLaterOnes(t *testing.T) {
 	expect(t, "the first token at the end of its life", c.try(first), ErrTokenRevoked)
 }
 
+func TestAnAPITokenIsNeverStoredAsTheNameOfAUser(t *testing.T) {
+	c := newCluster(t)
+	text := c.apiToken("ada", identity.RoleViewer, 0)
+	_, err := c.RevokeUser(t.Context(), text)
+	expect(t, "a revocation", err, ErrRequest)
+	_, _, _, err = c.CreateAPIToken(t.Context(), text, identity.RoleViewer, 0)
+	expect(t, "a new token", err, ErrRequest)
+}
+
 func TestTheEndOfARotationEndsOnlyOlderAPITokens(t *testing.T) {
 	c := newCluster(t)
 	advance := func() {
@@ -199,7 +209,7 @@ func TestEachWriteIsAuditedWithItsUserAndNeverWithASecret(t *testing.T) {
 		var log strings.Builder
 		access, _ := Access(slog.New(slog.NewTextHandler(&log, nil)), c.users)
 		_, _ = access(c.bearing(identity.Principal{}, text), &musterv1.LoginRequest{TokenId: text}, &grpc.UnaryServerInfo{FullMethod: method},
-			func(context.Context, any) (any, error) { return &musterv1.LoginResponse{}, nil })
+			func(context.Context, any) (any, error) { return nil, errors.New("no such object: " + text) })
 		if got := log.String(); !strings.Contains(got, `who="user/ada (admin)" api_token=`) || strings.Contains(got, text) {
 			t.Errorf("%s is logged as %q", method, got)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 
 	"google.golang.org/grpc/peer"
@@ -35,9 +36,17 @@ func Audit(ctx context.Context, log *slog.Logger, method string, req any, err er
 		attrs = append(attrs, requestAttrs(method, m.ProtoReflect())...)
 	}
 	if err != nil {
-		attrs = append(attrs, slog.Any("err", err))
+		attrs = append(attrs, slog.String("err", hideAPITokens(err.Error())))
 	}
 	log.LogAttrs(ctx, slog.LevelInfo, "audit", attrs...)
+}
+
+// apiTokenText matches an API token, or the start of one.
+var apiTokenText = regexp.MustCompile(identity.APITokenPrefix + "[a-z0-9]+")
+
+// hideAPITokens removes the API tokens from a text. A user may have pasted one into the wrong field, and errors often quote a field.
+func hideAPITokens(text string) string {
+	return apiTokenText.ReplaceAllLiteralString(text, identity.APITokenPrefix+"…")
 }
 
 // auditedFields are the request fields that Audit logs if they are set.
@@ -61,12 +70,9 @@ func requestAttrs(method string, req protoreflect.Message) []slog.Attr {
 			case f == nil || !m.Has(f) || f.Message() != nil:
 			case f.Enum() != nil && f.Enum().Values().ByNumber(m.Get(f).Enum()) != nil: // an unknown enum value has no name
 				attrs = append(attrs, slog.String(string(name), string(f.Enum().Values().ByNumber(m.Get(f).Enum()).Name())))
-			// A user may have pasted an API token into the wrong field.
-			case f.Kind() == protoreflect.StringKind && strings.Contains(m.Get(f).String(), identity.APITokenPrefix):
-				attrs = append(attrs, slog.String(string(name), identity.APITokenPrefix+"…"))
 			// The request is not validated yet, so a string can be as large as a whole message. Log only its beginning.
 			case f.Kind() == protoreflect.StringKind:
-				attrs = append(attrs, slog.String(string(name), fmt.Sprintf("%.512s", m.Get(f))))
+				attrs = append(attrs, slog.String(string(name), hideAPITokens(fmt.Sprintf("%.512s", m.Get(f)))))
 			default:
 				attrs = append(attrs, slog.Any(string(name), m.Get(f).Interface()))
 			}

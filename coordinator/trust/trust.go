@@ -385,16 +385,16 @@ func checkNodeName(name string) error {
 	return nil
 }
 
-// userNameRule describes the names that checkUserName allows.
-var userNameRule = fmt.Sprintf("want 1 to %d letters, digits and -_.@+", maxName)
-
 // checkUserName allows only names that are safe to print and log.
 func checkUserName(name string) error {
+	if identity.IsAPIToken(name) {
+		return fmt.Errorf(`%w: the name is an API token: want the name of its user, as "muster user list" shows it`, ErrRequest)
+	}
 	ok := func(r rune) bool {
 		return (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || strings.ContainsRune("-_.@+", r)
 	}
 	if name == "" || len(name) > maxName || strings.ContainsFunc(name, func(r rune) bool { return !ok(r) }) {
-		return fmt.Errorf("%w: the name %.80q: %s", ErrRequest, name, userNameRule)
+		return fmt.Errorf("%w: the name %.80q: want 1 to %d letters, digits and -_.@+", ErrRequest, name, maxName)
 	}
 	return nil
 }
