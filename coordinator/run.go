@@ -215,6 +215,10 @@ func (r *run) buildPeers() error {
 		TLS: func() *tls.Config { return identity.ClientTLS(&r.certificate, r.credentials.Roots()...) },
 	}, deps)
 	r.hasPeers.Store(true)
+	r.users.HasLeader = func() bool {
+		leader, _ := r.peers.Leader() // an error only says why there is none
+		return leader != nil
+	}
 	own := router.Services{}
 	r.peers.RegisterServices(own)
 	r.router = router.New(r.peers, own)

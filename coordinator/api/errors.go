@@ -132,7 +132,7 @@ var errorTable = []struct {
 	{trust.ErrRevoked, codes.PermissionDenied, reason.Revoked},
 	{identity.ErrRevoked, codes.PermissionDenied, reason.Revoked},
 	{trust.ErrRotationBlocked, codes.FailedPrecondition, "ROTATION_BLOCKED"},
-	{trust.ErrStarting, codes.Unavailable, "NO_QUORUM"},
+	{trust.ErrCannotVerify, codes.Unavailable, "NO_QUORUM"},
 	{trust.ErrNoCredentials, codes.Unauthenticated, "NO_CREDENTIALS"},
 	{trust.ErrDenied, codes.PermissionDenied, "DENIED"},
 	{context.Canceled, codes.Canceled, "CANCELED"},

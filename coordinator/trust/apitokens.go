@@ -28,8 +28,8 @@ const (
 	maxAPITokens = 1000
 )
 
-// ErrStarting means that this coordinator can't check an API token yet, because it has not read the store.
-var ErrStarting = errors.New("the coordinator is starting, or has had no quorum since its start")
+// ErrCannotVerify means that this coordinator can't tell whether an API token is valid, because its view of the store may lack the token.
+var ErrCannotVerify = errors.New("the coordinator can't verify the token, because it is starting or has no leader")
 
 // errNoAPIToken is the error for a header that has something else than an API token.
 var errNoAPIToken = fmt.Errorf(`%w: the API needs the header "authorization: Bearer %s…", with a token from "muster token create --api"`,
@@ -163,7 +163,7 @@ func (u *Users) apiTokens() *apiTokenTable {
 	ca := view.Lookup(caKey)
 	// Every store has a CA, so a view without one is not filled yet.
 	if ca == nil {
-		return &apiTokenTable{err: ErrStarting}
+		return &apiTokenTable{err: ErrCannotVerify}
 	}
 	var rec store.Record
 	if found := view.Lookup(apiTokensKey); found != nil {
@@ -232,8 +232,11 @@ func (u *Users) bearer(headers []string) (identity.Principal, error) {
 	}
 	hash := sha256.Sum256([]byte(text))
 	token := tokens.byID[apiTokenID(hash[:])]
-	if subtle.ConstantTimeCompare(hash[:], token.Hash) != 1 {
-		return identity.Principal{}, ErrTokenUnknown
+	if subtle.ConstantTimeCompare(hash[:], token.Hash) == 1 {
+		return token.Principal(), nil
 	}
-	return token.Principal(), nil
+	if !u.HasLeader() {
+		return identity.Principal{}, ErrCannotVerify
+	}
+	return identity.Principal{}, ErrTokenUnknown
 }

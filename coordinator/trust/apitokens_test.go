@@ -191,11 +191,14 @@ func TestAPITokensAreBoundedAndEndedOnesMakeRoom(t *testing.T) {
 	expect(t, "after a revocation", c.try(c.apiToken("ada", identity.RoleViewer, 0)), nil)
 }
 
-func TestAStartingCoordinatorDoesNotCallATokenWrong(t *testing.T) {
+func TestACoordinatorThatMayLackATokenDoesNotCallItWrong(t *testing.T) {
 	c := newCluster(t)
-	ctx := c.bearing(identity.Principal{}, c.apiToken("ada", identity.RoleViewer, 0))
-	_, err := authorize(ctx, getPod, noUsers)
-	expect(t, "with an empty cache", err, ErrStarting)
+	known := c.apiToken("ada", identity.RoleViewer, 0)
+	_, err := authorize(c.bearing(identity.Principal{}, known), getPod, noUsers)
+	expect(t, "with an empty cache", err, ErrCannotVerify)
+	c.users.HasLeader = func() bool { return false }
+	expect(t, "a newer token without a leader", c.try(identity.NewAPIToken()), ErrCannotVerify)
+	expect(t, "a known token without a leader", c.try(known), nil)
 }
 
 func TestEachWriteIsAuditedWithItsUserAndNeverWithASecret(t *testing.T) {

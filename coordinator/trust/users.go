@@ -65,6 +65,10 @@ func parseUsers(rec *store.Record) *userTable {
 
 // Users tracks which certificates and API tokens are valid, and ends the gRPC streams of the others. It is safe for concurrent use.
 type Users struct {
+	// HasLeader reports whether this coordinator is the leader, or is in contact with it. If not, the view may lack the newest API tokens.
+	// By default, it always returns true. Set it before the first call is served.
+	HasLeader func() bool
+
 	view         func() *store.View
 	latest       atomic.Pointer[userTable]
 	latestTokens atomic.Pointer[apiTokenTable]
@@ -74,7 +78,9 @@ type Users struct {
 }
 
 // NewUsers returns Users that read the given view of the store.
-func NewUsers(view func() *store.View) *Users { return &Users{view: view} }
+func NewUsers(view func() *store.View) *Users {
+	return &Users{HasLeader: func() bool { return true }, view: view}
+}
 
 // Load reads the users directly from a store. Users uses the result until its view (the cached copy of the store) has the record. The view
 // may stay empty for a long time, because it is filled only when a majority of the coordinators is up.
