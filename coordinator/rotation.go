@@ -106,13 +106,8 @@ func (s credentialService) StartRotation(ctx context.Context, _ *musterv1.StartR
 func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.FinishRotationRequest) (
 	*musterv1.FinishRotationResponse, error,
 ) {
-	var oldUsers []string
-	for name, u := range s.users.All() {
-		if s.hasOnlyOldCertificates(u) {
-			oldUsers = append(oldUsers, name)
-		}
-	}
-	slices.Sort(oldUsers)
+	oldUsers := namesWhere(s.users.All(), s.hasOnlyOldCertificates)
+	oldTokenUsers := namesWhere(s.users.APITokens(), s.hasOnlyOldTokens)
 	caller := trust.Principal(ctx)
 	progress, err := s.rotation()
 	switch {
@@ -128,6 +123,9 @@ func (s credentialService) FinishRotation(ctx context.Context, req *musterv1.Fin
 	case len(oldUsers) > 0 && !req.GetForce():
 		err = fmt.Errorf("%w: these users have no new certificate yet: %s: export one for each, revoke them, or pass --force",
 			trust.ErrRotationBlocked, display.Some(oldUsers))
+	case len(oldTokenUsers) > 0 && !req.GetForce():
+		err = fmt.Errorf(`%w: these users have no new API token yet: %s: run "muster token create --api" for each, revoke them, or pass --force`,
+			trust.ErrRotationBlocked, display.Some(oldTokenUsers))
 	default:
 		err = s.advance(ctx, progress)
 	}

@@ -53,9 +53,18 @@ func (s credentialService) hasOnlyOldCertificates(u trust.User) bool {
 	return u.Role != "" && u.Expires.After(time.Now()) && !s.tokens.HasCurrentCA(identity.Principal{CA: u.CA})
 }
 
+// hasOnlyOldTokens reports whether all of a user's valid API tokens are older than the newest CA.
+func (s credentialService) hasOnlyOldTokens(tokens []trust.APIToken) bool {
+	return !slices.ContainsFunc(tokens, func(t trust.APIToken) bool { return s.tokens.HasCurrentCA(t.Principal()) })
+}
+
+// namesWhere returns the sorted names whose values meet a condition.
+func namesWhere[V any](byName map[string]V, condition func(V) bool) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(byName)), func(name string) bool { return !condition(byName[name]) })
+}
+
 // addTokens adds a user's valid API tokens to the description of the user.
 func (s credentialService) addTokens(user *musterv1.User, tokens []trust.APIToken) {
-	hasNewToken := false
 	for _, token := range tokens {
 		if trust.Outranks(token.Role, identity.Role(wire.Text(user.GetRole()))) {
 			user.Role = wire.Enum[musterv1.Role](token.Role)
@@ -63,9 +72,8 @@ func (s credentialService) addTokens(user *musterv1.User, tokens []trust.APIToke
 		if token.Expires.After(user.GetExpireTime().AsTime()) {
 			user.ExpireTime = timestamppb.New(token.Expires)
 		}
-		hasNewToken = hasNewToken || s.tokens.HasCurrentCA(token.Principal())
 	}
-	user.OldCa = user.GetOldCa() || !hasNewToken
+	user.OldCa = user.GetOldCa() || s.hasOnlyOldTokens(tokens)
 }
 
 func (s credentialService) RevokeUser(ctx context.Context, req *musterv1.RevokeUserRequest) (*musterv1.RevokeUserResponse, error) {

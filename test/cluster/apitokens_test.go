@@ -31,7 +31,7 @@ func TestAPITokensWorkOnEveryCoordinator(t *testing.T) {
 	g.step(t, "grpcurl needs only the CA and a token", testGrpcurlWithToken)
 	g.step(t, "a watch outlasts the limits of strangers, and ends with its token", testTokenWatchThroughFollower)
 	g.step(t, "clients without a certificate leave a leader that hangs", testTokensAtTakeover)
-	g.step(t, "a rotation does not wait for tokens, and ends the old ones", testTokensInRotation)
+	g.step(t, "a rotation names the users of old tokens before it ends those", testTokensInRotation)
 }
 
 func (g *localGroup) apiToken(name, role string, flags ...string) string {
@@ -195,7 +195,11 @@ func testTokensInRotation(t *testing.T, g *localGroup) {
 	if got := stableWords(g.Muster("user", "list")); !strings.Contains(got, "new viewer # old viewer (old CA)") {
 		t.Errorf("the users are %q", got)
 	}
-	g.Muster("rotate", "finish", "--config", g.file(0, "client.yaml"))
+	finish := []string{"rotate", "finish", "--config", g.file(0, "client.yaml")}
+	if _, err := g.Try(finish...); err == nil || !strings.Contains(err.Error(), "no new API token yet: old:") {
+		t.Errorf("finish with an old token: %v", err)
+	}
+	g.Muster(append(finish, "--force")...)
 	config, err := os.ReadFile(g.file(0, "client.yaml"))
 	g.noError(err)
 	g.noError(os.WriteFile(filepath.Join(g.dataDir(g.clientAt), "client.yaml"), config, 0o600))

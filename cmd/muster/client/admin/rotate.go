@@ -49,7 +49,7 @@ Take a new snapshot afterwards, because the nodes don't trust the CA in older on
 			return awaitRotation(ctx, o, c, "the cluster accepts only its newest CA")
 		}),
 	}
-	finish.Flags().BoolVar(&req.Force, "force", false, "finish although users or nodes have no new certificate; such nodes need a new token")
+	finish.Flags().BoolVar(&req.Force, "force", false, "finish although users or nodes have only old credentials; such nodes need a new token")
 	o.ConnectFlags(start)
 	o.ConnectFlags(finish)
 	return cli.Parent("rotate", "Replace the cluster's CA and gossip key", start, finish)
