@@ -3,10 +3,8 @@ package client
 import (
 	"context"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/identity"
 )
 
@@ -26,39 +24,12 @@ func WithToken(ctx context.Context, token string) context.Context {
 // has its own connection, with neither the certificate nor the token of c. It uses the same coordinator, CA and options as c, so c must
 // stay open. Close both clients.
 //
-// Valid and wrong tokens may be mixed in any order, and wrong ones never disturb the other calls.
+// Valid and wrong tokens may be mixed in any order. But until a coordinator has seen a valid one, it may close the connection at any time.
+// The client repeats only a read in that case. So verify a token with GetCaller before its first write or stream.
 func (c *Client) WithoutCertificate() (*Client, error) {
-	conn, err := c.connection.WithoutCertificate(
-		grpc.WithChainUnaryInterceptor(checkTokenBeforeWrite), grpc.WithChainStreamInterceptor(checkTokenBeforeStream))
+	conn, err := c.connection.WithoutCertificate()
 	if err != nil {
 		return nil, err
 	}
 	return newClient(conn, c.connection), nil
-}
-
-// checkToken makes a small call with the token in ctx.
-//
-// A coordinator may close a connection at any time until it has seen a valid token there, for example after a flood of wrong ones. The
-// client repeats a read in that case, but it can't repeat a write or a stream. So this read comes before each of those.
-func checkToken(ctx context.Context, conn *grpc.ClientConn) error {
-	_, err := musterv1.NewCredentialServiceClient(conn).GetCaller(ctx, &musterv1.GetCallerRequest{})
-	return err
-}
-
-func checkTokenBeforeWrite(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
-	opts ...grpc.CallOption) error {
-	if !isRead(method) {
-		if err := checkToken(ctx, cc); err != nil {
-			return err
-		}
-	}
-	return invoke(ctx, method, req, reply, cc, opts...)
-}
-
-func checkTokenBeforeStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer,
-	opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	if err := checkToken(ctx, cc); err != nil {
-		return nil, err
-	}
-	return open(ctx, desc, cc, method, opts...)
 }

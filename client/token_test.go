@@ -100,7 +100,7 @@ func TestAClientForOthersShowsOnlyTheirTokens(t *testing.T) {
 		defer others.Close()
 		_, _ = others.Pods.GetPod(t.Context(), &musterv1.GetPodRequest{})
 		must(others.Pods.DeletePod(WithToken(t.Context(), "ada"), &musterv1.DeletePodRequest{}))
-		s.mustHaveSeen(t, "DeletePod[Bearer ada]", "GetCaller[Bearer ada]", "GetLeader[Bearer own certificate]", "GetPod[]")
+		s.mustHaveSeen(t, "DeletePod[Bearer ada]", "GetLeader[Bearer own certificate]", "GetPod[]")
 	})
 }
 

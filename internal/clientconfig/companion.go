@@ -3,7 +3,6 @@ package clientconfig
 import (
 	"context"
 	"crypto/tls"
-	"slices"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -15,13 +14,13 @@ import (
 
 // WithoutCertificate returns a second connection to the cluster, which has neither the certificate nor the token of c. Such a connection
 // may not ask for the leader. So it goes to the coordinator that c has chosen, and moves when c moves. It also uses the CA that c has read
-// last. The options come before those of c. The caller must close the connection.
-func (c *Connection) WithoutCertificate(opts ...grpc.DialOption) (*grpc.ClientConn, error) {
+// last. The caller must close the connection.
+func (c *Connection) WithoutCertificate() (*grpc.ClientConn, error) {
 	renewable := c.switcher.creds.renewable
 	conf := renewable.tls()
 	conf.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
 	creds := &observedTLS{TransportCredentials: credentials.NewTLS(conf), renewable: renewable}
-	return newConn(c.server, &companion{of: c.switcher, creds: creds}, creds, slices.Concat(opts, c.opts))
+	return newConn(c.server, &companion{of: c.switcher, creds: creds}, creds, c.opts)
 }
 
 // companion is a gRPC resolver that repeats the choices of a switcher for another connection.
