@@ -46,8 +46,16 @@ func (s *Server) port() string            { return strconv.Itoa(int(s.address().
 
 // acceptsTokens reports whether named tokens reach this server without crossing a network in plain text.
 func (s *Server) acceptsTokens() bool {
-	behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
-	return s.cfg.TLS != nil || behindHTTPS || s.address().Addr().IsLoopback()
+	external := s.cfg.ExternalURL
+	behindHTTPS := external != nil && external.Scheme == "https"
+	// A proxy on this machine can bring plain HTTP from the network to a loopback address.
+	behindProxy := external != nil && !isLoopbackHost(external.Hostname())
+	staysOnMachine := s.address().Addr().IsLoopback() && !behindProxy
+	return s.cfg.TLS != nil || behindHTTPS || staysOnMachine
+}
+
+func isLoopbackHost(host string) bool {
+	return strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
 }
 
 // refusal decides whether to refuse a request, regardless of its token. If so, it returns the HTTP status and a text for the user.

@@ -91,6 +91,8 @@ func TestAPIFollowsThePagesRulesForHostsPathsAndTokens(t *testing.T) {
 		{Config{Listen: network}, "GET localhost/api/v1/probes", namedToken, 403},
 		{Config{Listen: network, ExternalURL: proxy}, "GET ops.example/muster/api/v1/probes", namedToken, 200},
 		{Config{Listen: network, ExternalURL: proxy}, "GET ops.example/api/v1/probes", namedToken, 200},
+		{Config{Listen: local, ExternalURL: &url.URL{Scheme: "http", Host: "ops.example"}}, "GET ops.example/api/v1/probes", namedToken, 403},
+		{Config{Listen: local, ExternalURL: &url.URL{Scheme: "http", Host: "localhost:80"}}, "GET localhost/api/v1/probes", namedToken, 200},
 		{Config{Listen: local, Public: true}, "GET localhost/api/v1/probes", namedToken, 404},
 		{Config{Listen: local, Public: true}, "GET localhost/api/v1/openapi.json", namedToken, 404},
 		{Config{Listen: local, Public: true}, "POST localhost/api/v1/checks", namedToken, 405},

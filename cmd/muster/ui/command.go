@@ -149,7 +149,7 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	if !s.Public && s.TLS == nil && !server.address().Addr().IsLoopback() && !strings.HasPrefix(s.externalURL, "https:") {
+	if !s.Public && !server.acceptsTokens() {
 		log.Warn("the token and the page cross the network unencrypted: pass --tls-cert-file, or use a reverse proxy")
 	}
 	fmt.Fprintln(env.Stdout, server.Link())

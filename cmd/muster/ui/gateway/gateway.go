@@ -178,7 +178,7 @@ func (g *Gateway) authenticate(w *response, r *http.Request) (context.Context, s
 }
 
 const needsEncryption = `this server accepts no tokens, because they would cross the network unencrypted: ` +
-	`start "muster ui" with --tls-cert-file, with an https --external-url, or on loopback`
+	`start "muster ui" with --tls-cert-file, with an https --external-url, or on loopback without a proxy`
 
 // keepConnection exempts the connection of a watch from the server's limits. The quota of watches limits it instead, so the
 // connection must not outlive the watch.
