@@ -223,7 +223,8 @@ func (a *Alerter) settleSilencesLocked(e *rules.Evaluation, first bool) {
 // ruleSilences implements rules.Silences for one evaluation.
 type ruleSilences struct {
 	alerter *Alerter
-	set     *silences
+	// set is nil if only an Alertmanager may have silences.
+	set *silences
 	// begun caches the matches of the alerts that have no record yet.
 	begun map[*rules.Alert]*match
 }
@@ -233,7 +234,7 @@ func (a *Alerter) silencesForRules() rules.Silences {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.followSilencesLocked()
-	if a.silences == nil {
+	if a.silences == nil && len(a.cfg.Alertmanagers) == 0 {
 		return nil
 	}
 	return &ruleSilences{a, a.silences, map[*rules.Alert]*match{}}
@@ -241,6 +242,9 @@ func (a *Alerter) silencesForRules() rules.Silences {
 
 // Matching implements rules.Silences.
 func (s *ruleSilences) Matching(labels map[string]string) (names []string) {
+	if s.set == nil {
+		return nil
+	}
 	for _, candidate := range s.set.plain {
 		if candidate.filter.Matches(labels) {
 			names = append(names, candidate.Name)
@@ -249,7 +253,7 @@ func (s *ruleSilences) Matching(labels map[string]string) (names []string) {
 	return names
 }
 
-// Withholds implements rules.Silences. An acknowledged alert is never withheld, because a person knows it.
+// Withholds implements rules.Silences.
 func (s *ruleSilences) Withholds(key rules.Key, alert *rules.Alert, target verdict.TargetID) bool {
 	a := s.alerter
 	a.mu.Lock()
@@ -261,15 +265,17 @@ func (s *ruleSilences) Withholds(key rules.Key, alert *rules.Alert, target verdi
 		}
 		return s.begun[alert].stops(target)
 	}
-	if !a.matchLocked(r).stops(target) {
-		return false
-	}
-	for _, d := range r.Deliveries {
-		if !r.hasTold(d, target) {
+	m := a.matchLocked(r)
+	for _, q := range a.queues {
+		d, known := r.Deliveries[q.id]
+		stopsAlert := m.All && r.withholds(q)
+		isStopped := stopsAlert || m.targets[target]
+		lacksIt := known && isStopped && !r.hasTold(d, target)
+		if lacksIt || d.Suppressed {
 			return true
 		}
 	}
-	return len(r.Deliveries) == 0
+	return len(r.Deliveries) == 0 && m.stops(target)
 }
 
 // stops reports whether a target, or with the zero target the whole alert, is silenced without an acknowledgement.

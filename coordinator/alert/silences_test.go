@@ -31,10 +31,14 @@ func (f *fixture) deleteSilence(name string) { f.write(store.Write{Key: silenceK
 // acknowledge lets alice take all firing alerts.
 func (f *fixture) acknowledge() {
 	for _, a := range f.Select(f.t.Context(), "", nil) {
-		s := silence.NewAcknowledgement(silence.Acknowledgement{AlertID: a.ID}, a.Labels, "alice", "on it", time.Now())
-		s.UID = time.Now().String()
-		f.write(store.Write{Key: silenceKey(s.Name), Value: s})
+		f.acknowledgeAlert(a)
 	}
+}
+
+func (f *fixture) acknowledgeAlert(a Status) {
+	s := silence.NewAcknowledgement(silence.Acknowledgement{AlertID: a.ID}, a.Labels, "alice", "on it", time.Now())
+	s.UID = time.Now().String()
+	f.write(store.Write{Key: silenceKey(s.Name), Value: s})
 }
 
 func (f *fixture) wantSilences(want int) {

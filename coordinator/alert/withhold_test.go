@@ -212,6 +212,11 @@ func TestADependencyCoversOnlyIfItsAlertWasDelivered(t *testing.T) {
 		"silenced after a failure": {
 			before: func(f *fixture) { f.on("chat", status(500)) }, after: func(f *fixture) { f.silence("check", "apple", time.Hour) },
 		},
+		"acknowledged while Alertmanager lacks it": {before: func(f *fixture) { f.on("manager", status(500)) }, after: (*fixture).acknowledge},
+		"silenced in Alertmanager": {before: func(f *fixture) {
+			m := f.startManager(time.Second, time.Second)
+			m.locked(func() { m.silenced = true })
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(f *fixture) {
@@ -231,11 +236,39 @@ func TestADependencyCoversOnlyIfItsAlertWasDelivered(t *testing.T) {
 				if row.covers {
 					f.wantQuiet(2 * fewMinutes)
 				} else {
-					f.wantText(2*fewMinutes, "chat", "http://berry/")
+					f.wantText(fewMinutes, "chat", "http://berry/")
 				}
 			})
 		})
 	}
+}
+
+func TestATargetDoesNotWaitForTheAlertOfASilencedDependency(t *testing.T) {
+	run(t, func(f *fixture) {
+		s := startShops(f)
+		s.apply("berry", func(c *check.Check) { c.Spec.DependsOn = "apple" })
+		f.silence("check", "apple", time.Hour)
+		s.set(spec.OutcomeFailure, "apple", "berry")
+		f.wantText(90*time.Second, "hook", "http://berry/")
+	})
+}
+
+func TestAnAcknowledgedAlertDoesNotCoverForItsSilencedTarget(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.cfg = Config{Chats: f.cfg.Chats}
+		s := startShops(f)
+		s.apply("berry", func(c *check.Check) { c.Spec.DependsOn = "apple" })
+		s.apply("cherry", func(c *check.Check) { c.Spec.DependsOn = "berry" })
+		f.silence("check", "apple", time.Hour)
+		f.silence("check", "berry", time.Hour)
+		s.set(spec.OutcomeFailure, "apple", "berry")
+		f.sleep(fewMinutes)
+		unconfirmed := f.Alerts()[1]
+		f.acknowledgeAlert(unconfirmed)
+		f.wantText(time.Minute, "chat", "alice", "!berry")
+		s.set(spec.OutcomeFailure, "cherry")
+		f.wantText(fewMinutes, "chat", "http://cherry/")
+	})
 }
 
 func TestASilencedOutageDoesNotEndASentWarning(t *testing.T) {

@@ -65,6 +65,11 @@ func TestAnAlertThatWasNeverDeliveredCoversNoOther(t *testing.T) {
 		f.control.Store(&rules.Control{StoreShare: 1.1, StoreError: store.ErrFull})
 		f.expect(someMinutes, "+StoreAlmostFull +StoreAlmostFull")
 	})
+	inCluster(t, "a CA that expires", func(f *fixture) {
+		f.silence(silence.Matcher{Name: "coordinator", MatchType: silence.Equal})
+		f.control.Store(&rules.Control{CAExpiry: soon, Coordinators: []rules.Coordinator{{Name: "c1", Expiry: soon}}})
+		f.expect(someMinutes, "+CertificateExpiring +CertificateExpiring")
+	})
 }
 
 func TestTheSilencesForNodesAndWorkloadsMatchTheirAlerts(t *testing.T) {

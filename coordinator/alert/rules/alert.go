@@ -164,7 +164,7 @@ type Evaluation struct {
 	Route func(receivers []string) []string
 	// Unsent reports whether a receiver that is not failing still waits for the latest state of an alert. It may be nil.
 	Unsent func(Key) bool
-	// Silences is nil while there is no silence.
+	// Silences may be nil while there is no silence.
 	Silences Silences
 	// Drained has the nodes whose missing votes are planned. A node that was away during its drain stays in it for a while after the drain:
 	// until an alert names the node, or until it has been back for flapHold. [Cluster.Evaluate] sets it.

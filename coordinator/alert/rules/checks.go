@@ -31,8 +31,9 @@ type checkEvaluation struct {
 	named map[verdict.TargetID][]*targetRule
 	// withheld has the entries of named whose alerts cover no other; see [Silences.Withholds].
 	withheld map[naming]bool
-	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires, and is not withheld.
-	failingChecks map[spec.ObjectName]bool
+	// failingChecks has the checks for which CheckDown or ChecksUnconfirmed fires, and is not withheld. withheldChecks has those for which
+	// such an alert is withheld.
+	failingChecks, withheldChecks map[spec.ObjectName]bool
 }
 
 // naming is one target in the alert of one rule.
@@ -48,7 +49,10 @@ func Checks(e *Evaluation, table *verdict.Table) {
 	if table.ClockOffset() != e.ClockOffset {
 		return
 	}
-	c := &checkEvaluation{e, table, map[verdict.TargetID][]*targetRule{}, map[naming]bool{}, map[spec.ObjectName]bool{}}
+	c := &checkEvaluation{
+		Evaluation: e, table: table, named: map[verdict.TargetID][]*targetRule{}, withheld: map[naming]bool{},
+		failingChecks: map[spec.ObjectName]bool{}, withheldChecks: map[spec.ObjectName]bool{},
+	}
 	for key, alert := range e.Firing {
 		c.index(key, alert)
 	}
@@ -93,11 +97,13 @@ func (c *checkEvaluation) index(key Key, alert *Alert) {
 	if rule == nil {
 		return
 	}
+	isOutage := key.Name == CheckDown || key.Name == ChecksUnconfirmed
 	for _, id := range TargetsOf(key, alert) {
 		c.named[id] = append(c.named[id], rule)
 		if c.Silences != nil && c.Silences.Withholds(key, alert, id) {
 			c.withheld[naming{id, rule}] = true
-		} else if key.Name == CheckDown || key.Name == ChecksUnconfirmed {
+			c.withheldChecks[id.Check] = c.withheldChecks[id.Check] || isOutage
+		} else if isOutage {
 			c.failingChecks[id.Check] = true
 		}
 	}

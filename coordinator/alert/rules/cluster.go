@@ -332,7 +332,8 @@ func (c *Cluster) judgeCoordinator(coordinator Coordinator) {
 		report(StoreAlmostFull, c.covers(StoreAlmostFull, "/writes"), Critical, "has a full disk", "Free some space for its data directory.")
 	}
 	if c.expires(coordinator.Expiry, coordinatorNotice) {
-		report(CertificateExpiring, coordinator.Expiry.Equal(c.facts.CAExpiry), Warning, "has not renewed its certificate",
+		expiresWithCA := coordinator.Expiry.Equal(c.facts.CAExpiry) && !c.withholds(CertificateExpiring, "")
+		report(CertificateExpiring, expiresWithCA, Warning, "has not renewed its certificate",
 			"It expires on "+coordinator.Expiry.Format(time.DateOnly)+". The coordinator's log has the cause.")
 	}
 }

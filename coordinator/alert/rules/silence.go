@@ -20,6 +20,7 @@ type Silences interface {
 	// Matching returns the sorted names of the silences that match these labels, without acknowledgements.
 	Matching(labels map[string]string) []string
 	// Withholds reports whether a silence keeps a firing alert from a receiver that has never got it. Such an alert covers no other.
+	// The silence may also be an acknowledgement, or one in an Alertmanager.
 	// The target selects one of the alert's targets, and is zero for other subjects.
 	Withholds(key Key, alert *Alert, target verdict.TargetID) bool
 }

@@ -181,7 +181,8 @@ func (c *checkEvaluation) decideStart(rule *targetRule, target *verdict.Facts) d
 	// An alert about a dependency can replace the alert about this target. That is only allowed if it goes to the same receivers.
 	// Otherwise the people who are responsible for this target might get no message.
 	mayCover := slices.DeleteFunc(slices.Clone(target.Dependencies), func(dependency *check.Check) bool {
-		return isMuted(dependency, c.Now) || !c.reachesReceivers(dependency, target.Check)
+		isWithheld := c.withheldChecks[dependency.Key()] && !c.failingChecks[dependency.Key()]
+		return isMuted(dependency, c.Now) || isWithheld || !c.reachesReceivers(dependency, target.Check)
 	})
 	switch {
 	case isMuted(target.Check, c.Now):
