@@ -120,6 +120,13 @@ func (a *Alerter) failingReceiversLocked(e *rules.Evaluation, first bool) {
 	}
 }
 
+// needsTestLocked reports whether NotificationsFailing fires for a receiver although nothing waits for it, for example because of a
+// silence. Only an accepted message ends that alert, so the receiver gets a test message.
+func (a *Alerter) needsTestLocked(q *queue) bool {
+	r := a.records[rules.Key{Name: rules.NotificationsFailing, Subject: q.id}]
+	return q.Error != "" && r != nil && r.Alert.Firing() && a.pendingLocked(q) == 0
+}
+
 // beat sends the heartbeat: it calls an outside watchdog every minute, as long as alerts would reach a person.
 func (a *Alerter) beat(ctx context.Context, q *queue) {
 	// Wait until the rules have run once.
@@ -263,18 +270,10 @@ func (a *Alerter) Test(ctx context.Context, name string) []ReceiverStatus {
 }
 
 func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
-	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
-		`"muster notify test" has sent it to the receiver `+q.Name+". No action is needed.")
-	if q.Manager != nil {
-		// The alert ends by itself. Its label is unique, or Alertmanager would take a second test for a repeat of the first.
-		hold := delivery.Hold(q.managerStatus(ctx).GroupTime)
-		alert.EndsAt = time.Now().Add(hold)
-		alert.Labels["sent"] = alert.StartsAt.UTC().Format(time.RFC3339)
-	}
 	if problem := a.heartbeatProblem(); problem != "" && q.Kind == receiver.Heartbeat {
 		return problem.text()
 	}
-	failure := a.send(ctx, q, receiver.Message{Alerts: []*rules.Alert{alert}})
+	failure := a.sendTest(ctx, q, `"muster notify test" has sent it to the receiver `+q.Name+".")
 	// If the user has interrupted the command, the failure is not the receiver's fault.
 	if !errors.Is(ctx.Err(), context.Canceled) {
 		a.noteResult(q, failure)
@@ -284,4 +283,17 @@ func (a *Alerter) test(ctx context.Context, q *queue) (problem string) {
 	}
 	wake.Notify(q.woken)
 	return ""
+}
+
+// sendTest sends one test message. The cause is a sentence that says why.
+func (a *Alerter) sendTest(ctx context.Context, q *queue, cause string) *receiver.Error {
+	alert := rules.New("Test", rules.Warning, time.Now(), "Test from muster", "This is a test message from muster",
+		cause+" No action is needed.")
+	if q.Manager != nil {
+		// The alert ends by itself. Its label is unique, or Alertmanager would take a second test for a repeat of the first.
+		hold := delivery.Hold(q.managerStatus(ctx).GroupTime)
+		alert.EndsAt = time.Now().Add(hold)
+		alert.Labels["sent"] = alert.StartsAt.UTC().Format(time.RFC3339)
+	}
+	return a.send(ctx, q, receiver.Message{Alerts: []*rules.Alert{alert}})
 }

@@ -105,7 +105,7 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 		a.dropSilencedEnds(q)
 		changes, reminders, next := a.due(q)
 		if len(changes)+len(reminders) == 0 {
-			wake.WaitAtMost(ctx, q.woken, next.Sub(a.now()))
+			a.idle(ctx, q, next)
 			continue
 		}
 		if q.Manager != nil {
@@ -124,11 +124,28 @@ func (a *Alerter) deliver(ctx context.Context, q *queue) {
 				failure = err
 			}
 		}
-		if ctx.Err() == nil {
-			a.noteResult(q, failure)
-			a.setRetrying(q, failure != nil)
-			a.pauseAfter(ctx, q, failure)
-		}
+		a.finishAttempt(ctx, q, failure)
+	}
+}
+
+// idle waits until the time next, or until an alert changes. If the receiver needs a test, it makes one attempt of that instead.
+func (a *Alerter) idle(ctx context.Context, q *queue, next time.Time) {
+	a.mu.Lock()
+	needsTest := a.needsTestLocked(q)
+	a.mu.Unlock()
+	if needsTest {
+		a.finishAttempt(ctx, q, a.sendTest(ctx, q, "The receiver "+q.Name+" has failed, and now accepts messages again."))
+		return
+	}
+	wake.WaitAtMost(ctx, q.woken, next.Sub(a.now()))
+}
+
+// finishAttempt records the result of an attempt, and waits until the next one may begin.
+func (a *Alerter) finishAttempt(ctx context.Context, q *queue, failure *receiver.Error) {
+	if ctx.Err() == nil {
+		a.noteResult(q, failure)
+		a.setRetrying(q, failure != nil)
+		a.pauseAfter(ctx, q, failure)
 	}
 }
 
@@ -210,7 +227,7 @@ func (a *Alerter) due(q *queue) (changes, reminders []notification, next time.Ti
 		}
 		idle = false
 	}
-	if idle {
+	if idle && !a.needsTestLocked(q) {
 		q.retrying = false
 	}
 	return changes, reminders, plan.Next

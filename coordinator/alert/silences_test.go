@@ -271,6 +271,28 @@ func TestNoSilenceStopsTheAlertsAboutAlerting(t *testing.T) {
 	})
 }
 
+func TestNotificationsFailingEndsWithTheRepairAlthoughAllMessagesAreSilenced(t *testing.T) {
+	withAndWithoutTakeovers(t, func(f *fixture, interrupt func()) {
+		f.cfg.ClusterAlerts = true
+		f.cfg.RepeatInterval = 0
+		f.restart()
+		f.on("chat", status(500))
+		f.fire("a")
+		f.want(3*time.Minute, "hook", "a", rules.NotificationsFailing)
+		f.silence("alertname", "a", time.Hour)
+		f.forget(time.Minute)
+		interrupt()
+		f.want(5*time.Minute, "hook")
+		if beats := len(f.take("watchdog")); beats < 5 {
+			t.Errorf("got %d heartbeats in 5 minutes", beats)
+		}
+		f.on("chat", nil)
+		f.want(time.Minute, "hook", rules.NotificationsFailing+" resolved")
+		f.wantText(10*time.Minute, "chat", "Test from muster", "!a is Down")
+		f.wantWarning("")
+	})
+}
+
 func TestASilencedGapIsNotReportedAgain(t *testing.T) {
 	run(t, func(f *fixture) {
 		gap := verdict.Gap{From: time.Now().Add(-time.Hour), To: time.Now()}

@@ -119,7 +119,7 @@ func judgeMessages(w *world, messages []message) *judge {
 		j.requireCauses(n.name, noCheck, j.causes(func(f fault) int { return j.allowedNodeAlerts(f, n) }))
 		j.requireDrainsQuiet(n)
 	}
-	j.requireCauses("NotificationsFailing", noCheck, j.failingReceiverCauses())
+	j.requireCauses("NotificationsFailing", noCheck, j.causes(func(f fault) int { return oneIf(slices.Contains(receiverFaults, f.kind)) }))
 	j.requireCauses("MonitoringGap", noCheck, j.causes(func(f fault) int { return oneIf(f.isGap()) }))
 	j.requireGapsNamed()
 	j.requireShortTermsNamed()

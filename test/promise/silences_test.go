@@ -249,24 +249,3 @@ func (j *judge) requireTakingsTold(receiver string) {
 		}
 	}
 }
-
-// failingReceiverCauses returns the causes of NotificationsFailing. If a silence has stopped all that waited for a receiver, only the next
-// message shows that the receiver is back.
-func (j *judge) failingReceiverCauses() (causes []cause) {
-	for _, f := range j.faults {
-		if !slices.Contains(receiverFaults, f.kind) {
-			continue
-		}
-		c := cause{interval: f.interval, alerts: 1}
-		if j.usersAct(f.from, f.to+retryTime) {
-			c.to = j.length
-			isAccepted := func(m message) bool { return !j.has(m.at, f.subject, receiverFaults...) }
-			later := j.to(f.subject, f.to, j.length)
-			if i := slices.IndexFunc(later, isAccepted); i >= 0 {
-				c.to = later[i].at
-			}
-		}
-		causes = append(causes, c)
-	}
-	return causes
-}
