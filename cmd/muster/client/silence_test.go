@@ -47,7 +47,6 @@ func TestSilenceMatchesWhatTheArgumentsName(t *testing.T) {
 		"node n1":                    `{node="n1"}`,
 		"deploy/site":                `{namespace="default",kind="Deployment",workload="site"}`,
 		"pod/web":                    `{namespace="default",kind="Pod",workload="web"}`,
-		"pod/site-1":                 `{namespace="default",pod="site-1"}`,
 		"-l team=shop":               `{team="shop",namespace=~"default|"}`,
 		"-l team=shop -l env=dev -A": `{team="shop",env="dev"}`,
 	} {
@@ -56,7 +55,7 @@ func TestSilenceMatchesWhatTheArgumentsName(t *testing.T) {
 			t.Errorf("%s: got %q, want %s", args, got, want)
 		}
 	}
-	s.shows("silence pod/site-1 --for 1h", `warning: pod/site-1 belongs to deployment/site`)
+	s.shows("silence pod/site-1 --for 1h", `pod/site-1 has no alerts of its own: name its owner, deployment/site\nexit 1`)
 	s.shows("silence -l team=shpo --for 1h", `warning: the selector matches no check`)
 	s.shows("silence -l team=shop --for 1h", `until [\d: -]+\nexit 0`)
 }

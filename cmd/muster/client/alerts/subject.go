@@ -48,9 +48,6 @@ func matchersFor(ctx context.Context, c *object.Client, ref object.Ref) ([]silen
 		return []silence.Matcher{equal("coordinator", ref.Name)}, nil
 	case top == ref:
 		return silence.ForWorkload(ref.Kind.Name, spec.ObjectName{Namespace: ref.Namespace, Name: ref.Name}), nil
-	case ref.Kind == kind.Pod:
-		c.Warnings = append(c.Warnings, fmt.Sprintf("%s belongs to %s, and this covers only those of its alerts that name the pod", ref, top))
-		return []silence.Matcher{equal("namespace", ref.Namespace), equal("pod", ref.Name)}, nil
 	}
 	return nil, fmt.Errorf("%s has no alerts of its own: name its owner, %s", ref, top)
 }
