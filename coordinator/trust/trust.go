@@ -76,8 +76,8 @@ const gossipKeyBytes = 32
 // maxName limits the length of a user name, in bytes.
 const maxName = 64
 
-// ErrRequest means that the name or the signing request for a certificate is invalid.
-var ErrRequest = errors.New("bad certificate request")
+// ErrRequest means that the name or the signing request for a certificate is invalid, or the name of a user.
+var ErrRequest = errors.New("bad request")
 
 // Store is the subset of store.Store that this package uses.
 type Store interface {
