@@ -196,7 +196,7 @@ func testTokensInRotation(t *testing.T, g *localGroup) {
 		t.Errorf("the users are %q", got)
 	}
 	finish := []string{"rotate", "finish", "--config", g.file(0, "client.yaml")}
-	if _, err := g.Try(finish...); err == nil || !strings.Contains(err.Error(), "no new API token yet: old:") {
+	if _, err := g.Try(finish...); err == nil || !strings.Contains(err.Error(), `old: run "muster token create --api"`) {
 		t.Errorf("finish with an old token: %v", err)
 	}
 	g.Muster(append(finish, "--force")...)
