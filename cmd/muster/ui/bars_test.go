@@ -59,8 +59,8 @@ func TestNoFigureOfAYoungCheckClaimsALongerTime(t *testing.T) {
 		for _, view := range []string{"", "checks?range=1h", "checks?range=30d"} {
 			wantWords(t, team, view, "100% of 20m")
 		}
-		wantWords(t, team, "target?name=n000&target=x", "Uptime since 1999-12-31T23:40:00Z 100% never down in 20m", "!20m Uptime")
-		wantWords(t, team, "outages", "No target was down since 1999-12-31T23:40:00Z")
+		wantWords(t, team, "target?name=n000&target=x", "Uptime since 1999-12-31 23:40 UTC 100% never down in 20m", "!20m Uptime")
+		wantWords(t, team, "outages", "No target was down since 1999-12-31 23:40 UTC")
 		wantWords(t, public, "", "100% uptime in 20m", "!30 days")
 		wantWords(t, public, jsonPath, `"uptimeStart":"1999-12-31T23:40:00Z","measuredSeconds":1200`)
 		wantWords(t, public, "badge/n000.svg", "100% of 20m")

@@ -66,7 +66,7 @@ func TestTargetsPageSaysWhenItWasSlowAndForHowLongItWasDown(t *testing.T) {
 		s := f.start(t, Config{})
 		const view = "target?name=n000&target=x"
 		wantWords(t, s, view, "24h 100% never down in 24h", "7d 99.4% 60m down in 7d", "mean 120ms",
-			"highest mean 420ms at 1999-12-31T23:00:00Z", "asked for 24h", "60m refused", "Down 60m", "are no longer stored")
+			"highest mean 420ms at 1999-12-31 23:00 UTC", "asked for 24h", "60m refused", "Down 60m", "are no longer stored")
 		wantWords(t, s, view+"&range=7d", "asked for 168h", "down for 60m .")
 		wantWords(t, s, view+"&range=bad", "asked for 24h")
 		wantText(t, s, view, `&#34;Outages&#34;:[[946425600,946429200]],&#34;Edits&#34;:[946512000]`)
@@ -184,6 +184,20 @@ func TestOnlyTheTeamSeesTheDescriptionAndOnlyAWebLinkAsRunbook(t *testing.T) {
 			if body := get(public, view).Body.String(); strings.Contains(body, "Call Ann") || strings.Contains(body, "wiki.test") {
 				t.Errorf("%q leaks:\n%s", view, body)
 			}
+		}
+	})
+}
+
+func TestTimesAreTrueWithoutTheScript(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(1, "x")
+		f.changeFirst("since %s", ago(time.Hour))
+		f.responses["ListEvents"] = []proto.Message{parse[musterv1.ListEventsResponse](`events {last_time %s}`, ago(time.Minute))}
+		s := f.start(t, Config{})
+		wantWords(t, s, "", "Down since 1999-12-31 23:00 UTC")
+		wantWords(t, s, "pod?name=n000", "at 1999-12-31 23:59:00 UTC")
+		for _, view := range allViews("x") {
+			wantWords(t, s, view, "!for 1999", "!for since", "!UTC ago", "!UTC so far", "!:00Z")
 		}
 	})
 }

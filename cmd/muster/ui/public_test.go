@@ -65,9 +65,9 @@ func TestPausedCheckIsUnderMaintenanceOnThePublicPage(t *testing.T) {
 		proto.Merge(f.responses["WatchCheckTargets"][0],
 			parse[musterv1.WatchCheckTargetsResponse](`target {paused: true paused_by: "hidden" paused_until %s}`, ago(-14*time.Hour)))
 		s := f.start(t, Config{Public: true})
-		wantWords(t, s, "", "1 of 2 services is under maintenance", "n000 Maintenance until 2000-01-01T14:00:00Z", "!hidden")
+		wantWords(t, s, "", "1 of 2 services is under maintenance", "n000 Maintenance until 2000-01-01 14:00 UTC", "!hidden")
 		wantWords(t, s, jsonPath, `"status":"Maintenance","until":"2000-01-01T14:00:00Z"`, "!hidden")
-		wantWords(t, f.start(t, Config{}), "checks", "Down, paused until 2000-01-01T14:00:00Z")
+		wantWords(t, f.start(t, Config{}), "checks", "Down, paused until 2000-01-01 14:00 UTC")
 	})
 }
 
@@ -168,7 +168,7 @@ func TestIncidentHasItsDatedUpdatesAndEndsWithItsResolution(t *testing.T) {
 				ago(3*time.Hour), ago(2*time.Hour), ago(end))}
 			team, public := f.start(t, Config{}), f.start(t, Config{Public: true})
 			for _, s := range []*Server{team, public} {
-				wantWords(t, s, "", "1999-12-31T21:00:00Z We are looking. 1999-12-31T22:00:00Z We have a fix.", lastText)
+				wantWords(t, s, "", "1999-12-31 21:00 UTC We are looking. 1999-12-31 22:00 UTC We have a fix.", lastText)
 			}
 			wantWords(t, public, jsonPath, `"message":"`+lastText+`","updates":[{"time":"1999-12-31T21:00:00Z","message":"We are looking."}`)
 			wantWords(t, public, feedPath, "Resolved incident: n000 "+lastText, "Incident: n000 We are looking.")

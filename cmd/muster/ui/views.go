@@ -93,13 +93,20 @@ func parseTemplates() *template.Template {
 		"percent":  func(x float64) string { return fmt.Sprintf("%.2f%%", x) },
 		"expired":  func(t *timestamppb.Timestamp) bool { return time.Until(t.AsTime()) < 0 },
 		"daysLeft": func(t *timestamppb.Timestamp) int { return int(time.Until(t.AsTime()) / day) },
-		"utc": func(t any) string {
-			if pb, isProto := t.(*timestamppb.Timestamp); isProto {
-				t = pb.AsTime()
-			}
-			return t.(time.Time).UTC().Format("2006-01-02T15:04:05Z")
-		},
+		"utc":      formatUTC("2006-01-02T15:04:05Z"),
+		"second":   formatUTC("2006-01-02 15:04:05 UTC"),
+		"minute":   formatUTC("2006-01-02 15:04 UTC"),
 	}).ParseFS(files, "assets/*.html"))
+}
+
+// formatUTC returns a function for templates that formats a time.Time or a *timestamppb.Timestamp.
+func formatUTC(layout string) func(any) string {
+	return func(t any) string {
+		if pb, isProto := t.(*timestamppb.Timestamp); isProto {
+			t = pb.AsTime()
+		}
+		return t.(time.Time).UTC().Format(layout)
+	}
 }
 
 // views has the paths of the views other than the overview.

@@ -35,7 +35,8 @@
   function showTimes(root) {
     for (const element of root.querySelectorAll("time")) {
       const time = Date.parse(element.dateTime);
-      setText(element, element.className === "age" ? age(Date.now() + clockOffset - time) : clock(time, element.className !== "minute"));
+      const ageText = element.dataset.age?.replace("%s", age(Date.now() + clockOffset - time));
+      setText(element, ageText ?? clock(time, element.className !== "minute"));
     }
     for (const link of root.querySelectorAll("a.address")) setText(link, new URL(link.getAttribute("href"), location).href);
   }
