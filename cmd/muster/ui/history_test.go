@@ -201,3 +201,14 @@ func TestTimesAreTrueWithoutTheScript(t *testing.T) {
 		}
 	})
 }
+
+func TestNarrowRowsBeginWithWhatTellsTheTargetsOfACheckApart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(0, "x")
+		f.addCheck("paths", "", "https://shop.test/v1/cart", "https://shop.test/v1/cart2")
+		f.addCheck("hosts", "", "tcp://db1:5432", "tcp://db2:5432")
+		f.addCheck("schemes", "", "http://a.test/", "https://a.test/")
+		f.addCheck("single", "", "https://single.test/")
+		wantWords(t, f.start(t, Config{}), "", "paths …/cart ", "paths …/cart2", "hosts db1:5432", "schemes http://a.test/", "!single.test")
+	})
+}

@@ -318,7 +318,7 @@ func (s *snapshot) addVotes() {
 func (s *snapshot) newGrid(targets []*target, by, zone string) *places.Grid {
 	c := places.Cluster{Targets: make([]places.Target, len(targets)), Lost: map[string]places.LostNode{}, Latencies: s.latencies}
 	for i, t := range targets {
-		c.Targets[i] = places.Target{CheckTarget: t.CheckTarget, Title: t.Title, State: t.State, HasSiblings: len(t.Spec.GetTargets()) > 1}
+		c.Targets[i] = places.Target{CheckTarget: t.CheckTarget, Title: t.Title, State: t.State, URLs: t.Spec.GetTargets()}
 	}
 	for _, n := range problemsOf(s.Nodes) {
 		if n.State.Level == health.Failing {

@@ -72,7 +72,7 @@ func assets() map[string]*response {
 func parseTemplates() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
 		"voteState": health.OfVote, "probeState": health.OfProbe, "coordinatorState": health.OfCoordinator, "verdictState": health.OfVerdict,
-		"runBar": chart.RunBar, "history": newHistory, "quote": phrase.QuoteOf,
+		"runBar": chart.RunBar, "history": newHistory, "quote": phrase.QuoteOf, "shortURL": phrase.ShortURL,
 		"nodeLane": chart.NodeLane, "probeLane": chart.ProbeLane, "laneStart": chart.LaneStart, "stack": chart.Stack,
 		"pathPicture": chart.NewPaths, "pathText": display.PathText,
 		"attemptScale": chart.AttemptScale, "failoverScale": chart.FailoverScale,

@@ -37,8 +37,8 @@ type Target struct {
 	*musterv1.CheckTarget
 	Title string
 	State health.State
-	// HasSiblings is true if the check has several URLs, so that the title does not identify the target.
-	HasSiblings bool
+	// URLs has all URLs of the check. If there are several, the title does not identify the target.
+	URLs []string
 }
 
 // LostNode is a node whose state is failing. Zone may be empty.
