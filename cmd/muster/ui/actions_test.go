@@ -503,3 +503,20 @@ func TestIncidentIsPostedUpdatedAndResolvedOnce(t *testing.T) {
 		})
 	})
 }
+
+func TestIncidentsAreOneTapAwayFromAProblem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newTeam()
+		f.responses["ListNotices"] = []proto.Message{parse[musterv1.ListNoticesResponse](
+			`notices {spec {checks: "n000"} status {active: true checks: 1}} notices {spec {checks: "gone"} status {active: true}}`)}
+		s := f.start(t, Config{})
+		const button = "Post or update an incident"
+		wantPage(t, look(s, ann, "target?name=n000&target=x"), http.StatusOK, button)
+		wantPage(t, look(s, viewer, "target?name=n000&target=x"), http.StatusOK, "!"+button)
+		overview := look(s, ann, "")
+		wantPage(t, overview, http.StatusOK, "check/gone (0 selected)", "!(1 selected)")
+		if aboveChecks, _, _ := strings.Cut(overview.Body.String(), `class="groups"`); !strings.Contains(aboveChecks, button) {
+			t.Error("the overview has the button only below the list of checks")
+		}
+	})
+}

@@ -101,10 +101,13 @@ func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.
 }
 
 func describeForTeam(n *musterv1.Notice) []string {
-	about := []string{
-		"notice/" + title(n.GetMeta().GetNamespace(), n.GetMeta().GetName()),
-		fmt.Sprintf("%s (%d selected)", display.NoticeChecks(n.GetSpec()), n.GetStatus().GetChecks()),
+	checks := display.NoticeChecks(n.GetSpec())
+	selected := int(n.GetStatus().GetChecks())
+	namesAll := selected > 0 && selected == len(n.GetSpec().GetChecks())
+	if !namesAll {
+		checks += fmt.Sprintf(" (%d selected)", selected)
 	}
+	about := []string{"notice/" + title(n.GetMeta().GetNamespace(), n.GetMeta().GetName()), checks}
 	if n.GetSpec().GetPublic() {
 		about = append(about, "public")
 	}
