@@ -135,7 +135,8 @@ func (f *fakeWrites) write(method, user string, stream grpc.ServerStream) (proto
 		return &musterv1.GetCheckResponse{Check: f.checks[i]}, nil
 	}
 	return parse[musterv1.RunCheckResponse](`results {target: "x" node: "near" attempt {outcome: PROBE_OUTCOME_SUCCESS}}
-		results {target: "x" node: "far" attempt {outcome: PROBE_OUTCOME_FAILURE message: "<got 503>"}}`), nil
+		results {target: "x" node: "far" attempt {outcome: PROBE_OUTCOME_FAILURE reason: CHECK_REASON_STATUS address: "192.0.2.7"
+			message: "got 503, want 2xx: <no database>"}}`), nil
 }
 
 // newTeam returns a cluster whose check n000 is Down with a firing alert, and that knows the tokens of three users.
@@ -417,7 +418,8 @@ func TestProbeNowShowsEachNodesResultWithTheWorstFirst(t *testing.T) {
 		f.responses["WatchChecks"][0].(*musterv1.WatchChecksResponse).Check.Spec = &musterv1.CheckSpec{Targets: []string{"x"}}
 		s := f.start(t, Config{})
 		w := post(s, "", filled(t, look(s, ann, ""), "probe"), cookieOf(ann)...)
-		if !regexp.MustCompile(`(?s)Failed.*far.*&lt;got 503&gt;.*Passed.*near`).MatchString(w.Body.String()) {
+		wantPage(t, w, http.StatusOK, `<small>got 503, want 2xx <code class="body">&lt;no database&gt;</code></small>`)
+		if !regexp.MustCompile(`(?s)Failed.*far.*at 192.0.2.7.*got 503.*Passed.*near`).MatchString(w.Body.String()) {
 			t.Errorf("status %d:\n%s", w.Code, w.Body)
 		}
 	})

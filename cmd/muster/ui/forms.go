@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/ui/action"
 	"github.com/musterhq/muster/cmd/muster/ui/health"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/model/kind/display"
+	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/wake"
 )
 
@@ -76,7 +76,7 @@ func (f *form) Attempts() (list []trialResult) {
 	hasSeveral := slices.ContainsFunc(f.Results, func(r *musterv1.CheckResult) bool { return r.GetTarget() != f.Results[0].GetTarget() })
 	for _, r := range f.Results {
 		l := health.OutcomeLevel(r.GetAttempt().GetOutcome())
-		s := health.State{Level: l, Word: words[l], Reason: display.CheckAttempt(r.GetAttempt())}
+		s := health.State{Level: l, Word: words[l], Reason: cmp.Or(r.GetAttempt().GetMessage(), wire.Text(r.GetAttempt().GetReason()))}
 		list = append(list, trialResult{CheckResult: r, State: s, ShowTarget: hasSeveral})
 	}
 	slices.SortStableFunc(list, func(a, b trialResult) int { return cmp.Compare(b.State.Level, a.State.Level) })
