@@ -147,7 +147,7 @@ func describeType(field protoreflect.FieldDescriptor) string {
 func describeMessage(shape protoreflect.MessageDescriptor) string {
 	switch shape.FullName() {
 	case "google.protobuf.Duration":
-		return `a duration such as "90s"`
+		return `a duration in seconds, such as "3600s"`
 	case "google.protobuf.Timestamp":
 		return `a time such as "2026-11-30T14:00:00Z"`
 	default:

@@ -298,7 +298,7 @@ func TestBadInputIsRefusedWithTheNameOfItsField(t *testing.T) {
 			"POST /api/v1/checks:run?name=a {}":             "name: unknown field",
 			`POST /api/v1/checks {"metadata":{}}`:           "metadata: unknown field: want one of meta, spec,",
 			`POST /api/v1/checks {"spec":{"targets":"a"}}`:  "spec.targets: want a list in which each item is a string",
-			`POST /api/v1/checks {"spec":{"alertAfter":6}}`: "spec.alertAfter: want a duration",
+			`POST /api/v1/checks {"spec":{"alertAfter":6}}`: "spec.alertAfter: want a duration in seconds",
 			`POST /api/v1/checks {"spec":{"probe":1}}`:      "spec.probe: want a valid CheckProbe object",
 			`POST /api/v1/checks {"meta":{"labels":[]}}`:    "meta.labels: want an object in which each value is a string",
 			`PUT /api/v1/checks/a {"meta":{"name":"b"}}`:    `meta.name: the body has "b", but the path has "a"`,
