@@ -1,7 +1,6 @@
 package ui
 
 import (
-	"context"
 	"html"
 	"net/http"
 	"net/http/httptest"
@@ -152,12 +151,6 @@ func newTeam() *fakeCluster {
 	return f
 }
 
-func (f *fakeCluster) change(edit func()) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	edit()
-}
-
 func cookieOf(token string) []string { return []string{"Cookie", "muster_user_7707=" + token} }
 
 func look(s *Server, token, view string) *httptest.ResponseRecorder {
@@ -165,15 +158,8 @@ func look(s *Server, token, view string) *httptest.ResponseRecorder {
 }
 
 func post(s *Server, view string, fields url.Values, headers ...string) *httptest.ResponseRecorder {
-	ctx := context.WithValue(context.Background(), http.LocalAddrContextKey, address{text: "192.0.2.1:7707"}.Addr())
-	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://localhost/"+view, strings.NewReader(fields.Encode()))
-	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	for pair := range slices.Chunk(headers, 2) {
-		r.Header.Set(pair[0], pair[1])
-	}
-	w := httptest.NewRecorder()
-	s.ServeHTTP(w, r)
-	return w
+	headers = append(headers, "Content-Type", "application/x-www-form-urlencoded")
+	return requestWithBody(s, "POST http://localhost/"+view, fields.Encode(), headers...)
 }
 
 // filled returns the hidden fields of the first form in a page that has the given button, with that button and pairs of further fields.
@@ -324,7 +310,7 @@ func TestSessionSurvivesARestartAndAnOutageButNotItsToken(t *testing.T) {
 		}
 		// This token is revoked while no page uses it.
 		f.change(func() { delete(f.users, bob) })
-		time.Sleep(4 * time.Second)
+		time.Sleep(4 * time.Second) // two rounds of verifications
 		f.setDown(true)
 		time.Sleep(time.Minute)
 		wantPage(t, look(s, ann, ""), http.StatusOK, "The data below is old", "as ann")

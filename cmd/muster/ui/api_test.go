@@ -4,59 +4,30 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"github.com/musterhq/muster/client"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
-	"github.com/musterhq/muster/internal/identity"
 )
-
-var namedToken = identity.NewAPIToken()
-
-func (f *fakeCluster) dial(t *testing.T) *client.Client {
-	listener, server := bufconn.Listen(1<<20), grpc.NewServer(grpc.UnknownServiceHandler(f.serve))
-	go server.Serve(listener)
-	t.Cleanup(server.Stop)
-	conn, err := grpc.NewClient("passthrough:///fake", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) { return listener.Dial() }))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	return &client.Client{
-		ClientConn: conn, Checks: musterv1.NewCheckServiceClient(conn), Cluster: musterv1.NewClusterServiceClient(conn),
-		Coordinators: musterv1.NewCoordinatorServiceClient(conn), Pods: musterv1.NewPodServiceClient(conn),
-		Probes: musterv1.NewProbeServiceClient(conn),
-	}
-}
 
 // serveAPI runs a page with its real HTTP server, and returns its port. The API reaches only the cluster "visitors".
 func serveAPI(t *testing.T, cfg Config, visitors *fakeCluster) *bufconn.Listener {
 	port := bufconn.Listen(32 << 10)
-	cfg.Token = token
-	log := slog.New(slog.NewTextHandler(t.Output(), nil))
 	for _, method := range []string{"GetCaller", "ListProbes", "DeleteCheck"} {
 		visitors.handlers[method] = func(stream grpc.ServerStream) { stream.SendMsg(&emptypb.Empty{}) }
 	}
-	s := newServer(cfg, address{port, cfg.Listen}, newCluster(1, "x").dial(t), visitors.dial(t), log)
-	var running sync.WaitGroup
-	running.Go(func() { s.Run(t.Context()) })
-	t.Cleanup(running.Wait)
+	runServer(t, cfg, port, newCluster(1, "x").dial(t), visitors.dial(t))
 	return port
 }
 
@@ -83,19 +54,19 @@ func TestAPIFollowsThePagesRulesForHostsPathsAndTokens(t *testing.T) {
 		line, bearer string
 		want         int
 	}{
-		{Config{Listen: local}, "GET localhost/api/v1/probes", namedToken, 200},
-		{Config{Listen: local}, "DELETE localhost/api/v1/checks/a", namedToken, 200},
+		{Config{Listen: local}, "GET localhost/api/v1/probes", ann, 200},
+		{Config{Listen: local}, "DELETE localhost/api/v1/checks/a", ann, 200},
 		{Config{Listen: local}, "GET localhost/api/v1/probes", "", 401},
 		{Config{Listen: local}, "GET localhost/api/v1/probes?token=" + token, token, 401},
-		{Config{Listen: local}, "GET foreign.example/api/v1/probes", namedToken, 403},
-		{Config{Listen: network}, "GET localhost/api/v1/probes", namedToken, 403},
-		{Config{Listen: network, ExternalURL: proxy}, "GET ops.example/muster/api/v1/probes", namedToken, 200},
-		{Config{Listen: network, ExternalURL: proxy}, "GET ops.example/api/v1/probes", namedToken, 200},
-		{Config{Listen: local, ExternalURL: &url.URL{Scheme: "http", Host: "ops.example"}}, "GET ops.example/api/v1/probes", namedToken, 403},
-		{Config{Listen: local, ExternalURL: &url.URL{Scheme: "http", Host: "localhost:80"}}, "GET localhost/api/v1/probes", namedToken, 200},
-		{Config{Listen: local, Public: true}, "GET localhost/api/v1/probes", namedToken, 404},
-		{Config{Listen: local, Public: true}, "GET localhost/api/v1/openapi.json", namedToken, 404},
-		{Config{Listen: local, Public: true}, "POST localhost/api/v1/checks", namedToken, 405},
+		{Config{Listen: local}, "GET foreign.example/api/v1/probes", ann, 403},
+		{Config{Listen: network}, "GET localhost/api/v1/probes", ann, 403},
+		{Config{Listen: network, ExternalURL: proxy}, "GET ops.example/muster/api/v1/probes", ann, 200},
+		{Config{Listen: network, ExternalURL: proxy}, "GET ops.example/api/v1/probes", ann, 200},
+		{Config{Listen: local, ExternalURL: &url.URL{Scheme: "http", Host: "ops.example"}}, "GET ops.example/api/v1/probes", ann, 403},
+		{Config{Listen: local, ExternalURL: &url.URL{Scheme: "http", Host: "localhost:80"}}, "GET localhost/api/v1/probes", ann, 200},
+		{Config{Listen: local, Public: true}, "GET localhost/api/v1/probes", ann, 404},
+		{Config{Listen: local, Public: true}, "GET localhost/api/v1/openapi.json", ann, 404},
+		{Config{Listen: local, Public: true}, "POST localhost/api/v1/checks", ann, 405},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			visitors := newCluster(1, "x")
@@ -118,7 +89,7 @@ func TestWatchOutlastsTheServersTimeoutsAndAFloodOfConnections(t *testing.T) {
 		}
 		port := serveAPI(t, Config{Listen: "127.0.0.1:7707"}, visitors)
 		start := time.Now()
-		lines := bufio.NewReader(askAPI(t, port, "GET localhost/api/v1/watch/probes", namedToken).Body)
+		lines := bufio.NewReader(askAPI(t, port, "GET localhost/api/v1/watch/probes", ann).Body)
 		if waited := time.Since(start); waited > time.Second {
 			t.Errorf("the status came after %v", waited)
 		}
@@ -136,7 +107,7 @@ func TestWatchOutlastsTheServersTimeoutsAndAFloodOfConnections(t *testing.T) {
 
 func TestSharedLinkCannotHaveANamedToken(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
-	os.WriteFile(file, []byte(namedToken+"\n"), 0o600)
+	os.WriteFile(file, []byte(ann+"\n"), 0o600)
 	if _, err := LoadToken(file); err == nil {
 		t.Error("the file was accepted")
 	}

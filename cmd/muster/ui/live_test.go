@@ -25,11 +25,7 @@ import (
 func handle[T any](f *fakeCluster, method string, serve func(ctx context.Context, req *T, send func(any) error)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.handlers[method] = func(stream grpc.ServerStream) {
-		req := new(T)
-		stream.RecvMsg(req)
-		serve(stream.Context(), req, stream.SendMsg)
-	}
+	f.handlers[method] = func(stream grpc.ServerStream) { serve(stream.Context(), receive[T](stream), stream.SendMsg) }
 }
 
 // publish sends an event to an open watch, and waits for the next snapshot.

@@ -7,16 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/musterhq/muster/cmd/muster/ui/uitest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
 // parseAll returns messages by their keys.
-func parseAll[T any, M interface {
-	*T
-	proto.Message
-}](key func(M) string, texts ...string) map[string]M {
+func parseAll[T any, M uitest.Message[T]](key func(M) string, texts ...string) map[string]M {
 	all := map[string]M{}
 	for _, text := range texts {
 		m := parse[T, M]("%s", text)

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/tls"
@@ -31,27 +32,20 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
-	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/cli"
+	"github.com/musterhq/muster/cmd/muster/ui/uitest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind/display"
 )
 
 const token = "0123456789abcdef"
 
-func parse[T any, M interface {
-	*T
-	proto.Message
-}](format string, args ...any) M {
-	m := M(new(T))
-	if err := prototext.Unmarshal(fmt.Appendf(nil, format, args...), m); err != nil {
-		panic(err)
-	}
-	return m
+func parse[T any, M uitest.Message[T]](format string, args ...any) M {
+	return uitest.Parse[T, M](format, args...)
 }
 
 // fakeCluster is an API whose responses a test sets. A watch sends its responses, and then stays open.
@@ -107,9 +101,13 @@ func (f *fakeCluster) serve(_ any, stream grpc.ServerStream) error {
 }
 
 func (f *fakeCluster) setDown(down bool) {
+	f.change(func() { f.down = down })
+}
+
+func (f *fakeCluster) change(edit func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.down = down
+	edit()
 }
 
 // count returns the number of calls since the last count.
@@ -170,8 +168,8 @@ type address struct {
 
 func (a address) Addr() net.Addr { return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(a.text)) }
 
-// start runs a page for the cluster. Call it in a bubble.
-func (f *fakeCluster) start(t *testing.T, cfg Config) *Server {
+// dial returns a client of the cluster.
+func (f *fakeCluster) dial(t *testing.T) *client.Client {
 	listener, server := bufconn.Listen(1<<20), grpc.NewServer(grpc.UnknownServiceHandler(f.serve))
 	go server.Serve(listener)
 	t.Cleanup(server.Stop)
@@ -180,30 +178,44 @@ func (f *fakeCluster) start(t *testing.T, cfg Config) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Token = token
-	if cfg.Listen == "" {
-		cfg.Listen = "127.0.0.1:7707"
-	}
-	api := &client.Client{
+	t.Cleanup(func() { conn.Close() })
+	return &client.Client{
 		ClientConn: conn, Alerts: musterv1.NewAlertServiceClient(conn), Checks: musterv1.NewCheckServiceClient(conn),
 		Cluster: musterv1.NewClusterServiceClient(conn), Coordinators: musterv1.NewCoordinatorServiceClient(conn),
 		Credentials: musterv1.NewCredentialServiceClient(conn), Notices: musterv1.NewNoticeServiceClient(conn),
 		Pods: musterv1.NewPodServiceClient(conn), Probes: musterv1.NewProbeServiceClient(conn),
 		Silences: musterv1.NewSilenceServiceClient(conn),
 	}
-	s := newServer(cfg, address{bufconn.Listen(1), cfg.Listen}, api, api, slog.New(slog.NewTextHandler(t.Output(), nil)))
+}
+
+// runServer runs a page on a port until the test ends.
+func runServer(t *testing.T, cfg Config, port net.Listener, mirrored, visitors *client.Client) *Server {
+	cfg.Token = token
+	cfg.Listen = cmp.Or(cfg.Listen, "127.0.0.1:7707")
+	s := newServer(cfg, address{port, cfg.Listen}, mirrored, visitors, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	var running sync.WaitGroup
 	running.Go(func() { s.Run(t.Context()) })
 	t.Cleanup(running.Wait)
+	return s
+}
+
+// start runs a page for the cluster. Call it in a bubble.
+func (f *fakeCluster) start(t *testing.T, cfg Config) *Server {
+	api := f.dial(t)
+	s := runServer(t, cfg, bufconn.Listen(1), api, api)
 	time.Sleep(time.Second)
 	return s
 }
 
 // request sends "METHOD URL" with pairs of headers to the address 192.0.2.1.
 func request(s *Server, line string, headers ...string) *httptest.ResponseRecorder {
+	return requestWithBody(s, line, "", headers...)
+}
+
+func requestWithBody(s *Server, line, body string, headers ...string) *httptest.ResponseRecorder {
 	method, target, _ := strings.Cut(line, " ")
 	ctx := context.WithValue(context.Background(), http.LocalAddrContextKey, address{text: "192.0.2.1:7707"}.Addr())
-	r, w := httptest.NewRequestWithContext(ctx, method, target, nil), httptest.NewRecorder()
+	r, w := httptest.NewRequestWithContext(ctx, method, target, strings.NewReader(body)), httptest.NewRecorder()
 	for pair := range slices.Chunk(headers, 2) {
 		r.Header.Set(pair[0], pair[1])
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/musterhq/muster/cmd/muster/ui/health"
+	"github.com/musterhq/muster/cmd/muster/ui/uitest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -29,10 +30,10 @@ func TestAxisEndsWithThePresentAndHasNoTimeBeforeTheHistory(t *testing.T) {
 func TestJobHasAMarkForEachMissedRun(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	ago := func(d time.Duration) int64 { return now.Add(-d).Unix() }
-	runs := parse[musterv1.ListCheckResultsResponse](`results {attempt {time {seconds: %d} outcome: 1}}`, ago(4*time.Hour)).Results
-	record := parse[musterv1.TargetRecord](`transitions [{time {seconds: %d} reason: CHECK_REASON_LATE}, {time {seconds: %d}},
+	runs := uitest.Parse[musterv1.ListCheckResultsResponse](`results {attempt {time {seconds: %d} outcome: 1}}`, ago(4*time.Hour)).Results
+	record := uitest.Parse[musterv1.TargetRecord](`transitions [{time {seconds: %d} reason: CHECK_REASON_LATE}, {time {seconds: %d}},
 		{time {seconds: %d} reason: CHECK_REASON_LATE}]`, ago(2*day), ago(day), ago(150*time.Minute))
-	bar := RunBar(runs, record, now, parse[musterv1.CheckProbe](`period {seconds: 3600}`))
+	bar := RunBar(runs, record, now, uitest.Parse[musterv1.CheckProbe](`period {seconds: 3600}`))
 	if bar.Label != "3 of 4 recent runs failed or were missed" || bar.Marks[0].Level != health.OK {
 		t.Errorf("got %+v", bar)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/musterhq/muster/cmd/muster/ui/uitest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -15,7 +16,8 @@ import (
 // "..." stands for silent hops up to the highest TTL.
 func tracedVotes(paths ...string) (votes []*musterv1.NodeVote) {
 	for i, text := range paths {
-		vote := parse[musterv1.NodeVote](`node: "n%d" vote: VOTE_FAIL path {address: "T" reached: %t}`, i+1, strings.HasSuffix(text, "T"))
+		reached := strings.HasSuffix(text, "T")
+		vote := uitest.Parse[musterv1.NodeVote](`node: "n%d" vote: VOTE_FAIL path {address: "T" reached: %t}`, i+1, reached)
 		text = strings.Replace(text, "...", strings.Repeat("* ", 31-len(strings.Fields(text))), 1)
 		for hop := range strings.FieldsSeq(text) {
 			vote.Path.Hops = append(vote.Path.Hops, &musterv1.PathHop{Address: strings.Trim(hop, "*")})

@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/musterhq/muster/cmd/muster/ui/uitest"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
 
@@ -39,7 +40,7 @@ func TestPodIsAProblemOnlyAfterItsTimeToStart(t *testing.T) {
 		for i, age := range []time.Duration{5 * time.Second, time.Minute, 10 * time.Minute} {
 			time.Sleep(time.Until(created.AsTime().Add(age)))
 			for text, want := range cases {
-				p := parse[musterv1.Pod]("%s", text)
+				p := uitest.Parse[musterv1.Pod]("%s", text)
 				p.Meta, p.Status.StartTime = &musterv1.ObjectMeta{CreateTime: created}, created
 				if s := OfPod(p, time.Now()); fmt.Sprint(s.Level, " ", s.Word) != want[i] {
 					t.Errorf("after %v: %s: %v %s, want %s", age, text, s.Level, s.Word, want[i])
@@ -64,5 +65,5 @@ func TestHeadlineNamesFailuresAndOtherwiseWarnings(t *testing.T) {
 		"1 of 140 targets has a warning; 1 of 140 targets is paused")
 	step("target", 140, OfVerdict(musterv1.CheckVerdict_CHECK_VERDICT_DOWN, false), "1 of 140 targets is down")
 	step("target", 140, OfVerdict(musterv1.CheckVerdict_CHECK_VERDICT_DOWN, false), "2 of 140 targets are down")
-	step("node", 1, OfNode(parse[musterv1.Node]("status {verdict: NODE_VERDICT_LOST}")), "2 of 140 targets are down; 1 node is lost")
+	step("node", 1, OfNode(uitest.Parse[musterv1.Node]("status {verdict: NODE_VERDICT_LOST}")), "2 of 140 targets are down; 1 node is lost")
 }
