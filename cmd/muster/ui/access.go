@@ -44,14 +44,18 @@ func (s *Server) Link() string {
 func (s *Server) address() netip.AddrPort { return s.listener.Addr().(*net.TCPAddr).AddrPort() }
 func (s *Server) port() string            { return strconv.Itoa(int(s.address().Port())) }
 
+// isBehindHTTPS reports whether browsers use HTTPS, although a proxy may pass their requests on without it.
+func (s *Server) isBehindHTTPS() bool {
+	return s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
+}
+
 // acceptsTokens reports whether named tokens reach this server without crossing a network in plain text.
 func (s *Server) acceptsTokens() bool {
 	external := s.cfg.ExternalURL
-	behindHTTPS := external != nil && external.Scheme == "https"
 	// A proxy on this machine can bring plain HTTP from the network to a loopback address.
 	behindProxy := external != nil && !isLoopbackHost(external.Hostname())
 	staysOnMachine := s.address().Addr().IsLoopback() && !behindProxy
-	return s.cfg.TLS != nil || behindHTTPS || staysOnMachine
+	return s.cfg.TLS != nil || s.isBehindHTTPS() || staysOnMachine
 }
 
 func isLoopbackHost(host string) bool {
@@ -105,17 +109,20 @@ func (s *Server) hasSharedToken(w http.ResponseWriter, r *http.Request) bool {
 			return true
 		}
 	}
-	token, isBearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+	token, isBearer := bearerToken(r)
 	return isBearer && s.isSharedToken(token)
+}
+
+func bearerToken(r *http.Request) (token string, found bool) {
+	return strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 }
 
 // setCookie stores a token in the browser. An empty token removes the cookie.
 func (s *Server) setCookie(w http.ResponseWriter, r *http.Request, name, token string) {
-	behindHTTPS := s.cfg.ExternalURL != nil && s.cfg.ExternalURL.Scheme == "https"
 	// The cookie has no Path attribute on purpose. The browser then uses the directory of the URL that it has
 	// requested. That directory is correct even if a proxy adds a path prefix.
 	cookie := &http.Cookie{
-		Name: name, Value: token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: r.TLS != nil || behindHTTPS,
+		Name: name, Value: token, MaxAge: int(cookieAge.Seconds()), HttpOnly: true, Secure: r.TLS != nil || s.isBehindHTTPS(),
 		SameSite: http.SameSiteLaxMode,
 	}
 	if token == "" {

@@ -198,7 +198,7 @@ func newHistory(d *details, selected timeRange, period *durationpb.Duration) (*h
 	}
 	h.HasAttempts = d.Time.Sub(h.From) <= time.Hour
 	for _, r := range d.Results {
-		if a := r.GetAttempt(); h.HasAttempts && slices.Contains([]health.Level{health.OK, health.Warning}, health.OutcomeLevel(a.GetOutcome())) {
+		if a := r.GetAttempt(); h.HasAttempts && health.OutcomeLevel(a.GetOutcome()).Passes() {
 			p.Attempts = append(p.Attempts, [2]float64{unix(a.GetTime().AsTime()), millis(a.GetDuration())})
 		}
 	}

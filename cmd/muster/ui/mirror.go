@@ -367,7 +367,7 @@ func (m *mirror) pollOutages(ctx context.Context, _ string) (time.Duration, erro
 }
 
 // pollUptime refreshes the fields of targets that change without an event of the watch: the latest attempts, the uptime
-// and the daily counters. It also collects the latencies of each vote.
+// and the daily counters. For the grid of the team's page, it also collects the latencies of each vote.
 func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -382,8 +382,10 @@ func (m *mirror) pollUptime(ctx context.Context, _ string) (time.Duration, error
 			return 0, err
 		}
 		pause += 3 * time.Millisecond
-		// Reading the field needs no lock, because only this goroutine writes it.
-		seen.Add(listed, m.latencies)
+		if !m.cfg.Public {
+			// Reading the field needs no lock, because only this goroutine writes it.
+			seen.Add(listed, m.latencies)
+		}
 		// The listed target can be older or newer than the last event of the watch. Use the listed target only if the watch
 		// has not changed the target since this poll began, and if both versions show the same state. So the list never
 		// overwrites a newer event, and never shows a change before the watch does.

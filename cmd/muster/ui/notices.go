@@ -20,6 +20,9 @@ const noticeLead, incidentAge, maxNotices = 7 * day, 14 * day, 50
 // that are not folded.
 const closingTime, shownUpdates = 10 * time.Second, 4
 
+// These are the phases of a notice. The templates and the public JSON have the same words.
+const phaseActive, phasePlanned, phaseResolved = "Active", "Planned", "Resolved"
+
 // notice is a maintenance or an incident as a page shows it, with one start time and one
 // end time. The fields with tags appear in the public JSON.
 type notice struct {
@@ -34,9 +37,8 @@ type notice struct {
 	// About says what the notice applies to. On the public page, it has the names of the checks. On the private page,
 	// it has the notice's name and its selector.
 	About []string `json:"checks"`
-	// Meta identifies the notice for the forms of the team's page.
+	// Meta identifies the notice in the feed, and in the forms of the team's page.
 	Meta *musterv1.ObjectMeta `json:"-"`
-	uid  string
 	// updated is when the phase began.
 	updated time.Time
 }
@@ -56,7 +58,7 @@ func (n *notice) addUpdates(pb *musterv1.Notice) {
 	}
 	last := n.Updates[len(n.Updates)-1]
 	hasClosingText := len(n.Updates) > 1 && n.End.Sub(last.Time) <= closingTime
-	if n.Phase == "Resolved" && !hasClosingText {
+	if n.Phase == phaseResolved && !hasClosingText {
 		last = update{n.End, "This incident is resolved."}
 		n.Updates = append(n.Updates, last)
 	}
@@ -74,16 +76,15 @@ func (n *notice) Latest() []update { return n.Updates[len(n.Earlier()):] }
 func currentNotices(all []*musterv1.Notice, now time.Time, about func(*musterv1.Notice) []string) (list []*notice) {
 	for _, pb := range all {
 		s := pb.GetSpec()
-		n := &notice{Type: wire.Text(s.GetType()), uid: pb.GetMeta().GetUid()}
-		n.Meta = pb.GetMeta()
+		n := &notice{Type: wire.Text(s.GetType()), Meta: pb.GetMeta()}
 		start, end := pb.GetStatus().GetStartTime(), pb.GetStatus().GetEndTime()
 		switch {
 		case pb.GetStatus().GetActive():
-			n.Phase, n.updated = "Active", start.AsTime()
+			n.Phase, n.updated = phaseActive, start.AsTime()
 		case start != nil && start.AsTime().Sub(now) <= noticeLead:
-			n.Phase, n.updated = "Planned", spec.Later(start.AsTime().Add(-noticeLead), pb.GetMeta().GetCreateTime().AsTime())
+			n.Phase, n.updated = phasePlanned, spec.Later(start.AsTime().Add(-noticeLead), pb.GetMeta().GetCreateTime().AsTime())
 		case start == nil && s.GetType() == musterv1.NoticeType_NOTICE_TYPE_INCIDENT && now.Sub(s.GetEndTime().AsTime()) <= incidentAge:
-			n.Phase, n.updated = "Resolved", s.GetEndTime().AsTime()
+			n.Phase, n.updated = phaseResolved, s.GetEndTime().AsTime()
 			start, end = cmp.Or(s.GetStartTime(), pb.GetMeta().GetCreateTime()), s.GetEndTime()
 		default:
 			continue

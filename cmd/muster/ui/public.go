@@ -95,7 +95,7 @@ func (s *snapshot) addPublic(c *copied) {
 		h.Add("service", len(checks), ch.State)
 	}
 	// An Incident may be about a fault that no check detects. The headline must then not say that all services are up.
-	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == "Active" && n.Type == string(check.NoticeIncident) }) {
+	if slices.ContainsFunc(s.Notices, func(n *notice) bool { return n.Phase == phaseActive && n.Type == string(check.NoticeIncident) }) {
 		h.Add("", 0, health.State{Level: health.Warning, Claim: "there is an incident"})
 	}
 	s.Headline = h.Sentence("All services are up")
@@ -279,7 +279,7 @@ func publicFeed(v *view, external *url.URL) *feed {
 				title = fmt.Sprintf("%s %s: %s", n.Phase, strings.ToLower(n.Type), about)
 				end, updated = n.End, spec.Later(n.updated, u.Time)
 			}
-			id := fmt.Sprintf("%s:%x", n.uid, crc32.ChecksumIEEE([]byte(u.Message)))
+			id := fmt.Sprintf("%s:%x", n.Meta.GetUid(), crc32.ChecksumIEEE([]byte(u.Message)))
 			// An update may repeat an earlier text.
 			if i > 0 {
 				id += fmt.Sprint(":", u.Time.Unix())

@@ -42,8 +42,7 @@ func (s *Server) serveReport(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err != nil {
-		s.log.Error("cannot render a view", "path", reportPath, "err", err)
-		http.Error(w, "The page has a bug. The log of muster ui has the cause.", http.StatusInternalServerError)
+		s.answerWithBug(w, reportPath, err)
 		return
 	}
 	if fileName != "" {

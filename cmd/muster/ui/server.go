@@ -252,8 +252,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	switch has := r.Header.Get("If-None-Match"); {
 	case err != nil:
-		s.log.Error("cannot render a view", "path", path, "err", err)
-		http.Error(w, "The page has a bug. The log of muster ui has the cause.", http.StatusInternalServerError)
+		s.answerWithBug(w, path, err)
 	case resp == nil:
 		http.NotFound(w, r)
 	case v.Form != nil:
@@ -273,6 +272,12 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		_, _ = io.WriteString(w, resp.body) // fails only if the client has gone
 	}
+}
+
+// answerWithBug responds to a request whose view can't be rendered.
+func (s *Server) answerWithBug(w http.ResponseWriter, path string, err error) {
+	s.log.Error("cannot render a view", "path", path, "err", err)
+	http.Error(w, "The page has a bug. The log of muster ui has the cause.", http.StatusInternalServerError)
 }
 
 // respond returns the response for a path without its first slash, or nil if there is none.

@@ -100,7 +100,7 @@ func (s *Server) namedToken(r *http.Request) string {
 	if cookie, err := r.Cookie(s.userCookie()); err == nil {
 		return cookie.Value
 	}
-	if token, isBearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); isBearer && !s.isSharedToken(token) {
+	if token, isBearer := bearerToken(r); isBearer && !s.isSharedToken(token) {
 		return token
 	}
 	return ""

@@ -82,7 +82,7 @@ func parseTemplates() *template.Template {
 		"summary": display.TargetSummary, "notes": display.TargetNotes,
 		"certificate": certificate, "restarts": health.Restarts, "quorum": display.Quorum, "text": wire.Text,
 
-		"link": link, "targetLink": targetLink,
+		"counted": phrase.Counted, "link": link, "targetLink": targetLink,
 		"title": title, "containers": containers, "badge": newBadge, "message": phrase.Cause, "explanation": health.Explanation,
 		"clauses":  func(sentence string) []string { return strings.SplitAfter(sentence, ";") },
 		"add":      func(a, b int) int { return a + b },

@@ -29,6 +29,9 @@ func (l Level) String() string {
 	return [...]string{"ok", "neutral", "paused", "unknown", "warning", "failing"}[l]
 }
 
+// Passes reports whether an attempt or a vote with this level has succeeded, perhaps with a warning.
+func (l Level) Passes() bool { return l == OK || l == Warning }
+
 // State is what the page says about a target, a node, a pod or a coordinator.
 type State struct {
 	Level Level

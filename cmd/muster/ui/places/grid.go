@@ -231,7 +231,7 @@ func (g *Grid) nodePlaces(zones map[string]string, lost map[string]LostNode) map
 	return places
 }
 
-func (v placedVote) passes() bool        { return v.level == health.OK || v.level == health.Warning }
+func (v placedVote) passes() bool        { return v.level.Passes() }
 func (v placedVote) took() time.Duration { return v.vote.GetCause().GetDuration().AsDuration() }
 
 // compare finds the slow votes of a row, and adds the row's votes to the counters of their places.

@@ -35,7 +35,7 @@ type recent struct {
 
 // with returns the durations after an attempt, which may be the newest one again.
 func (r recent) with(a *musterv1.CheckAttempt) recent {
-	passed := health.OutcomeLevel(a.GetOutcome()) == health.OK || health.OutcomeLevel(a.GetOutcome()) == health.Warning
+	passed := health.OutcomeLevel(a.GetOutcome()).Passes()
 	if at := a.GetTime().AsTime(); passed && !at.Equal(r.newest) {
 		return recent{at, [3]time.Duration{a.GetDuration().AsDuration(), r.took[0], r.took[1]}}
 	}
