@@ -2,7 +2,6 @@ package ui
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"html"
 	"regexp"
@@ -12,7 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 )
@@ -142,33 +140,6 @@ func TestTargetsPageHasABodyOnceAndAsCode(t *testing.T) {
 			}
 			wantText(t, s, "target?name=n000&target=x", `<code class="body">`+html.EscapeString(body)+"</code>")
 		})
-	}
-}
-
-func TestPlotHasNoLineDuringAnOutage(t *testing.T) {
-	at := func(second int) string { return fmt.Sprintf("{seconds: %d}", 6000+second) }
-	d := &details{
-		Time:   time.Unix(6290, 0),
-		Record: parse[musterv1.TargetRecord]("create_time %s outages {start_time %s}", at(0), at(60)),
-		Series: parse[musterv1.GetCheckSeriesResponse](
-			"points {time %s step {seconds: 300} attempts: 30 failed_ratio: 0.8 mean {nanos: 9000000}}", at(0)),
-	}
-	attempts := parse[musterv1.ListCheckResultsResponse](`results [{attempt {time %s outcome: 1 duration {nanos: 5000000}}},
-		{attempt {time %s outcome: 1 duration {nanos: 7000000}}}]`, at(25), at(45)).Results
-	for want, results := range map[string][]*musterv1.CheckResult{"[[0 60 9]]": nil, "[[0 20 9] [20 40 5] [40 60 7]]": attempts} {
-		d.Results = results
-		h, _ := newHistory(d, timeRanges[0], durationpb.New(10*time.Second))
-		var p plot
-		json.Unmarshal([]byte(h.Plot), &p)
-		var line [][3]float64
-		for _, point := range p.Points {
-			if point[2] > 0 {
-				line = append(line, [3]float64{point[0] - 6000, point[1] - 6000, point[2]})
-			}
-		}
-		if fmt.Sprint(line) != want {
-			t.Errorf("got %v, want %s", line, want)
-		}
 	}
 }
 

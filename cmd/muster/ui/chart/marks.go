@@ -1,5 +1,6 @@
-// Package chart lays out the small pictures of the page: bars of verdicts (bars.go), lanes of attempts and stacks of phases (marks.go),
-// and network paths (paths.go). It returns positions and texts, which the page's templates draw. It makes no calls, and has no clock.
+// Package chart lays out the pictures of the page: bars of verdicts (bars.go), lanes of attempts and stacks of phases (marks.go),
+// the plot of response times (plot.go), and network paths (paths.go). It returns positions and texts, which the page's templates and
+// script draw. It makes no calls, and has no clock.
 package chart
 
 import (
