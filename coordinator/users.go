@@ -73,6 +73,7 @@ func (s credentialService) addTokens(user *musterv1.User, tokens []trust.APIToke
 			user.ExpireTime = timestamppb.New(token.Expires)
 		}
 	}
+	user.TokenCount = int32(len(tokens))
 	user.OldCa = user.GetOldCa() || s.hasOnlyOldTokens(tokens)
 }
 

@@ -109,7 +109,7 @@ func testNewTokenAtFollower(t *testing.T, g *localGroup) {
 	g.mustHaveAudited(leader, "user/ed (editor)", "api_token=", "name=by-ed-0", "via=")
 	g.Muster("user", "revoke", "ed")
 	g.apiToken("ed", "viewer")
-	if got := stableWords(g.Muster("user", "list")); got != "NAME ROLE EXPIRES IN ed viewer #" {
+	if got := stableWords(g.Muster("user", "list")); got != "NAME ROLE EXPIRES IN TOKENS ed viewer # #" {
 		t.Errorf("the users are %q", got)
 	}
 }
@@ -192,7 +192,7 @@ func testTokensInRotation(t *testing.T, g *localGroup) {
 	old, visitors := g.apiToken("old", "viewer"), g.visitors(0)
 	g.Muster("rotate", "start")
 	fresh := g.apiToken("new", "viewer")
-	if got := stableWords(g.Muster("user", "list")); !strings.Contains(got, "new viewer # old viewer (old CA)") {
+	if got := stableWords(g.Muster("user", "list")); !strings.Contains(got, "new viewer # # old viewer (old CA) #") {
 		t.Errorf("the users are %q", got)
 	}
 	finish := []string{"rotate", "finish", "--config", g.file(0, "client.yaml")}

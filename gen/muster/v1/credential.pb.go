@@ -33,7 +33,9 @@ type User struct {
 	// When the last certificate or token expires.
 	ExpireTime *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=expire_time,json=expireTime,proto3" json:"expire_time,omitempty"`
 	// True if all of the user's valid certificates, or all of the valid tokens, are older than the newest CA.
-	OldCa         bool `protobuf:"varint,4,opt,name=old_ca,json=oldCa,proto3" json:"old_ca,omitempty"`
+	OldCa bool `protobuf:"varint,4,opt,name=old_ca,json=oldCa,proto3" json:"old_ca,omitempty"`
+	// The number of the user's valid named tokens.
+	TokenCount    int32 `protobuf:"varint,5,opt,name=token_count,json=tokenCount,proto3" json:"token_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -94,6 +96,13 @@ func (x *User) GetOldCa() bool {
 		return x.OldCa
 	}
 	return false
+}
+
+func (x *User) GetTokenCount() int32 {
+	if x != nil {
+		return x.TokenCount
+	}
+	return 0
 }
 
 // ListUsersRequest is empty.
@@ -669,7 +678,7 @@ func (*StartRotationResponse) Descriptor() ([]byte, []int) {
 // FinishRotationRequest is the request of FinishRotation.
 type FinishRotationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Whether to finish although nodes or users have no new certificate. Each such node then needs a new join token.
+	// Whether to finish although nodes or users have no new certificate or named token. Each such node then needs a new join token.
 	Force         bool `protobuf:"varint,1,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -753,13 +762,15 @@ var File_muster_v1_credential_proto protoreflect.FileDescriptor
 
 const file_muster_v1_credential_proto_rawDesc = "" +
 	"\n" +
-	"\x1amuster/v1/credential.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\x93\x01\n" +
+	"\x1amuster/v1/credential.proto\x12\tmuster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17muster/v1/cluster.proto\"\xb4\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x0f.muster.v1.RoleR\x04role\x12;\n" +
 	"\vexpire_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"expireTime\x12\x15\n" +
-	"\x06old_ca\x18\x04 \x01(\bR\x05oldCa\"\x12\n" +
+	"\x06old_ca\x18\x04 \x01(\bR\x05oldCa\x12\x1f\n" +
+	"\vtoken_count\x18\x05 \x01(\x05R\n" +
+	"tokenCount\"\x12\n" +
 	"\x10ListUsersRequest\":\n" +
 	"\x11ListUsersResponse\x12%\n" +
 	"\x05users\x18\x01 \x03(\v2\x0f.muster.v1.UserR\x05users\"'\n" +

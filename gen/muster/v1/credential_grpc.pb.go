@@ -53,7 +53,7 @@ type CredentialServiceClient interface {
 	StartRotation(ctx context.Context, in *StartRotationRequest, opts ...grpc.CallOption) (*StartRotationResponse, error)
 	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has started. It fails with
 	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a node or a user has no certificate of the new CA yet.
-	// It does not wait for named tokens, and revokes those from before the rotation.
+	// It also fails if a user has only named tokens from before the rotation, because it revokes those.
 	FinishRotation(ctx context.Context, in *FinishRotationRequest, opts ...grpc.CallOption) (*FinishRotationResponse, error)
 }
 
@@ -160,7 +160,7 @@ type CredentialServiceServer interface {
 	StartRotation(context.Context, *StartRotationRequest) (*StartRotationResponse, error)
 	// Ends the trust in the old CA and the old gossip key. It does nothing if no rotation has started. It fails with
 	// FailedPrecondition (ROTATION_BLOCKED) if the caller, a coordinator, a node or a user has no certificate of the new CA yet.
-	// It does not wait for named tokens, and revokes those from before the rotation.
+	// It also fails if a user has only named tokens from before the rotation, because it revokes those.
 	FinishRotation(context.Context, *FinishRotationRequest) (*FinishRotationResponse, error)
 	mustEmbedUnimplementedCredentialServiceServer()
 }

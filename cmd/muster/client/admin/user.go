@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,12 +23,18 @@ func userCommand(o *command.Options) *cobra.Command {
 		Use: "list", Short: "List the names that have a certificate or an API token", Args: cobra.NoArgs,
 		Long: `List the names that have certificates from "muster config export --role" or tokens from "muster token create --api".
 Each name has its highest role, and the time until its last certificate or token expires.
+If anyone has a valid token, the column TOKENS has their number.
 The certificates in the coordinators' client.yaml are not listed. Their name is admin.`,
 		Example: "  muster user list",
 		RunE: o.Run(func(ctx context.Context, c *object.Client, _ []string) error {
 			r, err := c.Credentials.ListUsers(ctx, &musterv1.ListUsersRequest{})
 			if err != nil {
 				return err
+			}
+			header := []string{"NAME", "ROLE", "EXPIRES IN"}
+			showsTokens := slices.ContainsFunc(r.GetUsers(), func(u *musterv1.User) bool { return u.GetTokenCount() > 0 })
+			if showsTokens {
+				header = append(header, "TOKENS")
 			}
 			rows := [][]string{}
 			for _, u := range r.GetUsers() {
@@ -37,9 +44,10 @@ The certificates in the coordinators' client.yaml are not listed. Their name is 
 				} else if u.GetOldCa() {
 					left = "(old CA)"
 				}
-				rows = append(rows, []string{u.GetName(), cmp.Or(wire.Text(u.GetRole()), "(revoked)"), left})
+				row := []string{u.GetName(), cmp.Or(wire.Text(u.GetRole()), "(revoked)"), left, fmt.Sprint(u.GetTokenCount())}
+				rows = append(rows, row[:len(header)])
 			}
-			return output.Table(o.Env.Stdout, []string{"NAME", "ROLE", "EXPIRES IN"}, rows)
+			return output.Table(o.Env.Stdout, header, rows)
 		}),
 	}
 	revoke := &cobra.Command{
