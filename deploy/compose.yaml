@@ -60,6 +60,7 @@ services:
       - --config=/var/lib/muster/ui/client.yaml
       - --token-file=/var/lib/muster/ui/token
       - --listen=:7707
+      # With plain HTTP, the page in a container is read-only. To sign in, put a proxy with TLS in front, and give its https URL here.
       - --external-url=http://127.0.0.1:7707/
     volumes: ["page:/var/lib/muster/ui"]
     ports: ["127.0.0.1:7707:7707"]
