@@ -42,7 +42,7 @@ func Silenced(s *musterv1.Silence) string {
 	return excerpt.OneLine(text)
 }
 
-// SilenceNotes returns a sentence for each silence of an alert, such as "CheckDown is silenced by ana until 2030-01-31 22:00:00."
+// SilenceNotes returns a sentence such as "CheckDown is silenced by ana until 2030-01-31 22:00:00." for each silence of an alert.
 func SilenceNotes(a *musterv1.Alert) (notes []string) {
 	verb := " is "
 	// The silences of such an alert cover only some of its targets.
