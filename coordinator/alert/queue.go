@@ -82,6 +82,11 @@ func (n notification) alertFor(q *queue, offset time.Duration) *rules.Alert {
 	if q.Kind == receiver.Alertmanager {
 		return n.alertForAlertmanager()
 	}
+	if n.Unsilenced && n.Alert.Firing() && !n.Silenced.All {
+		repeated := *n.Alert
+		repeated.Unsilenced = true
+		return &repeated
+	}
 	if n.Alert.Firing() || n.Begun {
 		return n.Alert
 	}

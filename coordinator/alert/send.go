@@ -119,12 +119,14 @@ func (a *Alerter) recordAcceptance(q *queue, accepted []notification) {
 	q.LastSuccess = now
 	a.backlog.MarkLocked(healthKey)
 	for _, n := range accepted {
-		changed := differs(n.source.Alert, n.Alert) || n.source.announcements != n.announcements
+		announced := n.source.announcements != n.announcements
+		changed := differs(n.source.Alert, n.Alert) || announced
 		state := n.Accept(delivery.Acceptance{
 			SentFiring: n.sendsFiring, Ended: !n.Alert.Firing(), Changed: changed, Started: n.Started, Hold: q.hold,
 		}, now)
 		state.LacksRecovery = len(n.source.Alert.Targets) < len(n.Alert.Targets)
 		state.LacksAcknowledgement = n.source.Silenced.Taken.replaces(n.Silenced.Taken)
+		state.Unsilenced = announced && n.source.Deliveries[q.id].Unsilenced
 		if !n.Begun && len(n.Silenced.Targets) > 0 {
 			state.Partial = true
 			n.source.Untold = union(n.source.Untold, common(n.Silenced.Targets, n.source.Silenced.Targets))

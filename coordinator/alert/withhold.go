@@ -115,9 +115,14 @@ func (a *Alerter) announceLiftLocked(r *record, m *match) {
 	now := a.now()
 	r.announcements++
 	r.changed = now
-	r.Untold = minus(r.Untold, minus(r.Alert.Targets, m.Targets))
+	untold := minus(r.Untold, minus(r.Alert.Targets, m.Targets))
+	revealsTargets := len(untold) < len(r.Untold)
+	r.Untold = untold
 	for id := range r.Deliveries {
-		r.Deliveries[id] = r.awaitDespiteSilence(id, now)
+		d := r.awaitDespiteSilence(id, now)
+		getsNewTargets := d.Partial && revealsTargets
+		d.Unsilenced = d.Begun && !getsNewTargets
+		r.Deliveries[id] = d
 	}
 }
 
@@ -177,6 +182,7 @@ func (r *record) forgetSilences(queues []*queue) {
 			delete(r.Deliveries, q.id)
 		} else if known {
 			d.LacksRecovery = false
+			d.Unsilenced = false
 			r.Deliveries[q.id] = d
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/musterhq/muster/coordinator/checks/verdict"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/silence"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -99,7 +100,7 @@ func TestASilenceTakesItsTargetOutOfAWaitingMessage(t *testing.T) {
 				inEnd := "!apple"
 				if ends {
 					f.deleteSilence("apple")
-					f.wantText(time.Minute, "chat", "3 targets are Unknown", "apple")
+					f.wantText(time.Minute, "chat", "3 targets are Unknown", "apple", "!Still open")
 					f.take("hook")
 					inEnd = "apple"
 				}
@@ -109,6 +110,30 @@ func TestASilenceTakesItsTargetOutOfAWaitingMessage(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAChatLearnsThatAnAlertIsTheSameAfterASilence(t *testing.T) {
+	withAndWithoutTakeovers(t, func(f *fixture, interrupt func()) {
+		f.silence("alertname", "a", time.Hour)
+		f.fire("a")
+		f.forget(time.Minute)
+		f.deleteSilence("a")
+		f.wantText(time.Minute, "chat", "a is Down", "!Still open", "!Nobody")
+
+		f.acknowledge()
+		f.forget(time.Minute)
+		f.on("chat", status(500))
+		f.deleteSilence(silence.AcknowledgementName(f.Alerts()[0].ID))
+		f.wantText(10*time.Second, "hook", "a is Down", "!Still open", "!Nobody", "!unsilenced")
+		interrupt()
+		f.on("chat", nil)
+		f.wantText(time.Minute, "chat", "Still open: a", "Nobody has this now", "still firing")
+
+		f.fireWith("a", func(a *rules.Alert) { a.Annotations["summary"] = "a is worse" })
+		f.wantText(time.Minute, "chat", "a is worse", "!Still open")
+		f.silence("alertname", "a", time.Minute)
+		f.wantText(2*time.Minute, "chat", "Still open: a")
+	})
 }
 
 func TestOnlyTheTargetsInAMessageCountAsNotified(t *testing.T) {

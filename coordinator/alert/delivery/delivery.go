@@ -50,6 +50,8 @@ type State struct {
 	LacksRecovery bool `json:",omitempty"`
 	// LacksAcknowledgement means that the receiver has yet to learn who has taken the alert.
 	LacksAcknowledgement bool `json:",omitempty"`
+	// Unsilenced means that the waiting message repeats the alert, because a silence or an acknowledgement has ended.
+	Unsilenced bool `json:",omitempty"`
 	// Partial means that the receiver's first message has left out silenced targets.
 	Partial bool `json:",omitempty"`
 }

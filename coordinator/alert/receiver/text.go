@@ -50,6 +50,17 @@ func isReport(alert *rules.Alert) bool { return alert.Unseen || isGap(alert) }
 
 func isGap(alert *rules.Alert) bool { return alert.Labels["alertname"] == rules.MonitoringGap }
 
+// newFirst sorts a new alert before one that the receiver already has.
+func newFirst(a, b *rules.Alert) int {
+	switch {
+	case a.Unsilenced == b.Unsilenced:
+		return 0
+	case a.Unsilenced:
+		return 1
+	}
+	return -1
+}
+
 // note is a message for people.
 type note struct {
 	// The field text is the body of the message. It can be understood without the title, and ends with the link.
@@ -85,7 +96,7 @@ type part struct {
 func compose(m Message, limit int, style style) note {
 	alerts := slices.SortedFunc(slices.Values(m.Alerts), func(a, b *rules.Alert) int {
 		// Sorting by name puts the alerts about checks first.
-		return cmp.Or(urgencyOf(a)-urgencyOf(b), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
+		return cmp.Or(urgencyOf(a)-urgencyOf(b), newFirst(a, b), cmp.Compare(a.Labels["alertname"], b.Labels["alertname"]),
 			cmp.Compare(a.Annotations["summary"], b.Annotations["summary"]))
 	})
 	worst := alerts[0]
@@ -112,7 +123,7 @@ func compose(m Message, limit int, style style) note {
 		kind := fmt.Sprint(alert.Labels["alertname"], alert.Firing())
 		turn := turns[kind]
 		turns[kind]++
-		headline := &part{text: "\n" + takenBy(alert, style) + headlineOf(alert, m.Reminder), rank: turn, unit: "alerts"}
+		headline := &part{text: "\n" + takenBy(alert, style) + headlineOf(alert, m.Reminder || alert.Unsilenced), rank: turn, unit: "alerts"}
 		details := style.reason(alert.Annotations["description"], reasonLimit)
 		if details != "" && urgencyOf(alert) == ended {
 			details = ". The cause was" + details
@@ -149,7 +160,7 @@ const minJoined = 3
 func joinByLastHop(alerts []*rules.Alert) (joined []*rules.Alert) {
 	groups := map[string][]*rules.Alert{}
 	routerOf := func(alert *rules.Alert) string {
-		if alert.Labels["alertname"] != rules.CheckDown || !alert.Firing() || urgencyOf(alert) == acknowledged {
+		if alert.Labels["alertname"] != rules.CheckDown || !alert.Firing() || urgencyOf(alert) == acknowledged || alert.Unsilenced {
 			return ""
 		}
 		return alert.Annotations[rules.LastHop]
@@ -215,6 +226,8 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 	switch {
 	case reminder:
 		title = "Reminder: " + title
+	case alert.Unsilenced:
+		title = "Still open: " + title
 	case urgencyOf(alert) == acknowledged:
 		title = "Acknowledged by " + alert.Annotations[rules.AcknowledgedBy] + ": " + title
 	case alert.Unseen && !isGap(alert):
@@ -231,8 +244,13 @@ func titleOf(alert *rules.Alert, reminder bool) string {
 // countOf returns the end of a title, such as " (2 new, 1 resolved)".
 func countOf(alerts []*rules.Alert, reminder bool) string {
 	counts := map[int]int{}
+	stillOpen := 0
 	for _, alert := range alerts {
-		counts[urgencyOf(alert)]++
+		if alert.Unsilenced {
+			stillOpen++
+		} else {
+			counts[urgencyOf(alert)]++
+		}
 	}
 	problems := counts[critical] + counts[warning]
 	switch {
@@ -248,13 +266,17 @@ func countOf(alerts []*rules.Alert, reminder bool) string {
 		}
 	}
 	add(problems, "new")
+	add(stillOpen, "still open")
 	add(counts[acknowledged], "acknowledged")
 	add(counts[ended], "resolved")
 	return " (" + strings.Join(texts, ", ") + ")"
 }
 
-// takenBy returns the line that precedes an acknowledged alert. It returns "" for other alerts.
+// takenBy returns the line that precedes an alert and says who has taken it, or that nobody has it any more. Otherwise it returns "".
 func takenBy(alert *rules.Alert, style style) string {
+	if alert.Unsilenced {
+		return "Nobody has this now: its acknowledgement or silence has ended\n"
+	}
 	if urgencyOf(alert) != acknowledged {
 		return ""
 	}

@@ -36,6 +36,11 @@ func TestEachStateOfAnAlertMakesSenseAlone(t *testing.T) {
 		check("Ended: Lost: m3\nResolved: Node m3 is lost (NodeLost, resolved after 8h)", false, node.Ended("resolved", time.Now()))
 		check("Gap\nNo target was checked for 8h (MonitoringGap): no leader"+span, false, gap.Ended("resolved", time.Now()))
 		check("Lost: m3 and more (1 new, 1 resolved)\nNode m3", false, up, node)
+		again := *down
+		again.Unsilenced = true
+		check("Still open: Down: shop\nNobody has this now: its acknowledgement or silence has ended\nhttp://t0.test/ is still Down, for 8h",
+			false, &again)
+		check("Lost: m3 and more (1 new, 1 still open)\nNode m3", false, &again, node)
 	})
 }
 

@@ -116,6 +116,8 @@ type Alert struct {
 	Agreed time.Duration `json:"agreed,omitempty"`
 	// Unseen is set only in a message to a chat. It means that the alert has ended before the chat was told of it.
 	Unseen bool `json:"unseen,omitempty"`
+	// Unsilenced is set only in a message. It means that the receiver gets the alert again, because its silence or acknowledgement has ended.
+	Unsilenced bool `json:"unsilenced,omitempty"`
 }
 
 // New returns a firing alert.
