@@ -90,7 +90,7 @@ func explainTarget(out io.Writer, t *musterv1.CheckTarget, notes []string) {
 func phaseText(a *musterv1.CheckAttempt) string {
 	var parts []string
 	for _, p := range display.CheckPhases(a) {
-		if d := display.Latency(p.Took); d != "-" && d != "0.0ms" {
+		if d := display.Latency(p.Took); d != "-" && d != "<0.1ms" {
 			parts = append(parts, p.Name+" "+d)
 		}
 	}

@@ -48,11 +48,13 @@ func CountVotes(t *musterv1.CheckTarget, votes ...musterv1.Vote) (n int) {
 	return n
 }
 
-// Latency formats d as "0.4ms", "41ms" or "1.25s". It returns "-" if d is unset or zero.
+// Latency formats d as "<0.1ms", "0.4ms", "41ms" or "1.25s". It returns "-" if d is unset or zero.
 func Latency(d *durationpb.Duration) string {
 	switch ms := d.AsDuration().Seconds() * 1000; {
 	case ms <= 0:
 		return "-"
+	case ms < 0.05:
+		return "<0.1ms"
 	case ms < 10:
 		return fmt.Sprintf("%.1fms", ms)
 	case ms < 1000:
