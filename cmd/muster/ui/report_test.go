@@ -44,16 +44,20 @@ func TestReportHasDisplayNamesAndNoInternals(t *testing.T) {
 		_, sheet, _ := strings.Cut(body, "<main")
 		for _, want := range []string{
 			"November 2026", "Orders &lt;API&gt;", "99.848%", "below 99.95%", "-43m 44s", "4h maintenance", "meets 99.9%",
-			"This list is incomplete", "Nov 12, 11:33:20 to the end of the month", "mean of 2 targets",
+			"This list is incomplete", "Nov 12, 11:33:20 to the end of the month", "mean of 2 targets", "customer: acme",
 		} {
 			if !strings.Contains(sheet, want) {
 				t.Errorf("the report lacks %q:\n%s", want, sheet)
 			}
 		}
-		for _, internal := range []string{"api-eu", "secret", "acme", "default", "muster"} {
+		for _, internal := range []string{"api-eu", "secret", "default", "muster"} {
 			if strings.Contains(sheet, internal) {
 				t.Errorf("the report shows %q", internal)
 			}
+		}
+		_, sheet, _ = strings.Cut(get(s, "report?selector=tier+in+(a,b),customer!%3Dglobex").Body.String(), "<main")
+		if !strings.Contains(sheet, "tier: a, b") || strings.Contains(sheet, "globex") {
+			t.Errorf("want only the selected values in:\n%s", sheet)
 		}
 		for format, want := range map[string]string{"csv": "\nmail,default,", "outages": ",3000,", "json": `"downtimeSeconds": 250`} {
 			link := "report?format=" + format + "&month=2026-11&namespace=&selector=customer%3Dacme"

@@ -19,6 +19,7 @@ import (
 	"github.com/musterhq/muster/cmd/muster/ui/phrase"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/model/spec"
 )
 
 // Page is the data of the template "report".
@@ -34,6 +35,8 @@ type Page struct {
 	// Title names the month. The remaining fields are empty after an error.
 	Title     string
 	IsRunning bool
+	// Labels says whose report this is, such as "customer: acme". It may be empty.
+	Labels string
 	// CSV, OutagesCSV and JSON are links.
 	CSV, OutagesCSV, JSON string
 	Warnings              []string
@@ -110,6 +113,7 @@ func (p *Page) ShowError(err error) int {
 func (p *Page) ShowReport(r *report.Report, query report.Query) {
 	p.offerMonths(r.Running, r.Month.String())
 	p.Title, p.IsRunning, p.Warnings = monthTitle(r.Month), r.Month == r.Running, r.Warnings
+	p.Labels = selectedLabels(query.Selector)
 	fileLink := func(format string) string {
 		values := url.Values{"month": {r.Month.String()}, "namespace": {query.Namespace}, "selector": {query.Selector}, "format": {format}}
 		return "./report?" + values.Encode()
@@ -129,6 +133,19 @@ func (p *Page) ShowReport(r *report.Report, query report.Query) {
 		p.HasMeans = p.HasMeans || row.Targets > 1
 	}
 	slices.SortStableFunc(p.Rows, func(a, b Row) int { return strings.Compare(strings.ToLower(a.Title), strings.ToLower(b.Title)) })
+}
+
+// selectedLabels words the values that a selector asks for. It leaves out the other terms, because one such as "customer!=globex" names
+// someone whom the report is not about.
+func selectedLabels(text string) string {
+	selector, _ := spec.ParseSelector(text) // the coordinator has accepted it
+	var terms []string
+	for _, e := range selector.Expressions {
+		if e.Operator == spec.In {
+			terms = append(terms, e.Key+": "+strings.Join(e.Values, ", "))
+		}
+	}
+	return strings.Join(terms, " · ")
 }
 
 func newRow(c *musterv1.CheckReport, month check.Month) Row {
