@@ -52,14 +52,14 @@ type outage struct {
 	Link string
 }
 
-// outageTable is the data of the template "outage rows". Quote formats their reasons.
+// outageTable is the data of the template "outage rows". Quote formats their reasons; see view.onceFor.
 type outageTable struct {
 	Rows  []*outage
-	Quote func(string) phrase.Quote
+	Quote func(link, reason string) phrase.Quote
 }
 
 // OutageTable prepares outages for the template "outage rows".
-func (v *view) OutageTable(rows []*outage) outageTable { return outageTable{rows, v.Once} }
+func (v *view) OutageTable(rows []*outage) outageTable { return outageTable{rows, v.onceFor} }
 
 // outagesSince returns the outages that are ongoing or ended after the given time, newest first.
 func (s *snapshot) outagesSince(from time.Time) (list []*outage) {

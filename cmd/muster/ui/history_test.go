@@ -116,6 +116,18 @@ func TestOutagesAreSelectedByRangeAndFilterAndSayWhatIsMissing(t *testing.T) {
 	})
 }
 
+func TestOutagesShowABodyOnceForEachTarget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newCluster(2, "x")
+		const rest = `namespace: "default" target: "x" message: "got 503, want 2xx: no database"`
+		f.responses["ListOutages"] = []proto.Message{parse[musterv1.ListOutagesResponse](
+			`outages [{check: "n000" %s}, {check: "n001" %[1]s}, {check: "n000" %[1]s}]`, rest)}
+		if body := get(f.start(t, Config{}), "outages").Body.String(); strings.Count(body, "no database") != 2 {
+			t.Errorf("want the body twice in:\n%s", body)
+		}
+	})
+}
+
 func TestTargetPageShowsTheErrorOfAMissingPart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newCluster(1, "x")

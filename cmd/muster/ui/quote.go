@@ -15,13 +15,19 @@ var digits = regexp.MustCompile(`\d+`)
 
 // Once is like phrase.QuoteOf, but leaves out a body that the view has already shown. Some reasons are stored with only the start of
 // their body. Bodies that differ only in their digits count as the same, because many have the time or the number of the request.
-func (v *view) Once(reason string) phrase.Quote {
+func (v *view) Once(reason string) phrase.Quote { return v.onceFor("", reason) }
+
+// onceFor is like Once, but leaves out only the repeats of one target. link is that of the target, or empty on the target's own view.
+func (v *view) onceFor(link, reason string) phrase.Quote {
+	if v.bodies == nil {
+		v.bodies = map[string][]string{}
+	}
 	q := phrase.QuoteOf(reason)
 	start := digits.ReplaceAllString(strings.TrimSuffix(q.Body, "…"), "0")
-	if slices.ContainsFunc(v.bodies, func(shown string) bool { return strings.HasPrefix(shown, start) }) {
+	if slices.ContainsFunc(v.bodies[link], func(shown string) bool { return strings.HasPrefix(shown, start) }) {
 		q.Body = ""
 	} else if q.Body != "" {
-		v.bodies = append(v.bodies, start)
+		v.bodies[link] = append(v.bodies[link], start)
 	}
 	return q
 }

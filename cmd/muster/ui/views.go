@@ -140,8 +140,8 @@ type view struct {
 	Object    any
 	Container string
 	Details   *details
-	// bodies has the bodies of responses that the view has shown so far; see Once.
-	bodies []string
+	// bodies has the bodies of responses that the view has shown so far, by target; see onceFor.
+	bodies map[string][]string
 
 	visit
 	// path is that of the request, without its first slash. formIDs is the state of newFormID.
