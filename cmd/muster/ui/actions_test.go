@@ -129,6 +129,17 @@ func (f *fakeWrites) write(method, user string, stream grpc.ServerStream) (proto
 		}
 		put(&f.checks, c)
 		return &musterv1.CreateCheckResponse{Check: c}, nil
+	case "DeleteCheck":
+		r := receive[musterv1.DeleteCheckRequest](stream)
+		i := slices.IndexFunc(f.checks, hasName[*musterv1.Check](r.Name))
+		if i < 0 {
+			return nil, status.Error(codes.NotFound, "not found")
+		}
+		if r.Uid != "" && r.Uid != f.checks[i].Meta.Uid {
+			return nil, status.Error(codes.Aborted, "another UID")
+		}
+		f.checks = slices.Delete(f.checks, i, i+1)
+		return &musterv1.DeleteCheckResponse{}, nil
 	case "GetCheck":
 		i := slices.IndexFunc(f.checks, hasName[*musterv1.Check](receive[musterv1.GetCheckRequest](stream).Name))
 		return &musterv1.GetCheckResponse{Check: f.checks[i]}, nil
@@ -450,7 +461,7 @@ func TestNewCheckIsTriedNamedAndSavedOnce(t *testing.T) {
 		}
 		empty := look(s, ann, "add-check")
 		for _, wrong := range []string{"ftp://a.example", "tcp://a.example", "https://u:p@a.example", "push://a", "a b", "dns://192.0.2.1"} {
-			wantPage(t, send(empty, "try-check", "url", wrong), http.StatusBadRequest, `class="error"`, wrong)
+			wantPage(t, send(empty, "try-check", "url", wrong), http.StatusBadRequest, `class="error"`, wrong, "!exec://")
 		}
 		wantPage(t, send(empty, "try-check", "url", "n000"), http.StatusOK, `value="n000-2"`)
 		tried := send(empty, "try-check", "url", "www.Shop.example/cart")
@@ -466,6 +477,31 @@ func TestNewCheckIsTriedNamedAndSavedOnce(t *testing.T) {
 			}
 		}
 		wantPage(t, send(tried, "save-check", "url", "c.example", "name", "b"), http.StatusBadRequest, "Another check has this name")
+	})
+}
+
+func TestOnlyTheCheckOfAResponderIsDeletedAndOnlyTheOneThatWasShown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newTeam()
+		f.responses["WatchChecks"][1].(*musterv1.WatchChecksResponse).Check.Responder = "ann"
+		f.checks = []*musterv1.Check{parse[musterv1.Check](`meta {name: "n001" uid: "newer"}`)}
+		s := f.start(t, Config{})
+		const view = "target?name=n001&target=x"
+		wantPage(t, look(s, bob, "target?name=n000&target=x"), http.StatusOK, "!delete-check")
+		wantPage(t, look(s, viewer, view), http.StatusOK, "!delete-check")
+		fields := filled(t, look(s, ann, view), "delete-check")
+		wantPage(t, post(s, view, fields, cookieOf(ann)...), http.StatusBadRequest, "another UID")
+		f.change(func() { f.checks[0].Meta.Uid = "1" })
+		for range 2 {
+			if w := post(s, view, fields, cookieOf(ann)...); w.Header().Get("Location") != "./checks" {
+				t.Fatalf("status %d:\n%s", w.Code, w.Body)
+			}
+		}
+		f.change(func() {
+			if len(f.checks) > 0 {
+				t.Errorf("the checks are %v", f.checks)
+			}
+		})
 	})
 }
 

@@ -51,6 +51,16 @@ func (v *view) FormOf(id string) *form {
 	return v.Form
 }
 
+// Deletable returns the check of a target if the view offers to delete it, or else nil. Other checks than those of responders may come
+// from manifests, so the page leaves them alone.
+func (v *view) Deletable(t *target) *musterv1.Check {
+	c := v.All.checks[key(t.GetNamespace(), t.GetCheck(), "")]
+	if !v.Visitor.CanAct || c.GetResponder() == "" {
+		return nil
+	}
+	return c
+}
+
 // Checked reports whether the form was submitted with the given value of a field.
 func (f *form) Checked(name, value string) bool { return slices.Contains(f.Values[name], value) }
 
@@ -94,9 +104,12 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request, path, token, user s
 		return &form{Form: *outcome}
 	}
 	s.mirror.await(r.Context(), func(now *snapshot) bool { return now.shows(change) })
-	if change.Check != nil {
+	switch {
+	case change.Check != nil:
 		redirect(w, link("target", "name", change.Check.GetMeta().GetName()))
-	} else {
+	case change.DeletedCheck != nil:
+		redirect(w, "./checks")
+	default:
 		redirect(w, sameView(r, path))
 	}
 	return nil
@@ -108,6 +121,9 @@ func (s *snapshot) shows(change *action.Change) bool {
 	case change.Check != nil:
 		name, url := change.Check.GetMeta().GetName(), change.Check.GetSpec().GetTargets()[0]
 		return s.checks[key("default", name, "")] != nil && s.targets[key("default", name, url)] != nil
+	case change.DeletedCheck != nil:
+		deleted := change.DeletedCheck
+		return s.checks[key(deleted.GetNamespace(), deleted.GetName(), "")].GetMeta().GetUid() != deleted.GetUid()
 	case change.Notice != nil:
 		return slices.ContainsFunc(s.Notices, func(n *notice) bool { return isAtLeast(n.Meta, change.Notice) })
 	case change.Silence != nil:
@@ -177,5 +193,6 @@ func (s *Server) renderOutcome(v *view) (*response, error) {
 	}
 	v.Form.Homeless = true
 	v.formIDs = nil
+	v.bodies = nil
 	return s.render(v)
 }

@@ -1,5 +1,5 @@
-// Package action carries out the forms of the team's page: acknowledge or silence an alert and probe now (oncall.go), add a check
-// (addcheck.go), and post an incident (incidents.go). It turns the fields of a form into calls of the API, and their errors into
+// Package action carries out the forms of the team's page: acknowledge or silence an alert and probe now (oncall.go), add or delete
+// a check (addcheck.go), and post an incident (incidents.go). It turns the fields of a form into calls of the API, and their errors into
 // messages for those fields. It does not check who may act, because the coordinator does.
 package action
 
@@ -41,6 +41,8 @@ type Change struct {
 	EndedSilence string
 	// Check is a check in the namespace "default" with one target.
 	Check *musterv1.Check
+	// DeletedCheck has the namespace, name and UID of a check that no longer exists.
+	DeletedCheck *musterv1.ObjectMeta
 }
 
 // action has what one action works with.
@@ -59,6 +61,7 @@ var writes = map[string]func(action, context.Context) (*Change, error){
 	"silence-morning":  action.silenceUntilMorning,
 	"end-silence":      action.endSilence,
 	"save-check":       action.saveCheck,
+	"delete-check":     action.deleteCheck,
 	"post-incident":    action.postIncident,
 	"update-incident":  action.updateIncident,
 	"resolve-incident": action.resolveIncident,

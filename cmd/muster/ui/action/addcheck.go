@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	neturl "net/url"
 	"slices"
 	"strings"
 
@@ -32,6 +33,10 @@ func (a action) newCheck() (*musterv1.Check, error) {
 	}
 	if !strings.Contains(url, "://") {
 		url = "https://" + url
+	}
+	// The error of ParseTarget lists all schemes. Some of them need settings that the form lacks, or the role editor.
+	if parsed, err := neturl.Parse(url); err != nil || parsed.Opaque != "" || check.HandlerOf(url) == "" {
+		return nil, fieldError{"url", "Enter a valid URL with https://, http://, tcp://, tls://, icmp://, grpc:// or grpcs://."}
 	}
 	target, err := check.ParseTarget(url)
 	if err != nil {
@@ -123,4 +128,14 @@ func (a action) saveCheck(ctx context.Context) (*Change, error) {
 		}
 	}
 	return &Change{Check: c}, err
+}
+
+// deleteCheck deletes the check that the visitor has seen. The UID protects a newer check with the same name.
+func (a action) deleteCheck(ctx context.Context) (*Change, error) {
+	meta := &musterv1.ObjectMeta{Namespace: a.form.Get("namespace"), Name: a.form.Get("check"), Uid: a.form.Get("uid")}
+	_, err := a.api.Checks.DeleteCheck(ctx, &musterv1.DeleteCheckRequest{Namespace: meta.Namespace, Name: meta.Name, Uid: meta.Uid})
+	if status.Code(err) == codes.NotFound {
+		err = nil
+	}
+	return &Change{DeletedCheck: meta}, err
 }
