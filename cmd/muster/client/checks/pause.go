@@ -133,17 +133,28 @@ func refusePause(n object.Name) error {
 	return cli.Usagef("pause: want check/NAME, not a %s; %s", n.Kind.Singular(), hint)
 }
 
+// outageOf names the outage of a check. It returns "" if the status shows none.
+func outageOf(status *musterv1.CheckStatus) string {
+	if status.GetDown() > 0 {
+		return "Down"
+	}
+	reason := status.GetReason()
+	if reason == musterv1.CheckReason_CHECK_REASON_UNCONFIRMED || reason == musterv1.CheckReason_CHECK_REASON_DEPENDENCY {
+		return "failing, but unconfirmed"
+	}
+	return ""
+}
+
 // apply pauses or resumes one check, or ends one notice. It returns a text for the user, such as "resumed".
 func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (done string, err error) {
 	if ref.Kind == kind.Notice {
 		return endNotice(ctx, c, ref)
 	}
-	var notice string
-	var isDown bool
+	var notice, outage string
 	var absentUntil time.Time
 	changed, err := object.EditIfChanged(ctx, c, ref, func(check *musterv1.Check) error {
 		notice = check.GetStatus().GetPausedBy()
-		isDown = check.GetStatus().GetDown() > 0
+		outage = outageOf(check.GetStatus())
 		absentUntil = new(spec.Meta{Annotations: check.Meta.Annotations}).AnnotatedTime(spec.AnnotationAbsentUntil)
 		annotations := map[string]string{}
 		maps.Copy(annotations, check.Meta.Annotations)
@@ -156,9 +167,9 @@ func (p *pause) apply(ctx context.Context, c *object.Client, ref object.Ref) (do
 		check.Meta.Annotations = annotations
 		return nil
 	})
-	if err == nil && isDown && p.until != "" {
-		c.Warnings = append(c.Warnings, fmt.Sprintf(`%s is Down. The pause ends its alert, shows as maintenance, and leaves the outage out of `+
-			`its uptime. To stop only the messages, run "muster resume %[1]s", and then "muster ack %[1]s" or "muster silence %[1]s"`, ref))
+	if err == nil && outage != "" && p.until != "" {
+		c.Warnings = append(c.Warnings, fmt.Sprintf(`%s is %s. The pause ends its alert, shows as maintenance, and leaves the outage out of `+
+			`its uptime. To stop only the messages, run "muster resume %[1]s", and then "muster ack %[1]s" or "muster silence %[1]s"`, ref, outage))
 	}
 	switch {
 	case p.until != "":
