@@ -329,7 +329,7 @@ func describeCut(n *Node, witnesses []*surveyed) string {
 	case gossip == "":
 		gossip = "a test of its paths has failed"
 	}
-	return fmt.Sprintf("it reaches the coordinator, but does not answer %s; %s", listNames(namesOf(witnesses)), gossip)
+	return fmt.Sprintf("it reaches the coordinator, but does not answer the witnesses %s; %s", listNames(namesOf(witnesses)), gossip)
 }
 
 func namesOf(nodes []*surveyed) []string {
