@@ -80,7 +80,7 @@ func (o *onCall) addFirstCheck() {
 	o.phone.await("Add check")
 	o.phone.fill("[name=url]", "ftp://shop")
 	o.phone.tap("Try")
-	o.phone.await("Must be a valid URL")
+	o.phone.await("Enter a valid URL")
 	o.phone.awaitTrue(`document.querySelector("[name=url][aria-invalid]").value === "ftp://shop"`)
 	o.look("wrong-url")
 	o.phone.fill("[name=url]", o.site+"shop")
