@@ -223,7 +223,10 @@ func PgBouncer(t *testing.T, backend *Server, settings ...string) *Server {
 func MariaDB(t *testing.T, files Files, arguments ...string) *Server {
 	t.Helper()
 	s := newServer(t, files)
-	options := []string{"--no-defaults", "--datadir=" + s.Dir + "/data", "--innodb-log-file-size=4M", "--innodb-buffer-pool-size=8M"}
+	// At its start, MariaDB 10.11 deletes all temporary tables in its tmpdir, also those of other servers. So each server gets its own.
+	options := []string{
+		"--no-defaults", "--datadir=" + s.Dir + "/data", "--tmpdir=" + s.Dir, "--innodb-log-file-size=4M", "--innodb-buffer-pool-size=8M",
+	}
 	s.run(append(append([]string{"mariadb-install-db"}, options...), "--auth-root-authentication-method=normal", "--skip-test-db")...)
 	// In a user namespace, the server runs as root. For any other user, it ignores --user.
 	s.server = append(append([]string{"mariadbd"}, options...), "--user=root")
@@ -236,7 +239,7 @@ func MySQL(t *testing.T, files Files, arguments ...string) *Server {
 	s := newServer(t, files)
 	s.server = []string{
 		"/usr/local/lib/mysql-server/bin/mysqld", "--no-defaults", "--datadir=" + s.Dir + "/data", "--innodb-redo-log-capacity=8M",
-		"--innodb-buffer-pool-size=32M", "--innodb-doublewrite=OFF", "--innodb-flush-method=nosync", "--skip-log-bin",
+		"--innodb-buffer-pool-size=32M", "--innodb-doublewrite=OFF", "--innodb-flush-method=nosync", "--skip-log-bin", "--tmpdir=" + s.Dir,
 	}
 	s.run(append(s.server, "--initialize-insecure")...)
 	return s.startMySQL(append(arguments, "--mysqlx=OFF", "--performance-schema=OFF"))
