@@ -127,7 +127,10 @@ type Leases struct {
 	mu       sync.Mutex
 	slots    map[string]*slot
 	lastOpen time.Duration // when the last session opened; initially, when this coordinator became the leader
-	opened   int           // the number of nodes that have opened a session with this leader
+	// returned counts the nodes that have opened or resumed a lease with this leader. lastReturn is when it last grew. Initially, that is
+	// when this coordinator became the leader.
+	returned   int
+	lastReturn time.Duration
 	// arrival is the latest time at which any node opened or resumed its first session with this leader. Initially, it is the
 	// time at which this coordinator became the leader.
 	arrival   time.Duration
@@ -144,7 +147,7 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 	}
 	return &Leases{
 		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now() + cfg.Wait, wake: make(chan struct{}, 1), slots: map[string]*slot{},
-		writes: store.NewBatcher(s), lastOpen: cfg.Now(), arrival: cfg.Now(),
+		writes: store.NewBatcher(s), lastOpen: cfg.Now(), arrival: cfg.Now(), lastReturn: cfg.Now(),
 	}, nil
 }
 
@@ -249,6 +252,9 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 		s.mu.Unlock()
 		return ErrSealed
 	}
+	if !s.seen {
+		l.countReturn()
+	}
 	first := !s.opened
 	s.opened = true
 	s.session = h.Session
@@ -261,7 +267,6 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	extending := l.extending
 	l.lastOpen = l.cfg.Now()
 	if first {
-		l.opened++
 		l.arrival = l.lastOpen
 	}
 	l.mu.Unlock()
@@ -327,9 +332,7 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 	}
 	now := l.cfg.Now()
 	if !s.seen {
-		l.mu.Lock()
-		l.arrival = now
-		l.mu.Unlock()
+		l.countReturn()
 	}
 	s.session = h.Session
 	s.lastSeen = now
@@ -420,18 +423,28 @@ func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 }
 
 const (
-	// maxReturnTime is the longest time after a leader change in which Returning can report that agents are still reconnecting.
+	// maxReturnTime is the longest time after a leader change in which Returning can report that leases are still returning.
 	maxReturnTime = time.Minute
-	// returnPause lets Returning become false earlier. If no agent has reconnected for this time, no further agents are expected.
+	// returnPause lets Returning become false earlier. If no lease has returned for this time, no further ones are expected.
 	returnPause = 2 * time.Second
 )
 
-// Returning reports whether agents are still reconnecting after this coordinator has become the leader.
+// countReturn records that a node has opened or resumed its lease for the first time with this leader.
+func (l *Leases) countReturn() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.returned++
+	l.lastReturn = l.cfg.Now()
+	l.arrival = l.lastReturn
+}
+
+// Returning reports whether nodes are still renewing their leases for the first time with this leader. A node whose lease is
+// resumed has returned, although it still waits for its new session.
 func (l *Leases) Returning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.cfg.Now()
-	return now-l.start < maxReturnTime && now-l.arrival < returnPause && l.opened < l.cache.View().Len(store.NodeLeases)
+	return now-l.start < maxReturnTime && now-l.lastReturn < returnPause && l.returned < l.cache.View().Len(store.NodeLeases)
 }
 
 // Run watches the stored leases until ctx is canceled. It seals a lease (refuses further renewals) when the leader asks for that. If a

@@ -112,3 +112,21 @@ func TestDeposedLeaderDoesNotResumeANodeThatJoinedItsSuccessor(t *testing.T) {
 		b.resume(0, ErrSealed)
 	})
 }
+
+func TestNodeHasReturnedWithItsLeaseAndNotWithItsSession(t *testing.T) {
+	bubble(t, func(b *bench) {
+		other := Hello{"n2", hello(1).Hello}
+		b.open(hello(1))
+		b.open(other)
+		b.restart()
+		b.resume(ttl, nil)
+		time.Sleep(returnPause)
+		b.open(hello(2))
+		if b.Returning() {
+			t.Error("true after the session of a node whose lease was already back")
+		}
+		if _, err := b.Resume(other); err != nil || b.Returning() {
+			t.Errorf("true, or the error %v, after the last lease was resumed", err)
+		}
+	})
+}
