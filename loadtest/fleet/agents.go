@@ -31,6 +31,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/loadtest/fleet/filetable"
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -47,6 +48,9 @@ type job struct {
 	// Guard is the address (HOST:PORT) of a guard process, which shows that a node's machine is alive. If Ports is nil, all
 	// nodes report this address as their guard. The cluster tests set it.
 	Guard string
+	// AgentsPerTable is the number of agents whose connections fit into the limit of open files. Further agents use further tables of file
+	// descriptors. The value 0 means no limit.
+	AgentsPerTable int
 }
 
 // parentMessage is a message to the process that runs the simulated agents. At most one field is set.
@@ -161,7 +165,7 @@ func RunAgents(ctx context.Context, in io.Reader, out io.Writer) error {
 	return err
 }
 
-// close closes all agent sessions and the admin connection.
+// close closes all agent sessions, the admin connection and the tables of file descriptors.
 func (f *fleet) close() {
 	for _, a := range f.agents {
 		if a.stop != nil {
@@ -173,6 +177,9 @@ func (f *fleet) close() {
 	}
 	if f.conn != nil {
 		f.conn.Close()
+	}
+	for _, table := range f.tables {
+		table.Close()
 	}
 }
 
@@ -193,6 +200,8 @@ type fleet struct {
 	conn     *grpc.ClientConn
 	target   clientconfig.Context
 	agents   []*simulatedAgent
+	// tables have the connections of all agents after the first job.AgentsPerTable.
+	tables []*filetable.Table
 	// rack has the nodes that loseNodes kills.
 	rack rack
 	// welcome is the latest Welcome message that any agent has received.
@@ -234,6 +243,9 @@ func (f *fleet) run(ctx context.Context) error {
 		f.rack.nodes[name] = true
 	}
 	defer f.rack.closeSockets()
+	if err := f.openTables(); err != nil {
+		return err
+	}
 	if err := f.dial(); err != nil {
 		return err
 	}
@@ -268,6 +280,26 @@ func (f *fleet) run(ctx context.Context) error {
 		g.Go(func() error { return f.feed(ctx, agents) })
 		return f.runPhases(ctx)
 	})
+}
+
+// openTables makes room for the connections that exceed the limit of open files. It must run before the first connection opens.
+func (f *fleet) openTables() error {
+	for range f.tableOf(f.job.Agents - 1) {
+		table, err := filetable.Open()
+		if err != nil {
+			return fmt.Errorf("the limit of open files allows only %d agents, so raise it with \"ulimit -n\": %w", f.job.AgentsPerTable, err)
+		}
+		f.tables = append(f.tables, table)
+	}
+	return nil
+}
+
+// tableOf returns the number of the table that has the connections of the i-th agent. The process's own table has the number 0.
+func (f *fleet) tableOf(i int) int {
+	if f.job.AgentsPerTable == 0 {
+		return 0
+	}
+	return i / f.job.AgentsPerTable
 }
 
 // dial connects to the coordinator as an admin.

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"runtime"
 	"slices"
@@ -39,7 +40,7 @@ const (
 	// maxAgentResults is the maximum number of probe results that one agent may produce per second. An agent buffers its results
 	// and sends them with the next lease renewal, and the buffer's size is limited.
 	maxAgentResults = 15_000
-	// spareFiles is the number of open files that the simulator may need in addition to one per agent and coordinator.
+	// spareFiles is the number of open files that a process of the test may need in addition to the connections of agents.
 	spareFiles = 500
 )
 
@@ -109,6 +110,8 @@ type Progress struct {
 type Test struct {
 	cfg                        Config
 	coordinatorCPUs, otherCPUs []int
+	// agentsPerTable is the value of job.AgentsPerTable.
+	agentsPerTable int
 }
 
 // New validates cfg and returns the test.
@@ -116,7 +119,8 @@ func New(cfg Config) (*Test, error) {
 	cfg.LeaseTTL = cmp.Or(cfg.LeaseTTL, fence.DefaultTTL)
 	cfg.Coordinators = cmp.Or(cfg.Coordinators, 1)
 	var files syscall.Rlimit
-	needFiles := uint64(cfg.Agents*cfg.Coordinators + spareFiles) //nolint:gosec // it is used only if both are positive
+	// Each coordinator has a connection from each agent, and the simulator must have room for all connections of one agent.
+	needFiles := uint64(max(cfg.Agents, cfg.Coordinators) + spareFiles) //nolint:gosec // it is used only if both are positive
 	err := errors.Join(
 		syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files), harness.CheckRange("throttle", cfg.Throttle, 0, harness.MaxDuration),
 		harness.CheckRange("agents", cfg.Agents, 1, MaxAgents), harness.CheckRange("pods", cfg.Pods, 1, MaxAgentPods),
@@ -151,7 +155,7 @@ func New(cfg Config) (*Test, error) {
 	case cfg.Cores < 0:
 		cfg.Cores = runtime.NumCPU() / 2
 	}
-	t := &Test{cfg: cfg}
+	t := &Test{cfg: cfg, agentsPerTable: int(min(files.Cur, math.MaxInt32)-spareFiles) / cfg.Coordinators}
 	t.coordinatorCPUs, t.otherCPUs, err = harness.SplitCPUs(cfg.Cores)
 	return t, err
 }
@@ -206,7 +210,7 @@ type outcome struct {
 // so far.
 func (t *Test) run(ctx context.Context, progress func(Progress)) (o *outcome, err error) {
 	cfg := &t.cfg
-	j := job{Config: t.cfg}
+	j := job{Config: t.cfg, AgentsPerTable: t.agentsPerTable}
 	o = &outcome{machine: harness.ThisMachine()}
 	done := func() bool {
 		awaitsChurn := !cfg.IngestOnly && o.churned == nil

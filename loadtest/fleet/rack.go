@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"golang.org/x/net/proxy"
 )
 
 // errLost is the error of a dead node's connections.
@@ -39,7 +41,7 @@ func (r *rack) closeSockets() {
 
 // rackDialer opens the connections of a node in the rack.
 type rackDialer struct {
-	dialer *net.Dialer
+	dialer proxy.ContextDialer
 	rack   *rack
 	node   string
 }

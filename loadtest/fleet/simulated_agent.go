@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/net/proxy"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 
@@ -27,6 +28,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/version"
 	"github.com/musterhq/muster/internal/wake"
+	"github.com/musterhq/muster/loadtest/fleet/filetable"
 	"github.com/musterhq/muster/loadtest/fleet/leanrpc"
 )
 
@@ -161,17 +163,25 @@ func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator
 			options := append(session.DialOptions(false), grpc.WithTransportCredentials(credentials.NewTLS(conf)))
 			return grpc.NewClient("passthrough:///"+to, options...)
 		}
-		var dialer net.Dialer
-		// Give each agent its own source address. With one address for all, the kernel's search for a free port is
-		// slow.
-		if strings.HasPrefix(to, "127.") {
-			dialer.LocalAddr = &net.TCPAddr{IP: simnode.Address(i).AsSlice()}
-		}
+		dialer := f.socketDialer(i, to)
 		if node := nodeName(i); f.rack.nodes[node] {
-			return leanrpc.Dial(rackDialer{dialer: &dialer, rack: &f.rack, node: node}, to, conf), nil
+			dialer = rackDialer{dialer: dialer, rack: &f.rack, node: node}
 		}
-		return leanrpc.Dial(&dialer, to, conf), nil
+		return leanrpc.Dial(dialer, to, conf), nil
 	}
+}
+
+// socketDialer returns what opens the TCP connections of the i-th agent to an address.
+func (f *fleet) socketDialer(i int, to string) proxy.ContextDialer {
+	if !strings.HasPrefix(to, "127.") {
+		return &net.Dialer{}
+	}
+	// Give each agent its own source address. With one address for all, the kernel's search for a free port is slow.
+	from := simnode.Address(i)
+	if n := f.tableOf(i); n > 0 {
+		return filetable.Dialer{Table: f.tables[n-1], From: from}
+	}
+	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: from.AsSlice()}}
 }
 
 // newAgent returns the i-th agent, whose node has joined the cluster. In an external cluster, it accepts no pods until admit is called.
