@@ -122,6 +122,9 @@ type measurement struct {
 	// CPUSeconds is the elapsed real time between the two readings of the coordinator's CPU time.
 	CPUSeconds float64
 	RSS, Anon  int64
+	// Each has the CPU time of each coordinator, by name. It is empty for an external coordinator. Leader is the name of the leader.
+	Each   map[string]time.Duration
+	Leader string
 	// Writes is the number of writes to the store, measured as the increase of the store's revision.
 	Writes  int64
 	Watcher watcherTimes
@@ -556,6 +559,7 @@ func (f *fleet) measure(ctx context.Context) (*measurement, error) {
 		return nil, err
 	}
 	from := time.Now()
+	eachWas := f.cpuOfEach()
 	peak, err := f.sampleFor(ctx, f.job.Duration, false)
 	if err != nil {
 		return nil, err
@@ -565,6 +569,11 @@ func (f *fleet) measure(ctx context.Context) (*measurement, error) {
 		return nil, err
 	}
 	r := &measurement{CPU: is.CPUSince(was), CPUSeconds: time.Since(from).Seconds(), RSS: peak.RSS, Anon: peak.Anon}
+	r.Each = f.cpuOfEach()
+	for name := range r.Each {
+		r.Each[name] -= eachWas[name]
+	}
+	r.Leader = f.monitor.leader()
 	revisionNow, takenNow, err := f.counters(ctx)
 	r.Seconds, r.Watcher = time.Since(began).Seconds(), f.watcher.times()
 	r.Writes, r.Offered = revisionNow-revision, f.offered.Load()-offered

@@ -71,8 +71,8 @@ type Config struct {
 	// LeaseTTL is the TTL of node leases, from 3 s to 10 min. The default is fence.DefaultTTL. It applies only if the test starts
 	// its own coordinator.
 	LeaseTTL time.Duration
-	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. The test reports only the leader's CPU time
-	// and memory. With several coordinators, the test does not restart the leader after killing it.
+	// Coordinators is the number of coordinators that the test starts: 1 (the default), 3 or 5. The test reports the CPU time of each one
+	// at rest. All other figures describe the leader. With several coordinators, the test does not restart the leader after killing it.
 	Coordinators int
 	// Throttle is the length of a phase in which all coordinators together get only a tenth of a CPU core. The phase comes
 	// before the test kills the leader. The value 0 skips the phase.

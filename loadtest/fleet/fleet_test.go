@@ -103,6 +103,7 @@ func TestResultHasTheRatesOfTheAgentsAndOfTheCoordinator(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.Watcher = watcherTimes{N: 1, Curve: make([]harness.Point, 1)}
+		m.Each = map[string]time.Duration{firstCoordinator: time.Second}
 		r := (&Test{cfg: f.job.Config, coordinatorCPUs: []int{0}}).result(&outcome{runs: []measurement{*m}})
 		if math.Abs(r.Offered-120) > 1 || r.ResultsPerSecond != 90 || !r.Saturated || m.writes() != 7 || len(r.Curve) != 1 {
 			t.Errorf("%+v with %v writes; want 90 of 120 results per second, and 7 writes", r, m.writes())

@@ -102,6 +102,17 @@ func (f *fleet) leaderUsage() (usage harness.Usage) {
 	return usage
 }
 
+// cpuOfEach returns the CPU time of each coordinator that the test has started, by name.
+func (f *fleet) cpuOfEach() map[string]time.Duration {
+	each := map[string]time.Duration{}
+	for name, pid := range f.job.PIDs {
+		// This can't fail, because even a dead child process exists until its parent has waited for it.
+		u, _ := harness.ProcessUsage(pid)
+		each[name] = u.CPU
+	}
+	return each
+}
+
 // leader returns the name of the latest leader.
 func (m *monitor) leader() string {
 	m.mu.Lock()

@@ -37,11 +37,32 @@ func TestRecoveryTrackerCountsFlipsAndLateVerdicts(t *testing.T) {
 	} {
 		j := newRecoveryTracker(10*time.Second, 1)
 		for i, v := range c.saw {
-			j.observe(probeKey{uid: "a"}, v, time.Duration(i+1)*c.each)
+			j.observe(probeKey{uid: "a"}, v, false, time.Duration(i+1)*c.each)
 		}
-		if j.late != c.late || j.flips != c.flips || j.missing() != c.missing || j.wrong() != c.wrong {
-			t.Errorf("%s: late %d, flips %d, missing %d, wrong %d", name, j.late, j.flips, j.missing(), j.wrong())
+		if j.late() != c.late || j.flips != c.flips || j.missing() != c.missing || j.wrong() != c.wrong {
+			t.Errorf("%s: late %d, flips %d, missing %d, wrong %d", name, j.late(), j.flips, j.missing(), j.wrong())
 		}
+	}
+}
+
+func TestWatchIsUpToDateOnlyWhenNoVerdictIsStale(t *testing.T) {
+	seen := &observers{stop: func() {}, tracker: newRecoveryTracker(10*time.Second, 2)}
+	seen.setServingAfter(2 * time.Second)
+	observe := func(uid string, stale bool, at time.Duration) {
+		seen.tracker.observe(probeKey{uid: uid}, musterv1.ProbeResult_PROBE_RESULT_SUCCESS, stale, at)
+	}
+	observe("a", false, 3*time.Second)
+	observe("b", true, 4*time.Second)
+	if r := seen.finish(&RestartResult{}); seen.recovered() || r.UpToDate != nil || r.LateVerdicts != 1 || r.Missing != 0 {
+		t.Errorf("with a stale verdict: %+v", r)
+	}
+	observe("b", false, 11*time.Second)
+	r := seen.finish(&RestartResult{LastAck: 1500, LastSync: 12_000})
+	if !seen.recovered() || r.LastVerdict != 4000 || *r.UpToDate != 11_000 || r.LateVerdicts != 1 {
+		t.Errorf("after the confirmation: %+v", r)
+	}
+	if s := r.SinceServing; s.LastAck != 0 || s.LastSync != 10_000 || s.LastVerdict != 2000 || *s.UpToDate != 9000 {
+		t.Errorf("since serving: %+v", s)
 	}
 }
 
@@ -159,7 +180,8 @@ func TestFleetHasNoSteadyStateWritesAndRecoversWithoutFlips(t *testing.T) {
 	if !r.Gossip || !strings.Contains(tableText(r.Table()), "gossip between agents") {
 		t.Error("the report does not describe the simulated gossip")
 	}
-	if s.Flips != 0 || s.Missing != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 || (s.LateAcks > 0) != (s.LastAck > msOf(fence.DefaultTTL)) {
+	if s.Flips != 0 || s.Missing != 0 || s.LastAck <= 0 || s.LastVerdict <= 0 || s.UpToDate == nil ||
+		(s.LateAcks > 0) != (s.LastAck > msOf(fence.DefaultTTL)) {
 		t.Errorf("restart: %+v", s)
 	}
 	if r.MovedPods != 0 && r.ExpiredLeases == 0 {
@@ -227,8 +249,8 @@ func TestSteadyStateBeginsAfterTheLastFailingVerdictIsReplacedAndStored(t *testi
 func TestRestartViolationsAreListedAsFailures(t *testing.T) {
 	seen := &observers{stop: func() {}, tracker: newRecoveryTracker(time.Second, 3)}
 	seen.polled = pollResult{CorrectAfter: 1500 * time.Millisecond, Wrong: 2}
-	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_SUCCESS, 2*time.Second)
-	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_FAILURE, 3*time.Second)
+	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_SUCCESS, false, 2*time.Second)
+	seen.tracker.observe(probeKey{uid: "a"}, musterv1.ProbeResult_PROBE_RESULT_FAILURE, false, 3*time.Second)
 	test := &Test{cfg: Config{Period: time.Second, LeaseTTL: 10 * time.Second}}
 	r := test.result(&outcome{
 		runs: []measurement{{Seconds: 1, CPUSeconds: 1}}, restarted: seen.finish(&RestartResult{LastAck: 11_000, LateAcks: 5}),

@@ -50,7 +50,11 @@ func (o *observers) finish(acks *RestartResult) *RestartResult {
 	r.LastAck, r.LateAcks, r.LastSync = acks.LastAck, acks.LateAcks, acks.LastSync
 	r.RenewalGap = acks.RenewalGap
 	r.LastVerdict = msOf(t.last)
-	r.LateVerdicts = t.late
+	if t.upToDate() {
+		r.UpToDate = new(msOf(t.lastCurrent))
+	}
+	r.SinceServing = r.sinceServing()
+	r.LateVerdicts = t.late()
 	r.Flips = max(t.flips, o.polled.Wrong)
 	r.Missing = t.missing()
 	r.wrong = t.wrong()
@@ -69,11 +73,11 @@ func (o *observers) setServingAfter(after time.Duration) {
 	}
 }
 
-// recovered reports whether the probe watch has delivered the correct verdict of every probe at least once.
+// recovered reports whether the probe watch is up to date.
 func (o *observers) recovered() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.tracker.missing() == 0
+	return o.tracker.upToDate()
 }
 
 func (o *observers) watchProbes(ctx context.Context) error {
@@ -89,7 +93,7 @@ func (o *observers) watchProbes(ctx context.Context) error {
 		}
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		o.tracker.observe(keyOf(m.GetProbe()), verdict, time.Since(o.killed))
+		o.tracker.observe(keyOf(m.GetProbe()), verdict, m.GetProbe().GetStale(), time.Since(o.killed))
 	})
 }
 
@@ -140,33 +144,42 @@ func (a *pollResult) observe(probes map[string]int32, expected int, at time.Dura
 // recoveryTracker measures how quickly a probe watch delivers correct verdicts after the coordinator is killed. In this test, the
 // correct verdict is always "success".
 type recoveryTracker struct {
-	// period is the probe period. A verdict is late if it takes longer than this to become "success".
+	// period is the probe period. A verdict is late if it takes longer than this to become current: "success", and not stale.
 	period      time.Duration
 	expected    int
 	correct     map[probeKey]bool
 	everCorrect map[probeKey]bool
+	everCurrent map[probeKey]bool
 	// last is the longest time from killing the coordinator until a probe's first "success" verdict.
 	last time.Duration
-	// late counts the probes whose first "success" verdict came more than one probe period after the coordinator was killed.
-	late int
+	// lastCurrent is like last, for a probe's first current verdict.
+	lastCurrent time.Duration
+	// punctual counts the probes whose verdict was current within one period after the coordinator was killed.
+	punctual int
 	// flips counts the "failure" verdicts, plus the changes from "success" to "unknown".
 	flips int
 }
 
 func newRecoveryTracker(period time.Duration, expected int) *recoveryTracker {
-	return &recoveryTracker{period: period, expected: expected, correct: map[probeKey]bool{}, everCorrect: map[probeKey]bool{}}
+	return &recoveryTracker{
+		period: period, expected: expected, correct: map[probeKey]bool{}, everCorrect: map[probeKey]bool{}, everCurrent: map[probeKey]bool{},
+	}
 }
 
 // observe records a verdict. The last argument is the time since the coordinator was killed. For a deleted probe, callers pass
 // the verdict "unknown".
-func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at time.Duration) {
+func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, stale bool, at time.Duration) {
 	if verdict == musterv1.ProbeResult_PROBE_RESULT_SUCCESS {
 		j.correct[k] = true
 		if !j.everCorrect[k] {
 			j.everCorrect[k] = true
 			j.last = max(j.last, at)
-			if at > j.period {
-				j.late++
+		}
+		if !stale && !j.everCurrent[k] {
+			j.everCurrent[k] = true
+			j.lastCurrent = max(j.lastCurrent, at)
+			if at <= j.period {
+				j.punctual++
 			}
 		}
 		return
@@ -176,6 +189,12 @@ func (j *recoveryTracker) observe(k probeKey, verdict musterv1.ProbeResult, at t
 	}
 	j.correct[k] = false
 }
+
+// upToDate reports whether the watch has delivered a current verdict of every probe.
+func (j *recoveryTracker) upToDate() bool { return len(j.everCurrent) >= j.expected }
+
+// late returns the number of probes whose correct verdict has arrived, but was not current within one period.
+func (j *recoveryTracker) late() int { return len(j.everCorrect) - j.punctual }
 
 // missing returns the number of probes for which the watch has never delivered the correct verdict, "success".
 func (j *recoveryTracker) missing() int { return max(0, j.expected-len(j.everCorrect)) }

@@ -6,6 +6,8 @@ import (
 	"io"
 	"strconv"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/musterhq/muster/loadtest/harness"
 )
 
@@ -51,6 +53,9 @@ func (r *Result) Table() [][]string {
 		{"watch latency", r.ChangeToWatcher.text(), ""},
 		{"memory", memory, ""},
 	}
+	if len(r.AtRest) > 1 {
+		rows = append(rows, []string{"CPUs at rest", r.atRestText(), ""})
+	}
 	if r.External != nil && r.External.Unmeasured != "" {
 		rows = append(rows, []string{"note", "the coordinator's CPU and memory usage are unknown: " + r.External.Unmeasured, ""})
 	}
@@ -71,6 +76,20 @@ func (r *Result) Table() [][]string {
 	}
 	rows = append(rows, r.simulationRows()...)
 	return append(rows, r.Machine.Rows(r.Version)...)
+}
+
+// atRestText lists the CPU usage of the coordinators, as in "leader 0.110, followers 0.160 and 0.158".
+func (r *Result) atRestText() string {
+	leader := unknownText
+	var followers []string
+	for _, c := range r.AtRest {
+		if busy := fmt.Sprintf("%.3f", c.Busy); c.Leader {
+			leader = busy
+		} else {
+			followers = append(followers, busy)
+		}
+	}
+	return fmt.Sprintf("leader %s, followers %s", leader, english.WordSeries(followers, "and"))
 }
 
 func (l *WatcherLatency) text() string {
@@ -113,8 +132,9 @@ func (r *Result) resilienceRows() [][]string {
 		add("takeover", "1 of %d coordinators %s, lease TTL %gs", r.Coordinators, fault, r.LeaseTTL)
 		add("  agents", "leases renewed after %.0fms (%d late), new sessions after %.0fms", s.LastAck, s.LateAcks, s.LastSync)
 		add("  API", "serving after %.0fms, verdicts %s", s.ServingAfter, correctText(s.CorrectAfter))
-		add("  watcher", "up to date after %.0fms; %d flipped, %d late and %d missing verdicts",
-			s.LastVerdict, s.Flips, s.LateVerdicts, s.Missing)
+		add("  watcher", "all probes after %.0fms, %s; %d flipped, %d late and %d missing verdicts",
+			s.LastVerdict, upToDateText(s.UpToDate), s.Flips, s.LateVerdicts, s.Missing)
+		add("  since serving", "leases renewed after %.0fms, watcher %s", s.SinceServing.LastAck, upToDateText(s.SinceServing.UpToDate))
 	}
 	if r.External != nil {
 		add("skipped", "connection cuts, rollout, node loss and restart, because the coordinator is external")
@@ -127,7 +147,11 @@ func (r *Result) resilienceRows() [][]string {
 		add("failed", "%s", f)
 	}
 	if len(r.Failures) == 0 && !r.Interrupted {
-		add("passed", "all phases")
+		passed := "all phases"
+		if late := r.lateText(); late != "" {
+			passed += ", but " + late
+		}
+		add("passed", "%s", passed)
 	}
 	return extra
 }
@@ -152,6 +176,13 @@ func correctText(after *float64) string {
 		return "never all correct"
 	}
 	return fmt.Sprintf("correct after %.0fms", *after)
+}
+
+func upToDateText(after *float64) string {
+	if after == nil {
+		return "never up to date"
+	}
+	return fmt.Sprintf("up to date after %.0fms", *after)
 }
 
 func (h *Harm) text() string {

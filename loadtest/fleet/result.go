@@ -2,6 +2,9 @@ package fleet
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/internal/version"
@@ -26,6 +29,8 @@ type Result struct {
 	CPU *float64 `json:"cpu_us_per_result"`
 	// Busy is the average number of CPUs that the coordinator used, or nil if unknown.
 	Busy *float64 `json:"busy_cores"`
+	// AtRest has the CPU usage of the leader and of each follower, sorted by name. It is empty for an external coordinator.
+	AtRest []CoordinatorUsage `json:"coordinators_at_rest"`
 	// RSS is the coordinator's peak resident memory, or nil if unknown.
 	RSS *int64 `json:"rss_bytes"`
 	// Anon is the part of RSS that is not backed by files. It is nil for an external coordinator.
@@ -60,6 +65,26 @@ type Result struct {
 	Series []Sample `json:"-"`
 	// Curve is the distribution of watch latency in the last steady-state run, for the HTML report.
 	Curve []harness.Point `json:"-"`
+}
+
+// CoordinatorUsage is what one coordinator has used during the measured runs.
+type CoordinatorUsage struct {
+	Name string `json:"name"`
+	// Leader is true if the coordinator was the leader at the end of the last run.
+	Leader bool `json:"leader"`
+	// Busy is the average number of CPUs that it used.
+	Busy float64 `json:"busy_cores"`
+}
+
+// usageOfEach returns the median usage of each coordinator.
+func usageOfEach(runs []measurement) []CoordinatorUsage {
+	last := &runs[len(runs)-1]
+	all := []CoordinatorUsage{}
+	for _, name := range slices.Sorted(maps.Keys(last.Each)) {
+		busy := harness.Median(runs, func(r *measurement) float64 { return r.Each[name].Seconds() / r.CPUSeconds })
+		all = append(all, CoordinatorUsage{Name: name, Leader: name == last.Leader, Busy: busy})
+	}
+	return all
 }
 
 // RunFigures contains the measurements from one run.
@@ -200,8 +225,12 @@ type RestartResult struct {
 	LastSync float64 `json:"last_sync_after_ms"`
 	// CorrectAfter is the time until GetStatus reported all probe verdicts correctly, or nil if that never happened.
 	CorrectAfter *float64 `json:"verdicts_right_after_ms"`
-	// LastVerdict is the time until the last probe verdict arrived on the WatchProbes stream.
+	// LastVerdict is the time until the last probe verdict arrived on the WatchProbes stream. The verdicts may still be stale then.
 	LastVerdict float64 `json:"last_verdict_after_ms"`
+	// UpToDate is the time until that stream had also shown each verdict as not stale, or nil if that never happened.
+	UpToDate *float64 `json:"up_to_date_after_ms"`
+	// SinceServing has the main times again, counted from ServingAfter.
+	SinceServing SinceServing `json:"since_serving"`
 	// LateAcks counts the agents that could not renew their lease within the lease TTL.
 	LateAcks int `json:"late_acks"`
 	// Harm counts only the events after the test has killed the leader.
@@ -209,7 +238,7 @@ type RestartResult struct {
 	// RenewalGap is like Resilience.RenewalGap. It covers the time before the kill and the time after each agent has
 	// reconnected, but not the outage between them. A long gap can explain NodeFlips.
 	RenewalGap float64 `json:"longest_renewal_gap_ms"`
-	// LateVerdicts counts the probe verdicts that were delivered late: more than one probe period after the coordinator was killed.
+	// LateVerdicts counts the probe verdicts that the watch has delivered, but that were not up to date within one probe period of the kill.
 	LateVerdicts int `json:"late_verdicts"`
 	// Missing counts the verdicts that the probe watch never delivered.
 	Missing int `json:"missing_verdicts"`
@@ -219,6 +248,24 @@ type RestartResult struct {
 	Watches int `json:"watches"`
 	// wrong counts the probe verdicts that are incorrect or missing when the test ends.
 	wrong int
+}
+
+// SinceServing describes the recovery without the time of the election or restart. Times are in ms since the API's first response. An
+// earlier event has the time 0. The fields are as in RestartResult.
+type SinceServing struct {
+	LastAck     float64  `json:"last_ack_after_ms"`
+	LastSync    float64  `json:"last_sync_after_ms"`
+	LastVerdict float64  `json:"last_verdict_after_ms"`
+	UpToDate    *float64 `json:"up_to_date_after_ms"`
+}
+
+func (r *RestartResult) sinceServing() SinceServing {
+	since := func(ms float64) float64 { return max(0, ms-r.ServingAfter) }
+	s := SinceServing{LastAck: since(r.LastAck), LastSync: since(r.LastSync), LastVerdict: since(r.LastVerdict)}
+	if r.UpToDate != nil {
+		s.UpToDate = new(since(*r.UpToDate))
+	}
+	return s
 }
 
 func (r *measurement) rate() float64    { return float64(r.Ingested) / r.Seconds }
@@ -272,6 +319,7 @@ func (t *Test) result(o *outcome) *Result {
 	cpu := (*harness.Spread)(nil)
 	r.CPU, cpu = knownMedian(runs, (*measurement).cpu)
 	r.Busy, _ = knownMedian(runs, (*measurement).busy)
+	r.AtRest = usageOfEach(runs)
 	r.RSS, _ = knownMedian(runs, (*measurement).rss)
 	r.Anon, _ = knownMedian(runs, (*measurement).anon)
 	r.Spread = map[string]*harness.Spread{"results_per_second": &rate, "cpu_us_per_result": cpu}
@@ -288,6 +336,9 @@ func (t *Test) result(o *outcome) *Result {
 		}
 	}
 	r.Answer = harness.NewAnswer("nodes", r.finding(), starvation, harness.Failures{}) // simulated attempts never fail by themselves
+	if late := r.lateText(); late != "" {
+		r.Summary = strings.TrimSuffix(r.Summary, ".") + "; " + late + "."
+	}
 	return r
 }
 

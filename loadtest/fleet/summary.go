@@ -49,6 +49,14 @@ func (r *Result) finding() harness.Finding {
 	return harness.Finding{Carried: true, Sentence: fmt.Sprintf("%s carries %s%s", subject, size, r.scope())}
 }
 
+// lateText returns a clause about the verdicts that were late after the takeover, or "" if there were none.
+func (r *Result) lateText() string {
+	if r.Resilience == nil || r.Restart == nil || r.Restart.LateVerdicts == 0 {
+		return ""
+	}
+	return fmt.Sprintf("a new watch had %s after the takeover", harness.Count(r.Restart.LateVerdicts, "late verdict"))
+}
+
 // scope ends the sentence about a run that has kept up. It says what the run has covered, and what follows for larger sizes.
 func (r *Result) scope() string {
 	switch {

@@ -34,3 +34,28 @@ func TestSummaryClaimsOnlyWhatTheRunHasShown(t *testing.T) {
 		}
 	}
 }
+
+func TestFirstSentenceNamesLateVerdictsWhateverElseItSays(t *testing.T) {
+	steady := []measurement{{Seconds: 20, Offered: 2000, Ingested: 2000, CPUSeconds: 20}}
+	for _, o := range []outcome{
+		{}, {phases: []Phase{{Harm: Harm{MovedPods: 3}}}}, {supply: harness.CPUSupply{Elapsed: time.Second, ToOthers: time.Second}},
+	} {
+		for _, late := range []int{0, 18_601} {
+			o.runs = steady
+			o.restarted = &RestartResult{CorrectAfter: new(0.0), LateVerdicts: late}
+			r := (&Test{cfg: Config{Agents: 100, Pods: 2, Probes: 3, Period: 10 * time.Second}}).result(&o)
+			if strings.HasSuffix(r.Summary, "18,601 late verdicts after the takeover.") != (late > 0) {
+				t.Errorf("with %d late verdicts: %s", late, r.Summary)
+			}
+		}
+	}
+}
+
+func TestReportHasTheCPUOfEachCoordinator(t *testing.T) {
+	each := map[string]time.Duration{"a": 3 * time.Second, "b": time.Second, "c": 2 * time.Second}
+	runs := []measurement{{Seconds: 10, CPUSeconds: 10, Each: each, Leader: "b"}}
+	r := (&Test{cfg: Config{IngestOnly: true}}).result(&outcome{runs: runs})
+	if got, want := r.atRestText(), "leader 0.100, followers 0.300 and 0.200"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

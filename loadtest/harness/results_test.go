@@ -135,7 +135,7 @@ func aFleetResult() *fleet.Result {
 		Churn: &fleet.ChurnResult{Replaced: 600, Cuts: 20, Settled: 300, CPUCores: r.Busy, ChangeToWatcher: r.ChangeToWatcher},
 		Restart: &fleet.RestartResult{
 			ServingAfter: 5200, LastAck: 7600, CorrectAfter: new(5900.0), LastVerdict: 21_700, LateVerdicts: 90_000, Watches: 2,
-			Harm: fleet.Harm{NodeFlips: 647},
+			Harm: fleet.Harm{NodeFlips: 647}, UpToDate: new(22_400.0), SinceServing: fleet.SinceServing{LastAck: 2400, UpToDate: new(17_200.0)},
 		},
 		Failures: []string{"647 node verdicts were not Ready"},
 	}

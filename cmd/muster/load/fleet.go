@@ -23,7 +23,8 @@ are simulated. The phases are:
   3. A Deployment rolls out. Then --lost-percent of the nodes fall silent at once, and their pods are rescheduled.
   4. With --throttle, the coordinators are starved. Leases may expire, but all agents must be back within 60s after it.
   5. The leader is killed, and restarted if it is the only coordinator. With --silent-leader, it is suspended instead.
-     The API must show all correct probe verdicts within one period, and no verdict may flip.
+     The API must show all correct probe verdicts within one period, and no verdict may flip. A verdict is late if a
+     new watch still lacks it after one period, or has it as stale. The first sentence of the report counts those.
 
 Healthy nodes must keep their leases, their pods and the verdict Ready. Each phase has a time limit. A run is invalid
 if it is starved, or if the simulator waits more than 600ms for a CPU. A failed or invalid run exits with status 1, and
@@ -34,6 +35,7 @@ An invalid run then exits with status 0.
 
 results_per_second is the coordinator's own count. Results arrive once per second, so short runs are imprecise.
 cpu_us_per_result is the coordinator's total CPU time per result, including the store and lease renewals.
+coordinators_at_rest has the CPU usage of the leader and of each follower. The other figures describe the leader.
 change_to_watcher_ms is the time from an agent's report of a changed verdict (ten per second) to a watching client.
 With several runs, figures are medians. Ctrl-C prints the completed runs and exits with status 1.
 
