@@ -20,7 +20,9 @@ import (
 // received is the data that the agent keeps from earlier sessions. The agent sends digests of it in Hello, so that the coordinator can skip
 // what has not changed.
 type received struct {
-	pods    map[string]receivedPod // by UID
+	pods map[string]receivedPod // by UID
+	// epochs has the epoch of each assigned pod, by UID. Unlike pods, it includes those that the agent can't read.
+	epochs  map[string]int64
 	network networkParts
 	// services is the digest of the received Services. configs is the digest of the received ConfigMaps and Secrets. The objects
 	// themselves are stored in the components that use them.
@@ -140,6 +142,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 	beginsFullSync := pb.GetFull() && !set.Full
 	if beginsFullSync || o.received.pods == nil {
 		o.received.pods = map[string]receivedPod{}
+		o.received.epochs = map[string]int64{}
 	}
 	set.Session = o.number
 	set.Full = pb.GetFull()
@@ -150,6 +153,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 	for _, gone := range pb.GetRemoved() {
 		maps.DeleteFunc(o.handles, func(id spec.ProbeID, _ uint32) bool { return id.PodUID == gone.GetUid() })
 		delete(o.received.pods, gone.GetUid())
+		delete(o.received.epochs, gone.GetUid())
 	}
 	for _, a := range pb.GetAssignments() {
 		pod, podErr := assignedPod(a, known)
@@ -157,6 +161,7 @@ func (o *connection) gather(set *runner.Assignments, pb *agentv1.Assignments, kn
 			return errors.New("an assignment has neither the pod nor a digest from Hello")
 		}
 		o.received.pods[pod.UID] = receivedPod{a.GetPodDigest(), pod}
+		o.received.epochs[pod.UID] = a.GetEpoch()
 		if podErr != nil {
 			// Don't offer this pod's digest to the next session, which would take the pod for valid.
 			delete(o.received.pods, pod.UID)

@@ -35,6 +35,8 @@ type Results struct {
 	dropped  uint64
 	// verdicts has the unsent states of each probe, oldest first.
 	verdicts map[spec.ProbeID][]spec.ProbeState
+	// urgent is true from a change of a verdict until a session has taken all verdicts.
+	urgent bool
 }
 
 // NewResults returns an empty queue.
@@ -62,6 +64,7 @@ func (r *Results) AddAttempt(id spec.ProbeID, a spec.Attempt) {
 func (r *Results) SetState(s spec.ProbeState) {
 	r.mu.Lock()
 	r.verdicts[s.ID] = appendState(r.verdicts[s.ID], s)
+	r.urgent = true
 	r.mu.Unlock()
 	wake.Notify(r.changed)
 }
@@ -73,8 +76,8 @@ func appendState(states []spec.ProbeState, s spec.ProbeState) []spec.ProbeState 
 	return append(states[max(0, len(states)+1-spec.MaxVerdictChanges):], s)
 }
 
-// resync queues the current state of every probe, because a new session must report all of them. It keeps the states that are still unsent,
-// even those of containers that have finished.
+// resync queues the current states that the function states returns, because the leader needs them again. It keeps the states that are
+// still unsent, even those of containers that have finished.
 func (r *Results) resync(states func() []spec.ProbeState) {
 	r.mu.Lock()
 	unsent := r.verdicts
@@ -103,11 +106,43 @@ func (r *Results) queued() int {
 	return len(r.attempts)
 }
 
-// hasVerdicts reports whether a verdict waits to be sent.
-func (r *Results) hasVerdicts() bool {
+// needsSession reports whether a verdict has changed since a session last sent all verdicts. This includes the verdicts that
+// takeVerdicts has returned, because a verdict usually changes its pod's status, and only a session sends statuses.
+func (r *Results) needsSession() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.verdicts) > 0
+	return r.urgent
+}
+
+// takeVerdicts removes up to n unsent states from the queue, and returns them in chronological order for each probe. The result more
+// is true if others remain.
+func (r *Results) takeVerdicts(n int) (taken []spec.ProbeState, more bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, states := range r.verdicts {
+		if len(taken)+len(states) > n {
+			return taken, true
+		}
+		taken = append(taken, states...)
+		delete(r.verdicts, id)
+	}
+	return taken, false
+}
+
+// putBack queues the result of takeVerdicts again, before the states that were queued since.
+func (r *Results) putBack(taken []spec.ProbeState) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	older := map[spec.ProbeID][]spec.ProbeState{}
+	for _, s := range taken {
+		older[s.ID] = appendState(older[s.ID], s)
+	}
+	for id, states := range older {
+		for _, s := range r.verdicts[id] {
+			states = appendState(states, s)
+		}
+		r.verdicts[id] = states
+	}
 }
 
 // batch moves the queued probe attempts into a message. If the parameter verdicts is true, it also moves the queued verdicts. It drops the
@@ -148,6 +183,7 @@ func (o *connection) batch(verdicts bool) *agentv1.ResultBatch {
 			delete(o.storedVerdicts, h)
 			delete(r.verdicts, id)
 		}
+		r.urgent = r.urgent && len(r.verdicts) > 0
 	}
 	if len(out.Results)+len(out.Changes)+len(out.Unchanged) == 0 {
 		return nil

@@ -45,7 +45,7 @@ func (s *Session) resume(ctx context.Context, client agentv1.AgentServiceClient,
 }
 
 // awaitTurn renews the lease of the previous session until the leader gives the agent its turn. It sends each renewal only after the
-// response to the last one, so a slow leader gets fewer renewals.
+// response to the last one, so a slow leader gets fewer renewals. The renewals also carry the probe verdicts (see waitingReport).
 func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClient, search *leaderSearch) error {
 	stream, err := client.ResumeLease(ctx)
 	if err != nil {
@@ -57,15 +57,17 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 	// agents renewed at the same moments, the leader could not grant any turn between those moments. So each agent renews at its
 	// own random offset within the renewal interval.
 	offset := rand.N(time.Hour).Truncate(renewalGrid)
+	verdicts := &waitingReport{results: s.deps.Results, probes: s.deps.Probes, epochs: s.received.epochs}
 	for {
 		p.renewals++
 		s.deps.Lease.Sent(p.session, p.renewals)
 		search.expect("", s.responseTimeout())
-		urgent := p.fenced || len(s.deps.Pods.Reopen()) > 0 || s.deps.Results.hasVerdicts()
+		urgent := p.fenced || len(s.deps.Pods.Reopen()) > 0 || s.deps.Results.needsSession()
 		// Ignore an error from Send. If the stream is broken, Recv below returns the cause.
-		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent})
+		_ = stream.Send(&agentv1.ResumeLeaseRequest{Hello: hello, Urgent: urgent, Verdicts: verdicts.next()})
 		hello = nil
 		resp, err := stream.Recv()
+		verdicts.answered(resp.GetVerdicts())
 		if err != nil {
 			return err
 		}

@@ -8,7 +8,8 @@
 // The agent goes through these states, and returns to the first one after any error:
 //
 //   - Dialing: it finds the leader and connects to it.
-//   - Resuming: it renews the lease of the previous session until the leader has time for its full sync (resume.go).
+//   - Resuming: it renews the lease of the previous session until the leader has time for its full sync (resume.go). It
+//     reports its probe verdicts with these renewals (waiting.go).
 //   - Opening: it has sent Hello with a new session number, and waits for Welcome.
 //   - Syncing: it renews the new lease and receives all assignments. It reports no statuses or probe results yet.
 //   - Synced: it has reported all its pods, and both sides send changes.

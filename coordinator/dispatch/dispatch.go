@@ -19,6 +19,7 @@
 //     response sooner. Decision 48 describes the protection against peers that imitate the name.
 //   - [Gate] gives the messages of agents a lower priority than other traffic.
 //   - [Dispatch.ResumeLease] renews the leases of returning agents at once, and lets only a few of them do a full sync at a time.
+//     The others report their probe verdicts while they wait (waiting.go).
 package dispatch
 
 import (
@@ -243,6 +244,9 @@ func (d *Dispatch) index(v *store.View) {
 	for _, s := range d.sessions {
 		d.updateStaleLocked(s.node)
 		s.wake()
+	}
+	for node := range d.waiting {
+		d.updateStaleLocked(node)
 	}
 }
 

@@ -70,7 +70,8 @@ func reconnectSpread(v *store.View) time.Duration {
 }
 
 // ResumeLease implements AgentService. It renews the lease of the agent's previous session once for each request, until the agent
-// gets a turn to open a new session. It writes nothing to the store, and works before Run has built the indexes.
+// gets a turn to open a new session. The renewals write nothing to the store, and work before Run has built the indexes. While the agent
+// waits, ResumeLease also accepts its probe verdicts.
 func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) error {
 	first, err := receiveHello(d, stream)
 	if err != nil {
@@ -86,6 +87,8 @@ func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) er
 		return resumeError(hello, err)
 	}
 	defer d.deps.Leases.Closed(hello.Node, hello.Session)
+	waiting := &waitingAgent{node: hello.Node}
+	defer d.endWait(waiting)
 	req := first
 	for {
 		// err is lease.ErrUncertain if this coordinator may no longer be the leader. The response
@@ -96,6 +99,8 @@ func (d *Dispatch) ResumeLease(stream agentv1.AgentService_ResumeLeaseServer) er
 			if end := d.turns.take(d.deps.Cache.View(), hello.Node, req.GetUrgent(), time.Since(arrived)); end != nil {
 				defer end()
 				resp.Turn = true
+			} else {
+				resp.Verdicts = d.acceptVerdicts(waiting, req.GetVerdicts())
 			}
 		}
 		if err := stream.Send(resp); err != nil {

@@ -91,7 +91,8 @@ type session struct {
 	sentReleased   []string
 	sentStandby    *agentv1.StandbyImages
 
-	// reported is true once the agent has sent the verdicts of all its probes. Sessions.mu guards it.
+	// reported is true once the agent has sent the verdicts of all its probes, or has confirmed them while it waited for its turn.
+	// Sessions.mu guards it.
 	reported bool
 
 	// unreportedOldBindings contains the node's ended bindings whose pods the agent has not reported in this session. Only the

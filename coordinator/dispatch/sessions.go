@@ -6,10 +6,14 @@ import "sync"
 type Sessions struct {
 	mu       sync.Mutex
 	sessions map[string]*session // by node
+	// waiting has the agents that report their verdicts while they wait for a turn, by node. A node with a session has no entry.
+	waiting map[string]*waitingAgent
 }
 
 // NewSessions returns an empty set of sessions.
-func NewSessions() *Sessions { return &Sessions{sessions: map[string]*session{}} }
+func NewSessions() *Sessions {
+	return &Sessions{sessions: map[string]*session{}, waiting: map[string]*waitingAgent{}}
+}
 
 // Wake makes the sessions of these nodes check for updates to send.
 func (all *Sessions) Wake(nodes []string) {
@@ -41,6 +45,11 @@ func (all *Sessions) admit(s *session) {
 		old.cancel(errReplaced)
 	}
 	all.sessions[s.node] = s
+	// The session reports all verdicts again soon. Keep them current until then, or each watch would get two more messages per probe.
+	if w := all.waiting[s.node]; w != nil {
+		s.reported = w.reported
+		delete(all.waiting, s.node)
+	}
 }
 
 func (all *Sessions) session(node string, number int64) *session {

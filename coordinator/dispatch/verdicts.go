@@ -129,16 +129,24 @@ func (d *Dispatch) markReported(s *session) {
 }
 
 // updateStaleLocked decides whether the probe verdicts from a node are stale. They are current only if the agent has
-// sent them in its open session, and the node renews its lease. An open session alone is not enough, because it stays
-// open for a while after a machine has lost power.
+// reported them on a stream that is still open, and the node renews its lease. An open stream alone is not enough, because it
+// stays open for a while after a machine has lost power.
 func (d *Dispatch) updateStaleLocked(node string) {
 	s := d.sessions[node]
 	status, _, known := store.Get[*spec.NodeStatus](d.deps.Cache.View(), store.Key{Family: store.NodeStatus, Name: node})
+	delivered := s != nil && s.reported
+	if w := d.waiting[node]; w != nil {
+		delivered = w.reported
+	}
+	renews := !known || status.Verdict.Renews()
+	d.deps.Probes.SetStale(node, !delivered || !renews, d.podsOnLocked(node))
+}
+
+// podsOnLocked returns the UIDs of the pods that are bound to a node.
+func (d *Dispatch) podsOnLocked(node string) []string {
 	var uids []string
 	for name := range d.byNode[node] {
 		uids = append(uids, d.uids[name])
 	}
-	delivered := s != nil && s.reported
-	renews := !known || status.Verdict.Renews()
-	d.deps.Probes.SetStale(node, !delivered || !renews, uids)
+	return uids
 }

@@ -428,6 +428,16 @@ func (t *Table) Handle(k Key) Handle {
 	return Handle{t.find(k.ProbeID), k.Epoch}
 }
 
+// HandleOn is like Handle, but returns the zero Handle unless the probe's pod is bound to the node. Use it for an agent's Key.
+func (t *Table) HandleOn(node string, k Key) Handle {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.find(k.ProbeID); e != nil && e.pod.node == node && e.epoch == k.Epoch {
+		return Handle{e, k.Epoch}
+	}
+	return Handle{}
+}
+
 // Observe records probe attempts. The attempts of each probe must be in chronological order. Observe does not change verdicts. It
 // copies each attempt, so the iterator may reuse the value.
 func (t *Table) Observe(attempts iter.Seq2[Handle, *spec.Attempt]) {
@@ -513,6 +523,25 @@ func (t *Table) Digests(probes []Handle) []uint64 {
 			digests[i] = wire.VerdictDigest(new(e.row().ProbeState))
 		}
 	}
+	return digests
+}
+
+// NamedDigests returns the sorted hashes of all probes of the given pods (see wire.NamedVerdictDigest). It skips unknown pods.
+func (t *Table) NamedDigests(uids []string) []uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	var digests []uint64
+	for _, uid := range uids {
+		p := t.pods[uid]
+		if p == nil {
+			continue
+		}
+		for i := range p.probes {
+			row := p.probes[i].row()
+			digests = append(digests, wire.NamedVerdictDigest(&row.ProbeState, row.Epoch))
+		}
+	}
+	slices.Sort(digests)
 	return digests
 }
 

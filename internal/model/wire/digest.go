@@ -38,3 +38,9 @@ func VerdictDigest(s *spec.ProbeState) uint64 {
 	}
 	return Digest(s.ErroredReason, int64(s.Verdict), s.Since.UnixNano(), cause)
 }
+
+// NamedVerdictDigest is like VerdictDigest, but also covers the probe's ID and the epoch of its pod.
+func NamedVerdictDigest(s *spec.ProbeState, epoch int64) uint64 {
+	state := int64(VerdictDigest(s)) //nolint:gosec // only the bits matter
+	return Digest(s.ID.PodUID+"/"+s.ID.Container, int64(s.ID.Kind), epoch, state)
+}

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"iter"
 	"math"
@@ -117,18 +118,53 @@ func ResultsToProto(r *Results) *agentv1.ResultBatch {
 		}
 	}
 	for i := range r.Changes {
-		c := &r.Changes[i]
-		change := &agentv1.ProbeChange{
-			Handle: c.Handle, Verdict: encodeResult(c.State.Verdict), Since: encodeTime(c.State.Since), RunLength: c.State.RunLength,
-			ErroredReason: c.State.ErroredReason, Reason: encodeVerdictReason(c.State.Reason), Cause: optionalAttempt(c.State.Cause),
-			Last: optionalAttempt(c.State.Last),
-		}
-		if c.State.Last != nil {
-			change.Last.Time = encodeTime(c.State.Last.Start.Truncate(time.Microsecond))
-		}
+		change := probeChangeToProto(&r.Changes[i].State)
+		change.Handle = r.Changes[i].Handle
 		pb.Changes = append(pb.Changes, change)
 	}
 	return pb
+}
+
+func probeChangeToProto(s *spec.ProbeState) *agentv1.ProbeChange {
+	pb := &agentv1.ProbeChange{
+		Verdict: encodeResult(s.Verdict), Since: encodeTime(s.Since), RunLength: s.RunLength, ErroredReason: s.ErroredReason,
+		Reason: encodeVerdictReason(s.Reason), Cause: optionalAttempt(s.Cause), Last: optionalAttempt(s.Last),
+	}
+	if s.Last != nil {
+		pb.Last.Time = encodeTime(s.Last.Start.Truncate(time.Microsecond))
+	}
+	return pb
+}
+
+// probeChangeFromProto drops the attempts that it can't read, and keeps the verdict.
+func probeChangeFromProto(pb *agentv1.ProbeChange) (spec.ProbeState, error) {
+	if state, err := parse(pb, dec.probeChange); err == nil {
+		return state, nil
+	}
+	return parse(withKnownAttempts(pb), dec.probeChange)
+}
+
+// MaxReportDigests and MaxReportChanges limit the lists of a VerdictReport. Such a report travels with the renewal of a lease, so it
+// must be quick to handle. A change has less than 3 KiB of text, so a report stays below 1 MiB.
+const MaxReportDigests, MaxReportChanges = 20000, 256
+
+// NamedProbeChangeToProto converts the state of a probe together with its ID and the epoch of its pod.
+func NamedProbeChangeToProto(s *spec.ProbeState, epoch int64) *agentv1.NamedProbeChange {
+	return &agentv1.NamedProbeChange{
+		Pod: &agentv1.PodRef{Uid: s.ID.PodUID, Epoch: epoch}, Container: s.ID.Container, Kind: encodeProbeKind(s.ID.Kind),
+		State: probeChangeToProto(s),
+	}
+}
+
+// NamedProbeChangeFromProto is the inverse of NamedProbeChangeToProto. It fails if the kind or the verdict is invalid.
+func NamedProbeChangeFromProto(pb *agentv1.NamedProbeChange) (s spec.ProbeState, epoch int64, err error) {
+	if pb.GetState() == nil {
+		return s, 0, errors.New("state: required")
+	}
+	kind, kindErr := ProbeKindFromProto(pb.GetKind())
+	s, err = probeChangeFromProto(pb.GetState())
+	s.ID = spec.ProbeID{PodUID: pb.GetPod().GetUid(), Container: pb.GetContainer(), Kind: kind}
+	return s, pb.GetPod().GetEpoch(), cmp.Or(kindErr, err)
 }
 
 // ReceivedResults is a validated batch of probe results from an agent. Its attempts are decoded on demand to avoid allocations.
@@ -238,10 +274,7 @@ func (r *ReceivedResults) readAttempts(pb *agentv1.ResultBatch) error {
 
 func (r *ReceivedResults) readChanges(pbs []*agentv1.ProbeChange) (invalid error) {
 	for i, pb := range pbs {
-		state, err := parse(pb, dec.probeChange)
-		if err != nil {
-			state, err = parse(withKnownAttempts(pb), dec.probeChange)
-		}
+		state, err := probeChangeFromProto(pb)
 		if err != nil {
 			invalid = cmp.Or(invalid, fmt.Errorf("changes[%d].%w", i, err))
 			continue

@@ -5287,7 +5287,9 @@ type ResumeLeaseRequest struct {
 	// The session's Hello, with the generation of its Welcome and without info and digests. Only the first request has it.
 	Hello *Hello `protobuf:"bytes,1,opt,name=hello,proto3" json:"hello,omitempty"`
 	// Whether the agent needs its turn soon, for example to report a new verdict.
-	Urgent        bool `protobuf:"varint,2,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	Urgent bool `protobuf:"varint,2,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// The agent's probe verdicts. It is unset if the agent has nothing to report.
+	Verdicts      *VerdictReport `protobuf:"bytes,3,opt,name=verdicts,proto3" json:"verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5336,6 +5338,197 @@ func (x *ResumeLeaseRequest) GetUrgent() bool {
 	return false
 }
 
+func (x *ResumeLeaseRequest) GetVerdicts() *VerdictReport {
+	if x != nil {
+		return x.Verdicts
+	}
+	return nil
+}
+
+// VerdictReport brings the leader's probe verdicts up to date while the agent waits for its turn. The first report of a
+// stream has only digests. After the leader has accepted it, the later reports have only changes.
+type VerdictReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One digest for each of the agent's probes, at most 20,000. It covers the probe's ID, its pod's epoch and its state.
+	Digests []uint64 `protobuf:"fixed64,1,rep,packed,name=digests,proto3" json:"digests,omitempty"`
+	// Up to 256 states, in chronological order for each probe: those with an unknown digest, and each later change.
+	Changes []*NamedProbeChange `protobuf:"bytes,2,rep,name=changes,proto3" json:"changes,omitempty"`
+	// If true, more states are waiting for the next report.
+	More          bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VerdictReport) Reset() {
+	*x = VerdictReport{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerdictReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerdictReport) ProtoMessage() {}
+
+func (x *VerdictReport) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerdictReport.ProtoReflect.Descriptor instead.
+func (*VerdictReport) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+}
+
+func (x *VerdictReport) GetDigests() []uint64 {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
+func (x *VerdictReport) GetChanges() []*NamedProbeChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *VerdictReport) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+// NamedProbeChange is the state of a probe, for a leader that has given the probe no handle yet.
+type NamedProbeChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The pod's binding. The leader ignores the state unless this is the current binding, and belongs to the calling node.
+	Pod *PodRef `protobuf:"bytes,1,opt,name=pod,proto3" json:"pod,omitempty"`
+	// The container's name.
+	Container string `protobuf:"bytes,2,opt,name=container,proto3" json:"container,omitempty"`
+	// The probe's kind.
+	Kind v1.ProbeKind `protobuf:"varint,3,opt,name=kind,proto3,enum=muster.v1.ProbeKind" json:"kind,omitempty"`
+	// The state, without a handle.
+	State         *ProbeChange `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NamedProbeChange) Reset() {
+	*x = NamedProbeChange{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NamedProbeChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NamedProbeChange) ProtoMessage() {}
+
+func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NamedProbeChange.ProtoReflect.Descriptor instead.
+func (*NamedProbeChange) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
+}
+
+func (x *NamedProbeChange) GetPod() *PodRef {
+	if x != nil {
+		return x.Pod
+	}
+	return nil
+}
+
+func (x *NamedProbeChange) GetContainer() string {
+	if x != nil {
+		return x.Container
+	}
+	return ""
+}
+
+func (x *NamedProbeChange) GetKind() v1.ProbeKind {
+	if x != nil {
+		return x.Kind
+	}
+	return v1.ProbeKind(0)
+}
+
+func (x *NamedProbeChange) GetState() *ProbeChange {
+	if x != nil {
+		return x.State
+	}
+	return nil
+}
+
+// VerdictReceipt means that the leader has accepted a VerdictReport.
+type VerdictReceipt struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The digests in the report that match none of the leader's states. The agent must send these states next.
+	UnknownDigests []uint64 `protobuf:"fixed64,1,rep,packed,name=unknown_digests,json=unknownDigests,proto3" json:"unknown_digests,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *VerdictReceipt) Reset() {
+	*x = VerdictReceipt{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VerdictReceipt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VerdictReceipt) ProtoMessage() {}
+
+func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VerdictReceipt.ProtoReflect.Descriptor instead.
+func (*VerdictReceipt) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *VerdictReceipt) GetUnknownDigests() []uint64 {
+	if x != nil {
+		return x.UnknownDigests
+	}
+	return nil
+}
+
 // ResumeLeaseResponse answers one ResumeLeaseRequest.
 type ResumeLeaseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5343,14 +5536,17 @@ type ResumeLeaseResponse struct {
 	// not sure that it still leads. The lease is then not renewed.
 	Ttl *durationpb.Duration `protobuf:"bytes,1,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	// Whether the agent must now open a new session.
-	Turn          bool `protobuf:"varint,2,opt,name=turn,proto3" json:"turn,omitempty"`
+	Turn bool `protobuf:"varint,2,opt,name=turn,proto3" json:"turn,omitempty"`
+	// It is set if the leader has accepted the request's verdicts. Otherwise the agent must report them again, in a later request
+	// or in its next session.
+	Verdicts      *VerdictReceipt `protobuf:"bytes,3,opt,name=verdicts,proto3" json:"verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ResumeLeaseResponse) Reset() {
 	*x = ResumeLeaseResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5362,7 +5558,7 @@ func (x *ResumeLeaseResponse) String() string {
 func (*ResumeLeaseResponse) ProtoMessage() {}
 
 func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5375,7 +5571,7 @@ func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
@@ -5392,6 +5588,13 @@ func (x *ResumeLeaseResponse) GetTurn() bool {
 	return false
 }
 
+func (x *ResumeLeaseResponse) GetVerdicts() *VerdictReceipt {
+	if x != nil {
+		return x.Verdicts
+	}
+	return nil
+}
+
 // ReviewTokenRequest contains the token to validate.
 type ReviewTokenRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5403,7 +5606,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5415,7 +5618,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5428,7 +5631,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -5447,7 +5650,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5459,7 +5662,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5472,7 +5675,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
 }
 
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
@@ -5881,13 +6084,26 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x11gossip_invitation\x18< \x01(\tR\x10gossipInvitation\x1a?\n" +
 	"\x11RevokedUsersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"Z\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x96\x01\n" +
 	"\x12ResumeLeaseRequest\x12,\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.muster.agent.v1.HelloR\x05hello\x12\x16\n" +
-	"\x06urgent\x18\x02 \x01(\bR\x06urgent\"V\n" +
+	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12:\n" +
+	"\bverdicts\x18\x03 \x01(\v2\x1e.muster.agent.v1.VerdictReportR\bverdicts\"z\n" +
+	"\rVerdictReport\x12\x18\n" +
+	"\adigests\x18\x01 \x03(\x06R\adigests\x12;\n" +
+	"\achanges\x18\x02 \x03(\v2!.muster.agent.v1.NamedProbeChangeR\achanges\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xb9\x01\n" +
+	"\x10NamedProbeChange\x12)\n" +
+	"\x03pod\x18\x01 \x01(\v2\x17.muster.agent.v1.PodRefR\x03pod\x12\x1c\n" +
+	"\tcontainer\x18\x02 \x01(\tR\tcontainer\x12(\n" +
+	"\x04kind\x18\x03 \x01(\x0e2\x14.muster.v1.ProbeKindR\x04kind\x122\n" +
+	"\x05state\x18\x04 \x01(\v2\x1c.muster.agent.v1.ProbeChangeR\x05state\"9\n" +
+	"\x0eVerdictReceipt\x12'\n" +
+	"\x0funknown_digests\x18\x01 \x03(\x06R\x0eunknownDigests\"\x93\x01\n" +
 	"\x13ResumeLeaseResponse\x12+\n" +
 	"\x03ttl\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x12\n" +
-	"\x04turn\x18\x02 \x01(\bR\x04turn\"*\n" +
+	"\x04turn\x18\x02 \x01(\bR\x04turn\x12;\n" +
+	"\bverdicts\x18\x03 \x01(\v2\x1f.muster.agent.v1.VerdictReceiptR\bverdicts\"*\n" +
 	"\x12ReviewTokenRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\"\x15\n" +
 	"\x13ReviewTokenResponse*x\n" +
@@ -5919,7 +6135,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
 	(*JoinRequest)(nil),               // 1: muster.agent.v1.JoinRequest
@@ -5980,35 +6196,38 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*RenewRequest)(nil),              // 56: muster.agent.v1.RenewRequest
 	(*RenewResponse)(nil),             // 57: muster.agent.v1.RenewResponse
 	(*ResumeLeaseRequest)(nil),        // 58: muster.agent.v1.ResumeLeaseRequest
-	(*ResumeLeaseResponse)(nil),       // 59: muster.agent.v1.ResumeLeaseResponse
-	(*ReviewTokenRequest)(nil),        // 60: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 61: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 62: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 63: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 64: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 65: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 66: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 67: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 68: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 69: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 70: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 71: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 72: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 73: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 74: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 75: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 76: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 77: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 78: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 79: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 80: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 81: muster.v1.ConfigKind
-	(v1.NodePath)(0),                  // 82: muster.v1.NodePath
-	(v1.PathOutcome)(0),               // 83: muster.v1.PathOutcome
-	(*v1.ContainerTerminated)(nil),    // 84: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 85: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 86: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 87: muster.v1.Image
+	(*VerdictReport)(nil),             // 59: muster.agent.v1.VerdictReport
+	(*NamedProbeChange)(nil),          // 60: muster.agent.v1.NamedProbeChange
+	(*VerdictReceipt)(nil),            // 61: muster.agent.v1.VerdictReceipt
+	(*ResumeLeaseResponse)(nil),       // 62: muster.agent.v1.ResumeLeaseResponse
+	(*ReviewTokenRequest)(nil),        // 63: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 64: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 65: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 66: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 67: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 68: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 69: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 70: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 71: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 72: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 73: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 74: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 75: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 76: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 77: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 78: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 79: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 80: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 81: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 82: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 83: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 84: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 85: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 86: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 87: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 88: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 89: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 90: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	8,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -6019,26 +6238,26 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	14,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	25,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	6,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	65,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	68,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	7,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	65,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	68,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	9,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	66,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	67,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	69,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	70,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	12,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	68,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	67,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	69,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	70,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	69,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	71,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	72,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	72,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	73,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	73,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	73,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	74,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	72,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	71,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	70,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	72,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	73,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	72,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	74,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	75,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	75,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	76,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	76,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	76,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	77,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	75,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	19,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	20,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	28,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -6049,36 +6268,36 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	23,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	17,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	18,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	72,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	72,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	72,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	75,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	75,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	75,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	21,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	27,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	75,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	76,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	77,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	62,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	67,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	78,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	79,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	80,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	65,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	70,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
 	22,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
 	24,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	72,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	75,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
 	26,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	72,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	75,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
 	27,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
 	27,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
 	30,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
 	32,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	36,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	36,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	78,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	79,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	80,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	78,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	81,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	82,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	83,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	81,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
 	34,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
 	35,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
 	35,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	63,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	81,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	66,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	84,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
 	46,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
 	47,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
 	45,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
@@ -6088,63 +6307,69 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	40,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
 	38,  // 75: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
 	0,   // 76: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
-	82,  // 77: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	83,  // 78: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	83,  // 79: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	83,  // 80: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	83,  // 81: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	85,  // 77: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	86,  // 78: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	86,  // 79: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	86,  // 80: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	86,  // 81: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
 	43,  // 82: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	67,  // 83: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	72,  // 84: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	69,  // 85: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	84,  // 86: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	85,  // 87: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	67,  // 88: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	72,  // 89: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	69,  // 90: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	67,  // 91: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	86,  // 92: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	72,  // 93: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	85,  // 94: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	85,  // 95: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	70,  // 83: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	75,  // 84: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	72,  // 85: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	87,  // 86: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	88,  // 87: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	70,  // 88: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	75,  // 89: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	72,  // 90: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	70,  // 91: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	89,  // 92: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	75,  // 93: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	88,  // 94: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	88,  // 95: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
 	51,  // 96: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
 	52,  // 97: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
 	50,  // 98: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
 	42,  // 99: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
 	39,  // 100: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	69,  // 101: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	69,  // 102: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	72,  // 101: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	72,  // 102: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
 	52,  // 103: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	87,  // 104: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	86,  // 105: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	72,  // 106: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	90,  // 104: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	89,  // 105: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	75,  // 106: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
 	11,  // 107: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	72,  // 108: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	72,  // 109: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	64,  // 110: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	75,  // 108: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	75,  // 109: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	67,  // 110: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
 	8,   // 111: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	72,  // 112: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	1,   // 113: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	3,   // 114: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	60,  // 115: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	5,   // 116: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	56,  // 117: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	58,  // 118: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	49,  // 119: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	53,  // 120: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	2,   // 121: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	4,   // 122: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	61,  // 123: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	16,  // 124: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	57,  // 125: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	59,  // 126: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	55,  // 127: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	54,  // 128: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	121, // [121:129] is the sub-list for method output_type
-	113, // [113:121] is the sub-list for method input_type
-	113, // [113:113] is the sub-list for extension type_name
-	113, // [113:113] is the sub-list for extension extendee
-	0,   // [0:113] is the sub-list for field type_name
+	59,  // 112: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	60,  // 113: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	27,  // 114: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	88,  // 115: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	12,  // 116: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	75,  // 117: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	61,  // 118: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	1,   // 119: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	3,   // 120: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	63,  // 121: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	5,   // 122: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	56,  // 123: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	58,  // 124: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	49,  // 125: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	53,  // 126: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	2,   // 127: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	4,   // 128: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	64,  // 129: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	16,  // 130: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	57,  // 131: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	62,  // 132: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	55,  // 133: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	54,  // 134: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	127, // [127:135] is the sub-list for method output_type
+	119, // [119:127] is the sub-list for method input_type
+	119, // [119:119] is the sub-list for extension type_name
+	119, // [119:119] is the sub-list for extension extendee
+	0,   // [0:119] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -6220,7 +6445,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   64,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
