@@ -211,6 +211,7 @@ linters:
             - "!${base-path}/coordinator/dispatch/*.go"
             - "!${base-path}/coordinator/checks/ping/*.go"
             - "!${base-path}/coordinator/cluster/peers/*.go"
+            - "!${base-path}/coordinator/cluster/renewals/*.go"
             - "!${base-path}/coordinator/store/etcd/*.go"
             - "!${base-path}/internal/locator/*.go"
           deny:

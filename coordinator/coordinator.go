@@ -82,6 +82,9 @@ type Config struct {
 	// PlannedStart is when "muster dev" started the whole cluster, or zero. The cluster was stopped on purpose before that time,
 	// so the pause does not raise the alert MonitoringGap.
 	PlannedStart time.Time
+	// ForwardRenewalsFrom is the number of nodes from which agents renew their leases through followers, while this coordinator leads.
+	// 0 means 200. Only tests need another value.
+	ForwardRenewalsFrom int
 	// Heap is notified when start-up begins and ends. It may be nil.
 	Heap Heap
 	Log  *slog.Logger

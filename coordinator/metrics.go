@@ -82,6 +82,7 @@ var ownHelp = telemetry.Help{
 	"muster_coordinator_is_leader":                 "1 if this coordinator leads.",
 	"muster_coordinator_has_leader":                "1 if this coordinator leads or has contact with the leader.",
 	"muster_coordinator_leader_changes_seen_total": "Terms of leadership that this coordinator has seen begin.",
+	"muster_coordinator_forwarded_renewals_total":  "Lease renewals of agents that the leader has acknowledged through this coordinator.",
 	"muster_ca_not_after_timestamp_seconds":        "Unix time at which the cluster's CA expires.",
 	"muster_store_size_bytes":                      "Space in use in the embedded etcd's database.",
 	"muster_store_quota_bytes":                     "Size at which the embedded etcd refuses new and changed objects.",
@@ -93,6 +94,7 @@ func (r *run) reportOwn(report telemetry.Report) {
 	report("muster_coordinator_is_leader", telemetry.Bool(state.GetLeads()))
 	report("muster_coordinator_has_leader", telemetry.Bool(state.GetTerm() != ""))
 	report("muster_coordinator_leader_changes_seen_total", float64(terms))
+	report("muster_coordinator_forwarded_renewals_total", float64(r.renewals.Acknowledged()))
 	report("muster_ca_not_after_timestamp_seconds", float64(r.authority.CA().NotAfter.Unix()))
 	if r.cfg.Etcd == nil {
 		report("muster_store_size_bytes", float64(r.db.UsedBytes()))

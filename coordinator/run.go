@@ -18,12 +18,14 @@ import (
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/coordinator/cluster/election"
 	"github.com/musterhq/muster/coordinator/cluster/peers"
+	"github.com/musterhq/muster/coordinator/cluster/renewals"
 	"github.com/musterhq/muster/coordinator/cluster/router"
 	"github.com/musterhq/muster/coordinator/dispatch"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/coordinator/store/etcd"
 	"github.com/musterhq/muster/coordinator/trust"
+	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/identity"
@@ -103,6 +105,8 @@ type run struct {
 	router  *router.Router
 	gate    *dispatch.Gate
 	gossip  *membership.Membership
+	// renewals passes the lease renewals of agents on to the leader.
+	renewals *renewals.Forwarder
 
 	// hasPeers is true once the field peers is set. The sender of the alert NoLeader starts earlier, and must check this first.
 	hasPeers atomic.Bool
@@ -221,6 +225,9 @@ func (r *run) buildPeers() error {
 	}
 	own := router.Services{}
 	r.peers.RegisterServices(own)
+	r.renewals = renewals.New(r.peers, r.users.CheckRevoked)
+	agentv1.RegisterFollowerServiceServer(own, r.renewals)
+	r.spawn(r.renewals.Run)
 	r.router = router.New(r.peers, own)
 	return nil
 }

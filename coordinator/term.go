@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -39,6 +40,7 @@ import (
 	"github.com/musterhq/muster/internal/event"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
+	"github.com/musterhq/muster/internal/locator"
 	"github.com/musterhq/muster/internal/model/manifest"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/model/wire"
@@ -329,6 +331,7 @@ func (t *term) buildSessions() {
 		PodCIDR: t.settings.PodCIDR, ServiceCIDR: t.settings.ServiceCIDR, AllowProbeHosts: t.settings.AllowProbeHosts,
 		GossipKey: t.authority.GossipKey(), NextGossipKey: t.authority.NextGossipKey(), GossipSeeds: t.coordinatorSeeds,
 		Coordinators: t.peers.Addresses, RevokedUsers: t.users.Revocations, InviteToGossip: t.gossip.Invite,
+		Address: t.addresses.Listen, ForwardRenewalsFrom: cmp.Or(t.cfg.ForwardRenewalsFrom, locator.LargeFleet),
 	}, dispatch.Deps{
 		Store: t.store, Cache: t.cache, Sessions: t.sessions, Leases: t.leases, Authority: t.tokens, Restored: t.restore,
 		Probes: t.probes, Usage: t.usage, Endpoints: t.endpoints, Events: t.events, Restarts: t.restarts,
@@ -353,6 +356,7 @@ func (t *term) buildAPI() *api.API {
 	})
 	users.Register(t.services)
 	agentv1.RegisterAgentServiceServer(t.services, t.dispatch)
+	agentv1.RegisterLeaseServiceServer(t.services, t.dispatch)
 	agentv1.RegisterVoterServiceServer(t.services, t.checks)
 	musterv1.RegisterCoordinatorServiceServer(t.services, t.followers)
 	musterv1.RegisterCredentialServiceServer(t.services, credentialService{

@@ -19,6 +19,9 @@ var whoMayCall = map[string]callers{
 	"muster.agent.v1.AgentService.Answer":            nodeCertificate,
 	"muster.agent.v1.AgentService.Interact":          nodeCertificate,
 
+	"muster.agent.v1.FollowerService.ForwardRenewals": nodeCertificate,
+	"muster.agent.v1.LeaseService.RenewLeases":        coordinatorCertificate,
+
 	"muster.agent.v1.VoterService.Vote": agents,
 
 	"muster.peer.v1.PeerService.Join":      withoutToken,

@@ -90,7 +90,7 @@ func (d *Dispatch) sendAssignments(stream connectStream, s *session, v *store.Vi
 		}
 		// A pod with restartPolicy Never must not run twice, so tell the agent if it may have started before. The stored status may
 		// not show the start if the agent has lost its data directory, or if the binding was restored from a snapshot.
-		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.dataDirID) || p.Epoch <= d.cfg.Generation)
+		a.MayHaveStarted = p.RunsOnce() && (p.Started() || p.BoundToOther(s.incarnation.DataDirID) || p.Epoch <= d.cfg.Generation)
 		_, a.LimitRestarts = d.deps.Restarts.Permit(v, p)
 		set = append(set, a)
 	}
@@ -180,8 +180,8 @@ func (d *Dispatch) assigned(s *session, v *store.View) []fleet.Pod {
 	pods := make([]fleet.Pod, 0, len(names))
 	for n := range names {
 		if p, ok := fleet.LookupPod(v, n); ok && p.Node() == s.node && d.shouldRun(v, &p) {
-			withheld := p.Withheld(s.dataDirID) && !p.Deleting()
-			if withheld || p.MayStillWrite(s.dataDirID) {
+			withheld := p.Withheld(s.incarnation.DataDirID) && !p.Deleting()
+			if withheld || p.MayStillWrite(s.incarnation.DataDirID) {
 				// The pod was bound to a previous agent of the node, and may still run there. Skip it, so that the current agent
 				// neither starts it nor reports it as finished.
 				continue

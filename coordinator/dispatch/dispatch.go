@@ -7,6 +7,8 @@
 // pod's earlier instance has stopped, which allows a waiting fenced pod to start. accounts.go limits the traffic of outposts, and
 // closes connections with a revoked certificate.
 //
+// renew.go handles lease renewals. In a large fleet, most of them come in batches from the followers.
+//
 // [Dispatch.Ask] sends a request to an agent, for example for logs. The agent responds by calling Answer, or Interact if data
 // flows in both directions. Join and RotateCertificate give agents their certificates.
 //
@@ -76,6 +78,10 @@ type Config struct {
 	InviteToGossip func(node, run string) (address string)
 	// Coordinators returns the API addresses of all coordinators. It may be nil.
 	Coordinators func() []string
+	// Address is this coordinator's element in the result of Coordinators.
+	Address string
+	// ForwardRenewalsFrom is the number of nodes from which agents renew their leases through followers.
+	ForwardRenewalsFrom int
 	// RevokedUsers returns the revoked certificates of users, and the revision of that list. It may be nil.
 	RevokedUsers func() (identity.Revocations, int64)
 }
@@ -85,6 +91,8 @@ type Leases interface {
 	Open(ctx context.Context, h lease.Hello) (lease.Opened, error)
 	Renew(node string, session int64, synced bool, maxRemaining time.Duration) (lease.Ack, error)
 	Resume(h lease.Hello) (lease.Ack, error)
+	ResumeForwarded(h lease.Hello) (lease.Ack, error)
+	Extending() bool
 	Closed(node string, session int64)
 	Revision(node string, session int64) (int64, bool)
 	Bye(node string, session int64, restart time.Duration)
@@ -139,9 +147,10 @@ type Deps struct {
 	Log       *slog.Logger
 }
 
-// Dispatch is the coordinator's side of all sessions. It serves muster.agent.v1.AgentService.
+// Dispatch is the coordinator's side of all sessions. It serves AgentService and LeaseService of muster.agent.v1.
 type Dispatch struct {
 	agentv1.UnimplementedAgentServiceServer
+	agentv1.UnimplementedLeaseServiceServer
 
 	cfg      Config
 	deps     Deps

@@ -34,7 +34,7 @@ func (d *Dispatch) oldBindings(s *session) (map[bindingID]store.Key, error) {
 		if !ok {
 			continue
 		}
-		if b, _, ok := store.Get[*spec.Binding](v, k); ok && b.DataDirID == s.dataDirID {
+		if b, _, ok := store.Get[*spec.Binding](v, k); ok && b.DataDirID == s.incarnation.DataDirID {
 			old[bindingID{b.UID, epoch}] = k
 		}
 	}

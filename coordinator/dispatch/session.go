@@ -7,7 +7,6 @@ import (
 	"io"
 	"maps"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -60,8 +59,8 @@ type connectStream = agentv1.AgentService_ConnectServer
 type session struct {
 	node   string
 	number int64
-	// dataDirID identifies the agent's data directory.
-	dataDirID string
+	// incarnation identifies the agent's data directory and the boot of its machine.
+	incarnation fence.Incarnation
 	// remote is the agent's address. All other streams of the session must come from the same connection.
 	remote   string
 	ctx      context.Context
@@ -98,6 +97,8 @@ type session struct {
 	// unreportedOldBindings contains the node's ended bindings whose pods the agent has not reported in this session. Only the
 	// receiving goroutine uses it.
 	unreportedOldBindings map[bindingID]store.Key
+
+	renewals renewalOrder
 
 	mu      sync.Mutex
 	handles handles
@@ -187,7 +188,7 @@ func (d *Dispatch) open(stream connectStream, s *session) error {
 		return fmt.Errorf("open session of node %s: %w", hello.GetNode(), err)
 	}
 	*s = session{
-		node: hello.GetNode(), number: hello.GetSession(), dataDirID: hello.GetDataDirId(), remote: remote(ctx),
+		node: hello.GetNode(), number: hello.GetSession(), incarnation: leaseHello(hello).Incarnation, remote: remote(ctx),
 		ctx: ctx, cancel: s.cancel,
 		woken: make(chan struct{}, 1), out: make(chan *agentv1.ConnectResponse, maxQueued),
 		inNetwork: wire.Text(hello.GetInfo().GetNetwork()) == spec.NetworkHostGW, known: hello.GetKnown(),
@@ -270,23 +271,30 @@ func receiveHello[M interface{ GetHello() *agentv1.Hello }](d *Dispatch, stream 
 		return m, err
 	}
 	m, err = receiveWithin(stream.Context(), stream, helloTimeout, errNoHello)
-	switch h := m.GetHello(); {
-	case err != nil:
+	if err != nil {
+		return m, err
+	}
+	return m, d.checkHello(m.GetHello(), node)
+}
+
+// checkHello checks the Hello of an agent whose certificate is for the given node.
+func (d *Dispatch) checkHello(h *agentv1.Hello, node string) error {
+	switch {
 	case h == nil:
-		err = status.Error(codes.InvalidArgument, "the first message must be Hello")
+		return status.Error(codes.InvalidArgument, "the first message must be Hello")
 	case h.GetNode() != node:
-		err = status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
+		return status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", h.GetNode(), node)
 	case h.GetDataDirId() == "" || h.GetBootId() == "" || h.GetSession() <= 0:
-		err = status.Error(codes.InvalidArgument, "hello.data_dir_id, hello.boot_id and hello.session are required")
+		return status.Error(codes.InvalidArgument, "hello.data_dir_id, hello.boot_id and hello.session are required")
 	case h.GetGeneration() > d.cfg.Generation && d.cfg.Generation > 0:
-		err = status.Errorf(codes.FailedPrecondition,
+		return status.Errorf(codes.FailedPrecondition,
 			"this coordinator's data is older than the cluster's last restore: it has generation %d, but the agent has seen %d",
 			d.cfg.Generation, h.GetGeneration())
 	case skewed(h.GetVersion(), d.cfg.Version):
-		err = status.Errorf(codes.FailedPrecondition,
+		return status.Errorf(codes.FailedPrecondition,
 			"agent %s and coordinator %s are more than one minor version apart", h.GetVersion(), d.cfg.Version)
 	}
-	return m, err
+	return nil
 }
 
 // receiveWithin reads one message. If no message arrives within the duration d, it returns the given timeout error. After an
@@ -545,68 +553,6 @@ func isBoundTo(v *store.View, node string, ref spec.ObjectRef) bool {
 	name := spec.ObjectName{Namespace: ref.Namespace, Name: ref.Name}
 	b, _, ok := store.Get[*spec.Binding](v, store.BindingKey(name))
 	return ref.Kind == "Pod" && ok && b.Node == node
-}
-
-// Renew implements AgentService. Lease renewals have a separate stream and need no store access, so other traffic cannot delay them.
-func (d *Dispatch) Renew(stream agentv1.AgentService_RenewServer) error {
-	node, err := d.deps.Authority.Caller(stream.Context())
-	if err != nil {
-		return err
-	}
-	from := remote(stream.Context())
-	var told []string
-	var toldUsers int64
-	var toldSpread time.Duration
-	for {
-		r, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		s := d.session(node, r.GetSession())
-		if s == nil || s.remote != from {
-			return fmt.Errorf("renew session %d of node %s: %w", r.GetSession(), node, lease.ErrSessionStale)
-		}
-		ack, err := d.deps.Leases.Renew(node, r.GetSession(), r.GetSynced(), r.GetLongest().AsDuration())
-		switch {
-		case errors.Is(err, lease.ErrUncertain):
-			// This coordinator may no longer lead, so it must not acknowledge the renewal. Keep the stream open. Either the leadership
-			// ends soon, or a later renewal gets a response.
-		case err != nil:
-			s.cancel(fmt.Errorf("%w: %w", errLease, err))
-			return fmt.Errorf("renew lease of node %s: %w", node, err)
-		default:
-			resp := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(ack.TTL)}
-			if d.cfg.Coordinators != nil && !slices.Equal(d.cfg.Coordinators(), told) {
-				told = d.cfg.Coordinators()
-				resp.Coordinators = told
-			}
-			if spread := reconnectSpread(d.deps.Cache.View()); spread != toldSpread {
-				toldSpread = spread
-				resp.MaxReconnectDelay = durationpb.New(spread)
-			}
-			if d.cfg.RevokedUsers != nil {
-				if revoked, revision := d.cfg.RevokedUsers(); revision != toldUsers {
-					resp.RevokedUsers = revoked
-					toldUsers = revision
-				}
-			}
-			if d.cfg.InviteToGossip != nil {
-				resp.GossipInvitation = d.cfg.InviteToGossip(node, r.GetGossipRun())
-			}
-			if err := stream.Send(resp); err != nil {
-				return err
-			}
-		}
-		if r.GetSuspect() != "" && d.deps.Suspected != nil {
-			d.deps.Suspected(node, r.GetSuspect())
-		}
-		if r.GetResults() != nil {
-			d.handleResults(s, r.GetResults())
-		}
-	}
 }
 
 // skewed reports whether two versions are more than one minor version apart. A version that does not start with MAJOR.MINOR, such

@@ -28,6 +28,9 @@ func (leaseRecords) Open(context.Context, lease.Hello) (lease.Opened, error) {
 }
 func (leaseRecords) Resume(lease.Hello) (lease.Ack, error) { return lease.Ack{}, lease.ErrSealed }
 
+func (l leaseRecords) ResumeForwarded(h lease.Hello) (lease.Ack, error) { return l.Resume(h) }
+func (leaseRecords) Extending() bool                                    { return false }
+
 func (leaseRecords) Renew(string, int64, bool, time.Duration) (lease.Ack, error) {
 	return lease.Ack{}, nil
 }

@@ -17,7 +17,7 @@ import (
 func (d *Dispatch) volumesOf(v *store.View, s *session, p *fleet.Pod) (all []spec.AssignedVolume, revisions int64) {
 	for _, name := range p.Spec.Claims() {
 		if c, _ := fleet.LookupClaim(v, p.Namespace, name); c.Volume != nil && (c.Volume.Node == s.node || c.Spec.Shared()) {
-			firstAgent := c.Volume.DataDirID == s.dataDirID && c.VolumeRevision > d.cfg.Generation
+			firstAgent := c.Volume.DataDirID == s.incarnation.DataDirID && c.VolumeRevision > d.cfg.Generation
 			create := c.Spec.Shared() || firstAgent
 			all = append(all, spec.AssignedVolume{
 				Claim: name, UID: c.UID, Create: create, StorageBytes: c.Spec.StorageBytes, SharedID: c.Volume.SharedID,

@@ -4,7 +4,7 @@
 // The package opens a lease for each session of an agent, and acknowledges renewals without writing to the store. Before the leader moves
 // fenced pods, it seals the lease of their node, which means that further renewals are refused. The package then stores how long the leader
 // must wait before it moves the pods. An agent that has lost its connection may continue to renew the lease of its previous session, also
-// with a new leader. Before a graceful shutdown, the package extends all leases (shutdown.go).
+// with a new leader, and also through a follower (forwarded.go). Before a graceful shutdown, the package extends all leases (shutdown.go).
 //
 // The protocol rules are in fence.Grantor. This package adds the clock, the store and a lock per node.
 package lease
@@ -103,6 +103,7 @@ type slot struct {
 	opened          bool // true if the node has opened a session with this leader
 	resumed         bool // see Activity.Resumed
 	exited          bool // see Activity.Exited
+	onlyForwarded   bool // true while this leader has heard from the node only through followers
 	restartDeadline time.Duration
 	lower           *pendingWrite // a queued write that resets an extended lease to the normal TTL; see lowerAll
 }
@@ -123,6 +124,8 @@ type Leases struct {
 	log    *slog.Logger
 	start  time.Duration
 	wake   chan struct{}
+	// takeoverEnd is the last time at which a lease is resumed through a follower.
+	takeoverEnd time.Duration
 
 	mu       sync.Mutex
 	slots    map[string]*slot
@@ -148,6 +151,7 @@ func New(cfg Config, s store.Store, c *store.Cache, log *slog.Logger) (*Leases, 
 	return &Leases{
 		cfg: cfg, store: s, cache: c, log: log, start: cfg.Now() + cfg.Wait, wake: make(chan struct{}, 1), slots: map[string]*slot{},
 		writes: store.NewBatcher(s), lastOpen: cfg.Now(), arrival: cfg.Now(), lastReturn: cfg.Now(),
+		takeoverEnd: cfg.Now() + takeoverTime(c.View().Len(store.NodeLeases)),
 	}, nil
 }
 
@@ -262,6 +266,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 	s.seen = true
 	s.restartDeadline = 0
 	s.exited = false
+	s.onlyForwarded = false
 	s.mu.Unlock()
 	l.mu.Lock()
 	extending := l.extending
@@ -331,15 +336,26 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 		return Ack{}, err
 	}
 	now := l.cfg.Now()
+	if !s.seen || s.onlyForwarded {
+		l.mu.Lock()
+		l.arrival = now
+		l.mu.Unlock()
+	}
+	s.onlyForwarded = false
+	return l.renewResumedLocked(s, h.Session, now)
+}
+
+// renewResumedLocked handles the renewal of a session that the node's Grantor has resumed. The caller holds s.mu.
+func (l *Leases) renewResumedLocked(s *slot, session int64, now time.Duration) (Ack, error) {
 	if !s.seen {
 		l.countReturn()
 	}
-	s.session = h.Session
+	s.session = session
 	s.lastSeen = now
 	s.seen = true
 	s.resumed = true
 	s.exited = false
-	ttl, err := s.grantor.Renew(now, h.Session)
+	ttl, err := s.grantor.Renew(now, session)
 	if !l.cfg.Certain() {
 		return Ack{}, ErrUncertain
 	}
@@ -396,6 +412,11 @@ func (l *Leases) Activity(node string) Activity {
 	if s.seen {
 		a.Ago = now - s.lastSeen
 	}
+	// The agent has had enough time to come to this leader itself.
+	if s.onlyForwarded && now > l.takeoverEnd {
+		a.Connected = false
+		a.Resumed = false
+	}
 	return a
 }
 
@@ -406,12 +427,12 @@ const arrivalPerNode = 5 * time.Millisecond
 
 // Renewing counts the nodes that have renewed their leases within the given time. The second result is true if agents are still connecting,
 // which means that a session has opened within the given time. A longer time applies to a node's first session with this leader:
-// arrivalPerNode is added for each node of the cluster, up to a third of the TTL.
+// arrivalPerNode is added for each node of the cluster, up to a third of the TTL. A node that has reached only a follower does not count.
 func (l *Leases) Renewing(within time.Duration) (nodes int, opened bool) {
 	now := l.cfg.Now()
 	for _, s := range l.allSlots() {
 		s.mu.Lock()
-		if s.session != 0 && now-s.lastSeen <= within {
+		if s.session != 0 && !s.onlyForwarded && now-s.lastSeen <= within {
 			nodes++
 		}
 		s.mu.Unlock()
@@ -435,7 +456,6 @@ func (l *Leases) countReturn() {
 	defer l.mu.Unlock()
 	l.returned++
 	l.lastReturn = l.cfg.Now()
-	l.arrival = l.lastReturn
 }
 
 // Returning reports whether nodes are still renewing their leases for the first time with this leader. A node whose lease is

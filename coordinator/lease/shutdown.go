@@ -59,6 +59,13 @@ func (l *Leases) ExtendForShutdown(ctx context.Context) int {
 	}
 }
 
+// Extending reports whether ExtendForShutdown has been called.
+func (l *Leases) Extending() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.extending
+}
+
 // extendOne extends the lease of a connected node before the coordinator shuts down. It reports whether the longer TTL was stored.
 func (l *Leases) extendOne(ctx context.Context, node string, s *slot) bool {
 	for {

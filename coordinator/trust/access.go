@@ -70,6 +70,9 @@ var methods = map[string]class{
 	"/muster.agent.v1.AgentService/RotateCertificate": agentsOnly,
 	"/muster.agent.v1.VoterService/*":                 agentsOnly,
 
+	"/muster.agent.v1.FollowerService/*": nodesOnly,
+	"/muster.agent.v1.LeaseService/*":    coordinatorsOnly,
+
 	"/muster.peer.v1.PeerService/Join": public,
 	"/muster.peer.v1.PeerService/*":    coordinatorsOnly,
 

@@ -384,7 +384,7 @@ func (g *localGroup) metrics(i int, path, token string) string {
 // ownMetric matches the metrics that describe one coordinator, and not the cluster.
 var ownMetric = regexp.MustCompile(`^(go|process|target|otel)_|` +
 	`^muster_(build|ca|certificate|scraper_certificate|data|disk|store|snapshot)_|` +
-	`^muster_coordinator_(is_leader|has_leader|leader_changes_seen_total)$|^muster_failovers_total$`)
+	`^muster_coordinator_(is_leader|has_leader|leader_changes_seen_total|forwarded_renewals_total)$|^muster_failovers_total$`)
 
 // The paused coordinator was the leader, so it also has to drop the cluster's metrics.
 func testPausedLeader(t *testing.T, g *localGroup) {

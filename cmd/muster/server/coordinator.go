@@ -38,6 +38,7 @@ type coordinatorFlags struct {
 	pingCert, pingKey       string
 	settings                coordinator.Settings
 	plannedStart            time.Time
+	forwardRenewalsFrom     int
 	storageFence            string
 	allowProbeHost          []string
 	podCIDR, serviceCIDR    string
@@ -75,6 +76,8 @@ func (s *coordinatorFlags) add(f *pflag.FlagSet) {
 		"program that takes a lost node's access to --shared-volume-dir away; it gets the node's name and address")
 	f.TimeVar(&s.plannedStart, "planned-start", time.Time{}, []string{time.RFC3339}, `when "muster dev" started the cluster`)
 	f.Lookup("planned-start").Hidden = true
+	f.IntVar(&s.forwardRenewalsFrom, "forward-renewals-from", 0, "for tests: number of nodes from which agents renew through followers")
+	f.Lookup("forward-renewals-from").Hidden = true
 	ServiceCIDRFlag(f, &s.serviceCIDR)
 	AlertFlags(f, &s.settings.Alerts)
 	HistoryFlags(f, &s.settings.CheckHistory)
@@ -195,6 +198,7 @@ receivers of alerts. To change one for all, change it on any coordinator and res
 			Name: s.name, Join: s.join, Token: s.token, Settings: s.settings, Etcd: external, OpenMetrics: s.metricsAuth == "none",
 			OpenHealth:   s.metricsAuth == "except-health",
 			PlannedStart: s.plannedStart, Replace: s.kubernetesSecret != "", PingListen: s.pingListen, PingTLS: pingTLS,
+			ForwardRenewalsFrom: s.forwardRenewalsFrom,
 			StorageFenceCommand: s.storageFence, Heap: &tuning.Heap{Env: env}, Log: log,
 		})
 		if err != nil {

@@ -42,6 +42,9 @@ const (
 // agentService is the prefix of the methods for a node's session.
 const agentService = "/muster.agent.v1.AgentService/"
 
+// leaseMethods keep the leases of nodes valid. They need no index, so a new leader serves them first.
+var leaseMethods = []string{agentService + "ResumeLease", "/muster.agent.v1.LeaseService/RenewLeases"}
+
 // Services is a set of gRPC methods by their full names. It is a grpc.ServiceRegistrar.
 type Services map[string]handler
 
@@ -94,7 +97,7 @@ func New(p Peers, own Services) *Router {
 
 // Serve routes calls to the given services while this coordinator is the leader, which is until ctx ends. Before a user's call runs,
 // the callback confirm must succeed, so that a replaced leader does not answer with old data. Until the channel indexed is closed,
-// only ResumeLease runs, and all other calls wait.
+// only leases are renewed, and all other calls wait.
 func (r *Router) Serve(ctx context.Context, services Services, confirm func(context.Context) error, indexed <-chan struct{}) {
 	r.term.Store(&term{ctx, services, confirm, indexed})
 	close(*r.begun.Swap(new(make(chan struct{}))))
@@ -234,7 +237,7 @@ func until(ctx, other context.Context) (context.Context, func()) {
 func (t *term) serve(ctx context.Context, c call) error {
 	ctx, cancel := until(ctx, t.ctx)
 	defer cancel()
-	if c.method != agentService+"ResumeLease" && !wake.Wait(ctx, t.indexed) {
+	if !slices.Contains(leaseMethods, c.method) && !wake.Wait(ctx, t.indexed) {
 		return errNotBegun
 	}
 	if trust.Principal(ctx).Kind == identity.KindUser && t.confirm(ctx) != nil {

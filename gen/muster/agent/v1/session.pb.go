@@ -5205,8 +5205,10 @@ type RenewResponse struct {
 	// The leader's gossip address as HOST:PORT, through which the agent should join again. It is set only if the leader's gossip does not
 	// have RenewRequest.gossip_run as alive, and for a limited number of agents per second.
 	GossipInvitation string `protobuf:"bytes,60,opt,name=gossip_invitation,json=gossipInvitation,proto3" json:"gossip_invitation,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The coordinators through which the agent should renew. They are sent after each change, and there are none at first.
+	Followers     *Followers `protobuf:"bytes,61,opt,name=followers,proto3" json:"followers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RenewResponse) Reset() {
@@ -5281,6 +5283,59 @@ func (x *RenewResponse) GetGossipInvitation() string {
 	return ""
 }
 
+func (x *RenewResponse) GetFollowers() *Followers {
+	if x != nil {
+		return x.Followers
+	}
+	return nil
+}
+
+// Followers lists the coordinators that forward renewals to the leader.
+type Followers struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Their API addresses, as HOST:PORT. The list is empty if the agent should renew directly.
+	Addresses     []string `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Followers) Reset() {
+	*x = Followers{}
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Followers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Followers) ProtoMessage() {}
+
+func (x *Followers) ProtoReflect() protoreflect.Message {
+	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Followers.ProtoReflect.Descriptor instead.
+func (*Followers) Descriptor() ([]byte, []int) {
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *Followers) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 // ResumeLeaseRequest renews the lease of a session whose connection has ended.
 type ResumeLeaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5296,7 +5351,7 @@ type ResumeLeaseRequest struct {
 
 func (x *ResumeLeaseRequest) Reset() {
 	*x = ResumeLeaseRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5363,7 @@ func (x *ResumeLeaseRequest) String() string {
 func (*ResumeLeaseRequest) ProtoMessage() {}
 
 func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[57]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5376,7 @@ func (x *ResumeLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{57}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ResumeLeaseRequest) GetHello() *Hello {
@@ -5361,7 +5416,7 @@ type VerdictReport struct {
 
 func (x *VerdictReport) Reset() {
 	*x = VerdictReport{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5373,7 +5428,7 @@ func (x *VerdictReport) String() string {
 func (*VerdictReport) ProtoMessage() {}
 
 func (x *VerdictReport) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[58]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5386,7 +5441,7 @@ func (x *VerdictReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReport.ProtoReflect.Descriptor instead.
 func (*VerdictReport) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{58}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *VerdictReport) GetDigests() []uint64 {
@@ -5427,7 +5482,7 @@ type NamedProbeChange struct {
 
 func (x *NamedProbeChange) Reset() {
 	*x = NamedProbeChange{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5439,7 +5494,7 @@ func (x *NamedProbeChange) String() string {
 func (*NamedProbeChange) ProtoMessage() {}
 
 func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[59]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5452,7 +5507,7 @@ func (x *NamedProbeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProbeChange.ProtoReflect.Descriptor instead.
 func (*NamedProbeChange) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{59}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *NamedProbeChange) GetPod() *PodRef {
@@ -5494,7 +5549,7 @@ type VerdictReceipt struct {
 
 func (x *VerdictReceipt) Reset() {
 	*x = VerdictReceipt{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5506,7 +5561,7 @@ func (x *VerdictReceipt) String() string {
 func (*VerdictReceipt) ProtoMessage() {}
 
 func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[60]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5519,7 +5574,7 @@ func (x *VerdictReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerdictReceipt.ProtoReflect.Descriptor instead.
 func (*VerdictReceipt) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{60}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *VerdictReceipt) GetUnknownDigests() []uint64 {
@@ -5546,7 +5601,7 @@ type ResumeLeaseResponse struct {
 
 func (x *ResumeLeaseResponse) Reset() {
 	*x = ResumeLeaseResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5558,7 +5613,7 @@ func (x *ResumeLeaseResponse) String() string {
 func (*ResumeLeaseResponse) ProtoMessage() {}
 
 func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[61]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5571,7 +5626,7 @@ func (x *ResumeLeaseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeLeaseResponse.ProtoReflect.Descriptor instead.
 func (*ResumeLeaseResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{61}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ResumeLeaseResponse) GetTtl() *durationpb.Duration {
@@ -5606,7 +5661,7 @@ type ReviewTokenRequest struct {
 
 func (x *ReviewTokenRequest) Reset() {
 	*x = ReviewTokenRequest{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5618,7 +5673,7 @@ func (x *ReviewTokenRequest) String() string {
 func (*ReviewTokenRequest) ProtoMessage() {}
 
 func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[62]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5631,7 +5686,7 @@ func (x *ReviewTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenRequest.ProtoReflect.Descriptor instead.
 func (*ReviewTokenRequest) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{62}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReviewTokenRequest) GetToken() string {
@@ -5650,7 +5705,7 @@ type ReviewTokenResponse struct {
 
 func (x *ReviewTokenResponse) Reset() {
 	*x = ReviewTokenResponse{}
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5662,7 +5717,7 @@ func (x *ReviewTokenResponse) String() string {
 func (*ReviewTokenResponse) ProtoMessage() {}
 
 func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_muster_agent_v1_session_proto_msgTypes[63]
+	mi := &file_muster_agent_v1_session_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5675,7 +5730,7 @@ func (x *ReviewTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReviewTokenResponse.ProtoReflect.Descriptor instead.
 func (*ReviewTokenResponse) Descriptor() ([]byte, []int) {
-	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{63}
+	return file_muster_agent_v1_session_proto_rawDescGZIP(), []int{64}
 }
 
 var File_muster_agent_v1_session_proto protoreflect.FileDescriptor
@@ -6073,7 +6128,7 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\aresults\x18\x05 \x01(\v2\x1c.muster.agent.v1.ResultBatchR\aresults\x12\x18\n" +
 	"\asuspect\x18\x06 \x01(\tR\asuspect\x12\x1d\n" +
 	"\n" +
-	"gossip_run\x18< \x01(\tR\tgossipRun\"\x88\x03\n" +
+	"gossip_run\x18< \x01(\tR\tgossipRun\"\xc2\x03\n" +
 	"\rRenewResponse\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\"\n" +
@@ -6081,10 +6136,13 @@ const file_muster_agent_v1_session_proto_rawDesc = "" +
 	"\x13max_reconnect_delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x11maxReconnectDelay\x12U\n" +
 	"\rrevoked_users\x18\n" +
 	" \x03(\v20.muster.agent.v1.RenewResponse.RevokedUsersEntryR\frevokedUsers\x12+\n" +
-	"\x11gossip_invitation\x18< \x01(\tR\x10gossipInvitation\x1a?\n" +
+	"\x11gossip_invitation\x18< \x01(\tR\x10gossipInvitation\x128\n" +
+	"\tfollowers\x18= \x01(\v2\x1a.muster.agent.v1.FollowersR\tfollowers\x1a?\n" +
 	"\x11RevokedUsersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\x96\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\")\n" +
+	"\tFollowers\x12\x1c\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses\"\x96\x01\n" +
 	"\x12ResumeLeaseRequest\x12,\n" +
 	"\x05hello\x18\x01 \x01(\v2\x16.muster.agent.v1.HelloR\x05hello\x12\x16\n" +
 	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12:\n" +
@@ -6135,7 +6193,7 @@ func file_muster_agent_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_muster_agent_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_muster_agent_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_muster_agent_v1_session_proto_goTypes = []any{
 	(PathTestMode)(0),                 // 0: muster.agent.v1.PathTestMode
 	(*JoinRequest)(nil),               // 1: muster.agent.v1.JoinRequest
@@ -6195,39 +6253,40 @@ var file_muster_agent_v1_session_proto_goTypes = []any{
 	(*AnswerResponse)(nil),            // 55: muster.agent.v1.AnswerResponse
 	(*RenewRequest)(nil),              // 56: muster.agent.v1.RenewRequest
 	(*RenewResponse)(nil),             // 57: muster.agent.v1.RenewResponse
-	(*ResumeLeaseRequest)(nil),        // 58: muster.agent.v1.ResumeLeaseRequest
-	(*VerdictReport)(nil),             // 59: muster.agent.v1.VerdictReport
-	(*NamedProbeChange)(nil),          // 60: muster.agent.v1.NamedProbeChange
-	(*VerdictReceipt)(nil),            // 61: muster.agent.v1.VerdictReceipt
-	(*ResumeLeaseResponse)(nil),       // 62: muster.agent.v1.ResumeLeaseResponse
-	(*ReviewTokenRequest)(nil),        // 63: muster.agent.v1.ReviewTokenRequest
-	(*ReviewTokenResponse)(nil),       // 64: muster.agent.v1.ReviewTokenResponse
-	nil,                               // 65: muster.agent.v1.Assignment.RestartsEntry
-	nil,                               // 66: muster.agent.v1.ConfigObject.DataEntry
-	nil,                               // 67: muster.agent.v1.RenewResponse.RevokedUsersEntry
-	(*v1.NodeInfo)(nil),               // 68: muster.v1.NodeInfo
-	(*v1.ReportedStatus)(nil),         // 69: muster.v1.ReportedStatus
-	(*timestamppb.Timestamp)(nil),     // 70: google.protobuf.Timestamp
-	(v1.ProbeResult)(0),               // 71: muster.v1.ProbeResult
-	(*v1.ProbeAttempt)(nil),           // 72: muster.v1.ProbeAttempt
-	(v1.VerdictChange_Reason)(0),      // 73: muster.v1.VerdictChange.Reason
-	(*v1.Event)(nil),                  // 74: muster.v1.Event
-	(*durationpb.Duration)(nil),       // 75: google.protobuf.Duration
-	(*v1.Usage)(nil),                  // 76: muster.v1.Usage
-	(*v1.ProbeLateness)(nil),          // 77: muster.v1.ProbeLateness
-	(*v1.Pod)(nil),                    // 78: muster.v1.Pod
-	(v1.FailoverClass)(0),             // 79: muster.v1.FailoverClass
-	(v1.StopReason)(0),                // 80: muster.v1.StopReason
-	(*v1.Endpoint)(nil),               // 81: muster.v1.Endpoint
-	(*v1.EndpointPort)(nil),           // 82: muster.v1.EndpointPort
-	(*v1.ServiceSpec)(nil),            // 83: muster.v1.ServiceSpec
-	(v1.ConfigKind)(0),                // 84: muster.v1.ConfigKind
-	(v1.NodePath)(0),                  // 85: muster.v1.NodePath
-	(v1.PathOutcome)(0),               // 86: muster.v1.PathOutcome
-	(*v1.ContainerTerminated)(nil),    // 87: muster.v1.ContainerTerminated
-	(v1.ProbeKind)(0),                 // 88: muster.v1.ProbeKind
-	(*v1.TerminalSize)(nil),           // 89: muster.v1.TerminalSize
-	(*v1.Image)(nil),                  // 90: muster.v1.Image
+	(*Followers)(nil),                 // 58: muster.agent.v1.Followers
+	(*ResumeLeaseRequest)(nil),        // 59: muster.agent.v1.ResumeLeaseRequest
+	(*VerdictReport)(nil),             // 60: muster.agent.v1.VerdictReport
+	(*NamedProbeChange)(nil),          // 61: muster.agent.v1.NamedProbeChange
+	(*VerdictReceipt)(nil),            // 62: muster.agent.v1.VerdictReceipt
+	(*ResumeLeaseResponse)(nil),       // 63: muster.agent.v1.ResumeLeaseResponse
+	(*ReviewTokenRequest)(nil),        // 64: muster.agent.v1.ReviewTokenRequest
+	(*ReviewTokenResponse)(nil),       // 65: muster.agent.v1.ReviewTokenResponse
+	nil,                               // 66: muster.agent.v1.Assignment.RestartsEntry
+	nil,                               // 67: muster.agent.v1.ConfigObject.DataEntry
+	nil,                               // 68: muster.agent.v1.RenewResponse.RevokedUsersEntry
+	(*v1.NodeInfo)(nil),               // 69: muster.v1.NodeInfo
+	(*v1.ReportedStatus)(nil),         // 70: muster.v1.ReportedStatus
+	(*timestamppb.Timestamp)(nil),     // 71: google.protobuf.Timestamp
+	(v1.ProbeResult)(0),               // 72: muster.v1.ProbeResult
+	(*v1.ProbeAttempt)(nil),           // 73: muster.v1.ProbeAttempt
+	(v1.VerdictChange_Reason)(0),      // 74: muster.v1.VerdictChange.Reason
+	(*v1.Event)(nil),                  // 75: muster.v1.Event
+	(*durationpb.Duration)(nil),       // 76: google.protobuf.Duration
+	(*v1.Usage)(nil),                  // 77: muster.v1.Usage
+	(*v1.ProbeLateness)(nil),          // 78: muster.v1.ProbeLateness
+	(*v1.Pod)(nil),                    // 79: muster.v1.Pod
+	(v1.FailoverClass)(0),             // 80: muster.v1.FailoverClass
+	(v1.StopReason)(0),                // 81: muster.v1.StopReason
+	(*v1.Endpoint)(nil),               // 82: muster.v1.Endpoint
+	(*v1.EndpointPort)(nil),           // 83: muster.v1.EndpointPort
+	(*v1.ServiceSpec)(nil),            // 84: muster.v1.ServiceSpec
+	(v1.ConfigKind)(0),                // 85: muster.v1.ConfigKind
+	(v1.NodePath)(0),                  // 86: muster.v1.NodePath
+	(v1.PathOutcome)(0),               // 87: muster.v1.PathOutcome
+	(*v1.ContainerTerminated)(nil),    // 88: muster.v1.ContainerTerminated
+	(v1.ProbeKind)(0),                 // 89: muster.v1.ProbeKind
+	(*v1.TerminalSize)(nil),           // 90: muster.v1.TerminalSize
+	(*v1.Image)(nil),                  // 91: muster.v1.Image
 }
 var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	8,   // 0: muster.agent.v1.ConnectRequest.hello:type_name -> muster.agent.v1.Hello
@@ -6238,26 +6297,26 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	14,  // 5: muster.agent.v1.ConnectRequest.usage:type_name -> muster.agent.v1.UsageBatch
 	25,  // 6: muster.agent.v1.ConnectRequest.restarts:type_name -> muster.agent.v1.RestartBatch
 	6,   // 7: muster.agent.v1.ConnectRequest.local_pods:type_name -> muster.agent.v1.LocalPods
-	68,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
+	69,  // 8: muster.agent.v1.ConnectRequest.info:type_name -> muster.v1.NodeInfo
 	7,   // 9: muster.agent.v1.LocalPods.pods:type_name -> muster.agent.v1.LocalPod
-	68,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
+	69,  // 10: muster.agent.v1.Hello.info:type_name -> muster.v1.NodeInfo
 	9,   // 11: muster.agent.v1.Hello.known:type_name -> muster.agent.v1.Digests
-	69,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
-	70,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
+	70,  // 12: muster.agent.v1.StatusBatch.statuses:type_name -> muster.v1.ReportedStatus
+	71,  // 13: muster.agent.v1.ResultBatch.base:type_name -> google.protobuf.Timestamp
 	12,  // 14: muster.agent.v1.ResultBatch.changes:type_name -> muster.agent.v1.ProbeChange
-	71,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
-	70,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
-	72,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
-	73,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
-	72,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
-	74,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
-	75,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
-	75,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
-	76,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
-	76,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
-	76,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
-	77,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
-	75,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
+	72,  // 15: muster.agent.v1.ProbeChange.verdict:type_name -> muster.v1.ProbeResult
+	71,  // 16: muster.agent.v1.ProbeChange.since:type_name -> google.protobuf.Timestamp
+	73,  // 17: muster.agent.v1.ProbeChange.last:type_name -> muster.v1.ProbeAttempt
+	74,  // 18: muster.agent.v1.ProbeChange.reason:type_name -> muster.v1.VerdictChange.Reason
+	73,  // 19: muster.agent.v1.ProbeChange.cause:type_name -> muster.v1.ProbeAttempt
+	75,  // 20: muster.agent.v1.EventBatch.events:type_name -> muster.v1.Event
+	76,  // 21: muster.agent.v1.UsageBatch.age:type_name -> google.protobuf.Duration
+	76,  // 22: muster.agent.v1.UsageBatch.window:type_name -> google.protobuf.Duration
+	77,  // 23: muster.agent.v1.UsageBatch.machine:type_name -> muster.v1.Usage
+	77,  // 24: muster.agent.v1.UsageBatch.agent:type_name -> muster.v1.Usage
+	77,  // 25: muster.agent.v1.UsageBatch.supervisors:type_name -> muster.v1.Usage
+	78,  // 26: muster.agent.v1.UsageBatch.probes:type_name -> muster.v1.ProbeLateness
+	76,  // 27: muster.agent.v1.Bye.restart:type_name -> google.protobuf.Duration
 	19,  // 28: muster.agent.v1.ConnectResponse.welcome:type_name -> muster.agent.v1.Welcome
 	20,  // 29: muster.agent.v1.ConnectResponse.assignments:type_name -> muster.agent.v1.Assignments
 	28,  // 30: muster.agent.v1.ConnectResponse.status_ack:type_name -> muster.agent.v1.StatusAck
@@ -6268,36 +6327,36 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	23,  // 35: muster.agent.v1.ConnectResponse.restart_permits:type_name -> muster.agent.v1.RestartPermits
 	17,  // 36: muster.agent.v1.ConnectResponse.standby_images:type_name -> muster.agent.v1.StandbyImages
 	18,  // 37: muster.agent.v1.StandbyImages.images:type_name -> muster.agent.v1.StandbyImage
-	75,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
-	75,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
-	75,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
+	76,  // 38: muster.agent.v1.Welcome.lease_ttl:type_name -> google.protobuf.Duration
+	76,  // 39: muster.agent.v1.Welcome.renew_every:type_name -> google.protobuf.Duration
+	76,  // 40: muster.agent.v1.Welcome.max_reconnect_delay:type_name -> google.protobuf.Duration
 	21,  // 41: muster.agent.v1.Assignments.assignments:type_name -> muster.agent.v1.Assignment
 	27,  // 42: muster.agent.v1.Assignments.removed:type_name -> muster.agent.v1.PodRef
-	78,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
-	79,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
-	80,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
-	65,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
-	70,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
+	79,  // 43: muster.agent.v1.Assignment.pod:type_name -> muster.v1.Pod
+	80,  // 44: muster.agent.v1.Assignment.class:type_name -> muster.v1.FailoverClass
+	81,  // 45: muster.agent.v1.Assignment.stop_reason:type_name -> muster.v1.StopReason
+	66,  // 46: muster.agent.v1.Assignment.restarts:type_name -> muster.agent.v1.Assignment.RestartsEntry
+	71,  // 47: muster.agent.v1.Assignment.start_time:type_name -> google.protobuf.Timestamp
 	22,  // 48: muster.agent.v1.Assignment.volumes:type_name -> muster.agent.v1.AssignedVolume
 	24,  // 49: muster.agent.v1.RestartPermits.pods:type_name -> muster.agent.v1.RestartPermit
-	75,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
+	76,  // 50: muster.agent.v1.RestartPermit.release_after:type_name -> google.protobuf.Duration
 	26,  // 51: muster.agent.v1.RestartBatch.reports:type_name -> muster.agent.v1.RestartReport
-	75,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
+	76,  // 52: muster.agent.v1.RestartReport.restarted_ago:type_name -> google.protobuf.Duration
 	27,  // 53: muster.agent.v1.StatusAck.committed:type_name -> muster.agent.v1.PodRef
 	27,  // 54: muster.agent.v1.StatusAck.not_yours:type_name -> muster.agent.v1.PodRef
 	30,  // 55: muster.agent.v1.Network.nodes:type_name -> muster.agent.v1.NetworkNode
 	32,  // 56: muster.agent.v1.Services.services:type_name -> muster.agent.v1.NamedService
 	36,  // 57: muster.agent.v1.Services.removed:type_name -> muster.agent.v1.ObjectKey
 	36,  // 58: muster.agent.v1.NamedService.key:type_name -> muster.agent.v1.ObjectKey
-	81,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
-	82,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
-	83,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
-	81,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
+	82,  // 59: muster.agent.v1.NamedService.endpoints:type_name -> muster.v1.Endpoint
+	83,  // 60: muster.agent.v1.NamedService.ports:type_name -> muster.v1.EndpointPort
+	84,  // 61: muster.agent.v1.NamedService.spec:type_name -> muster.v1.ServiceSpec
+	82,  // 62: muster.agent.v1.NamedService.terminating:type_name -> muster.v1.Endpoint
 	34,  // 63: muster.agent.v1.Configs.objects:type_name -> muster.agent.v1.ConfigObject
 	35,  // 64: muster.agent.v1.Configs.removed:type_name -> muster.agent.v1.ConfigKey
 	35,  // 65: muster.agent.v1.ConfigObject.key:type_name -> muster.agent.v1.ConfigKey
-	66,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
-	84,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
+	67,  // 66: muster.agent.v1.ConfigObject.data:type_name -> muster.agent.v1.ConfigObject.DataEntry
+	85,  // 67: muster.agent.v1.ConfigKey.kind:type_name -> muster.v1.ConfigKind
 	46,  // 68: muster.agent.v1.Ask.logs:type_name -> muster.agent.v1.LogsAsk
 	47,  // 69: muster.agent.v1.Ask.results:type_name -> muster.agent.v1.ResultsAsk
 	45,  // 70: muster.agent.v1.Ask.exec:type_name -> muster.agent.v1.ExecAsk
@@ -6307,69 +6366,70 @@ var file_muster_agent_v1_session_proto_depIdxs = []int32{
 	40,  // 74: muster.agent.v1.Ask.image:type_name -> muster.agent.v1.ImageAsk
 	38,  // 75: muster.agent.v1.Ask.path_test:type_name -> muster.agent.v1.PathTest
 	0,   // 76: muster.agent.v1.PathTest.mode:type_name -> muster.agent.v1.PathTestMode
-	85,  // 77: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
-	86,  // 78: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
-	86,  // 79: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
-	86,  // 80: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
-	86,  // 81: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
+	86,  // 77: muster.agent.v1.PathTest.paths:type_name -> muster.v1.NodePath
+	87,  // 78: muster.agent.v1.PathReport.guard:type_name -> muster.v1.PathOutcome
+	87,  // 79: muster.agent.v1.PathReport.gossip_udp:type_name -> muster.v1.PathOutcome
+	87,  // 80: muster.agent.v1.PathReport.gossip_tcp:type_name -> muster.v1.PathOutcome
+	87,  // 81: muster.agent.v1.PathReport.pod_network:type_name -> muster.v1.PathOutcome
 	43,  // 82: muster.agent.v1.ContainerHistory.terminations:type_name -> muster.agent.v1.TerminationRecord
-	70,  // 83: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
-	75,  // 84: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
-	72,  // 85: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
-	87,  // 86: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
-	88,  // 87: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
-	70,  // 88: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
-	75,  // 89: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
-	72,  // 90: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
-	70,  // 91: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
-	89,  // 92: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
-	75,  // 93: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
-	88,  // 94: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
-	88,  // 95: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
+	71,  // 83: muster.agent.v1.ContainerHistory.restart_time:type_name -> google.protobuf.Timestamp
+	76,  // 84: muster.agent.v1.ContainerHistory.backoff:type_name -> google.protobuf.Duration
+	73,  // 85: muster.agent.v1.ContainerHistory.results:type_name -> muster.v1.ProbeAttempt
+	88,  // 86: muster.agent.v1.TerminationRecord.terminated:type_name -> muster.v1.ContainerTerminated
+	89,  // 87: muster.agent.v1.TerminationRecord.probe:type_name -> muster.v1.ProbeKind
+	71,  // 88: muster.agent.v1.TerminationRecord.stop_time:type_name -> google.protobuf.Timestamp
+	76,  // 89: muster.agent.v1.TerminationRecord.grace:type_name -> google.protobuf.Duration
+	73,  // 90: muster.agent.v1.TerminationRecord.attempts:type_name -> muster.v1.ProbeAttempt
+	71,  // 91: muster.agent.v1.TerminationRecord.memory_time:type_name -> google.protobuf.Timestamp
+	90,  // 92: muster.agent.v1.ExecAsk.size:type_name -> muster.v1.TerminalSize
+	76,  // 93: muster.agent.v1.LogsAsk.since:type_name -> google.protobuf.Duration
+	89,  // 94: muster.agent.v1.ResultsAsk.kind:type_name -> muster.v1.ProbeKind
+	89,  // 95: muster.agent.v1.FollowAsk.kind:type_name -> muster.v1.ProbeKind
 	51,  // 96: muster.agent.v1.AnswerRequest.results:type_name -> muster.agent.v1.ProbeResults
 	52,  // 97: muster.agent.v1.AnswerRequest.error:type_name -> muster.agent.v1.AnswerError
 	50,  // 98: muster.agent.v1.AnswerRequest.followed:type_name -> muster.agent.v1.FollowedResults
 	42,  // 99: muster.agent.v1.AnswerRequest.history:type_name -> muster.agent.v1.ContainerHistory
 	39,  // 100: muster.agent.v1.AnswerRequest.path_report:type_name -> muster.agent.v1.PathReport
-	72,  // 101: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
-	72,  // 102: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
+	73,  // 101: muster.agent.v1.FollowedResults.results:type_name -> muster.v1.ProbeAttempt
+	73,  // 102: muster.agent.v1.ProbeResults.results:type_name -> muster.v1.ProbeAttempt
 	52,  // 103: muster.agent.v1.InteractRequest.error:type_name -> muster.agent.v1.AnswerError
-	90,  // 104: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
-	89,  // 105: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
-	75,  // 106: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
+	91,  // 104: muster.agent.v1.InteractRequest.image:type_name -> muster.v1.Image
+	90,  // 105: muster.agent.v1.InteractResponse.size:type_name -> muster.v1.TerminalSize
+	76,  // 106: muster.agent.v1.RenewRequest.longest:type_name -> google.protobuf.Duration
 	11,  // 107: muster.agent.v1.RenewRequest.results:type_name -> muster.agent.v1.ResultBatch
-	75,  // 108: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
-	75,  // 109: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
-	67,  // 110: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
-	8,   // 111: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
-	59,  // 112: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
-	60,  // 113: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
-	27,  // 114: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
-	88,  // 115: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
-	12,  // 116: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
-	75,  // 117: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
-	61,  // 118: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
-	1,   // 119: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
-	3,   // 120: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
-	63,  // 121: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
-	5,   // 122: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
-	56,  // 123: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
-	58,  // 124: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
-	49,  // 125: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
-	53,  // 126: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
-	2,   // 127: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
-	4,   // 128: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
-	64,  // 129: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
-	16,  // 130: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
-	57,  // 131: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
-	62,  // 132: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
-	55,  // 133: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
-	54,  // 134: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
-	127, // [127:135] is the sub-list for method output_type
-	119, // [119:127] is the sub-list for method input_type
-	119, // [119:119] is the sub-list for extension type_name
-	119, // [119:119] is the sub-list for extension extendee
-	0,   // [0:119] is the sub-list for field type_name
+	76,  // 108: muster.agent.v1.RenewResponse.ttl:type_name -> google.protobuf.Duration
+	76,  // 109: muster.agent.v1.RenewResponse.max_reconnect_delay:type_name -> google.protobuf.Duration
+	68,  // 110: muster.agent.v1.RenewResponse.revoked_users:type_name -> muster.agent.v1.RenewResponse.RevokedUsersEntry
+	58,  // 111: muster.agent.v1.RenewResponse.followers:type_name -> muster.agent.v1.Followers
+	8,   // 112: muster.agent.v1.ResumeLeaseRequest.hello:type_name -> muster.agent.v1.Hello
+	60,  // 113: muster.agent.v1.ResumeLeaseRequest.verdicts:type_name -> muster.agent.v1.VerdictReport
+	61,  // 114: muster.agent.v1.VerdictReport.changes:type_name -> muster.agent.v1.NamedProbeChange
+	27,  // 115: muster.agent.v1.NamedProbeChange.pod:type_name -> muster.agent.v1.PodRef
+	89,  // 116: muster.agent.v1.NamedProbeChange.kind:type_name -> muster.v1.ProbeKind
+	12,  // 117: muster.agent.v1.NamedProbeChange.state:type_name -> muster.agent.v1.ProbeChange
+	76,  // 118: muster.agent.v1.ResumeLeaseResponse.ttl:type_name -> google.protobuf.Duration
+	62,  // 119: muster.agent.v1.ResumeLeaseResponse.verdicts:type_name -> muster.agent.v1.VerdictReceipt
+	1,   // 120: muster.agent.v1.AgentService.Join:input_type -> muster.agent.v1.JoinRequest
+	3,   // 121: muster.agent.v1.AgentService.RotateCertificate:input_type -> muster.agent.v1.RotateCertificateRequest
+	64,  // 122: muster.agent.v1.AgentService.ReviewToken:input_type -> muster.agent.v1.ReviewTokenRequest
+	5,   // 123: muster.agent.v1.AgentService.Connect:input_type -> muster.agent.v1.ConnectRequest
+	56,  // 124: muster.agent.v1.AgentService.Renew:input_type -> muster.agent.v1.RenewRequest
+	59,  // 125: muster.agent.v1.AgentService.ResumeLease:input_type -> muster.agent.v1.ResumeLeaseRequest
+	49,  // 126: muster.agent.v1.AgentService.Answer:input_type -> muster.agent.v1.AnswerRequest
+	53,  // 127: muster.agent.v1.AgentService.Interact:input_type -> muster.agent.v1.InteractRequest
+	2,   // 128: muster.agent.v1.AgentService.Join:output_type -> muster.agent.v1.JoinResponse
+	4,   // 129: muster.agent.v1.AgentService.RotateCertificate:output_type -> muster.agent.v1.RotateCertificateResponse
+	65,  // 130: muster.agent.v1.AgentService.ReviewToken:output_type -> muster.agent.v1.ReviewTokenResponse
+	16,  // 131: muster.agent.v1.AgentService.Connect:output_type -> muster.agent.v1.ConnectResponse
+	57,  // 132: muster.agent.v1.AgentService.Renew:output_type -> muster.agent.v1.RenewResponse
+	63,  // 133: muster.agent.v1.AgentService.ResumeLease:output_type -> muster.agent.v1.ResumeLeaseResponse
+	55,  // 134: muster.agent.v1.AgentService.Answer:output_type -> muster.agent.v1.AnswerResponse
+	54,  // 135: muster.agent.v1.AgentService.Interact:output_type -> muster.agent.v1.InteractResponse
+	128, // [128:136] is the sub-list for method output_type
+	120, // [120:128] is the sub-list for method input_type
+	120, // [120:120] is the sub-list for extension type_name
+	120, // [120:120] is the sub-list for extension extendee
+	0,   // [0:120] is the sub-list for field type_name
 }
 
 func init() { file_muster_agent_v1_session_proto_init() }
@@ -6445,7 +6505,7 @@ func file_muster_agent_v1_session_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_muster_agent_v1_session_proto_rawDesc), len(file_muster_agent_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   67,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
