@@ -16,10 +16,10 @@ import (
 // Until a new session opens, the agent can keep renewing the lease of that old session. These renewals keep the pods
 // running that would be killed when the lease expires.
 type previous struct {
-	session int64
-	// renewals is the number of the last renewal that was sent for the session.
-	renewals   uint64
+	session    int64
 	renewEvery time.Duration
+	// nextRenewal is when the session would have sent its next renewal.
+	nextRenewal time.Time
 	// fenced is true if the agent ended the session itself, in order to restart a pod whose lease had expired.
 	// Such a pod can restart only in a new session.
 	fenced bool
@@ -59,8 +59,7 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 	offset := rand.N(time.Hour).Truncate(renewalGrid)
 	verdicts := &waitingReport{results: s.deps.Results, probes: s.deps.Probes, epochs: s.received.epochs}
 	for {
-		p.renewals++
-		s.deps.Lease.Sent(p.session, p.renewals)
+		number := s.nextRenewal(p.session)
 		search.expect("", s.responseTimeout())
 		urgent := p.fenced || len(s.deps.Pods.Reopen()) > 0 || s.deps.Results.needsSession()
 		// Ignore an error from Send. If the stream is broken, Recv below returns the cause.
@@ -72,7 +71,8 @@ func (s *Session) awaitTurn(ctx context.Context, client agentv1.AgentServiceClie
 			return err
 		}
 		if ttl := resp.GetTtl().AsDuration(); ttl > 0 {
-			s.deps.Lease.Acked(p.session, p.renewals, ttl)
+			s.deps.Lease.Acked(p.session, number, ttl)
+			s.resumedDirectly.Store(true)
 			search.answered(ttl)
 		}
 		if resp.GetTurn() {

@@ -14,15 +14,17 @@
 //   - Syncing: it renews the new lease and receives all assignments. It reports no statuses or probe results yet.
 //   - Synced: it has reported all its pods, and both sides send changes.
 //
-// session.go opens sessions and renews the lease, receive.go handles incoming messages, and report.go sends statuses, probe
-// results and events. request.go and interact.go serve requests such as logs and exec. The package only transports data; the
-// decisions are in agent/lease, agent/runner and agent/probing/prober.
+// session.go opens sessions, and renew.go renews the lease. In a large fleet, most renewals go through a follower (follower.go).
+// receive.go handles incoming messages, and report.go sends statuses, probe results and events. request.go and interact.go serve
+// requests such as logs and exec. The package only transports data; the decisions are in agent/lease, agent/runner and
+// agent/probing/prober.
 package session
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"io"
 	"log/slog"
 	"math/rand/v2"
@@ -44,7 +46,6 @@ import (
 	"github.com/musterhq/muster/agent/podconfig"
 	"github.com/musterhq/muster/agent/runner"
 	agentv1 "github.com/musterhq/muster/gen/muster/agent/v1"
-	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/identity"
 	"github.com/musterhq/muster/internal/locator"
@@ -73,13 +74,6 @@ const (
 	// restartTime is the expected downtime that an agent announces when it stops. The coordinator does not move the node's pods
 	// during this time.
 	restartTime = 30 * time.Second
-	// renewalGrid aligns the renewals of all agents: each agent renews when its wall clock is at a multiple of this time. The renewals then
-	// arrive in groups. This saves the coordinator much CPU time, because it wakes up once for a whole group. If the agents' clocks differ,
-	// the saving is smaller, but nothing else changes.
-	renewalGrid = 50 * time.Millisecond
-	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
-	// 4 KiB. Larger batches are sent on the main stream.
-	maxRenewalResults = 128
 	// batchStatuses limits the number of pod statuses in one message.
 	batchStatuses = 200
 	// batchEvents limits the number of events in one message.
@@ -215,6 +209,18 @@ type Session struct {
 	// previous describes the last session, whose lease the agent renews until a new session opens. It is zero if there is no such lease. Only
 	// Run and the goroutine that sends renewals access it.
 	previous previous
+	// renewals is the number of the last renewal in the latest session.
+	renewals atomic.Uint64
+	// resumedDirectly is set when a leader answers ResumeLease. The bridge clears it, and skips one renewal.
+	resumedDirectly atomic.Bool
+	// followers has the coordinators through which the leader wants to get renewals. It is nil until the leader names some.
+	followers atomic.Pointer[agentv1.Followers]
+	// follower is the stream for the renewals of the latest session, or nil. avoided has the addresses of the followers that have failed,
+	// each with the time of its next try. Only Run and the goroutine that sends renewals access the two fields.
+	follower *follower
+	avoided  map[string]time.Time
+	// seed decides which follower this agent prefers.
+	seed maphash.Seed
 	// received has the data from the coordinator that the agent keeps from one session to the next. Run reads
 	// it, and only the receiving goroutine changes it.
 	received received
@@ -225,7 +231,9 @@ type Session struct {
 }
 
 // New returns a Session. It does not connect before Run.
-func New(cfg Config, deps Deps) *Session { return &Session{cfg: cfg, deps: deps} }
+func New(cfg Config, deps Deps) *Session {
+	return &Session{cfg: cfg, deps: deps, avoided: map[string]time.Time{}, seed: maphash.MakeSeed()}
+}
 
 // Up reports whether a session is open. If not, it also returns why the last session ended or could not be opened.
 func (s *Session) Up() (bool, error) {
@@ -237,6 +245,15 @@ func (s *Session) Up() (bool, error) {
 // nodes estimates the number of nodes in the fleet. It uses s.spread, the period over which the agents spread their
 // reconnects, because that period grows with the fleet.
 func (s *Session) nodes() int { return int(time.Duration(s.spread.Load()) / locator.SpreadPerNode) }
+
+// standbyNodes is like nodes, for Locator.KeepStandby. Renewals through followers need the standby connections of a large fleet, also if
+// the leader asks for them in a small one.
+func (s *Session) standbyNodes() int {
+	if len(s.followers.Load().GetAddresses()) > 0 {
+		return max(s.nodes(), locator.LargeFleet)
+	}
+	return s.nodes()
+}
 
 // responseTimeout returns how long the agent waits for the leader's response before it looks for another leader. It applies while the
 // agent opens a session. All other agents may be reconnecting to the same leader. So the timeout includes s.spread, the whole period
@@ -264,8 +281,9 @@ func (s *Session) Run(ctx context.Context) error {
 	if s.cfg.Locator != nil {
 		var standby sync.WaitGroup
 		defer standby.Wait()
-		standby.Go(func() { s.cfg.Locator.KeepStandby(ctx, s.nodes) })
+		standby.Go(func() { s.cfg.Locator.KeepStandby(ctx, s.standbyNodes) })
 	}
+	defer s.closeFollower()
 	pause := time.Duration(0)
 	var repeats telemetry.Repeats
 	for {
@@ -276,6 +294,7 @@ func (s *Session) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
+		s.bridge()
 		if text := status.Convert(err).Message(); repeats.Due(text) || opened {
 			switch status.Code(err) {
 			case codes.PermissionDenied, codes.Unauthenticated, codes.InvalidArgument, codes.FailedPrecondition:
@@ -371,11 +390,14 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if remote, ok := peer.FromContext(stream.Context()); ok && s.cfg.Connected != nil {
 		s.cfg.Connected(remote.LocalAddr.(*net.TCPAddr).AddrPort().Addr().Unmap())
 	}
+	// The agent never renews an older session after the Hello of a new one.
+	s.closeFollower()
 	// Lease.Hello is slow, because it syncs the new session number to the disk. So call it only after the connection has succeeded.
 	number, err := s.deps.Lease.Hello()
 	if err != nil {
 		return false, fmt.Errorf("save the session number: %w", err)
 	}
+	s.renewals.Store(0)
 	info := s.cfg.NodeInfo()
 	s.deps.Lease.Sent(number, 0)
 	hello := s.hello(number)
@@ -575,75 +597,4 @@ func (o *connection) isSynced() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.synced
-}
-
-// renew starts two goroutines in g. One sends lease renewals with recent probe results, and one passes acknowledgements to the lease.
-func (o *connection) renew(ctx, streamCtx context.Context, g *errgroup.Group, welcome *agentv1.Welcome) error {
-	every := welcome.GetRenewEvery().AsDuration()
-	if every <= 0 {
-		return errors.New("welcome.renew_every is not positive")
-	}
-	stream, err := o.client.Renew(streamCtx)
-	if err != nil {
-		return err
-	}
-	g.Go(func() error {
-		for {
-			m, err := stream.Recv()
-			if err != nil {
-				return err
-			}
-			o.deps.Lease.Acked(o.number, m.GetNumber(), m.GetTtl().AsDuration())
-			o.search.answered(m.GetTtl().AsDuration())
-			if spread := m.GetMaxReconnectDelay(); spread != nil {
-				o.spread.Store(int64(spread.AsDuration()))
-			}
-			if o.cfg.RevokedUsers != nil && len(m.GetRevokedUsers()) > 0 {
-				o.cfg.RevokedUsers(m.GetRevokedUsers())
-			}
-			if o.cfg.GossipInvited != nil && m.GetGossipInvitation() != "" {
-				o.cfg.GossipInvited(m.GetGossipInvitation())
-			}
-			if o.cfg.Locator != nil && len(m.GetCoordinators()) > 0 {
-				o.cfg.Locator.Learn(&musterv1.GetLeaderResponse{Leads: true, Coordinators: m.GetCoordinators()})
-			}
-		}
-	})
-	g.Go(func() error {
-		due := time.NewTimer(every)
-		defer due.Stop()
-		for n := uint64(1); ; n++ {
-			m := &agentv1.RenewRequest{
-				Session: o.number, Number: n, Synced: o.isSynced(), Longest: durationpb.New(o.deps.Lease.Longest()),
-				Suspect: o.deps.Witness.TakeSuspect(),
-			}
-			if o.cfg.GossipRun != nil {
-				m.GossipRun = o.cfg.GossipRun()
-			}
-			// A lease renewal also carries the queued probe results, but it must stay small. If there are too many results, the
-			// session's main stream sends them instead.
-			if o.deps.Results.queued() <= maxRenewalResults {
-				m.Results = o.batch(false)
-			} else {
-				wake.Notify(o.deps.Results.changed)
-			}
-			due.Reset(every - time.Duration(time.Now().UnixNano())%min(renewalGrid, every))
-			if m.GetSynced() {
-				o.previous = previous{session: o.number, renewals: n, renewEvery: every}
-			}
-			o.deps.Lease.Sent(o.number, n)
-			o.search.expect(welcome.GetGrantor(), o.renewalTimeout())
-			if stream.Send(m) != nil {
-				<-ctx.Done() // wait for the receiving goroutine, which reports why the stream failed
-				return ctx.Err()
-			}
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case <-due.C:
-			case <-o.assigned:
-			}
-		}
-	})
-	return nil
 }

@@ -52,6 +52,7 @@ type link struct {
 // world is a Session with fakes for all its dependencies and a scripted coordinator.
 type world struct {
 	agentv1.UnimplementedAgentServiceServer
+	agentv1.UnimplementedFollowerServiceServer
 	musterv1.UnimplementedCoordinatorServiceServer
 
 	t *testing.T
@@ -64,6 +65,8 @@ type world struct {
 	// silent keeps the coordinator from acknowledging renewals. successor is the term that the coordinator "other" leads, or nil.
 	silent    atomic.Bool
 	successor atomic.Pointer[string]
+	// followers has the coordinators that the leader names for renewals, or is nil.
+	followers *fakeFollowers
 
 	mu    sync.Mutex
 	links []*link
@@ -273,6 +276,7 @@ func withSession(t *testing.T, prepare, f func(w *world)) {
 		l := bufconn.Listen(1 << 20)
 		server := grpc.NewServer()
 		agentv1.RegisterAgentServiceServer(server, w)
+		agentv1.RegisterFollowerServiceServer(server, w)
 		musterv1.RegisterCoordinatorServiceServer(server, w)
 		go func() { _ = server.Serve(l) }()
 		dial := func(address string) (locator.Conn, error) {
@@ -404,6 +408,7 @@ func (w *world) Renew(stream agentv1.AgentService_RenewServer) error {
 		}
 		ack := &agentv1.RenewResponse{Number: r.GetNumber(), Ttl: durationpb.New(5 * time.Second), Coordinators: []string{"bufconn", "other"}}
 		ack.GossipInvitation = "invites " + r.GetGossipRun()
+		w.followers.announce(ack)
 		if err := stream.Send(ack); err != nil {
 			return err
 		}
@@ -419,6 +424,9 @@ func TestRenewalCarriesTheGossipRunAndReturnsTheInvitation(t *testing.T) {
 }
 
 func (w *world) GetLeader(ctx context.Context, _ *musterv1.GetLeaderRequest) (*musterv1.GetLeaderResponse, error) {
+	if w.followers != nil {
+		return &musterv1.GetLeaderResponse{Term: "me"}, nil
+	}
 	for w.successor.Load() == nil && wake.Sleep(ctx, 10*time.Millisecond) {
 	}
 	return &musterv1.GetLeaderResponse{Term: *cmp.Or(w.successor.Load(), new("")), Leads: true}, nil

@@ -80,6 +80,17 @@ func (l *Locator) Standby() (ready int) {
 	return ready
 }
 
+// StandbyTo returns the established idle connection to a coordinator, or nil. The Locator still owns it: a search may use the connection
+// for the leader, or close it.
+func (l *Locator) StandbyTo(address string) Conn {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if conn := l.standby[address]; conn != nil && conn.GetState() == connectivity.Ready {
+		return conn
+	}
+	return nil
+}
+
 // DropStandby closes the idle connections to other coordinators. Call it when the client's certificate has changed,
 // because these connections use the old certificate.
 func (l *Locator) DropStandby() {

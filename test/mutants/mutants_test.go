@@ -31,6 +31,7 @@ var mutants = slices.Concat(
 	receiverMutants,
 	clusterAlertMutants,
 	partitionMutants,
+	renewalMutants,
 )
 
 // selections has a pattern for "go test -run" for the packages with slow tests. Other packages run all their tests.
@@ -40,7 +41,7 @@ var selections = map[string]string{
 	"coordinator":           "Outpost",
 	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding",
 	"test/promise":          "Random",
-	"coordinator/lease":     "Deleted",
+	"coordinator/lease":     "Deleted|Forwarded",
 }
 
 // This test is quick, so `make test` tells at once when a change of the code has to be followed in the list of mutants.
