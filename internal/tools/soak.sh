@@ -13,11 +13,12 @@ oldest_supported=9872dbbf
 failover_files='failover|hosts|outage|agentpause|address|namereuse'
 partition_files='partition|blockedports|firewall|coordinatornames'
 takeover_files='takeover'
+forwarding_files='forwarding'
 coordinators_files='drain|followers|grow|noleader|etcd|snapshot|fullstore'
 upgrade_files='upgrade|oldest'
 checks_files='check[a-z]*|outposts|routers|push|notices|receivers|alertmanager|discover[a-z]*'
 load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks|flood'
-divided_files="$failover_files|$partition_files|$takeover_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
+divided_files="$failover_files|$partition_files|$takeover_files|$forwarding_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
 
 # install_tools installs the programs that the tests need. A test that still lacks one then fails, and is not skipped.
 install_tools() {
@@ -105,6 +106,10 @@ step_partition() { # as root: all cuts between nodes and all blocked ports, also
 
 step_takeover() { # as root: each fault of three coordinators, three times
 	soak_cluster -run "$takeover_files"
+}
+
+step_forwarding() { # as root: lost nodes and the faults of three coordinators, while the agents renew their leases through followers
+	soak_cluster -run "$forwarding_files"
 }
 
 step_coordinators() { # as root: growth, restores, drains and the loss of the leader (MUSTER_FULL_STORE=1 adds full stores; 20 GiB of memory)

@@ -79,11 +79,17 @@ func (c *Cluster) signal(s syscall.Signal, pids ...int) {
 // instances must never overlap.
 func (c *Cluster) mustMove(d fault) {
 	c.t.Helper()
+	c.mustMoveTimes(rounds(c.t), d)
+}
+
+// mustMoveTimes is like mustMove, with the given number of rounds.
+func (c *Cluster) mustMoveTimes(times int, d fault) {
+	c.t.Helper()
 	w := c.NewWriters("counter")
 	c.Apply(w.Manifest("single"))
 	c.Eventually(20*time.Second, "the pod writes", func() bool { return len(c.mustHaveOneWriter(w)) == 1 })
 	nodes := len(c.ReadyNodes())
-	for i := range rounds(c.t) {
+	for i := range times {
 		from, to := c.Pod("single").Spec.NodeName, ""
 		before := len(c.mustHaveOneWriter(w))
 		d.begin(c, from)

@@ -49,6 +49,8 @@ type takeoverFault struct {
 	leaderStays bool
 	// losesMachine means that the leader's agent fails too, so the pods of that machine may move.
 	losesMachine bool
+	// stopsAgents means that the fault restarts agents, or keeps them from the leader. Their nodes may leave Ready.
+	stopsAgents bool
 	// losesQuorum means that fenced pods may restart, and that the goals for a takeover don't apply.
 	losesQuorum bool
 	// lasts is the least duration of the fault in "make soak". The default is longer than a lease and the wait after a takeover.
@@ -65,14 +67,15 @@ var takeoverFaults = []takeoverFault{
 		r.cutLeaderFrom(machineName(r.followers[0]), machineName(r.followers[1]), etcdHost)
 	}},
 	{name: "leader-loses-power", ci: true, losesMachine: true, inject: powerLeaderOff},
-	{name: "leader-cut-off-from-agents", inject: func(r *faultRound) { r.cutLeaderFrom(outsideHost) }},
+	{name: "leader-cut-off-from-agents", stopsAgents: true, inject: func(r *faultRound) { r.cutLeaderFrom(outsideHost) }},
 	{name: "leader-cut-off-from-all", external: true, losesMachine: true, inject: func(r *faultRound) {
 		r.net.Cut(machineName(r.leader))
 		r.repair = func() { r.net.Heal(machineName(r.leader)) }
 	}},
 	{name: "leader-stopped", inject: stopLeader},
 	{name: "follower-killed", leaderStays: true, inject: func(r *faultRound) { r.killCoordinator(r.followers[r.number%2]) }},
-	{name: "agents-know-only-the-leader", inject: killOnlyKnownCoordinator},
+	{name: "follower-paused", leaderStays: true, inject: func(r *faultRound) { r.pauseCoordinator(r.followers[r.number%2]) }},
+	{name: "agents-know-only-the-leader", stopsAgents: true, inject: killOnlyKnownCoordinator},
 	{name: "services-created-in-a-takeover", inject: contestServiceAddresses},
 	{name: "leader-disk-hangs", disk: true, inject: freezeLeaderDisk},
 	{name: "leader-disk-full", disk: true, inject: fillLeaderDisk},
@@ -96,7 +99,7 @@ type faultRound struct {
 // testTakeovers injects the selected faults into one cluster. The goals are for the median and the worst of all rounds.
 func testTakeovers(t *testing.T, cfg machinesConfig, median, worst time.Duration, selected func(takeoverFault) bool) {
 	all := os.Getenv("MUSTER_ROUNDS") != ""
-	if !all && (cfg.ownDisks || cfg.externalEtcd) {
+	if !all && (cfg.ownDisks || cfg.externalEtcd || cfg.forwarded) {
 		t.Skip(`runs in "make soak", or with MUSTER_ROUNDS=1`)
 	}
 	cfg.simulated, cfg.timed = pick(t, 10, 100), true
@@ -150,6 +153,10 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 	t := r.t
 	r.awaitHealthy()
 	pods := r.awaitPodsAtHome()
+	if r.cfg.forwarded {
+		r.awaitForwarding(r.forwardedOnHost)
+	}
+	readySince := r.readySince()
 	history, writes := r.recordHistory(), r.startWriting()
 	r.leader, _ = r.awaitLeader(0, 1, 2)
 	r.followers = []int{(r.leader + 1) % 3, (r.leader + 2) % 3}
@@ -197,6 +204,10 @@ func (f takeoverFault) run(r *faultRound) (write, back time.Duration) {
 		t.Error("that pause is too long")
 	}
 	r.mustHaveSingleWriters()
+	if r.cfg.forwarded && !f.losesQuorum && !f.stopsAgents {
+		delete(readySince, lost)
+		r.mustStayReady(readySince)
+	}
 	now := r.podInstances()
 	for name, was := range pods {
 		is := now[name]
@@ -299,8 +310,10 @@ func (r *faultRound) cutLeaderFrom(hosts ...string) {
 	r.repair = func() { r.net.Heal(machineName(r.leader)) }
 }
 
-func pauseLeader(r *faultRound) {
-	pid := r.Process(coordinatorName(r.leader)).Pid()
+func pauseLeader(r *faultRound) { r.pauseCoordinator(r.leader) }
+
+func (r *faultRound) pauseCoordinator(i int) {
+	pid := r.Process(coordinatorName(i)).Pid()
 	r.signal(syscall.SIGSTOP, pid)
 	r.repair = func() { r.signal(syscall.SIGCONT, pid) }
 }

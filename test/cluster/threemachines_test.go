@@ -73,6 +73,8 @@ type machinesConfig struct {
 	externalEtcd bool
 	// etcdQuota is the quota of the external etcd in bytes, or 0 for its default.
 	etcdQuota int64
+	// forwarded makes the agents renew their leases through followers, as those of a large fleet do.
+	forwarded bool
 	// onlyChat gives the first coordinator no flag but --notify. The receiver's name in the inbox is "chat".
 	onlyChat bool
 	// timed means that the test has time bounds. Its hosts get the CPU before other programs, and in "make soak" it runs alone.
@@ -125,6 +127,9 @@ func startFirstCoordinator(t *testing.T, cfg machinesConfig) *machines {
 	hosts := simhosttest.New(t, append(names, outsideHost, etcdHost)...)
 	m.Cluster = create(t, "", append([]Option{WithLease(10*time.Second, 10*time.Second)}, cfg.options...)...)
 	m.net, m.clientAt = hosts, outsideHost
+	if cfg.forwarded {
+		m.env = append(m.env, forwardAlways)
+	}
 	for i, name := range names {
 		m.hostOf[coordinatorName(i)], m.hostOf[nodeName(i)] = name, name
 	}
