@@ -84,6 +84,28 @@ func TestUnacknowledgedExtensionIsReverted(t *testing.T) {
 	}
 }
 
+// The store's watch can show the extension before the response to the write arrives.
+func TestRenewalDuringTheWriteOfAnExtensionDoesNotLowerTheTTL(t *testing.T) {
+	bubble(t, func(b *bench) {
+		b.open(hello(1))
+		respond := make(chan struct{})
+		b.store.fail = append(b.store.fail, func(commit func() (int64, error)) (int64, error) {
+			revision, err := commit()
+			<-respond
+			return revision, err
+		})
+		n := b.startExtending()
+		b.renew(1, ttl)
+		close(respond)
+		synctest.Wait()
+		granted := b.renew(1, ttl)
+		<-n
+		if l, _ := b.stored(); l.TTL != fence.ShutdownTTL || granted != fence.ShutdownTTL {
+			t.Errorf("stored %v and granted %v, want %v for both", l.TTL, granted, fence.ShutdownTTL)
+		}
+	})
+}
+
 func TestOpenRetriesAfterConflict(t *testing.T) {
 	bubble(t, func(b *bench) {
 		b.open(hello(1))

@@ -38,6 +38,8 @@ type Grantor struct {
 	received time.Duration
 	// seen is the monotonic time at which this process first saw the current revision of the lease.
 	seen time.Duration
+	// extending is true once Extend has returned a record in this session. The caller may still be writing that record.
+	extending bool
 	// extended is true once the lease has been stored with a longer TTL, to prepare for a graceful coordinator shutdown.
 	extended bool
 	// extensionAcked is true once a renewal has been acknowledged with the longer TTL from Extend.
@@ -166,6 +168,7 @@ func (g *Grantor) Opened(received time.Duration, rec Record, revision int64) boo
 	g.received = max(g.received, received)
 	g.open = true
 	g.own = true
+	g.extending = false
 	g.extended = false
 	g.extensionAcked = false
 	return true
@@ -212,11 +215,12 @@ func (g *Grantor) Renew(now time.Duration, session int64) (ttl time.Duration, er
 // the agent: it is the time until the last of the node's pods reaches its lease deadline. LowerTTL returns false if:
 //   - no session is open;
 //   - an earlier leader has opened the session, so its acknowledgement with the longer TTL may still reach the agent;
-//   - this coordinator has extended the lease for its own shutdown;
+//   - this coordinator has begun to extend the lease for its own shutdown. Observe may see the longer TTL before Written is called.
+//     A write that lowers the TTL at that moment would succeed, and Renew would still grant the longer TTL until Observe sees that write;
 //   - the stored TTL is already low enough;
 //   - a pod may still run for longer than the configured TTL.
 func (g *Grantor) LowerTTL(longest time.Duration) (Record, bool) {
-	if !g.open || !g.own || g.extended || g.rec.TTL <= g.ttl || longest > g.ttl {
+	if !g.open || !g.own || g.extending || g.rec.TTL <= g.ttl || longest > g.ttl {
 		return Record{}, false
 	}
 	next := g.rec
@@ -244,6 +248,7 @@ func (g *Grantor) Extend() (Record, bool) {
 	if !g.open {
 		return Record{}, false
 	}
+	g.extending = true
 	next := g.rec
 	g.ttlBeforeExtension = next.TTL
 	next.TTL = max(next.TTL, ShutdownTTL)

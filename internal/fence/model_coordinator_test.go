@@ -298,6 +298,9 @@ func (t *term) update(i int, rec Record) {
 func (t *term) lowerTTL(i int, longest time.Duration) {
 	g := t.grantors[i]
 	g.own = g.own || t.w.bug == bugLowerInherited
+	if t.w.bug == bugLowerExtending {
+		g.extending = g.extended
+	}
 	if rec, ok := g.LowerTTL(longest); ok {
 		t.w.note(lowered, true)
 		t.update(i, rec)

@@ -231,6 +231,17 @@ var scripts = map[bug]func(w *world){
 		w.await(func() bool { return g.extended })
 		t.cancelExtension(n.id)
 	},
+	// The watch shows the extension before the store's response arrives. One renewal arrives before that response, and one after it.
+	bugLowerExtending: func(w *world) {
+		n := w.runningNode()
+		t := w.lone
+		g := t.grantors[n.id]
+		t.extend(n.id)
+		w.await(func() bool { return g.rec.TTL == ShutdownTTL })
+		n.resumeWith(t)
+		w.await(func() bool { return g.extended })
+		n.resumeWith(t)
+	},
 	// The supervisor hangs just after it has armed its timer for an extended lease.
 	bugPublishLate: func(w *world) {
 		n := w.runningNode()

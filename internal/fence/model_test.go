@@ -48,6 +48,7 @@ const (
 	bugOldSessionSet  bug = "full sync of an older session accepted"
 	bugEarlyExtension bug = "extension acknowledged before it is written"
 	bugLostExtension  bug = "extension cancelled after it was acknowledged"
+	bugLowerExtending bug = "TTL lowered while the extension is written"
 	bugCopy           bug = "a copied directory taken for the original"
 	bugCopiedBoot     bug = "a copied machine taken for the next boot"
 )
