@@ -77,6 +77,8 @@ type agent struct {
 	resuming   bool // the session's connection has ended, and the agent waits for its turn
 	turnAt     time.Duration
 	newestTerm int // the newest term that has acknowledged a renewal of this session
+
+	forwarder
 }
 
 func (n *modelNode) startAgent() {
@@ -182,10 +184,14 @@ func (a *agent) tick() {
 	w.step(&a.process, time.Duration(float64(RenewInterval(w.ttl))/n.rate), a.tick)
 	restless := w.resumes && a.full && w.chance(w.ef.wander)
 	switched := (restless || !a.open || n.clock()-a.answeredAt > 1500*ms) && a.switchCoordinator()
+	lostContact := a.lostContact()
 	if switched || a.resuming || !a.open || a.broken || !a.full && n.clock()-a.helloAt > 5*second {
 		a.reconnect()
-	} else {
+	} else if !a.renewThroughFollower() {
 		a.renew()
+	}
+	if lostContact {
+		a.resumeThroughFollower()
 	}
 	a.syncPods()
 	if a.full && !a.resuming && a.want.epoch != 0 && n.stopped[a.want.epoch] {
@@ -194,6 +200,7 @@ func (a *agent) tick() {
 	}
 }
 
+// renew sends the next renewal directly to the leader.
 func (a *agent) renew() {
 	n, w := a.n, a.n.w
 	a.number++
@@ -201,6 +208,7 @@ func (a *agent) renew() {
 	session := n.session
 	longest := a.longest()
 	a.holder.Sent(session, number, n.clock())
+	a.sentDirectly(number)
 	// The process may be delayed between recording the send time and sending.
 	w.step(&a.process, w.between(0, ms), func() {
 		a.send(func(t *term) { t.renew(n, session, number, longest) })
@@ -214,6 +222,7 @@ func (a *agent) hello() {
 	a.answeredAt = a.helloAt
 	a.resuming = false
 	a.newestTerm = 0
+	a.unanswered = 0
 	a.holder.Begin(n.session)
 	a.holder.Sent(n.session, 0, n.clock())
 	h := a.identify()
@@ -237,11 +246,22 @@ func (a *agent) longest() time.Duration {
 	return max(0, longest)
 }
 
+// ack handles an acknowledgement that comes directly from a leader.
 func (a *agent) ack(from *term, session int64, number uint64, ttl time.Duration) {
 	if session == a.n.session {
 		a.answeredAt = a.n.clock()
-		a.n.w.note(lateAck, from.number < a.newestTerm)
-		a.newestTerm = max(a.newestTerm, from.number)
+		if number >= a.unanswered {
+			a.unanswered = 0
+		}
+	}
+	a.extendDeadlines(from.number, session, number, ttl)
+}
+
+// extendDeadlines applies an acknowledgement of the term with the given number.
+func (a *agent) extendDeadlines(termNumber int, session int64, number uint64, ttl time.Duration) {
+	if session == a.n.session {
+		a.n.w.note(lateAck, termNumber < a.newestTerm)
+		a.newestTerm = max(a.newestTerm, termNumber)
 	}
 	for _, b := range a.n.w.acked(a.holder, session, number, ttl, a.n.clock()) {
 		if slot, ok := a.slots[b.Epoch]; ok {

@@ -27,6 +27,11 @@ type conn struct {
 	asking  bool // the agent has not yet listed its pods after a restore
 	sent    assigned
 	stream  []func() // messages in flight
+
+	// The remaining fields decide about forwarded renewals.
+	incarnation Incarnation
+	highest     uint64        // the highest number of a renewal
+	directAt    time.Duration // when the last direct renewal arrived
 }
 
 // term simulates one term of leadership, in which a coordinator acts as the leader and grants all leases. A lone coordinator has one
@@ -52,9 +57,10 @@ type term struct {
 	partitions
 
 	// The remaining fields are zero for a lone coordinator.
-	of           *coordinator
-	revision     int64 // the revision of the leader key
-	certainUntil time.Duration
+	of                *coordinator
+	revision          int64 // the revision of the leader key
+	certainUntil      time.Duration
+	resumedByFollower [modelNodes]bool
 }
 
 // startLone starts the lone coordinator. It needs no claim and no wait, because its predecessor is dead.
@@ -201,7 +207,7 @@ func (t *term) open(n *modelNode, h Hello, receivedAt time.Duration) {
 				t.close(n, h.Session)
 			default:
 				t.w.logf("node %d session %d opened by %s at %d, ttl %v", n.id, h.Session, t.id, rev, rec.TTL)
-				c := &conn{n: n, session: h.Session, opened: rev}
+				c := &conn{n: n, session: h.Session, opened: rev, incarnation: h.Incarnation}
 				t.conns[n.id] = c
 				if t.w.bug == bugOldSet {
 					t.sendAssignment(n.id, c, true, before)
@@ -262,6 +268,8 @@ func (t *term) renew(n *modelNode, session int64, number uint64, longest time.Du
 		t.close(n, session)
 		return
 	}
+	c.highest = max(c.highest, number)
+	c.directAt = t.on.clock()
 	ttl, err := o.Renew(t.on.clock(), session)
 	if err != nil {
 		t.close(n, session)
@@ -364,7 +372,7 @@ func (t *term) lead() {
 			t.wronglyLost[i] = !t.wronglyLost[i]
 		}
 		at := cmp.Or(t.grantors[i].received, t.began)
-		lost[i] = now-at > 2500*ms || t.wronglyLost[i] && !w.calm
+		lost[i] = now-at > 2500*ms && !t.excused(i) || t.wronglyLost[i] && !w.calm
 		if !lost[i] {
 			t.lostAt[i] = 0
 		} else if t.lostAt[i] == 0 {
@@ -461,6 +469,15 @@ func (t *term) shutDown() {
 	if w.several() { // the cluster grew while this step was waiting
 		return
 	}
+	t.extendAndExit(func() {
+		t.dead = true
+		w.startLone(w.between(ms, 5*second))
+	})
+}
+
+// extendAndExit extends all leases, and calls exit after a random time.
+func (t *term) extendAndExit(exit func()) {
+	w := t.w
 	w.logf("%s shuts down gracefully", t.id)
 	t.stopping = true
 	t.early = w.bug == bugEarlyExtension
@@ -474,8 +491,5 @@ func (t *term) shutDown() {
 			}
 		}
 	})
-	w.step(&t.process, w.between(10*ms, 3*second), func() {
-		t.dead = true
-		w.startLone(w.between(ms, 5*second))
-	})
+	w.step(&t.process, w.between(10*ms, 3*second), exit)
 }

@@ -36,8 +36,9 @@ type coordinator struct {
 	key       leaderKey // the leader key as the watch shows it
 	keyAt     int64     // the store revision that the watch has reached
 	claiming  bool
-	lateClaim func() // applies a claim that is still on its way to the store
-	term      *term  // the latest term, which may have ended
+	lateClaim func()       // applies a claim that is still on its way to the store
+	term      *term        // the latest term, which may have ended
+	batch     []*forwarded // the renewals that it has collected as a follower
 }
 
 // grows reports whether a history has several coordinators.
@@ -337,6 +338,10 @@ func (c *coordinator) chaos() {
 	}
 	if w.chance(w.f.restart) {
 		c.exit(w.rng.IntN(2) == 0)
+	}
+	// A leader that finds no successor extends the leases. Followers then forward the longer TTL.
+	if t := c.term; w.forwards && c.leads() && !t.stopping && w.chance(w.f.shutdown) {
+		w.step(&t.process, 0, func() { t.extendAndExit(func() { c.exit(true) }) })
 	}
 }
 

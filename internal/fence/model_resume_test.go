@@ -54,10 +54,24 @@ const (
 	stoppedWhilePartitioned
 	sealedAfterPartitionStop
 	readyAfterPartitionStop
+	followerDied
+	followerHung
+	forwardedLate
+	forwardedOfOldSession
+	forwardedAckOfOldSession
+	forwardedAfterSeal
+	forwardedToUncertain
+	forwardedExtension
+	ackedByTwoLeaders
+	resumedThroughFollower
+	resumedThroughFollowerWhileConnected
 	situations // their number
 )
 
 func (w *world) note(s situation, reached bool) { w.reached[s] = w.reached[s] || reached }
+
+// resumesSessions reports whether the agents of a history resume their sessions.
+func resumesSessions(seed uint64) bool { return seed%5 != 1 }
 
 // adopted reports whether g has renewed a session of an earlier term, and has opened none itself.
 func adopted(g *Grantor) bool { return !g.own && g.received > 0 }
@@ -90,6 +104,7 @@ func (a *agent) resumption() func(*term) {
 	number := a.number
 	longest := a.longest()
 	a.holder.Sent(h.Session, number, n.clock())
+	a.sentDirectly(number)
 	return func(t *term) { t.resume(a, h, number, longest) }
 }
 

@@ -83,7 +83,7 @@ var knownSeeds = map[bug]uint64{
 	bugSealByState: 15911, bugMoveUnchecked: 352, bugEarlyExtension: 671, bugLostExtension: 499, bugStartInFlight: 1095,
 	bugLeftUnarmed: 1602, bugStartUnarmed: 310, bugEpochUnchecked: 4682, bugStoppedForgot: 561, bugOldSessionSet: 667,
 	bugWaitFromRequest: 1691, bugCertainFromReply: 354, bugCertainInSuspend: 1222, bugLateClaim: 697, bugUncertain: 130,
-	bugMargin: 227, bugAckTime: 491, bugNoTermCondition: 333,
+	bugMargin: 227, bugAckTime: 491, bugNoTermCondition: 32,
 }
 
 func TestEverySeededBugIsCaught(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 const (
 	scriptSeeds = 40
 	never       = 1000 * time.Hour
+	stuck       = "the script is stuck"
 )
 
 // newCalmWorld returns a world without random faults.
@@ -25,7 +26,7 @@ func newCalmWorld(seed uint64, b bug, ttl time.Duration) *world {
 func (w *world) await(done func() bool) {
 	for limit := w.now + time.Minute; w.failed == "" && !done(); w.advance() {
 		if w.now > limit {
-			w.failed = "the script is stuck"
+			w.failed = stuck
 		}
 	}
 }
@@ -271,7 +272,14 @@ func (t *term) sealNow(i int) {
 	}
 }
 
+func runsTwice(w *world) bool { return strings.HasSuffix(w.failed, "execute") }
+
 func TestScriptedHistoriesRunAPodTwiceOnlyWithTheirBug(t *testing.T) {
+	playScripts(t, scripts, runsTwice)
+}
+
+// playScripts checks that no history fails without its bug, and that the bug does harm with at least one seed.
+func playScripts(t *testing.T, scripts map[bug]func(w *world), harmed func(w *world) bool) {
 	for b, script := range scripts {
 		t.Run(string(b), func(t *testing.T) {
 			run := func(seed uint64, b bug) *world {
@@ -285,7 +293,7 @@ func TestScriptedHistoriesRunAPodTwiceOnlyWithTheirBug(t *testing.T) {
 				if w := run(seed, noBug); w.failed != "" {
 					t.Fatalf("seed %d without the bug: %s\n%s", seed, w.failed, lastLines(w.trace, 60))
 				}
-				if strings.HasSuffix(run(seed, b).failed, "execute") {
+				if harmed(run(seed, b)) {
 					caught++
 				}
 			}

@@ -12,7 +12,8 @@ import (
 // This file simulates a cluster with an unreliable store, three nodes and one fenced pod. One simulation, called a history, is
 // single-threaded and determined by its seed. Each history starts with a lone coordinator. Some grow to three coordinators
 // (model_election_test.go). In most, agents resume their sessions (model_resume_test.go). Some restore a snapshot (model_restore_test.go).
-// In some, the leader judges nodes as Partitioned (model_partition_test.go).
+// In some, the leader judges nodes as Partitioned (model_partition_test.go). In about half of those with three coordinators, followers
+// forward the renewals (model_forward_test.go).
 //
 // Messages and watch events are delayed, lost, and reordered between sessions. Processes can be suspended at any step. Machines
 // are suspended, paused and rebooted. Their clocks differ in offset and rate. When a lease expires, the pod may be killed as late
@@ -185,6 +186,7 @@ type world struct {
 	ttl          time.Duration   // the current setting
 	ttls         []time.Duration // all values that the setting may have
 	resumes      bool            // false for agents of a version that never resumes
+	forwards     bool            // true if agents renew through followers
 	frozen       bool            // failover is frozen, so no lease is sealed
 	taken        []int64         // the epochs that ended without a report from their node
 	reached      [situations]bool
@@ -195,6 +197,7 @@ type world struct {
 	lone         *term          // nil while the lone coordinator is down, and after the cluster has grown
 	coordinators []*coordinator // empty until the cluster has grown
 	ef           electionFaults
+	ff           forwardFaults
 	terms, steps int
 	nodes        []*modelNode // one node per lease, and possibly one extra node added by copyNode
 	failed       string       // describes the property that was violated
@@ -404,7 +407,7 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	w := &world{rng: rand.New(rand.NewPCG(seed, 0x6d7573746572)), bug: b, keep: keep}
 	w.ttl = []time.Duration{3 * second, 3 * second, 5 * second, 10 * second}[w.rng.IntN(4)]
 	w.ttls = []time.Duration{w.ttl}
-	w.resumes = seed%5 != 1
+	w.resumes = resumesSessions(seed)
 	some := w.some
 	w.f = modelFaults{
 		freeze: some(0.01), suspend: some(0.2), pause: some(0.2), reboot: some(0.1), kill: some(0.2), loss: some(0.2),
@@ -434,6 +437,9 @@ func newWorld(seed uint64, b bug, keep bool) *world {
 	}
 	if seed%7 == 5 {
 		w.f.partition = 0.3 * w.rng.Float64()
+	}
+	if forwardsRenewals(seed) {
+		w.planForwarding()
 	}
 	return w
 }
