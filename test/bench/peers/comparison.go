@@ -16,6 +16,7 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
+	"github.com/musterhq/muster/test/bench/report"
 )
 
 // Names of the programs whose probe performance is compared.
@@ -254,7 +255,7 @@ func newComparison(cfg config) (*comparison, error) {
 	}
 	p.contenders = []contender{{musterName, cfg.Muster, p.startMuster}}
 	return p, errors.Join(
-		p.add(contender{baselineName, cfg.Baseline, p.startMuster}, musterVersion),
+		p.add(contender{baselineName, cfg.Baseline, p.startMuster}, report.MusterVersion),
 		p.add(contender{kubeletName, cfg.Kubelet, p.startKubelet}, kubeletVersion),
 		p.addExporter(blackboxName, cfg.Blackbox, "run apt-get install prometheus-blackbox-exporter, or set --blackbox"),
 		p.addExporter(releaseName, cfg.Release, "set --blackbox-current"))
@@ -276,7 +277,7 @@ func (p *comparison) add(c contender, version func(program string) (string, erro
 
 // addExporter adds a blackbox_exporter, or records that it is missing.
 func (p *comparison) addExporter(name, program, remedy string) error {
-	err := p.add(contender{name, program, p.startBlackbox}, blackboxVersion)
+	err := p.add(contender{name, program, p.startBlackbox}, report.BlackboxVersion)
 	if errors.As(err, new(*exec.Error)) {
 		p.result.Skipped[name] = program + " not found: " + remedy
 		return nil
@@ -305,9 +306,9 @@ func (p *comparison) estimatedDuration() time.Duration {
 }
 
 // run runs the comparison and reports each measurement to the callback. All child processes have exited when run returns.
-func (p *comparison) run(ctx context.Context, report func(progress)) (*result, error) {
+func (p *comparison) run(ctx context.Context, notify func(progress)) (*result, error) {
 	for _, l := range p.cfg.Loads {
-		f, err := p.measureLoad(ctx, l, report)
+		f, err := p.measureLoad(ctx, l, notify)
 		if err != nil {
 			return nil, err
 		}
@@ -319,7 +320,7 @@ func (p *comparison) run(ctx context.Context, report func(progress)) (*result, e
 
 // measureLoad measures the probers one after another under the load l. A different prober goes first in each round, so that
 // changes in the machine's speed affect all probers equally.
-func (p *comparison) measureLoad(ctx context.Context, l load, report func(progress)) (*loadFigures, error) {
+func (p *comparison) measureLoad(ctx context.Context, l load, notify func(progress)) (*loadFigures, error) {
 	f := &loadFigures{Load: l, ByProber: map[string][]figures{}}
 	contenders := p.contendersOf(l)
 	dir, err := os.MkdirTemp("", "muster-peers-")
@@ -336,7 +337,7 @@ func (p *comparison) measureLoad(ctx context.Context, l load, report func(progre
 					return fmt.Errorf("%s, %s, round %d: %w", l, of.name, round+1, err)
 				}
 				f.ByProber[of.name] = append(f.ByProber[of.name], *window)
-				report(progress{l, of.name, round + 1, p.cfg.Rounds, *window})
+				notify(progress{l, of.name, round + 1, p.cfg.Rounds, *window})
 			}
 		}
 		return nil
@@ -452,6 +453,6 @@ func (p progress) String() string {
 	f := &p.Figures
 	return fmt.Sprintf("%s  round %d/%d  %-26s  %4.0f µs/probe  %s of %s/s  CPU %3.0f%%, others %.0f%%  %4.0f MiB  "+
 		"%.3f connections/attempt  %d failed",
-		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), thousands(f.rate()), thousands(p.Load.wantRate()), f.busy(), f.others(), f.anonMiB(),
-		float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
+		p.Load, p.Round, p.Rounds, p.Prober, f.perProbe(), report.Thousands(f.rate()), report.Thousands(p.Load.wantRate()),
+		f.busy(), f.others(), f.anonMiB(), float64(f.Connections)/float64(max(f.Reported, 1)), f.Failed)
 }

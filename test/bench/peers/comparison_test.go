@@ -17,6 +17,7 @@ import (
 
 	"github.com/musterhq/muster/loadtest/harness"
 	"github.com/musterhq/muster/loadtest/probes"
+	"github.com/musterhq/muster/test/bench/report"
 )
 
 func window(attempts int64, cpu time.Duration, anonMiB int64) figures {
@@ -33,23 +34,18 @@ func TestRatiosAreComputedPerRound(t *testing.T) {
 	peer := []figures{
 		window(1000, 300*time.Millisecond, 40), window(1000, 600*time.Millisecond, 40), window(500, 300*time.Millisecond, 45),
 	}
-	if got := formatRange(ratios(peer, muster, (*figures).perProbe), formatRatio); got != "3.0× (3.0×–6.0×)" {
+	if got := report.Range(ratios(peer, muster, (*figures).perProbe), formatRatio); got != "3.0× (3.0×–6.0×)" {
 		t.Errorf("CPU time: %s", got)
 	}
-	if got := formatRange(ratios(peer, muster, (*figures).anonMiB), formatRatio); got != "4.0× (4.0×–4.5×)" {
+	if got := report.Range(ratios(peer, muster, (*figures).anonMiB), formatRatio); got != "4.0× (4.0×–4.5×)" {
 		t.Errorf("memory: %s", got)
 	}
-	if got := formatRange([]float64{2.04, 2.01}, formatRatio); got != "2.0×" {
+	if got := report.Range([]float64{2.04, 2.01}, formatRatio); got != "2.0×" {
 		t.Errorf("values that print the same: %s", got)
 	}
 }
 
-func TestNumberFormatting(t *testing.T) {
-	for v, want := range map[float64]string{0: "0", 999.4: "999", 999.6: "1,000", 12345: "12,345", 1234567: "1,234,567"} {
-		if got := thousands(v); got != want {
-			t.Errorf("%v: %s, want %s", v, got, want)
-		}
-	}
+func TestRatioFormatting(t *testing.T) {
 	for v, want := range map[float64]string{0.84: "0.8×", 9.94: "9.9×", 9.96: "10×", 123.4: "123×"} {
 		if got := formatRatio(v); got != want {
 			t.Errorf("%v: %s, want %s", v, got, want)
@@ -109,27 +105,6 @@ func TestTableWarnsAboutBusyMachine(t *testing.T) {
 	if text := r.markdown(""); !strings.Contains(text, "used 10% of the prober's CPU in the median window, and at most 10%") ||
 		!strings.Contains(text, "**These figures are from a busy machine**") {
 		t.Error(text)
-	}
-}
-
-func TestInsertReplacesOnlyTextBetweenMarkers(t *testing.T) {
-	const makeTarget = "bench NAME=peers"
-	beginMarker, endMarker := markers(makeTarget)
-	place := beginMarker + "\nold\n" + endMarker + "\n"
-	got, err := insert([]byte("before\n"+place+"after\n"), makeTarget, "\nnew\n")
-	if want := "before\n" + beginMarker + "\n\nnew\n\n" + endMarker + "\nafter\n"; err != nil || string(got) != want {
-		t.Errorf("%v, %q, want %q", err, got, want)
-	}
-	again, err := insert(got, makeTarget, "new")
-	if err != nil || string(again) != string(got) {
-		t.Errorf("written twice: %v, %q", err, again)
-	}
-	for _, document := range []string{
-		"", "before\n", beginMarker + "\n", endMarker + "\n" + beginMarker + "\n", place + place, beginMarker + endMarker,
-	} {
-		if got, err := insert([]byte(document), makeTarget, "new"); !errors.Is(err, errNoMarkers) || got != nil {
-			t.Errorf("%q: %q, %v, want errNoMarkers", document, got, err)
-		}
 	}
 }
 
@@ -370,10 +345,10 @@ func TestExporterFailureIncludesStderr(t *testing.T) {
 }
 
 func TestBlackboxVersion(t *testing.T) {
-	if v, err := blackboxVersion(self(t)); err != nil || v != "0.0.1, built with go1.19" {
+	if v, err := report.BlackboxVersion(self(t)); err != nil || v != "0.0.1, built with go1.19" {
 		t.Errorf("%q, %v", v, err)
 	}
-	if _, err := blackboxVersion("/bin/echo"); err == nil || !strings.Contains(err.Error(), "not blackbox_exporter") {
+	if _, err := report.BlackboxVersion("/bin/echo"); err == nil || !strings.Contains(err.Error(), "not blackbox_exporter") {
 		t.Errorf("%v, want echo to be rejected", err)
 	}
 }

@@ -26,6 +26,8 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"github.com/musterhq/muster/test/bench/report"
 )
 
 const scrapeChild, agentChild, targetChild, namesChild = "scrape", "drive-agent", "timed-target", "name-server"
@@ -104,7 +106,7 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	// Before the long measurement, check that the table of results can be inserted into the output file.
 	if write != "" {
-		if _, err := withTable(write, makeTargetOf(args), ""); err != nil {
+		if err := report.CheckPlace(write, makeTargetOf(args)); err != nil {
 			return err
 		}
 	}
@@ -127,28 +129,12 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	table := result.markdown(command(args))
 	if write != "" {
-		document, err := withTable(write, makeTargetOf(args), table)
-		if err != nil {
-			return err
-		}
-		if err := os.WriteFile(write, document, 0o644); err != nil { //nolint:gosec // documentation is world-readable
+		if err := report.Write(write, makeTargetOf(args), table); err != nil {
 			return err
 		}
 	}
 	_, err = io.WriteString(stdout, table)
 	return err
-}
-
-// withTable reads a Markdown file and returns its content, with the table between the marker lines replaced.
-func withTable(path, makeTarget, table string) ([]byte, error) {
-	document, err := os.ReadFile(path)
-	if err != nil {
-		return nil, err
-	}
-	if document, err = insert(document, makeTarget, table); err != nil {
-		return nil, fmt.Errorf("%s: %w", path, err)
-	}
-	return document, nil
 }
 
 func makeTargetOf(args []string) string {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"os/exec"
 	"strings"
 	"time"
 
@@ -175,15 +174,6 @@ func queryPeer(p *harness.Child, target *targetServer, f *figures) error {
 	return nil
 }
 
-// musterVersion returns the version of a muster binary.
-func musterVersion(program string) (string, error) {
-	out, err := exec.Command(program, "version", "--client").Output() //nolint:gosec // the user chose the program
-	if err != nil {
-		return "", fmt.Errorf("run %s version: %w", program, err)
-	}
-	return strings.TrimSpace(strings.TrimPrefix(string(out), "client")), nil
-}
-
 // kubeletVersion reads the Kubernetes and Go versions from the program's build info.
 func kubeletVersion(program string) (string, error) {
 	info, err := buildinfo.ReadFile(program)
@@ -196,26 +186,4 @@ func kubeletVersion(program string) (string, error) {
 		}
 	}
 	return "", fmt.Errorf("%s was not built with k8s.io/kubernetes", program)
-}
-
-// blackboxVersion parses the output of the exporter's --version flag. After "go install", only the build info has the version.
-func blackboxVersion(program string) (string, error) {
-	if info, err := buildinfo.ReadFile(program); err == nil && info.Main.Sum != "" {
-		return fmt.Sprintf("%s, built with %s", strings.TrimPrefix(info.Main.Version, "v"), info.GoVersion), nil
-	}
-	out, err := exec.Command(program, "--version").CombinedOutput() //nolint:gosec // the user chose the program
-	if err != nil {
-		return "", fmt.Errorf("run %s --version: %w", program, err)
-	}
-	version := strings.Fields(string(out)) // "blackbox_exporter, version 0.23.0 (branch: …, revision: …)"
-	goVersion := "an unknown Go version"
-	for line := range strings.Lines(string(out)) {
-		if _, v, ok := strings.Cut(line, "go version:"); ok {
-			goVersion = strings.TrimSpace(v)
-		}
-	}
-	if len(version) < 3 || version[1] != "version" {
-		return "", fmt.Errorf("%s is not blackbox_exporter: --version printed %q", program, out)
-	}
-	return fmt.Sprintf("%s, built with %s", version[2], goVersion), nil
 }

@@ -1,14 +1,13 @@
 package peers
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/musterhq/muster/loadtest/harness"
+	"github.com/musterhq/muster/test/bench/report"
 )
 
 // busyThreshold is a percentage of the CPU core on which the prober runs. If other programs use at least this much, the report
@@ -29,33 +28,12 @@ func ratios(of, to []figures, figure func(*figures) float64) []float64 {
 	return all
 }
 
-// formatRange formats the median, minimum and maximum, as in "87 (83–93)". It omits the range if the minimum and maximum are
-// equal after formatting.
-func formatRange(all []float64, format func(float64) string) string {
-	value := func(f *float64) float64 { return *f }
-	text := format(harness.Median(all, value))
-	s := harness.SpreadOf(all, value)
-	if lo, hi := format(s.Min), format(s.Max); lo != hi {
-		return fmt.Sprintf("%s (%s–%s)", text, lo, hi)
-	}
-	return text
-}
-
 func formatRangeOf(runs []figures, figure func(*figures) float64, format func(float64) string) string {
 	all := make([]float64, len(runs))
 	for i := range runs {
 		all[i] = figure(&runs[i])
 	}
-	return formatRange(all, format)
-}
-
-// thousands rounds v and adds separators, as in 12,345.
-func thousands(v float64) string {
-	text := fmt.Sprintf("%.0f", v)
-	for i := len(text) - 3; i > 0; i -= 3 {
-		text = text[:i] + "," + text[i:]
-	}
-	return text
+	return report.Range(all, format)
 }
 
 // formatRatio formats a ratio, with one decimal if it is below 10, and with two if it is near 1.
@@ -93,23 +71,23 @@ func (r *result) markdown(command string) string {
 	b.WriteString("|---|---|---|---|---|---|---|---|\n")
 	for _, l := range r.Loads {
 		kind := strings.NewReplacer("CHECK-", "checks: ", "GRPC", "gRPC", "NAMES", "HTTP with host names").Replace(strings.ToUpper(l.Load.Kind))
-		what := fmt.Sprintf("%s, %s at %gs", kind, thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
+		what := fmt.Sprintf("%s, %s at %gs", kind, report.Thousands(float64(l.Load.Targets)), l.Load.Period.Seconds())
 		for _, name := range l.names() {
 			runs, muster := l.ByProber[name], l.ByProber[musterName]
 			cpu, memory := "1", "1"
 			if name != musterName {
-				cpu, memory = formatRange(ratios(runs, muster, (*figures).perProbe), formatRatio),
-					formatRange(ratios(runs, muster, (*figures).anonMiB), formatRatio)
+				cpu, memory = report.Range(ratios(runs, muster, (*figures).perProbe), formatRatio),
+					report.Range(ratios(runs, muster, (*figures).anonMiB), formatRatio)
 			}
-			rate := formatRangeOf(runs, (*figures).rate, thousands)
+			rate := formatRangeOf(runs, (*figures).rate, report.Thousands)
 			if harness.Median(runs, (*figures).rate) < (1-rateTolerance)*l.Load.wantRate() {
-				rate += " of " + thousands(l.Load.wantRate())
+				rate += " of " + report.Thousands(l.Load.wantRate())
 			}
 			if failed := failedPercent(runs); failed > 0 {
 				rate += fmt.Sprintf(", %.2g %% failed", failed)
 			}
 			fmt.Fprintf(&b, "| %s | %s | %s | %s | %s | %s | %s | %s |\n",
-				what, name, formatRangeOf(runs, (*figures).perProbe, thousands), cpu, rate,
+				what, name, formatRangeOf(runs, (*figures).perProbe, report.Thousands), cpu, rate,
 				formatRangeOf(runs, (*figures).busy, harness.Whole), formatRangeOf(runs, (*figures).anonMiB, harness.Whole), memory)
 			what = ""
 		}
@@ -158,7 +136,7 @@ func (r *result) notes() (notes []string) {
 			missed += f.Missed
 		}
 		if !l.Load.ofChecks() {
-			notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, thousands(float64(missed)), lag))
+			notes = append(notes, fmt.Sprintf("- %s: muster missed %s, lag p99 %s ms.", l.Load, report.Thousands(float64(missed)), lag))
 		}
 		for _, name := range l.names() {
 			notes = append(notes, l.serverNotes(name)...)
@@ -188,25 +166,8 @@ func (l *loadFigures) serverNotes(name string) []string {
 		return []string{fmt.Sprintf("- %s: %.1f DNS queries per attempt of %s.", l.Load, float64(all.Queries)/float64(all.Connections), name)}
 	case l.Load.testsSchedule():
 		return []string{fmt.Sprintf("- %s: %s made %s attempts and missed %s, longest gap %.2f s, at most %d MiB resident.",
-			l.Load, name, thousands(float64(all.Connections)), thousands(float64(all.Gaps.missed)), all.Gaps.longest.Seconds(), all.RSS>>20)}
+			l.Load, name, report.Thousands(float64(all.Connections)), report.Thousands(float64(all.Gaps.missed)),
+			all.Gaps.longest.Seconds(), all.RSS>>20)}
 	}
 	return nil
-}
-
-// markers returns the lines that enclose the table of a make target in a document.
-func markers(makeTarget string) (begin, end string) {
-	return "<!-- begin: written by make " + makeTarget + " -->", "<!-- end: written by make " + makeTarget + " -->"
-}
-
-// errNoMarkers means that a document does not have exactly one pair of marker lines.
-var errNoMarkers = errors.New("no place for the table")
-
-// insert replaces the content between the markers of a make target with the given text, and returns the new document.
-func insert(document []byte, makeTarget, text string) ([]byte, error) {
-	beginMarker, endMarker := markers(makeTarget)
-	begin, end := bytes.Index(document, []byte(beginMarker+"\n")), bytes.Index(document, []byte(endMarker+"\n"))
-	if bytes.Count(document, []byte(beginMarker)) != 1 || bytes.Count(document, []byte(endMarker)) != 1 || begin < 0 || end < begin {
-		return nil, fmt.Errorf("%w: want one line %s and one %s after it", errNoMarkers, beginMarker, endMarker)
-	}
-	return slices.Concat(document[:begin+len(beginMarker)+1], []byte("\n"+strings.TrimSpace(text)+"\n\n"), document[end:]), nil
 }
