@@ -71,12 +71,8 @@ func (m *machines) Start(ctx context.Context) (*grpc.ClientConn, error) {
 	if m.hosts == nil {
 		return m.cluster.Start(ctx)
 	}
-	return m.cluster.Start(ctx, grpc.WithContextDialer(func(ctx context.Context, addr string) (conn net.Conn, err error) {
-		err = m.hosts.Do(coordinator, func() (err error) {
-			conn, err = (&net.Dialer{}).DialContext(ctx, "tcp", addr)
-			return err
-		})
-		return conn, err
+	return m.cluster.Start(ctx, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		return m.hosts.Dial(ctx, coordinator, addr)
 	}))
 }
 

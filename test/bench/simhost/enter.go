@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os/exec"
 	"runtime"
 	"slices"
@@ -64,6 +65,27 @@ func (n *Net) Do(name string, f func() error) error {
 		}
 		return f()
 	})
+}
+
+// Dial opens a TCP connection from a host. The address must have an IP address, because a lookup would run outside the host.
+func (n *Net) Dial(ctx context.Context, name, address string) (conn net.Conn, err error) {
+	err = n.Do(name, func() (err error) {
+		conn, err = (&net.Dialer{}).DialContext(ctx, "tcp", address)
+		return err
+	})
+	return conn, err
+}
+
+// Path returns the name under which this process finds an absolute path of a host, also below the host's own mounts.
+// It fails if the host is powered off.
+func (n *Net) Path(name, path string) (string, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	h := n.host(name)
+	if h.init == nil {
+		return "", fmt.Errorf("find %s on %s: the host is powered off", path, name)
+	}
+	return fmt.Sprintf("/proc/%d/root%s", h.init.Process.Pid, path), nil
 }
 
 // onThread calls the function f on a thread that exits afterwards. This allows f to enter other namespaces without affecting

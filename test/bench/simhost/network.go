@@ -267,6 +267,33 @@ func (n *Net) Drop(name string, share float64) error {
 	return nil
 }
 
+const (
+	// paceBurst is the number of bytes that a paced link delivers at once. It has room for only one full packet.
+	paceBurst = 1600
+	// paceQueue limits the bytes that wait for a paced link. It is large, so that the link delays packets and does not drop them.
+	paceQueue = 4 << 20
+)
+
+// Pace delivers the packets to a running host one by one, at the given rate, until the host is powered off. Without it, a host gets
+// up to 64 KiB at once, which hides the cost of waking up for each packet. The link has no round-trip time, and the opposite
+// direction has no limit.
+func (n *Net) Pace(name string, bitsPerSecond uint64) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	link, err := n.links.LinkByName(n.host(name).port)
+	if err == nil {
+		rate := bitsPerSecond / 8
+		err = n.links.QdiscReplace(&netlink.Tbf{
+			QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Parent: netlink.HANDLE_ROOT},
+			Rate:       rate, Limit: paceQueue, Buffer: netlink.Xmittime(rate, paceBurst),
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("pace the link of %s: %w", name, err)
+	}
+	return nil
+}
+
 // CutOneWay drops all IP packets from one host to another, regardless of their source address. The opposite direction and ARP
 // keep working.
 func (n *Net) CutOneWay(from, to string) error {

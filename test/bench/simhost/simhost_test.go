@@ -328,6 +328,57 @@ func TestDropLosesConfiguredShare(t *testing.T) {
 	}
 }
 
+func TestPacedLinkDeliversPacketsOneByOne(t *testing.T) {
+	short(t)
+	n := newNetwork(t, "a", "b")
+	n.check(n.Pace("b", 1_000_000), "pace b")
+	var l net.Listener
+	n.check(n.Do("a", func() (err error) {
+		l, err = net.Listen("tcp4", n.Address("a")+":0")
+		return err
+	}), "listen on a")
+	defer l.Close()
+	receiver, err := n.Dial(t.Context(), "b", l.Addr().String())
+	n.check(err, "dial from b")
+	defer receiver.Close()
+	sender, err := l.Accept()
+	n.check(err, "accept")
+	defer sender.Close()
+
+	const size = 25_000 // 200 ms at this rate
+	began := time.Now()
+	_, err = sender.Write(make([]byte, size))
+	n.check(err, "send")
+	n.check(receiver.SetReadDeadline(began.Add(time.Minute)), "set a deadline")
+	_, err = io.ReadFull(receiver, make([]byte, size))
+	n.check(err, "receive")
+	if took := time.Since(began); took < 150*time.Millisecond {
+		t.Errorf("%d bytes took %v, want about 200ms", size, took)
+	}
+	var eth0 netlink.Link
+	n.check(n.Do("b", func() (err error) {
+		eth0, err = netlink.LinkByName("eth0")
+		return err
+	}), "find eth0 of b")
+	if got := eth0.Attrs().Statistics.RxPackets; got < size/1500 {
+		t.Errorf("%d bytes came in %d packets, want at most 1,500 bytes in each", size, got)
+	}
+}
+
+func TestPathReachesMountsOfHost(t *testing.T) {
+	short(t)
+	n := newNetwork(t, "a")
+	_, err := n.Run("a", "touch", "/run/only-in-a")
+	n.check(err, "create a file")
+	if path, err := n.Path("a", "/run/only-in-a"); err != nil || !exists(path) {
+		t.Errorf("got %q, %v, want the path of an existing file", path, err)
+	}
+	n.Kill("a")
+	if path, err := n.Path("a", "/run"); err == nil {
+		t.Errorf("got %q for a host that is powered off, want an error", path)
+	}
+}
+
 func TestLinkUpDoesNotRestoreRoutes(t *testing.T) {
 	short(t)
 	n := newNetwork(t, "a", "b")
