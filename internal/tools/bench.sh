@@ -31,6 +31,24 @@ step_checks() { # an agent's checks against blackbox_exporter; updates docs/perf
 	bin/bench peers --checks --blackbox-current "$cache/references/bin/blackbox_exporter" --write docs/performance.md "$@"
 }
 
+step_https() { # as root: HTTPS checks over a paced link, against blackbox_exporter; updates docs/performance.md (4 min)
+	need_root
+	build_bench
+	bin/bench https --write docs/performance.md "$@"
+}
+
+step_idle() { # as root: CPU, wake-ups and disk writes of small installations; updates docs/performance.md (6 min)
+	need_root
+	build_bench
+	bin/bench idle --write docs/performance.md "$@"
+}
+
+step_fleet() { # as root: each coordinator of 1,200 simulated agents at rest; updates docs/performance.md (5 min)
+	need_root
+	build_bench
+	bin/bench fleet --write docs/performance.md "$@"
+}
+
 step_images() { # as root: images and containers against containerd; without arguments, it updates docs/performance.md
 	need_root
 	prepare_images

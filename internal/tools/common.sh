@@ -70,7 +70,7 @@ packages() {
 	go list -e ./agent/container/process ./coordinator/store/etcd ./loadtest/fleet ./... | grep -v /test/cluster
 }
 
-# build_bench builds bin/muster, and bin/bench with the benchmarks of failover and of other probers.
+# build_bench builds bin/muster, and bin/bench with the benchmarks in test/bench.
 build_bench() {
 	make build
 	go build -ldflags "-s -w ${STAMP:-}" -o bin/bench ./test/bench

@@ -1,5 +1,5 @@
 // Command bench has the benchmarks for muster's developers. They need a clone, so they are not part of "muster loadtest".
-// "make bench NAME=failover" and "make bench NAME=peers" build and run it. Hidden subcommands are the child processes of the benchmarks.
+// "make bench" builds and runs it. Hidden subcommands are the child processes of the benchmarks.
 package main
 
 import (
@@ -25,7 +25,7 @@ func main() {
 	env := cli.ProcessEnv()
 	o := &load.Options{Env: env}
 	root := cli.Parent("bench", "Run muster's benchmarks", failoverCommand(o), machinesCommand(o), hostCommand(), writerCommand(env),
-		peersCommand(env))
+		peersCommand(env), httpsCommand(env), idleCommand(env), fleetCommand(env))
 	for name, run := range peers.Children {
 		root.AddCommand(load.ChildCommand(env, name, run))
 	}
