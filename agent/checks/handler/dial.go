@@ -29,6 +29,8 @@ type conn struct {
 	// Conn is the socket, or the TLS connection on top of it.
 	net.Conn
 	socket net.Conn
+	// stream is the socket if it is a fast.Stream, and otherwise nil.
+	stream *fast.Stream
 	// detach unregisters the callback that closes the socket when the caller cancels the attempt.
 	detach func() bool
 }
@@ -53,29 +55,29 @@ func (a *attempt) attach(socket net.Conn) *conn {
 	_ = socket.SetDeadline(deadline) // fails only for a closed socket
 	if stream, ok := socket.(*fast.Stream); ok {
 		stream.SetContext(a.parent)
-		return &conn{socket, socket, func() bool { return true }}
+		return &conn{Conn: socket, socket: socket, stream: stream, detach: func() bool { return true }}
 	}
-	return &conn{socket, socket, context.AfterFunc(a.parent, func() { socket.Close() })}
+	return &conn{Conn: socket, socket: socket, detach: context.AfterFunc(a.parent, func() { socket.Close() })}
 }
 
 // openSocket opens a TCP connection to one address. It does not apply the access rules.
 func (a *attempt) openSocket(ctx context.Context, to netip.AddrPort) (net.Conn, *problem) {
-	socket, err := a.connect(ctx, to)
+	socket, err := a.connect(ctx, "tcp", to)
 	if err != nil {
 		return nil, a.explainConnect(to.Addr(), err)
 	}
 	return socket, nil
 }
 
-// connect opens a TCP connection. It uses the cheaper sockets of fast.Dialer if it can, and package net
+// connect opens a connection over "tcp" or "udp". It uses the cheaper sockets of fast.Dialer if it can, and package net
 // otherwise. In both cases, the same code reads and judges the response.
-func (a *attempt) connect(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
-	if a.fastPath && a.dialer != nil {
-		if stream, err := a.dialer.Dial(ctx, to); !errors.Is(err, errors.ErrUnsupported) {
+func (h *Handlers) connect(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	if h.dialer != nil {
+		if stream, err := h.dialer.Dial(ctx, network, to); !errors.Is(err, errors.ErrUnsupported) {
 			return stream, err
 		}
 	}
-	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp", to.String())
+	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, to.String())
 }
 
 func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {

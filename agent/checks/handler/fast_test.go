@@ -2,13 +2,11 @@ package handler
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -16,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
 )
 
@@ -118,35 +115,6 @@ func FuzzBothPathsGiveTheSameResult(f *testing.F) {
 		}
 		t.Errorf("\n   fast: %s\ngeneral: %s", got, want)
 	})
-}
-
-// A server that speaks first would see a connection of the fast path 200 ms late, and the other clients use several goroutines.
-func TestFastPathServesHTTP1AndTCPUnlessTheServerSpeaksFirst(t *testing.T) {
-	t.Parallel()
-	address := serve(t, drain)
-	for _, tc := range []struct {
-		testCheck
-		want bool
-	}{
-		{testCheck{target: "http://"}, true},
-		{testCheck{target: "https://"}, true},
-		{testCheck{target: "tcp://"}, true},
-		{withDialogue("tcp://", step{Send: "a"}, step{Expect: "b"}), true},
-		{withDialogue("tcp://", step{Expect: "b", Send: "a"}), false},
-		{withDialogue("tcp://", step{ExpectHex: "00"}), false},
-		{withHTTP("https://", check.HTTP{Version: "2"}), false},
-		{testCheck{target: "grpc://"}, false},
-		{testCheck{target: "ws://"}, false},
-	} {
-		a := &attempt{Probe: newNode(Config{}).Compile(check.HandlerOf(tc.target+address), &tc.Probe, nil)}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		socket := must(a.connect(ctx, netip.MustParseAddrPort(address)))
-		if _, got := socket.(*fast.Stream); got != tc.want {
-			t.Errorf("%+v: got a %T", tc.testCheck, socket)
-		}
-		socket.Close()
-		cancel()
-	}
 }
 
 func TestRequestLargerThanTheSocketsBufferArrivesOnce(t *testing.T) {

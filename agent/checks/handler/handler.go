@@ -174,9 +174,6 @@ type Probe struct {
 	confidential bool
 	tls          tlsSettings
 	run          runFunc
-	// fastPath is true if the handler can use the cheaper sockets of fast.Dialer. Such a handler must use a connection from only one
-	// goroutine. Its first action on the connection must be a write or a close.
-	fastPath bool
 }
 
 // Compile prepares the attempts of a check. secrets has the values of Secrets by "NAME/KEY". If the settings can't be used, for

@@ -83,7 +83,6 @@ type hop struct {
 }
 
 func compileHTTP(p *Probe) (runFunc, error) {
-	p.fastPath = true
 	if len(p.spec.HTTPSteps) > 0 {
 		return compileSteps(p)
 	}
@@ -99,7 +98,6 @@ func (p *Probe) compileRequest(settings *check.HTTP, values map[string]string) (
 	h = &httpProbe{HTTP: settings.WithDefaults(), protocols: []string{"http/1.1"}}
 	h.needsBody = h.NeedsBody()
 	if h.Version == "2" {
-		p.fastPath = false
 		// Only the last response must have the version. A server that only redirects may lack it.
 		h.protocols = []string{"h2", "http/1.1"}
 	}

@@ -83,7 +83,6 @@ func (p *Probe) forTokenServer() *Probe {
 	server.spec = &check.Probe{Timeout: p.spec.Timeout, Nameservers: p.spec.Nameservers}
 	server.tls.ServerName = ""
 	server.tls.keepsNodeRoots = true
-	server.fastPath = true
 	return &server
 }
 

@@ -28,8 +28,6 @@ type dialogue struct {
 
 func compileTCP(p *Probe) (runFunc, error) {
 	steps := slices.Clone(cmp.Or(p.spec.TCP, &check.TCP{}).QueryResponse)
-	serverSpeaksFirst := len(steps) > 0 && steps[0].Expect+steps[0].ExpectHex != ""
-	p.fastPath = !serverSpeaksFirst
 	var patterns []string
 	for i, step := range steps {
 		patterns = append(patterns, step.Expect)

@@ -12,7 +12,6 @@ import (
 	"runtime/debug"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -210,11 +209,6 @@ type conn struct {
 	slot int32
 	// next is the attempt's next step. After poller.add, only the poller goroutine uses it.
 	next stage
-
-	// resume is nil unless the conn is part of a Stream. A Stream reads and writes the socket itself. The poller only waits for the epoll
-	// events in the field awaited, and then sends on resume to wake the Stream.
-	resume  chan struct{}
-	awaited uint32
 }
 
 // socket is a TCP socket.
@@ -274,37 +268,25 @@ func (c *conn) begin() stage {
 // dial starts to connect. It uses the socket in c if there is one to reuse, and otherwise opens a new socket.
 func (c *conn) dial() stage {
 	if c.fd < 0 {
-		if err := c.open(); err != nil {
+		var err error
+		if c.fd, err = openSocket(c.to.Addr(), unix.SOCK_STREAM); err != nil {
 			return c.dialFailed(err)
 		}
 		deferACK(c.fd)
 	}
-	switch err := connect(c.fd, c.to); {
-	case err == nil, errors.Is(err, unix.EINPROGRESS), errors.Is(err, unix.EINTR):
+	switch err := startConnect(c.fd, c.to); {
+	case err == nil:
 		return c.finishConnect() // a local connection is usually established already
 	case errors.Is(err, unix.EADDRNOTAVAIL):
 		// Package net retries a connect that fails with this error, so let that package run the attempt.
 		return fallBack
 	default:
-		return c.dialFailed(os.NewSyscallError("connect", err))
+		return c.dialFailed(err)
 	}
-}
-
-func (c *conn) open() (err error) {
-	family := unix.AF_INET
-	if c.to.Addr().Is6() {
-		family = unix.AF_INET6
-	}
-	c.fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-	return os.NewSyscallError("socket", err)
 }
 
 // dialFailed fails the attempt with the message that package net would give for a failed dial.
 func (c *conn) dialFailed(err error) stage {
-	if c.resume != nil {
-		c.err = err
-		return finished
-	}
 	err = &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(c.to), Err: err}
 	if c.q.Probe.HTTP != nil {
 		return c.getFailed(err)
@@ -338,26 +320,14 @@ func (c *conn) finishConnect() stage {
 	if len(c.request) > 0 {
 		return c.write()
 	}
-	events := pollConnect(c.fd)
-	if events == 0 {
+	switch err := connectResult(c.fd, c.to); {
+	case errors.Is(err, unix.EINPROGRESS):
 		return wait
-	}
-	if events&(unix.POLLERR|unix.POLLHUP) != 0 {
-		if n, err := unix.GetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_ERROR); err == nil && n != 0 {
-			return c.dialFailed(os.NewSyscallError("connect", syscall.Errno(n)))
-		}
-	}
-	if c.selfConnected() { // nothing listens on the port, so the socket connected to itself
-		return c.dialFailed(os.NewSyscallError("connect", syscall.ECONNREFUSED))
+	case err != nil:
+		return c.dialFailed(err)
 	}
 	c.result = Result{Outcome: spec.OutcomeSuccess, CPU: -1}
 	return finished
-}
-
-// selfConnected reports whether the socket is connected to itself. This can happen if nothing listens on a local destination port
-// and the kernel picks that same port as the source port.
-func (c *conn) selfConnected() bool {
-	return c.to.Port() >= 1024 && localAddr(c.fd) == c.to // the kernel never picks a source port below 1024
 }
 
 // write sends the rest of the request. If an error occurs before any byte was sent, it is reported as a failure to connect.
@@ -445,8 +415,6 @@ func (h *head) evaluate(read []byte, full bool) (stage, Result) {
 // expire fails an attempt that has timed out or was canceled.
 func (c *conn) expire() stage {
 	switch err := c.ctx.Err(); {
-	case c.resume != nil:
-		return finished
 	case err != nil && c.q.Probe.HTTP != nil:
 		return c.getFailed(err)
 	case err != nil:
@@ -476,8 +444,6 @@ func (c *conn) handOver(client *httpClient) Result {
 // poller finishes the TCP and HTTP probe attempts that must wait for their socket. It uses one goroutine for all of them.
 type poller struct {
 	client *httpClient
-	// interval is how often the poller looks for canceled attempts.
-	interval time.Duration
 
 	mu sync.Mutex
 	// poll is an epoll instance that is itself watched by Go's network poller. It is created on first use.
@@ -537,9 +503,7 @@ func (w *poller) add(c *conn) error {
 // watch arms a one-shot epoll event for the attempt's socket.
 func (w *poller) watch(c *conn, generation int32) error {
 	ev := unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT, Fd: c.slot, Pad: generation}
-	if c.resume != nil {
-		ev.Events = c.awaited | unix.EPOLLONESHOT
-	} else if len(c.request) == 0 || c.sent < len(c.request) {
+	if len(c.request) == 0 || c.sent < len(c.request) {
 		ev.Events |= unix.EPOLLOUT
 	}
 	op := unix.EPOLL_CTL_ADD
@@ -550,36 +514,12 @@ func (w *poller) watch(c *conn, generation int32) error {
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(w.epoll, op, c.fd, &ev))
 }
 
-// sweepNow makes the poller look for canceled attempts at once.
-func (w *poller) sweepNow() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.nextDeadline = time.Now()
-	_ = w.poll.SetReadDeadline(w.nextDeadline)
-}
-
-// open creates the epoll instance, unless it exists.
-func (w *poller) open() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.openLocked()
-}
-
-func (w *poller) openLocked() error {
-	if w.poll != nil {
-		return nil
+// openLocked creates the epoll instance, unless it exists.
+func (w *poller) openLocked() (err error) {
+	if w.poll == nil {
+		w.poll, w.epoll, err = openEpoll()
 	}
-	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
-	if err != nil {
-		return os.NewSyscallError("epoll_create1", err)
-	}
-	if err := unix.SetNonblock(fd, true); err != nil {
-		_ = unix.Close(fd)
-		return os.NewSyscallError("fcntl", err)
-	}
-	w.poll = os.NewFile(uintptr(fd), "epoll")
-	w.epoll = fd
-	return nil
+	return err
 }
 
 // serve handles socket events and timeouts until no attempt is pending.
@@ -601,7 +541,7 @@ func (w *poller) serve() {
 		n = 0
 		_ = raw.Read(poll) // an error only means that the read deadline has passed
 		w.ended = w.step(w.events[:n], w.buf[:], w.ended[:0])
-		if now := time.Now(); n == 0 || now.Sub(swept) >= w.interval {
+		if now := time.Now(); n == 0 || now.Sub(swept) >= sweepInterval {
 			w.ended = w.sweep(now, w.ended)
 			swept = now
 		}
@@ -620,9 +560,9 @@ func (w *poller) armTimer(now, swept time.Time) bool {
 		_ = w.poll.SetReadDeadline(time.Time{}) // avoid a useless wake-up
 		return false
 	}
-	at := swept.Add(w.interval)
+	at := swept.Add(sweepInterval)
 	if at.Before(now) {
-		at = now.Add(w.interval)
+		at = now.Add(sweepInterval)
 	}
 	if w.nextDeadline.Before(at) {
 		at = w.nextDeadline
@@ -647,8 +587,6 @@ func (w *poller) step(events []unix.EpollEvent, buf []byte, ended []*conn) []*co
 		switch {
 		case c == nil:
 			continue
-		case c.resume != nil:
-			c.next = finished
 		case c.deadline.Before(now):
 			c.next = c.expire() // a response after the deadline does not count
 		default:
@@ -711,8 +649,6 @@ func (w *poller) finish(ended []*conn) {
 	w.mu.Unlock()
 	for _, c := range ended {
 		switch {
-		case c.resume != nil:
-			c.resume <- struct{}{}
 		case c.next == fallBack:
 			go func() { c.done.Done(c.handOver(w.client)) }()
 		default:

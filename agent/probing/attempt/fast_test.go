@@ -262,12 +262,12 @@ func TestSelfConnectionIsDetected(t *testing.T) {
 	q := &Request{Address: "127.0.0.1", Probe: &spec.Probe{Handler: spec.Handler{TCP: &spec.TCPAction{Port: spec.PortRef{Number: port}}}}}
 	c := &conn{socket: socket{fd: fd}}
 	c.to, _ = q.target()
-	if !c.selfConnected() {
+	if !selfConnected(c.fd, c.to) {
 		t.Error("a self-connection was not detected")
 	}
 	q.Address = "127.0.0.2"
 	c.to, _ = q.target()
-	if c.selfConnected() {
+	if selfConnected(c.fd, c.to) {
 		t.Error("a normal connection was taken for a self-connection")
 	}
 }

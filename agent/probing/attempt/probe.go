@@ -8,7 +8,7 @@
 // for a single request (frames.go, https.go). They fall back to grpc-go or http.Transport if the request or response is
 // unusual. close.go closes the connections of all probes.
 //
-// [Dialer] offers the same non-blocking sockets to checks, which monitor services that muster does not run (stream.go).
+// [Dialer] offers non-blocking sockets to checks, which monitor services that muster does not run (stream.go, waiter.go).
 package attempt
 
 import (
@@ -107,7 +107,7 @@ type Attempter struct {
 // New returns an Attempter that runs exec probes with e.
 func New(e Execer) *Attempter {
 	client := newHTTPClient(&socketPool{limit: maxLingering})
-	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client, interval: sweepInterval}}
+	return &Attempter{exec: e, http: client, sockets: client.sockets, poller: poller{client: client}}
 }
 
 func errored(err error) Result {

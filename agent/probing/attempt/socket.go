@@ -2,7 +2,9 @@ package attempt
 
 import (
 	"encoding/binary"
+	"errors"
 	"net/netip"
+	"os"
 	"syscall"
 	"unsafe"
 
@@ -11,6 +13,48 @@ import (
 
 // This file has the system calls for probes that use non-blocking sockets. The calls never block, so they use RawSyscall and
 // bypass Go's scheduler. A normal system call would wake an extra runtime thread each time the agent has been idle.
+
+// openSocket returns a non-blocking socket for the family of an address, or -1 with an error. kind is SOCK_STREAM or SOCK_DGRAM.
+func openSocket(to netip.Addr, kind int) (int, error) {
+	family := unix.AF_INET
+	if to.Is6() {
+		family = unix.AF_INET6
+	}
+	fd, err := unix.Socket(family, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	return fd, os.NewSyscallError("socket", err)
+}
+
+// startConnect starts a TCP connect. It returns nil if the connect has succeeded or is in progress.
+func startConnect(fd int, to netip.AddrPort) error {
+	err := connect(fd, to)
+	if errors.Is(err, unix.EINPROGRESS) || errors.Is(err, unix.EINTR) {
+		return nil
+	}
+	return os.NewSyscallError("connect", err)
+}
+
+// connectResult returns the result of a TCP connect. The error is EINPROGRESS while there is no result.
+func connectResult(fd int, to netip.AddrPort) error {
+	events := pollConnect(fd)
+	if events == 0 {
+		return unix.EINPROGRESS
+	}
+	if events&(unix.POLLERR|unix.POLLHUP) != 0 {
+		if n, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ERROR); err == nil && n != 0 {
+			return os.NewSyscallError("connect", syscall.Errno(n))
+		}
+	}
+	if selfConnected(fd, to) { // nothing listens on the port, so the socket connected to itself
+		return os.NewSyscallError("connect", syscall.ECONNREFUSED)
+	}
+	return nil
+}
+
+// selfConnected reports whether the socket is connected to itself. This can happen if nothing listens on a local destination port
+// and the kernel picks that same port as the source port.
+func selfConnected(fd int, to netip.AddrPort) bool {
+	return to.Port() >= 1024 && localAddr(fd) == to // the kernel never picks a source port below 1024
+}
 
 // connect starts a non-blocking connect.
 func connect(fd int, to netip.AddrPort) error {
@@ -71,6 +115,13 @@ func read(fd int, b []byte) (int, error) {
 
 func write(fd int, b []byte) (int, error) {
 	n, _, err := unix.RawSyscall(unix.SYS_WRITE, uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
+	return int(n), errnoErr(0, 0, err)
+}
+
+// send is like write, with the flags of send(2).
+func send(fd int, b []byte, flags int) (int, error) {
+	n, _, err := unix.RawSyscall6(unix.SYS_SENDTO,
+		uintptr(fd), uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)), uintptr(flags|unix.MSG_NOSIGNAL), 0, 0)
 	return int(n), errnoErr(0, 0, err)
 }
 

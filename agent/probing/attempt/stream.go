@@ -7,48 +7,73 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// This file lets checks (the monitoring of services that muster does not run) use the non-blocking sockets and the poller of fast.go. A
-// check has its own rules for judging a response, so it gets the raw bytes and not a Result.
+// This file lets checks (the monitoring of services that muster does not run) use the non-blocking sockets of socket.go. A check has its
+// own rules for judging a response, so it gets the raw bytes and not a Result.
 
-// Dialer opens Streams. It has its own poller and sockets, so its load can't delay an Attempter. It is safe for concurrent use.
+// Dialer opens Streams. It shares nothing with an Attempter, so its load can't delay one. It is safe for concurrent use.
 type Dialer struct {
 	sockets socketPool
-	poller  poller
+	waiters waiterPool
 }
 
 // NewDialer returns a Dialer. Its sockets that wait for the server's FIN use at most about 1/16 of the process's limit of open files.
 func NewDialer() *Dialer {
 	var files unix.Rlimit
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // never fails
-	return &Dialer{
-		sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))},
-		// A Stream calls sweepNow when its context ends. The poller therefore does not need to check for canceled Streams at short intervals.
-		poller: poller{interval: time.Hour},
-	}
+	return &Dialer{sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))}}
 }
 
-// Stream is a TCP connection that is cheaper than a net.TCPConn. Only one goroutine at a time may call its methods, including Close. It has
-// a single deadline for reads and writes, and its errors do not include the addresses.
+// Stream is a TCP or UDP connection that is cheaper than those of package net. It has a single deadline for reads and writes, and its
+// errors do not include the addresses. It needs a second file descriptor to wait; see waiter. It is safe for concurrent use.
 type Stream struct {
-	conn
 	dialer *Dialer
+	to     netip.AddrPort
+	isUDP  bool
+	// reading and writing let one read and one write run at a time.
+	reading, writing sync.Mutex
+
+	// mu is held during each system call, so that no call uses a closed descriptor. It is released during a wait.
+	mu sync.Mutex
+	// fd is negative after the close.
+	fd       int
+	ctx      context.Context
+	deadline time.Time
+	// stopWatching unregisters the callback that interrupts the waits at the end of ctx. It is nil until the first wait.
+	stopWatching func() bool
+	// in is for reads and for the connect, and out is for writes.
+	in, out direction
+	// owesACK is true while the kernel delays the last ACK of the TCP handshake; see deferACK.
+	owesACK bool
+	// hasWritten is true after the first write, and hasNoDelay after Nagle's algorithm was turned off.
+	hasWritten, hasNoDelay bool
+	// holdsNext is true if the next write must be held. isHolding is true while the kernel holds written data. See HoldNextWrite.
+	holdsNext, isHolding bool
 }
 
-// Dial opens a TCP connection. ctx must have a deadline, and applies to later reads and writes too. If Dial returns
+// direction is the state of the reads or of the writes of a Stream.
+type direction struct {
+	// waiter is nil until it is needed.
+	waiter *waiter
+	// isAsleep is true while a goroutine sleeps in the waiter.
+	isAsleep bool
+}
+
+// Dial opens a connection over "tcp" or "udp". ctx must have a deadline, and applies to later reads and writes too. If Dial returns
 // errors.ErrUnsupported, the caller must connect with package net instead.
 //
-// The caller's first operation must be a write or a close, not a read. The last ACK of the TCP handshake is sent together with that
-// operation. Otherwise the server may not see the connection for 200 ms; see deferACK.
-func (d *Dialer) Dial(ctx context.Context, to netip.AddrPort) (*Stream, error) {
-	if to.Addr().Zone() != "" || ctx.Err() != nil || d.poller.open() != nil {
+// Dial always opens a new socket, because a reused socket would continue the sequence numbers of its last connection. One target could
+// then predict the sequence numbers for the next target. Also, a server without TCP timestamps would reject some SYNs as old.
+func (d *Dialer) Dial(ctx context.Context, network string, to netip.AddrPort) (*Stream, error) {
+	if to.Addr().Zone() != "" || ctx.Err() != nil {
 		return nil, errors.ErrUnsupported
 	}
-	s := &Stream{conn{to: to, ctx: ctx, socket: socket{fd: -1}, resume: make(chan struct{}, 1)}, d}
+	s := &Stream{dialer: d, to: to, isUDP: network == "udp", ctx: ctx, fd: -1}
 	s.deadline, _ = ctx.Deadline()
 	if err := s.connect(); err != nil {
 		s.Close()
@@ -57,104 +82,283 @@ func (d *Dialer) Dial(ctx context.Context, to netip.AddrPort) (*Stream, error) {
 	return s, nil
 }
 
-// connect always opens a new socket, because a reused socket would continue the sequence numbers of its last connection. One target could
-// then predict the sequence numbers for the next target. Also, a server without TCP timestamps would reject some SYNs as old.
 func (s *Stream) connect() error {
-	next := s.dial()
-	for next == wait {
-		if err := s.await(unix.EPOLLOUT); err != nil {
-			return err
-		}
-		next = s.finishConnect()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isUDP {
+		return s.connectUDPLocked()
 	}
-	if next == fallBack {
-		return errors.ErrUnsupported
-	}
-	return s.err
+	return s.connectTCPLocked()
 }
 
-// await blocks until the socket has one of the given epoll events, the Stream's deadline passes, or its context ends.
-func (s *Stream) await(events uint32) error {
-	s.awaited = events
-	s.next = wait
-	if err := s.dialer.poller.add(&s.conn); err != nil {
+func (s *Stream) connectUDPLocked() (err error) {
+	if s.fd, err = openSocket(s.to.Addr(), unix.SOCK_DGRAM); err != nil {
 		return err
 	}
-	select {
-	case <-s.resume:
-	case <-s.ctx.Done():
-		s.dialer.poller.sweepNow()
-		<-s.resume
+	if connect(s.fd, s.to) != nil {
+		// Package net may still succeed, because it allows broadcast addresses.
+		return errors.ErrUnsupported
 	}
-	return s.expired()
+	return nil
 }
 
-// expired returns an error after the deadline or the end of the context.
-func (s *Stream) expired() error {
-	if time.Until(s.deadline) <= 0 {
+func (s *Stream) connectTCPLocked() (err error) {
+	// Take the waiter now. If the node lacked a descriptor in a later read, a client library could report that as a fault of the server.
+	if s.in.waiter, err = s.dialer.waiters.take(); err != nil {
+		return err
+	}
+	if s.fd, err = openSocket(s.to.Addr(), unix.SOCK_STREAM); err != nil {
+		return err
+	}
+	deferACK(s.fd)
+	s.owesACK = true
+	switch err := startConnect(s.fd, s.to); {
+	case errors.Is(err, unix.EADDRNOTAVAIL):
+		// Package net retries a connect that fails with this error.
+		return errors.ErrUnsupported
+	case err != nil:
+		return err
+	}
+	for {
+		if err := connectResult(s.fd, s.to); !errors.Is(err, unix.EINPROGRESS) {
+			return err
+		}
+		if err := s.awaitLocked(&s.in, unix.EPOLLOUT, s.deadline); err != nil {
+			return err
+		}
+		if err := s.expiredLocked(); err != nil {
+			return err
+		}
+	}
+}
+
+// expiredLocked returns an error after the close, the deadline, or the end of the context.
+func (s *Stream) expiredLocked() error {
+	switch {
+	case s.fd < 0:
+		return net.ErrClosed
+	case time.Until(s.deadline) <= 0:
 		return os.ErrDeadlineExceeded
 	}
 	return s.ctx.Err()
 }
 
-// transfer reads or writes once, as soon as the socket is ready for it.
-func (s *Stream) transfer(call func(int, []byte) (int, error), p []byte, events uint32) (int, error) {
-	err := s.expired()
-	for err == nil {
-		if n, err := call(s.fd, p); !errors.Is(err, unix.EAGAIN) {
+// awaitLocked releases mu until the socket has one of the epoll events, until the given time, or until an interrupt. It may also
+// return earlier, so the caller must check again what it waits for. It fails only for a lack of resources.
+func (s *Stream) awaitLocked(d *direction, events uint32, until time.Time) (err error) {
+	if d.waiter == nil {
+		if d.waiter, err = s.dialer.waiters.take(); err != nil {
+			return err
+		}
+	}
+	w := d.waiter
+	if err := w.watch(s.fd, events); err != nil {
+		return err
+	}
+	if s.stopWatching == nil {
+		s.stopWatching = context.AfterFunc(s.ctx, s.interrupt)
+	}
+	w.setDeadline(until)
+	d.isAsleep = true
+	s.mu.Unlock()
+	err = w.sleep()
+	s.mu.Lock()
+	d.isAsleep = false
+	if s.fd < 0 {
+		s.releaseWaiterLocked(d)
+	}
+	return err
+}
+
+func (s *Stream) interrupt() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.interruptLocked()
+}
+
+// interruptLocked wakes the goroutines that wait for the socket.
+func (s *Stream) interruptLocked() {
+	for _, d := range []*direction{&s.in, &s.out} {
+		if d.isAsleep {
+			d.waiter.setDeadline(time.Unix(1, 0))
+		}
+	}
+}
+
+// releaseWaiterLocked removes the socket from a waiter, and returns the waiter to the pool. If a goroutine sleeps in the waiter, that
+// goroutine returns it later.
+func (s *Stream) releaseWaiterLocked(d *direction) {
+	if d.waiter == nil {
+		return
+	}
+	_ = d.waiter.watch(s.fd, 0) // cannot fail for a registered socket
+	if !d.isAsleep {
+		s.dialer.waiters.put(d.waiter)
+		d.waiter = nil
+	}
+}
+
+// Read implements net.Conn. With UDP, it returns one datagram, which may be empty.
+func (s *Stream) Read(p []byte) (int, error) {
+	s.reading.Lock()
+	defer s.reading.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for {
+		if err := s.expiredLocked(); err != nil {
+			return 0, err
+		}
+		s.flushLocked()
+		n, err := read(s.fd, p)
+		isEnd := n == 0 && len(p) > 0 && !s.isUDP
+		if isEnd {
+			return 0, io.EOF
+		}
+		if !errors.Is(err, unix.EAGAIN) {
 			return max(0, n), err
 		}
-		err = s.await(events)
+		if err := s.awaitLocked(&s.in, unix.EPOLLIN, s.deadline); err != nil {
+			return 0, err
+		}
 	}
-	return 0, err
 }
 
-func (s *Stream) Read(p []byte) (int, error) {
-	n, err := s.transfer(read, p, unix.EPOLLIN)
-	if n == 0 && err == nil && len(p) > 0 {
-		return 0, io.EOF
+// flushLocked sends what the kernel has kept for the next write. The server may be waiting for it.
+func (s *Stream) flushLocked() {
+	if s.owesACK {
+		enable(s.fd, unix.TCP_QUICKACK)
+		s.owesACK = false
 	}
-	return n, err
-}
-
-func (s *Stream) Write(p []byte) (sent int, err error) {
-	// Turn off Nagle's algorithm for every write after the first. It would delay this write until the earlier data is acknowledged.
-	if s.sent > 0 {
+	if s.isHolding {
+		// Setting this option sends the queued data, even if the option is already on.
 		enable(s.fd, unix.TCP_NODELAY)
+		s.isHolding = false
 	}
-	for sent < len(p) && err == nil {
-		var n int
-		n, err = s.transfer(write, p[sent:], unix.EPOLLOUT)
+}
+
+// HoldNextWrite makes the data of the next write share a TCP packet with the write or the FIN after it. A read or a close also sends the
+// data. The caller must start one of these operations soon. Otherwise Linux sends the data after 200 ms or more.
+func (s *Stream) HoldNextWrite() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.holdsNext = true
+}
+
+// Write implements net.Conn.
+func (s *Stream) Write(p []byte) (sent int, _ error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// Writes rarely wait, so they keep no waiter.
+	defer s.releaseWaiterLocked(&s.out)
+	holds := s.holdsNext
+	s.holdsNext = false
+	for sent < len(p) {
+		if err := s.expiredLocked(); err != nil {
+			return sent, err
+		}
+		n, err := s.sendLocked(p[sent:], holds)
+		if errors.Is(err, unix.EAGAIN) {
+			err = s.awaitLocked(&s.out, unix.EPOLLOUT, s.deadline)
+		}
+		if err != nil {
+			return sent, err
+		}
 		sent += n
 	}
-	s.sent += sent
-	return sent, err
+	return sent, nil
+}
+
+// sendLocked writes once, without blocking.
+func (s *Stream) sendLocked(p []byte, holds bool) (int, error) {
+	// Turn off Nagle's algorithm before the second write. It would delay that write until the earlier data is acknowledged.
+	if s.hasWritten && !s.hasNoDelay && !s.isUDP {
+		enable(s.fd, unix.TCP_NODELAY)
+		s.hasNoDelay = true
+	}
+	flags := 0
+	if holds {
+		flags = unix.MSG_MORE
+	}
+	n, err := send(s.fd, p, flags)
+	if err != nil {
+		return 0, err
+	}
+	s.hasWritten = true
+	s.owesACK = false
+	s.isHolding = holds
+	return n, nil
 }
 
 // CloseWrite sends FIN.
-func (s *Stream) CloseWrite() error { return shutdown(s.fd) }
-
-// Close closes the socket at once. Unread data causes a reset.
-func (s *Stream) Close() error {
-	if s.fd >= 0 {
-		closeSocket(s.fd)
+func (s *Stream) CloseWrite() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.fd < 0 {
+		return net.ErrClosed
 	}
-	s.fd = -1
+	s.owesACK = false
+	s.isHolding = false
+	return shutdown(s.fd)
+}
+
+// Close closes the socket at once, and ends the reads and writes of other goroutines. Unread data causes a reset.
+func (s *Stream) Close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// A reset would drop the held data, which may be a TLS alert.
+	if s.fd >= 0 && s.isHolding {
+		s.flushLocked()
+	}
+	if fd := s.detachLocked(); fd >= 0 {
+		closeSocket(fd)
+	}
 	return nil
 }
 
-// Linger closes a TCP connection without a reset, and does not wait for the server; see close.go.
+// Linger is like Close, but closes a TCP connection without a reset. It does not wait for the server; see close.go.
 func (s *Stream) Linger() {
-	s.dialer.sockets.put(s.socket, false, false)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if fd := s.detachLocked(); fd >= 0 {
+		s.dialer.sockets.put(socket{fd: fd}, false, false)
+	}
+}
+
+// detachLocked ends the Stream, and returns its socket. The result is negative if the Stream has already ended.
+func (s *Stream) detachLocked() (fd int) {
+	s.unwatchContextLocked()
+	s.interruptLocked()
+	s.releaseWaiterLocked(&s.in)
+	s.releaseWaiterLocked(&s.out)
+	fd = s.fd
 	s.fd = -1
+	return fd
+}
+
+func (s *Stream) unwatchContextLocked() {
+	if s.stopWatching != nil {
+		s.stopWatching()
+		s.stopWatching = nil
+	}
 }
 
 // SetContext replaces the context that was passed to Dial. It does not change the Stream's deadline.
-func (s *Stream) SetContext(ctx context.Context) { s.ctx = ctx }
+func (s *Stream) SetContext(ctx context.Context) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unwatchContextLocked()
+	s.ctx = ctx
+	s.interruptLocked()
+}
 
-// SetDeadline limits later reads and writes. The time must not be zero.
+// SetDeadline limits the current and later reads and writes. The time must not be zero.
 func (s *Stream) SetDeadline(t time.Time) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.deadline = t
+	s.interruptLocked()
 	return nil
 }
 
@@ -166,7 +370,18 @@ func (s *Stream) SetReadDeadline(t time.Time) error { return s.SetDeadline(t) }
 func (s *Stream) SetWriteDeadline(time.Time) error { return nil }
 
 // LocalAddr implements net.Conn.
-func (s *Stream) LocalAddr() net.Addr { return net.TCPAddrFromAddrPort(localAddr(s.fd)) }
+func (s *Stream) LocalAddr() net.Addr {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.netAddr(localAddr(s.fd))
+}
 
 // RemoteAddr implements net.Conn.
-func (s *Stream) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(s.to) }
+func (s *Stream) RemoteAddr() net.Addr { return s.netAddr(s.to) }
+
+func (s *Stream) netAddr(at netip.AddrPort) net.Addr {
+	if s.isUDP {
+		return net.UDPAddrFromAddrPort(at)
+	}
+	return net.TCPAddrFromAddrPort(at)
+}
