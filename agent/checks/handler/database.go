@@ -21,7 +21,7 @@ func compileDatabase(p *Probe) (runFunc, error) {
 		if err != nil {
 			return err
 		}
-		defer func() { _ = a.end(c) }()
+		defer a.end(c)
 		url := a.target.URL
 		// MySQL blocks an address that leaves too many handshakes unfinished.
 		a.finishesHandshakes = url.Scheme == check.SchemeMySQL

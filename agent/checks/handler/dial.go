@@ -93,6 +93,21 @@ func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 	return p
 }
 
+// forTLS returns the connection on which crypto/tls must run.
+func (c *conn) forTLS() net.Conn {
+	if stream, ok := c.Conn.(*fast.Stream); ok {
+		return fast.NewRecords(stream)
+	}
+	return c.Conn
+}
+
+// holdNextWrite saves a packet, if the socket is able to. The next write must soon be followed by another write, a read or a close.
+func (c *conn) holdNextWrite() {
+	if c.stream != nil {
+		c.stream.HoldNextWrite()
+	}
+}
+
 // abort closes the connection at once.
 func (c *conn) abort() {
 	c.detach()
@@ -102,10 +117,9 @@ func (c *conn) abort() {
 // finish closes a TCP connection gracefully: it sends close_notify and FIN, and reads until the target closes too. A close with unread data
 // would send a TCP reset. Servers log such resets, and some servers even exit. finish returns the error of the last read, or nil.
 func (c *conn) finish() error {
-	// The last read is useful only with TLS, where it may return an alert. A fast.Stream here has no TLS, so skip that
-	// read. The dialer then waits in the background for the target to close.
-	if stream, ok := c.Conn.(*fast.Stream); ok {
-		stream.Linger()
+	// The last read is useful only with TLS, where it may return an alert.
+	if _, isTLS := c.Conn.(*tls.Conn); !isTLS && c.stream != nil {
+		c.linger()
 		return nil
 	}
 	defer c.abort()
@@ -114,25 +128,53 @@ func (c *conn) finish() error {
 	return err
 }
 
+// linger is like finish, but waits for the target in the background, for a few seconds at most.
+func (c *conn) linger() {
+	if c.stream == nil {
+		go c.finish() //nolint:errcheck // nothing is judged anymore
+		return
+	}
+	c.notifyClose()
+	c.stream.Linger()
+}
+
 // closeWrite closes the sending side, and limits later reads to closeWait. It fails only if the target has already closed the connection.
 func (c *conn) closeWrite() error {
-	_ = c.socket.SetDeadline(time.Now().Add(closeWait))
-	if t, ok := c.Conn.(*tls.Conn); ok {
-		_ = t.CloseWrite()
-	}
+	c.notifyClose()
 	return c.socket.(interface{ CloseWrite() error }).CloseWrite()
 }
 
-// end records the attempt's duration and closes the connection. If the attempt has already timed
-// out, end does not wait for the target to close its side.
-func (a *attempt) end(c *conn) error {
+// notifyClose sends close_notify if the connection has TLS, and limits later reads to closeWait. The caller must send FIN next.
+func (c *conn) notifyClose() {
+	_ = c.socket.SetDeadline(time.Now().Add(closeWait))
+	if t, ok := c.Conn.(*tls.Conn); ok {
+		c.holdNextWrite()
+		_ = t.CloseWrite()
+	}
+}
+
+// end records the attempt's duration and closes the connection. It does not wait for the target to close its side.
+func (a *attempt) end(c *conn) {
 	a.stopClock()
-	if time.Since(a.result.Time) >= a.spec.Timeout {
+	if a.hasTimedOut() {
+		c.abort()
+		return
+	}
+	c.linger()
+}
+
+// endAndRead is like end, but waits for the target unless the attempt has timed out. It returns the error of the last read, which may be
+// a TLS alert.
+func (a *attempt) endAndRead(c *conn) error {
+	a.stopClock()
+	if a.hasTimedOut() {
 		c.abort()
 		return nil
 	}
 	return c.finish()
 }
+
+func (a *attempt) hasTimedOut() bool { return time.Since(a.result.Time) >= a.spec.Timeout }
 
 // explain turns a network error into a problem, and decides whether the target or the node is at fault. phase begins the message, and is a
 // word such as "connect". If err is already a *problem, explain returns it unchanged.

@@ -39,7 +39,8 @@ func compileGRPC(p *Probe) (runFunc, error) {
 			}
 			creds = alreadySecure{creds}
 		}
-		recorded := &recordedConn{Conn: lentConn{c}}
+		lent := &grpcConn{conn: c}
+		recorded := &recordedConn{Conn: lent}
 		var used atomic.Bool
 		client, err := grpc.NewClient("passthrough:///"+net.JoinHostPort(cmp.Or(a.tls.ServerName, target.Host), strconv.Itoa(target.Port)),
 			grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
@@ -57,15 +58,16 @@ func compileGRPC(p *Probe) (runFunc, error) {
 		defer func() {
 			// client.Close may block for 10 s, so abort the connection after closeWait.
 			defer time.AfterFunc(closeWait, c.abort).Stop()
+			lent.isJudged.Store(true)
 			client.Close()
 		}()
 		response, err := healthpb.NewHealthClient(client).Check(a.ctx, req)
 		a.lap(&a.result.Phases.Processing)
 		a.stopClock()
 		// The call may have failed because of a TLS alert, but grpc-go does not return the alert. A TLS connection returns the
-		// same alert from every later read, so the read in a.end still finds it.
+		// same alert from every later read, so the read in a.endAndRead still finds it.
 		if target.TLS && status.Code(err) == codes.Unavailable {
-			if last := a.end(c); isAlert(last) {
+			if last := a.endAndRead(c); isAlert(last) {
 				return a.explain("handshake", last)
 			}
 		}
@@ -114,3 +116,18 @@ func (alreadySecure) Info() credentials.ProtocolInfo { return credentials.NewTLS
 type lentConn struct{ *conn }
 
 func (c lentConn) Close() error { return c.closeWrite() }
+
+// grpcConn is like lentConn. But after the attempt's result is known, its Close ends the library's read at once.
+type grpcConn struct {
+	*conn
+	isJudged atomic.Bool
+}
+
+func (c *grpcConn) Close() error {
+	// A socket of package net can't linger, because the attempt closes it as soon as the library has returned.
+	if c.isJudged.Load() && c.stream != nil {
+		c.linger()
+		return nil
+	}
+	return c.closeWrite()
+}

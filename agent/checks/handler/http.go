@@ -223,10 +223,9 @@ func (h *httpProbe) exchange(a *attempt, at *hop) (next *hop, err error) {
 	defer func() {
 		stepHasPassed := h.step != nil && err == nil
 		if next == nil && !stepHasPassed {
-			// The attempt's result is already decided, so ignore an error from closing the connection.
-			_ = a.end(c)
+			a.end(c)
 		} else {
-			go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
+			c.linger()
 		}
 	}()
 	reader := readers.Get().(*bufio.Reader)

@@ -173,9 +173,7 @@ func (a *attempt) exchangeToken(req *http.Request) (resp *http.Response, err err
 	if err != nil {
 		return nil, err
 	}
-	defer func() {
-		go c.finish() //nolint:errcheck // it ends within closeWait, which must not count against the next request
-	}()
+	defer c.linger()
 	if a.target.TLS {
 		const own = true // the check names the token server, so it gets the client certificate (RFC 8705)
 		if err := a.handshakeHTTP(c, req, own, "http/1.1"); err != nil {

@@ -209,6 +209,8 @@ func (a *attempt) roundTripHTTP2(c *conn, req *http.Request) (*http.Response, er
 	}
 	// The TLS handshake is already done, so the transport must not make another one.
 	transport.Protocols.SetUnencryptedHTTP2(true)
+	// The client writes its preface at once. The request or the client's first read follows.
+	c.holdNextWrite()
 	// The address is a placeholder, because DialContext ignores it.
 	client, err := transport.NewClientConn(a.ctx, "http", "target:80")
 	if err != nil {

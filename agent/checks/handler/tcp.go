@@ -63,7 +63,7 @@ func compileTCP(p *Probe) (runFunc, error) {
 		}
 		// With TLS 1.3, a server refuses a missing client certificate only after the handshake has succeeded on the client's side. So
 		// check whether the last read, during the close, has returned a TLS alert.
-		if last := a.end(c); isAlert(last) && !a.tls.CertificateOnly {
+		if last := a.endAndRead(c); isAlert(last) && !a.tls.CertificateOnly {
 			return a.explain("handshake", last)
 		}
 		return err

@@ -182,12 +182,16 @@ func (a *attempt) handshake(c *conn, host string, own bool, protocols ...string)
 	sawCertificate := false
 	cfg.VerifyConnection = func(s tls.ConnectionState) error {
 		sawCertificate = true
+		// With TLS 1.3, the client's next write ends the handshake. It can share a packet with the request.
+		if s.Version == tls.VersionTLS13 {
+			c.holdNextWrite()
+		}
 		// Both calls must run, because both record facts in the attempt. An invalid certificate is the more important error.
 		certificateErr := a.verify(&s, cfg.ServerName, own)
 		secondTryErr := a.judgeSecondTry(&s)
 		return a.reject(cmp.Or(certificateErr, secondTryErr))
 	}
-	client := tls.Client(c.Conn, cfg)
+	client := tls.Client(c.forTLS(), cfg)
 	err := client.Handshake()
 	a.lap(&a.result.Phases.TLS)
 	if err == nil {

@@ -214,11 +214,11 @@ func (s *webSocketSession) finish() {
 		return
 	}
 	s.stopClock()
-	// The exchange of close frames and the close of the connection share one time limit.
+	// The library would wait longer for the target's close frame.
 	defer time.AfterFunc(closeWait, s.conn.abort).Stop()
 	if s.messages != nil {
 		s.limit.left = closeBytes
 		_ = s.messages.Close(websocket.StatusNormalClosure, "")
 	}
-	_ = s.end(s.conn)
+	s.end(s.conn)
 }

@@ -9,6 +9,7 @@
 // unusual. close.go closes the connections of all probes.
 //
 // [Dialer] offers non-blocking sockets to checks, which monitor services that muster does not run (stream.go, waiter.go).
+// [Records] makes TLS on such a socket cheaper.
 package attempt
 
 import (

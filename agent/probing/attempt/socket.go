@@ -76,10 +76,15 @@ func connect(fd int, to netip.AddrPort) error {
 func deferACK(fd int) { enable(fd, unix.TCP_DEFER_ACCEPT) }
 
 // enable turns a TCP option on.
-func enable(fd int, option uintptr) {
-	on := int32(1)
-	_, _, _ = unix.RawSyscall6(unix.SYS_SETSOCKOPT,
-		uintptr(fd), unix.IPPROTO_TCP, option, uintptr(unsafe.Pointer(&on)), unsafe.Sizeof(on), 0)
+func enable(fd int, option uintptr) { setOption(fd, unix.IPPROTO_TCP, option, 1) }
+
+// setLowWater sets how many bytes must have arrived before epoll reports a TCP socket as readable. Linux also reports it at the end of
+// the connection, and if the receive buffer is full.
+func setLowWater(fd, bytes int) { setOption(fd, unix.SOL_SOCKET, unix.SO_RCVLOWAT, int32(bytes)) }
+
+// setOption ignores errors, because the options only make a connection cheaper or faster.
+func setOption(fd int, level, option uintptr, value int32) {
+	_, _, _ = unix.RawSyscall6(unix.SYS_SETSOCKOPT, uintptr(fd), level, option, uintptr(unsafe.Pointer(&value)), unsafe.Sizeof(value), 0)
 }
 
 // shutdown sends FIN. The socket can still receive.

@@ -48,6 +48,8 @@ type Stream struct {
 	stopWatching func() bool
 	// in is for reads and for the connect, and out is for writes.
 	in, out direction
+	// lowWater is the socket's SO_RCVLOWAT, or 0 for the default.
+	lowWater int
 	// owesACK is true while the kernel delays the last ACK of the TCP handshake; see deferACK.
 	owesACK bool
 	// hasWritten is true after the first write, and hasNoDelay after Nagle's algorithm was turned off.
@@ -199,28 +201,49 @@ func (s *Stream) releaseWaiterLocked(d *direction) {
 }
 
 // Read implements net.Conn. With UDP, it returns one datagram, which may be empty.
-func (s *Stream) Read(p []byte) (int, error) {
+func (s *Stream) Read(p []byte) (int, error) { return s.read(p, 0) }
+
+// errNoData means that nothing has arrived during a short wait.
+var errNoData = errors.New("no data has arrived")
+
+// read returns the data that has arrived. If there is none and lowWater is 0, it waits for the first byte. Otherwise it waits for lowWater
+// bytes or the end of the connection, but only for lowWaterTime. It then returns what has arrived, or errNoData.
+func (s *Stream) read(p []byte, lowWater int) (int, error) {
 	s.reading.Lock()
 	defer s.reading.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for {
+	for hasWaited := false; ; hasWaited = true {
 		if err := s.expiredLocked(); err != nil {
 			return 0, err
 		}
 		s.flushLocked()
 		n, err := read(s.fd, p)
-		isEnd := n == 0 && len(p) > 0 && !s.isUDP
-		if isEnd {
+		switch {
+		case n == 0 && len(p) > 0 && !s.isUDP:
 			return 0, io.EOF
-		}
-		if !errors.Is(err, unix.EAGAIN) {
+		case !errors.Is(err, unix.EAGAIN):
 			return max(0, n), err
+		case hasWaited && lowWater > 0:
+			return 0, errNoData
 		}
-		if err := s.awaitLocked(&s.in, unix.EPOLLIN, s.deadline); err != nil {
+		if err := s.awaitDataLocked(lowWater); err != nil {
 			return 0, err
 		}
 	}
+}
+
+// awaitDataLocked makes one wait of the method read.
+func (s *Stream) awaitDataLocked(lowWater int) error {
+	if lowWater != s.lowWater {
+		setLowWater(s.fd, max(1, lowWater))
+		s.lowWater = lowWater
+	}
+	until := s.deadline
+	if lowWater > 0 && time.Until(until) > lowWaterTime {
+		until = time.Now().Add(lowWaterTime)
+	}
+	return s.awaitLocked(&s.in, unix.EPOLLIN, until)
 }
 
 // flushLocked sends what the kernel has kept for the next write. The server may be waiting for it.
