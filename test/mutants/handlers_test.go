@@ -10,5 +10,5 @@ var handlerMutants = []mutant{
 	// A failed write in a TCP dialogue is ignored, so a target that resets the connection before the last send passes.
 	{"handlers", "agent/checks/handler/tcp.go", `return d.explain("send", err)`, `return nil`},
 	// A truncated DNS response is judged, although it lacks records.
-	{"handlers", "agent/checks/handler/dns.go", `a.exchangeDNS(ctx, "tcp", server, query)`, `response, nil`},
+	{"handlers", "agent/checks/handler/dns_exchange.go", `if isPartial && x.overUDP {`, `if isPartial && false {`},
 }

@@ -4,18 +4,15 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
 	"net/netip"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/miekg/dns"
 
-	"github.com/musterhq/muster/agent/checks/race"
 	"github.com/musterhq/muster/agent/checks/resolve"
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -134,81 +131,8 @@ func (a *attempt) query(query *dns.Msg) (*dns.Msg, error) {
 	defer a.lap(&a.result.Phases.Processing)
 	return reach(a, a.target.Host, a.target.Port, func(ctx context.Context, server netip.AddrPort) (*dns.Msg, *problem) {
 		// Sending changes a message, so each address gets a copy.
-		return a.exchangeDNS(ctx, "udp", server, query.Copy())
+		x := &dnsExchange{probe: a.Probe, ctx: ctx, server: server, query: query.Copy(), isCheck: true}
+		x.sendUDP()
+		return x.finish(func() {})
 	})
-}
-
-// exchangeDNS sends a query to one server. It repeats the query over TCP after a truncated response. For a dns:// check, it
-// also repeats the query after a loss, and without EDNS if the server may not know EDNS. Other checks call this function only to
-// resolve a host name, and package resolve repeats their queries itself.
-func (a *attempt) exchangeDNS(ctx context.Context, network string, server netip.AddrPort, query *dns.Msg) (_ *dns.Msg, fault *problem) {
-	// Don't use fast.Dialer here, because only one goroutine may use its sockets. Below, other
-	// goroutines repeat the query and close the socket.
-	socket, dialErr := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, network, server.String())
-	if dialErr != nil {
-		return nil, a.explainConnect(server.Addr(), dialErr)
-	}
-	// The response is read in full, so this close sends no reset.
-	defer socket.Close()
-	defer context.AfterFunc(ctx, func() { socket.Close() })()
-	defer func() {
-		// A bug in the parser must not end the agent. attempt.probe recovers too, but it may run on another goroutine.
-		if recover() != nil {
-			fault = errored("the DNS parser has a bug")
-		}
-	}()
-	// The attempt of a lookup has no target; see lookupNetwork.
-	isCheck := a.target != nil
-	if network == "udp" && isCheck {
-		// If Pack fails, the exchange below fails with the same error.
-		packet, _ := query.Pack()
-		plainPacket, _ := withoutEDNS(query).Pack()
-		defer time.AfterFunc(a.spec.Timeout/3, func() { _, _ = socket.Write(packet) }).Stop()
-		// Some routers and firewalls drop each query that has EDNS.
-		defer time.AfterFunc(a.spec.Timeout/2, func() { _, _ = socket.Write(plainPacket) }).Stop()
-	}
-	// Without Timeout, the client would shorten the context's deadline to 2 s. Without UDPSize, it would read only 512 bytes of the
-	// response to a query without EDNS, although some routers send more.
-	client := &dns.Client{Timeout: race.TimeLeft(ctx), UDPSize: resolve.EDNSSize}
-	response, _, err := client.ExchangeWithConnContext(ctx, query, &dns.Conn{Conn: socket})
-	if isCheck && query.IsEdns0() != nil && mayRejectEDNS(response) {
-		return a.exchangeDNS(ctx, network, server, withoutEDNS(query))
-	}
-	// Some servers ignore the query's size limit. The read then cuts their packet, and the parser returns a part of it with an error.
-	isPartial := response != nil && (response.Truncated || err != nil)
-	if isPartial && network == "udp" {
-		// The server may have dropped the query with EDNS, and may do that over TCP too.
-		if response.IsEdns0() == nil {
-			query = withoutEDNS(query)
-		}
-		return a.exchangeDNS(ctx, "tcp", server, query)
-	}
-	if err != nil {
-		// When ctx ends, the socket is closed, and the read fails as a result. Report the error of ctx, which is the real cause.
-		if ctx.Err() != nil {
-			err = ctx.Err()
-		}
-		return nil, a.explain("response", err)
-	}
-	return response, nil
-}
-
-// withoutEDNS returns a copy of a query with the same ID.
-func withoutEDNS(query *dns.Msg) *dns.Msg {
-	return &dns.Msg{MsgHdr: query.MsgHdr, Question: query.Question}
-}
-
-// mayRejectEDNS reports whether a response may mean that the server does not know EDNS. Such a server should send FORMERR (RFC 6891, 7),
-// but old ones send NOTIMP or SERVFAIL (RFC 2671, 5.3). The response may be nil.
-func mayRejectEDNS(response *dns.Msg) bool {
-	if response == nil {
-		return false
-	}
-	switch response.Rcode {
-	case dns.RcodeFormatError, dns.RcodeNotImplemented:
-		return true
-	case dns.RcodeServerFailure:
-		return response.IsEdns0() == nil
-	}
-	return false
 }

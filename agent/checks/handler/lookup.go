@@ -41,10 +41,15 @@ func (a *attempt) lostTimeToResolver(p *problem) bool {
 // check's settings, which never change, and not to the attempt.
 type lookupNetwork struct{ probe *Probe }
 
-func (n lookupNetwork) Exchange(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) (*dns.Msg, *resolve.Fault) {
-	detached := attempt{Probe: n.probe}
-	response, p := detached.exchangeDNS(ctx, protocol, server, query)
-	return response, faultOf(p)
+func (n lookupNetwork) Send(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) resolve.Receive {
+	x := &dnsExchange{probe: n.probe, ctx: ctx, server: server, query: query}
+	if protocol == "udp" {
+		x.sendUDP()
+	}
+	return func(beforeMore func()) (*dns.Msg, *resolve.Fault) {
+		response, p := x.finish(beforeMore)
+		return response, faultOf(p)
+	}
 }
 
 func (n lookupNetwork) CheckAccess(ip netip.Addr) *resolve.Fault {

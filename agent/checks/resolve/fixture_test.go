@@ -89,12 +89,13 @@ func (n *network) count(pattern string) int {
 	return len(regexp.MustCompile("(?m)"+pattern).FindAllString(strings.Join(n.queries, "\n"), -1))
 }
 
-func (n *network) Exchange(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) (*dns.Msg, *Fault) {
+func (n *network) Send(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) Receive {
 	q := query.Question[0]
 	r := new(dns.Msg).SetReply(query)
 	r.RecursionAvailable = true
 	delay := time.Millisecond
 	var fault *Fault
+	needsMore := protocol == "tcp"
 	hasEDNS := query.IsEdns0() != nil
 	if hasEDNS {
 		protocol = "edns " + protocol
@@ -132,15 +133,24 @@ func (n *network) Exchange(ctx context.Context, protocol string, server netip.Ad
 			r.Answer = append(r.Answer, record)
 		}
 	}
-	select {
-	case <-ctx.Done():
-		return nil, &Fault{Reason: check.ReasonTimeout, Message: "timed out"}
-	case <-time.After(delay):
+	arrival := time.Now().Add(delay)
+	return func(beforeMore func()) (*dns.Msg, *Fault) {
+		if needsMore {
+			beforeMore()
+			arrival = time.Now().Add(delay)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Until(arrival)):
+		}
+		if ctx.Err() != nil {
+			return nil, &Fault{Reason: check.ReasonTimeout, Message: "timed out"}
+		}
+		if fault != nil {
+			return nil, fault
+		}
+		return r, nil
 	}
-	if fault != nil {
-		return nil, fault
-	}
-	return r, nil
 }
 
 // scene is one lookup with its surroundings. By default, the host is site.test, and the node's name server is 10.0.0.1.

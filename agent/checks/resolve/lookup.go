@@ -151,13 +151,22 @@ func (l *lookup) askFamilies(ctx context.Context, to route, name string) (Answer
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var four, six addressRecords
-	var pending sync.WaitGroup
-	if l.Family != check.IPv4 && !l.noAAAA {
-		pending.Go(func() { six = l.askType(ctx, to, name, dns.TypeAAAA) })
-	}
+	var receiveFour, receiveSix Receive
 	if l.Family != check.IPv6 {
-		four = l.askType(ctx, to, name, dns.TypeA)
+		receiveFour = l.send(ctx, to, name, dns.TypeA)
 	}
+	if l.Family != check.IPv4 && !l.noAAAA {
+		receiveSix = l.send(ctx, to, name, dns.TypeAAAA)
+	}
+	// Usually this goroutine reads one response after the other. If A needs more queries, AAAA continues on another goroutine.
+	var sixOnce, detachOnce sync.Once
+	finishSix := func() {
+		sixOnce.Do(func() { six = l.readType(ctx, to, receiveSix, dns.TypeAAAA, func() {}) })
+	}
+	detachSix := func() {
+		detachOnce.Do(func() { go finishSix() })
+	}
+	four = l.readType(ctx, to, receiveFour, dns.TypeA, detachSix)
 	took := time.Since(start)
 
 	if len(four.addresses) > 0 || four.noSuchName {
@@ -169,11 +178,11 @@ func (l *lookup) askFamilies(ctx context.Context, to route, name string) (Answer
 			wait = race.TimeLeft(ctx) / 4
 		}
 		defer time.AfterFunc(wait, cancel).Stop()
-		pending.Wait()
+		finishSix()
 		return Answer{Addresses: append(four.addresses, six.addresses...), Took: took}, nil
 	}
 
-	pending.Wait()
+	finishSix()
 	if four.fault != nil && isOver(ctx) {
 		// The time is over, or another try has won and has canceled this one. Drop the AAAA records, because the A records are
 		// missing. Otherwise this partial answer could replace the winner's complete one.
@@ -193,14 +202,15 @@ type addressRecords struct {
 	fault      *Fault
 }
 
-// askType queries the records of one type.
+// readType returns the records of one type. receive belongs to the first query, and is nil if the lookup skips the type. readType calls
+// beforeMore before each further query.
 //
 // The node's name servers are recursive, so they follow aliases themselves. A check may name an authoritative server, whose answer can
-// end with a CNAME record. In that case, askType asks the same server for the target of the alias.
-func (l *lookup) askType(ctx context.Context, to route, name string, recordType uint16) addressRecords {
+// end with a CNAME record. In that case, readType asks the same server for the target of the alias.
+func (l *lookup) readType(ctx context.Context, to route, receive Receive, recordType uint16, beforeMore func()) addressRecords {
 	var result addressRecords
-	for range maxAliases {
-		response, fault := l.exchange(ctx, to, name, recordType)
+	for queries := 1; receive != nil; queries++ {
+		response, fault := receive(beforeMore)
 		if fault == nil {
 			fault = faultOf(response)
 		}
@@ -224,21 +234,28 @@ func (l *lookup) askType(ctx context.Context, to route, name string, recordType 
 			}
 		}
 		endsWithAlias := aliasTarget != "" && len(result.addresses) == 0
-		if !endsWithAlias || !l.hasOwnServers() {
+		if !endsWithAlias || !l.hasOwnServers() || queries == maxAliases {
 			break
 		}
-		name = aliasTarget
+		beforeMore()
+		receive = l.send(ctx, to, aliasTarget, recordType)
 	}
 	return result
 }
 
 // exchange sends one query, and returns its response whatever the response code is.
 func (l *lookup) exchange(ctx context.Context, to route, name string, recordType uint16) (*dns.Msg, *Fault) {
+	receive := l.send(ctx, to, name, recordType)
+	return receive(func() {})
+}
+
+// send starts one query.
+func (l *lookup) send(ctx context.Context, to route, name string, recordType uint16) Receive {
 	query := new(dns.Msg).SetQuestion(name, recordType)
 	if to.edns {
 		query.SetEdns0(EDNSSize, false)
 	}
-	return l.Network.Exchange(ctx, l.protocol, to.server, query)
+	return l.Network.Send(ctx, l.protocol, to.server, query)
 }
 
 // faultOf returns a fault if a response leaves open whether the name has records. NXDOMAIN is a clear answer, so it is not a fault.

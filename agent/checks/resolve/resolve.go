@@ -9,7 +9,7 @@
 //	askServers       asks the name servers for one name. A later server wins only if the earlier ones have failed or are silent.
 //	askServer        races two tries at one server. If both fail, a control query tests the server (control.go).
 //	askFamilies      sends the queries for A and AAAA at the same time.
-//	askType          follows aliases.
+//	readType         reads the response for one of them, and follows aliases.
 //
 // The addresses are those that glibc gives to the node's programs. history.go remembers slow and silent servers, and files.go and
 // nsswitch.go read the node's files. The package opens no socket: the caller passes a [Network].
@@ -31,12 +31,16 @@ import (
 
 // Network connects a lookup with name servers. It must be safe for concurrent use, also after Lookup has returned.
 type Network interface {
-	// Exchange sends one query over "udp" or "tcp", and returns the response. It must return soon after ctx ends.
-	Exchange(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) (*dns.Msg, *Fault)
+	// Send starts one query over "udp" or "tcp", and does not block. The caller must call the result exactly once.
+	Send(ctx context.Context, protocol string, server netip.AddrPort, query *dns.Msg) Receive
 	// CheckAccess returns a fault if the node must not reach an address. It is called for Request.Servers, but not for the node's own
 	// name servers.
 	CheckAccess(netip.Addr) *Fault
 }
+
+// Receive waits for the response to a query. It must return soon after the query's context ends. If more than the wait for one UDP packet
+// is left to do, such as a query over TCP, Receive first calls beforeMore.
+type Receive func(beforeMore func()) (*dns.Msg, *Fault)
 
 // Request describes one lookup.
 type Request struct {

@@ -212,6 +212,13 @@ func TestAliasesOfAuthoritativeServerAreFollowed(t *testing.T) {
 	s.with(host("one.test")).first(" one:").want(t, noSuchHost).wantQueries(t, " A ", 1)
 }
 
+func TestFamiliesWaitAtTheSameTimeAlsoForFurtherQueries(t *testing.T) {
+	s := withRules(" site: 1s 192.0.2.1 2001:db8::1", " one: 1s >site.test.")
+	s.want(t, bothAddresses).wantTimes(t, time.Second, time.Second)
+	s.with(resolvConf("options use-vc")).want(t, bothAddresses).wantTimes(t, time.Second, time.Second)
+	s.with(servers("10.0.0.1")).with(host("one.test")).want(t, bothAddresses).wantTimes(t, 2*time.Second, 2*time.Second)
+}
+
 func TestSearchDomainsAreTriedInTheOrderOfNdots(t *testing.T) {
 	s := withRules(hasBoth, `site\.test\.a\.example: 192.0.2.2`, `b\.example: 192.0.2.3`).with(resolvConf("search a.example b.example"))
 	s.want(t, bothAddresses)
