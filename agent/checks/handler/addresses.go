@@ -51,7 +51,7 @@ func (a *attempt) addressesOf(host string) ([]netip.Addr, *problem) {
 	preferred := slices.DeleteFunc(slices.Clone(all), func(ip netip.Addr) bool { return ip.Is4() != (a.spec.IPFamily == check.IPv4) })
 	// Many healthy nodes have no IPv6. On such a node, a check that only prefers IPv6 falls back to IPv4.
 	if a.spec.IPFamilyFallback {
-		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !route.Source(ip).IsValid() })
+		preferred = slices.DeleteFunc(preferred, func(ip netip.Addr) bool { return ip.Is6() && !a.ipv6Source(ip).IsValid() })
 	}
 	switch {
 	case len(preferred) > 0:
@@ -70,7 +70,7 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 	if fault != nil {
 		return none, fault
 	}
-	addresses = inDialOrder(addresses)
+	addresses = a.inDialOrder(addresses)
 	// Choose the delay so that the tries of all addresses start within the first half of the remaining time.
 	// The last address then still has the second half to respond.
 	delay := min(race.HeadStart, race.TimeLeft(a.ctx)/time.Duration(2*len(addresses)))
@@ -91,13 +91,21 @@ func reach[V any](a *attempt, host string, port int, try func(context.Context, n
 
 // inDialOrder returns at most MaxAddresses addresses, in the order in which to try them. Like a browser, it prefers IPv6 (RFC 6724, RFC
 // 8305). It moves the first IPv6 address to the front if that address and the node's own IPv6 address are both private or both public.
-func inDialOrder(addresses []netip.Addr) []netip.Addr {
+func (h *Handlers) inDialOrder(addresses []netip.Addr) []netip.Addr {
 	if i := slices.IndexFunc(addresses, netip.Addr.Is6); i > 0 {
-		if source := route.Source(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
+		if source := h.ipv6Source(addresses[i]); source.IsValid() && source.IsPrivate() == addresses[i].IsPrivate() {
 			addresses = slices.Concat(addresses[i:i+1], addresses[:i], addresses[i+1:])
 		}
 	}
 	return addresses[:min(len(addresses), MaxAddresses)]
+}
+
+// ipv6Source returns the node's address for packets to an IPv6 address. It returns the zero value if the node has no route to it.
+func (h *Handlers) ipv6Source(ip netip.Addr) netip.Addr {
+	if h.dialer == nil || ip.Zone() != "" {
+		return route.Source(ip)
+	}
+	return h.dialer.IPv6Source(ip)
 }
 
 // probeAll probes all addresses of the target at the same time, each with its own copy of the attempt. If there are more than

@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/musterhq/muster/agent/checks/route"
 	fast "github.com/musterhq/muster/agent/probing/attempt"
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -86,7 +85,7 @@ func (a *attempt) explainConnect(ip netip.Addr, err error) *problem {
 	case ip.Is4() && errors.Is(err, syscall.EACCES):
 		// With IPv4, only the node's own policy causes EACCES. With IPv6, the target's firewall can cause it too.
 		return a.explain("connect", syscall.EPERM)
-	case ip.Is6() && p.reason == check.ReasonUnreachable && !route.Source(ip).IsValid():
+	case ip.Is6() && p.reason == check.ReasonUnreachable && !a.ipv6Source(ip).IsValid():
 		// Many healthy nodes have no IPv6, so a missing route is not the target's fault.
 		return errored("connect: the node has no IPv6 route to %s", ip)
 	}

@@ -7,12 +7,15 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/vishvananda/netlink"
 
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -115,6 +118,23 @@ func FuzzBothPathsGiveTheSameResult(f *testing.F) {
 		}
 		t.Errorf("\n   fast: %s\ngeneral: %s", got, want)
 	})
+}
+
+// A UDP socket keeps its source address when it is connected again (Linux 7.3, ip6_datagram_dst_update in net/ipv6/datagram.c).
+func TestEachIPv6AddressGetsItsOwnSource(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
+	must(0, netlink.AddrAdd(must(netlink.LinkByName("lo")), &netlink.Addr{
+		IPNet: netlink.NewIPNet(net.ParseIP("fd12::1")), Flags: syscall.IFA_F_NODAD,
+	}))
+	node := newNode(Config{})
+	for _, text := range []string{"::1", "fd12::1", "2001:db8::1", "::1"} {
+		ip := netip.MustParseAddr(text)
+		if got, want := node.ipv6Source(ip), generalNode().ipv6Source(ip); got != want {
+			t.Errorf("%s: got the source %s, want %s", ip, got, want)
+		}
+	}
 }
 
 func TestRequestLargerThanTheSocketsBufferArrivesOnce(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 type Dialer struct {
 	sockets socketPool
 	waiters waiterPool
+	sources sourceFinder
 }
 
 // NewDialer returns a Dialer. Its sockets that wait for the server's FIN use at most about 1/16 of the process's limit of open files.
