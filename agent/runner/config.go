@@ -57,7 +57,7 @@ const (
 	maxWriters = 8
 	// resendAfter is the time after which a pod's status is sent again if the coordinator has not acknowledged it.
 	resendAfter = 10 * time.Second
-	// spaceInterval is how often the runner reads the disk's free space.
+	// spaceInterval is how often the runner reads the disk's free space while the node has pods.
 	spaceInterval = 100 * time.Millisecond
 	// storageInterval is the pause between measurements of a pod's disk usage, unless the free space shrinks quickly.
 	storageInterval = 10 * time.Second

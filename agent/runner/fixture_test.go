@@ -35,6 +35,8 @@ type fixture struct {
 	listTakes time.Duration
 	// failures counts the calls of Deps.Failed.
 	failures atomic.Int64
+	// polls counts the calls of Runtime.List and Deps.Space.
+	polls atomic.Int64
 	// disk is the simulated disk, or nil.
 	disk   atomic.Pointer[disk]
 	r      *runner.Runner
@@ -220,6 +222,7 @@ type slowLister struct {
 }
 
 func (s slowLister) List(ctx context.Context) (container.List, error) {
+	s.b.polls.Add(1)
 	l, err := s.Fake.List(ctx)
 	time.Sleep(s.b.listTakes)
 	return l, err
@@ -241,6 +244,11 @@ func newFixture(t *testing.T) *fixture {
 	return b
 }
 
+func (b *fixture) space() datadir.Space {
+	b.polls.Add(1)
+	return b.disk.Load().space()
+}
+
 // start creates and runs a runner. Calling b.stop ends it and leaves the pods running.
 func (b *fixture) start() {
 	b.t.Helper()
@@ -249,7 +257,7 @@ func (b *fixture) start() {
 		FlushShared:  b.flushShared,
 		ProbeReports: b.reports, Runtime: slowLister{b.fake, b}, Addresses: addresses{b}, Prober: b, Events: b, ProbeUsage: b.probeUsage,
 		HTTPHook: b.httpHook, Failed: func() { b.failures.Add(1) }, Log: slog.New(slog.NewTextHandler(b.log, nil)),
-		Space: func() datadir.Space { return b.disk.Load().space() }, CollectImages: func() bool { return b.disk.Load().collect() },
+		Space: b.space, CollectImages: func() bool { return b.disk.Load().collect() },
 	}
 	if b.published != nil {
 		deps.PublishPorts = b.Publish

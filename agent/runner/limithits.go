@@ -35,7 +35,7 @@ func (r *Runner) reportLimitHits(ctx context.Context) {
 			}
 		}
 		before = now
-		if !wake.Sleep(ctx, limitHitInterval) {
+		if !r.sleepForPods(ctx, limitHitInterval) {
 			return
 		}
 	}

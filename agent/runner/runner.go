@@ -40,6 +40,8 @@ type Runner struct {
 	mu   sync.Mutex
 	ctx  context.Context // the context of Run; nil before Run
 	pods map[container.PodRef]*podEntry
+	// firstPod is nil while pods has entries. Otherwise it is open, and the next entry closes it.
+	firstPod chan struct{}
 	// session is the number of the newest connection to the coordinator that has delivered assignments.
 	session int64
 	// listing counts the calls of Runtime.List, including one that is in progress.
@@ -165,7 +167,7 @@ type podEntry struct {
 // New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be created or read.
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
-		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
+		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{}, firstPod: make(chan struct{}),
 		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
 		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
@@ -188,7 +190,27 @@ func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.Failover
 	pe.pulls = map[string]context.CancelFunc{}
 	pe.images = map[string]*container.Image{}
 	r.pods[ref] = pe
+	if r.firstPod != nil {
+		close(r.firstPod)
+		r.firstPod = nil
+	}
 	return pe
+}
+
+// FirstPod lets periodic work for pods pause on an empty node. It returns nil if the node has a pod in any state. Otherwise it returns
+// a channel that is closed when a pod arrives, before that pod starts.
+func (r *Runner) FirstPod() <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.firstPod
+}
+
+// sleepForPods waits until the node has a pod, and then sleeps for d. It returns false if ctx ends first.
+func (r *Runner) sleepForPods(ctx context.Context, d time.Duration) bool {
+	if firstPod := r.FirstPod(); firstPod != nil {
+		wake.Wait(ctx, firstPod)
+	}
+	return wake.Sleep(ctx, d)
 }
 
 // Run manages the pods until ctx ends. It then waits for its goroutines and saves all state. The pods keep running.
@@ -206,8 +228,13 @@ func (r *Runner) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
+		firstPod := r.FirstPod()
+		if firstPod != nil {
+			timer.Stop()
+		}
 		select {
 		case <-ctx.Done():
+		case <-firstPod:
 		case <-r.wake:
 		case <-r.deps.ProbeReports.added:
 		case <-timer.C:
@@ -264,7 +291,7 @@ func (r *Runner) syncDue() (next time.Time) {
 	return next
 }
 
-// listLoop lists the runtime's pods periodically and after changes, until ctx ends.
+// listLoop lists the runtime's pods after changes, until ctx ends. Unless the node is known to be empty, it also lists them periodically.
 func (r *Runner) listLoop(ctx context.Context) {
 	failed := false
 	for {
@@ -291,10 +318,17 @@ func (r *Runner) listLoop(ctx context.Context) {
 		if !wake.Sleep(ctx, minListGap) {
 			return
 		}
+		firstPod := r.FirstPod()
+		isEmpty := firstPod != nil && !failed && l.Complete && len(l.Pods)+len(l.Retained) == 0
+		var due <-chan time.Time
+		if !isEmpty {
+			due = time.After(listInterval)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(listInterval):
+		case <-due:
+		case <-firstPod:
 		case <-r.listNow:
 		case <-r.deps.Runtime.Changes():
 		}
@@ -536,6 +570,9 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 		r.deps.Prober.Remove(id)
 	}
 	delete(r.pods, pe.ref)
+	if len(r.pods) == 0 && r.firstPod == nil {
+		r.firstPod = make(chan struct{})
+	}
 	r.removed = append(r.removed, pe.ref)
 	if !pe.stopped {
 		r.releaseLocked(pe)

@@ -44,7 +44,7 @@ func (r *Runner) evictLoop(ctx context.Context) {
 	var last datadir.Space
 	checked := time.Now()
 	for {
-		if !wake.Sleep(ctx, spaceInterval) {
+		if !r.sleepForPods(ctx, spaceInterval) {
 			return
 		}
 		space := r.deps.Space()
