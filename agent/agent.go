@@ -199,6 +199,7 @@ func (a *Agent) startGuard(ctx context.Context) (err error) {
 	a.disk = newDiskCheck(a.dir.Path(), a.infoChanged, a.nodeEvent, a.log)
 	a.guard, err = guard.Ensure(ctx, guard.Config{
 		DataDir: a.dir.Path(), Argv: a.supervisorArgv, Listen: a.cfg.GuardListen, Loopback: a.address.IP().IsLoopback(),
+		FirstPod: a.firstPod,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("guard: %s is in use by another process: choose another port with --guard-listen", a.cfg.GuardListen)
@@ -293,6 +294,9 @@ func (a *Agent) buildRunner(context.Context) error {
 	}, deps)
 	return err
 }
+
+// firstPod calls runner.Runner.FirstPod, for the parts that are built before the runner.
+func (a *Agent) firstPod() <-chan struct{} { return a.runner.FirstPod() }
 
 // bindGossip binds the gossip port. It does this early, because the first session reports the port to the coordinator. Gossip
 // itself starts later, when the agent has received the gossip key.

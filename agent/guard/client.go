@@ -27,6 +27,8 @@ const (
 	launchTimeout = 10 * time.Second
 	// pingInterval is how often Run checks that the guard responds.
 	pingInterval = 5 * time.Second
+	// idlePingInterval replaces pingInterval on a node without pods. No pod's failover depends on the guard there.
+	idlePingInterval = 30 * time.Second
 )
 
 // Config configures a Client and the guard that it starts.
@@ -43,6 +45,9 @@ type Config struct {
 	Loopback bool
 	// Linger is how long the guard keeps running after the agent and all supervisors have exited. Zero means 30 seconds.
 	Linger time.Duration
+	// FirstPod returns nil if the node has pods, and otherwise a channel that the first pod closes. Run then checks the guard less
+	// often until that pod arrives. FirstPod may be nil.
+	FirstPod func() <-chan struct{}
 }
 
 // Info describes a running guard.
@@ -309,18 +314,26 @@ func (c *Client) monitor(ctx context.Context, outdated bool) {
 		conn.SetReadDeadline(time.Unix(1, 0))
 		<-gone
 	}()
-	tick := time.Tick(pingInterval)
 	for {
+		pause := pingInterval
+		var firstPod <-chan struct{}
+		if c.cfg.FirstPod != nil && !outdated {
+			firstPod = c.cfg.FirstPod()
+		}
+		if firstPod != nil {
+			pause = idlePingInterval
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-gone:
 			return
-		case <-tick:
-			if err := c.ping(ctx); ctx.Err() == nil && (err != nil || outdated) {
-				rec.Kill()
-				return
-			}
+		case <-firstPod:
+		case <-time.After(pause):
+		}
+		if err := c.ping(ctx); ctx.Err() == nil && (err != nil || outdated) {
+			rec.Kill()
+			return
 		}
 	}
 }

@@ -17,5 +17,6 @@
 //   - reserves a node number N if pods use loopback addresses (127.77.N.x, as in "muster dev"). It binds UDP 127.77.N.0:7704,
 //     and saves N in DATA/node-number;
 //   - checks pods with a best-effort fence every second, and kills them if their supervisor died or their deadline passed;
+//   - has no timer while the agent is connected and the node has no pods;
 //   - exits on SIGTERM, or 30 seconds after the agent and the last supervisor have exited.
 package guard

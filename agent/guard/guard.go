@@ -21,6 +21,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/atomicfile"
 	"github.com/musterhq/muster/internal/sys/connlimit"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // The guard's files in the data directory.
@@ -33,7 +34,7 @@ const (
 const (
 	// defaultLinger is how long the guard keeps running without an agent or supervisors.
 	defaultLinger = 30 * time.Second
-	// checkInterval is how often the guard checks the agent and the pods.
+	// checkInterval is how often the guard checks the agent and the pods, unless it is idle.
 	checkInterval = time.Second
 	// statusTimeout limits the lifetime of a TCP connection that reads the guard's status.
 	statusTimeout = 500 * time.Millisecond
@@ -58,10 +59,14 @@ type server struct {
 	page   int
 	mem    *supervisor.MappedPage
 	self   supervisor.ProcessRecord
+	// changed is notified when the guard may no longer be idle.
+	changed chan struct{}
 
-	mu     sync.Mutex
-	agent  supervisor.ProcessRecord
-	listen net.Listener
+	mu    sync.Mutex
+	agent supervisor.ProcessRecord
+	// agentConn is the connection on which the agent has registered. It is nil when that connection is closed.
+	agentConn *net.UnixConn
+	listen    net.Listener
 	// listenAddr is the address as it was configured. The listener's Addr method may return the same address in another form.
 	listenAddr string
 	number     int
@@ -97,7 +102,7 @@ func Main(args []string) int {
 	signal.Notify(stop, unix.SIGTERM)
 	// Ignore the signals that a terminal sends. They go to a channel that is never read.
 	signal.Notify(hup, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT)
-	s := &server{data: args[0], linger: defaultLinger}
+	s := &server{data: args[0], linger: defaultLinger, changed: make(chan struct{}, 1)}
 	if len(args) == 3 {
 		d, err := time.ParseDuration(args[2])
 		if err != nil {
@@ -245,12 +250,13 @@ func InUse(dataDir string) bool {
 func (s *server) watch(stop <-chan os.Signal) int {
 	needed := time.Now()
 	var known podCache
-	tick := time.Tick(min(checkInterval, s.linger))
+	interval := min(checkInterval, s.linger)
+	ticker := time.NewTicker(interval)
 	for {
 		select {
 		case <-stop:
 			return 0
-		case <-tick:
+		case <-ticker.C:
 		}
 		pods := known.list()
 		s.enforce(pods)
@@ -262,7 +268,29 @@ func (s *server) watch(stop <-chan os.Signal) int {
 		} else if time.Since(needed) > s.linger {
 			return 0
 		}
+		if len(pods) > 0 || !s.idle() {
+			continue
+		}
+		ticker.Stop()
+		select {
+		case <-stop:
+			return 0
+		case <-s.changed:
+		}
+		needed = time.Now()
+		ticker.Reset(interval)
 	}
+}
+
+// idle reports whether the agent is connected, and no pod has a directory. The guard then needs no timer, because s.changed announces both
+// events that give it work. The agent's connection closes when the agent exits. The supervisor of a fenced pod requests the fence page
+// after the pod's directory is created, and before a container starts.
+func (s *server) idle() bool {
+	entries, err := os.ReadDir(podsDir)
+	hasNoPods := len(entries) == 0 && (err == nil || errors.Is(err, os.ErrNotExist))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return hasNoPods && s.agentConn != nil
 }
 
 // enforce kills a fenced pod (a pod that must never run twice) if its lease deadline has passed or its supervisor process has died. It
@@ -410,7 +438,7 @@ func (s *server) serve(l *net.UnixListener) {
 		case clients <- struct{}{}:
 			go func() {
 				defer func() {
-					c.Close()
+					s.disconnect(c)
 					<-clients
 				}()
 				for {
@@ -422,6 +450,17 @@ func (s *server) serve(l *net.UnixListener) {
 		default:
 			c.Close()
 		}
+	}
+}
+
+// disconnect closes a connection on the Unix socket.
+func (s *server) disconnect(c *net.UnixConn) {
+	c.Close()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c == s.agentConn {
+		s.agentConn = nil
+		wake.Notify(s.changed)
 	}
 }
 
@@ -437,8 +476,9 @@ func (s *server) request(c *net.UnixConn) bool {
 		reply = "ok"
 	case len(f) == 1 && f[0] == "page":
 		reply, fd = "ok", s.page
+		wake.Notify(s.changed)
 	case len(f) == 5 && f[0] == "agent":
-		if reply, err = s.register(f[1], f[2], f[3] == "1", f[4]); err != nil {
+		if reply, err = s.register(c, f[1], f[2], f[3] == "1", f[4]); err != nil {
 			reply = "error " + encodeError(err)
 		}
 	}
@@ -450,7 +490,7 @@ func (s *server) request(c *net.UnixConn) bool {
 	return err == nil
 }
 
-func (s *server) register(pid, start string, loopback bool, listen string) (string, error) {
+func (s *server) register(c *net.UnixConn, pid, start string, loopback bool, listen string) (string, error) {
 	n, err := strconv.Atoi(pid)
 	if err != nil {
 		return "", errors.New("pid: want a number")
@@ -469,6 +509,7 @@ func (s *server) register(pid, start string, loopback bool, listen string) (stri
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.agent = agent
+	s.agentConn = c
 	if loopback && s.numberConn == nil {
 		if err := s.takeNumberLocked(); err != nil {
 			return "", err

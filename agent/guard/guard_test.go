@@ -541,3 +541,82 @@ func TestGuardExitsAfterAgentAndSupervisors(t *testing.T) {
 	until(t, "the guard to exit", func() bool { return !rec.Alive() })
 	c.Close()
 }
+
+// awaitIdle waits until the guard's threads have not run for many times its Config.Linger, which must be 10 ms.
+func awaitIdle(t *testing.T, pid int) {
+	t.Helper()
+	runTimes := func() (all string) {
+		files, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
+		for _, file := range files {
+			text, _ := os.ReadFile(file) // the thread may have exited
+			all += string(text)
+		}
+		return all
+	}
+	until(t, "the guard to be idle", func() bool {
+		before := runTimes()
+		<-time.After(300 * time.Millisecond)
+		return runTimes() == before
+	})
+}
+
+// ensureIdle starts a guard with a short timer, and waits until it is idle.
+func ensureIdle(t *testing.T, dir string) {
+	t.Helper()
+	record(t, dir, "a-1", sleeper(t)) // without it, the guard could exit before the agent has registered
+	c := ensure(t, dir, func(cfg *guard.Config) { cfg.Linger = 10 * time.Millisecond })
+	if err := os.RemoveAll(filepath.Join(dir, "pods", "a-1")); err != nil {
+		t.Fatal(err)
+	}
+	awaitIdle(t, c.Info().PID)
+}
+
+func TestIdleGuardExitsAfterItsAgent(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ensureIdle(t, dir)
+	rec, agent := identity(t, dir), sleeper(t)
+	register(t, dir, agent)
+	agent.Process.Kill()
+	agent.Wait()
+	until(t, "the guard to exit", func() bool { return !rec.Alive() })
+}
+
+func TestIdleGuardFencesTheFirstPod(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ensureIdle(t, dir)
+	// As with a real supervisor, the request for the page comes before the record.
+	pod := filepath.Join(dir, "pods", "b-2")
+	if err := os.Mkdir(pod, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	roundTrip(t, dir, "page")
+	<-time.After(100 * time.Millisecond)
+	survivor := exec.CommandContext(t.Context(), "sleep", "30")
+	survivor.Env = []string{supervisor.EnvPodDir + "=" + pod}
+	rec := supervisor.PodRecord{UID: "b", Epoch: 2, FenceSlot: 1, WorkDir: pod}
+	dead := supervisor.ProcessRecord{PID: os.Getpid(), BootID: "an earlier boot", Fence: supervisor.FenceBestEffort}
+	if err := errors.Join(survivor.Start(), rec.Write(pod), dead.Write(filepath.Join(pod, supervisor.SupervisorFile))); err != nil {
+		t.Fatal(err)
+	}
+	if survivor.Wait() == nil {
+		t.Error("the guard has not killed the process that survived its supervisor")
+	}
+}
+
+func TestStuckGuardIsReplacedWhenTheFirstPodArrives(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	firstPod := make(chan struct{})
+	close(firstPod)
+	c := ensure(t, dir, func(cfg *guard.Config) { cfg.FirstPod = func() <-chan struct{} { return firstPod } })
+	stuck := identity(t, dir)
+	suspend(t, stuck.PID)
+	// The timeout is shorter than the interval between the pings of a node without pods.
+	ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+	defer cancel()
+	if err := c.Run(ctx, func(error) { cancel() }); err != nil || stuck.Alive() {
+		t.Errorf("the stuck guard was not killed: %v", err)
+	}
+}
