@@ -22,6 +22,7 @@ func (a *Agent) buildServices(context.Context) error {
 	a.services = newServices(cfg, a.podNet, dns.NewNames(), a.infoChanged, a.log)
 	server := daemon.Config{
 		DataDir: a.dir.Path(), Program: a.dnsProgram(), Names: a.services.names, Clients: a.dnsClients, Throttled: a.dnsThrottled,
+		FirstPod: a.firstPod,
 	}
 	if a.podNet != nil {
 		server.Address = a.podNet.Gateway

@@ -18,6 +18,9 @@ import (
 const (
 	// portScanInterval is how often the agent lists the ports in use on its machine.
 	portScanInterval = 2 * time.Second
+	// idlePortScanPause is added to portScanInterval on a node that has neither pods nor a pod network. Such a node reserves only the ports
+	// of muster's servers, and these rarely change.
+	idlePortScanPause = 30 * time.Second
 	// A port stays reserved for some time after its server was last seen, so that no pod takes the port while the server restarts. programHold
 	// is that time for the ports of other programs. musterHold is that time for the ports of muster's own servers.
 	programHold, musterHold = 30 * time.Second, time.Hour
@@ -101,6 +104,9 @@ func (a *Agent) ownPorts() []int32 {
 // watchPorts keeps the reserved ports up to date until ctx ends.
 func (a *Agent) watchPorts(ctx context.Context) error {
 	for {
+		if firstPod := a.runner.FirstPod(); firstPod != nil && a.podNet == nil {
+			wake.WaitAtMost(ctx, firstPod, idlePortScanPause)
+		}
 		if !wake.Sleep(ctx, portScanInterval) {
 			return nil
 		}

@@ -25,6 +25,8 @@ const (
 	// pingInterval is the longest time between two requests from the agent to the DNS server process. The server reports rate-limited clients
 	// only in its replies, so Config.Throttled is called at most this much later.
 	pingInterval = 2 * time.Second
+	// idlePingInterval replaces pingInterval on a node without pods, where no query is expected.
+	idlePingInterval = 30 * time.Second
 	// replyTimeout is how long the DNS server process may take to reply before the agent treats it as stuck and replaces it. The time is long,
 	// because killing a server that is only slow loses DNS queries.
 	replyTimeout = 5 * time.Second
@@ -51,6 +53,8 @@ type Config struct {
 	Clients func() []netip.Prefix
 	// Throttled is called when a client has sent too many queries. message describes the limit to the user.
 	Throttled func(client netip.Addr, message string)
+	// FirstPod returns nil if the node has pods, and otherwise a channel that the first pod closes.
+	FirstPod func() <-chan struct{}
 }
 
 // Client keeps a server running and up to date. It is safe for concurrent use.
@@ -161,10 +165,16 @@ func (c *Client) serve(ctx context.Context) error {
 		if err := c.update(l, all); err != nil {
 			return err
 		}
+		pause := pingInterval
+		firstPod := c.cfg.FirstPod()
+		if firstPod != nil {
+			pause = idlePingInterval
+		}
 		select {
 		case <-c.cfg.Names.Changed():
 		case <-c.changed:
-		case <-time.After(pingInterval):
+		case <-firstPod:
+		case <-time.After(pause):
 		case <-l.replies:
 			// No request is pending, and the server only sends replies. So this case means that the channel was
 			// closed, because the server has exited or ctx is done.

@@ -122,6 +122,7 @@ func (n *node) startAgent(program string) *agent {
 		Address:   func() netip.Addr { return n.address.Load().(netip.Addr) },
 		Clients:   func() []netip.Prefix { return []netip.Prefix{n.clients.Load().(netip.Prefix)} },
 		Throttled: func(_ netip.Addr, message string) { n.reports <- message },
+		FirstPod:  func() <-chan struct{} { return nil },
 	}, slog.New(slog.NewTextHandler(n.t.Output(), nil)))
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup

@@ -149,6 +149,9 @@ func (p *Proxy) Run(ctx context.Context) error {
 		case <-due:
 		}
 		due = time.After(p.finish(p.audit()))
+		if p.idle() && !p.dirty && p.failures == 0 {
+			due = nil // there is no table to repair, and an update that needs one sets p.dirty
+		}
 	}
 }
 
