@@ -21,6 +21,9 @@ const (
 	// inventoryPause is the minimum time between two updates of the list of stored images. Changes within that time are reported
 	// together, because each report causes a write to etcd.
 	inventoryPause = 250 * time.Millisecond
+	// inventoryInterval is how often the list is updated while it has images or failed pulls. The store does not announce that an image
+	// is now kept for a failover, or that space was freed.
+	inventoryInterval = 5 * time.Second
 	// noSpaceTime is how long the node reports that it has no space for an image, after a pull failed on a full disk.
 	noSpaceTime = 5 * time.Minute
 	// freedEnough applies after a pull has failed on a full disk. When this many bytes have been freed, the
@@ -35,6 +38,8 @@ type inventory struct {
 	event func(warning bool, reason, message string)
 	// changed is notified when the result of report() changes.
 	changed chan struct{}
+	// pullFailed wakes the method run when noSpace gets an entry.
+	pullFailed chan struct{}
 
 	mu      sync.Mutex
 	stored  []spec.NodeImage
@@ -73,6 +78,7 @@ func (v *inventory) pulled(ref string, err error) {
 		v.noSpace = v.noSpace[max(0, len(v.noSpace)-spec.MaxNoSpaceFor):]
 		v.event(true, "NoSpaceForImage", fmt.Sprintf("The disk is too full for image %q, so its pods go to other nodes: %v", ref, err))
 		wake.Notify(v.changed)
+		wake.Notify(v.pullFailed)
 	}
 }
 
@@ -91,7 +97,17 @@ func (v *inventory) run(ctx context.Context, store container.Images, onStandby f
 		if !wake.Sleep(ctx, inventoryPause) {
 			return nil
 		}
-		wake.WaitAtMost(ctx, store.Changes(), recheckInterval)
+		var due <-chan time.Time
+		if stored, noSpaceFor := v.report(); len(stored)+len(noSpaceFor) > 0 {
+			due = time.After(inventoryInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-store.Changes():
+		case <-v.pullFailed:
+		case <-due:
+		}
 		v.refresh(ctx, store, onStandby)
 	}
 }

@@ -54,7 +54,7 @@ func (s observedStore) Pull(
 
 // openRuntime builds the container runtime, with an image store unless images are turned off.
 func (a *Agent) openRuntime(ctx context.Context) error {
-	a.inventory = &inventory{free: a.freeImageBytes, event: a.nodeEvent, changed: a.infoChanged}
+	a.inventory = &inventory{free: a.freeImageBytes, event: a.nodeEvent, changed: a.infoChanged, pullFailed: make(chan struct{}, 1)}
 	groups, err := cgroup.New(cgroup.Config{DataDir: a.dir.Path()})
 	if err != nil {
 		return err

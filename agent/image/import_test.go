@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
@@ -140,5 +141,26 @@ func TestRunImportsArchivesAndSavesTheLastUse(t *testing.T) {
 	check(t, <-done)
 	if saved := must(must(New(s.cfg)).List(t.Context()))[0].LastUsed; saved.Before(used) {
 		t.Errorf("last use after a restart is %v, want %v", saved, used)
+	}
+}
+
+func TestEmptyImportDirectoryIsWatchedUntilAnArchiveArrives(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	temporary := filepath.Join(dir, ".app.tar")
+	check(t, os.WriteFile(temporary, nil, 0o600))
+	const timeout = 50 * time.Millisecond
+	begun := time.Now()
+	check(t, awaitEntry(t.Context(), dir, timeout))
+	if waited := time.Since(begun); waited < timeout {
+		t.Errorf("waited %v without an archive, want %v", waited, timeout)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	time.AfterFunc(timeout, func() { os.Rename(temporary, filepath.Join(dir, "app.tar")) })
+	check(t, awaitEntry(ctx, dir, time.Hour))
+	check(t, awaitEntry(ctx, dir, time.Hour)) // the archive is still there
+	if ctx.Err() != nil {
+		t.Error("the archive was not noticed")
 	}
 }

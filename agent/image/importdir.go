@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -22,6 +23,9 @@ const (
 	// scanInterval is how often the import directory is scanned. Unlike file notifications, polling also detects changes in
 	// symlink targets and subdirectories.
 	scanInterval = time.Second
+	// emptyScanInterval is the longest wait for a notification while the import directory is empty. Notifications miss the files that
+	// other machines write to a network file system.
+	emptyScanInterval = 30 * time.Second
 	// quietScans delays the error report for an invalid archive, because the file may only be an unfinished copy. The error is reported when
 	// the file has stayed unchanged for this many scans of the import directory.
 	quietScans = 3
@@ -45,9 +49,42 @@ func (s *Store) watchImports(ctx context.Context) {
 		if !wake.Sleep(ctx, scanInterval) {
 			return
 		}
+		if len(files) == 0 {
+			if err := awaitEntry(ctx, s.importDir(), emptyScanInterval); err != nil {
+				s.cfg.Log.Debug("cannot watch the import directory: polling it", "err", err)
+			}
+		}
 		files = s.scanImports(ctx, files)
 	}
 }
+
+// awaitEntry returns at once if the directory has an archive. Otherwise it blocks until the directory changes, the timeout passes or
+// ctx ends. It fails if inotify(7) is not available, for example because the user has too many instances.
+func awaitEntry(ctx context.Context, dir string, timeout time.Duration) error {
+	fd, err := syscall.InotifyInit1(syscall.IN_NONBLOCK | syscall.IN_CLOEXEC)
+	if err != nil {
+		return os.NewSyscallError("inotify_init1", err)
+	}
+	events := os.NewFile(uintptr(fd), "inotify")
+	defer events.Close()
+	if _, err := syscall.InotifyAddWatch(fd, dir, syscall.IN_CREATE|syscall.IN_MOVED_TO|syscall.IN_MOVE_SELF); err != nil {
+		return os.NewSyscallError("inotify_add_watch", err)
+	}
+	// Read the directory after the watch has begun, so that no new file is missed.
+	if entries, err := os.ReadDir(dir); err != nil || slices.ContainsFunc(entries, isArchive) {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	context.AfterFunc(ctx, func() { events.Close() })
+	if _, err := events.Read(make([]byte, syscall.SizeofInotifyEvent+syscall.NAME_MAX+1)); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// isArchive reports whether an entry of the import directory counts as an archive. Temporary files, such as those of rsync, don't.
+func isArchive(entry fs.DirEntry) bool { return !strings.HasPrefix(entry.Name(), ".") }
 
 // scanImports loads the new archives in the import directory. It skips an archive that has changed since the last scan, because
 // the file may be incomplete. The argument previous is the result of the previous call. If it is nil, all new archives are loaded
@@ -64,10 +101,10 @@ func (s *Store) scanImports(ctx context.Context, previous map[string]importFile)
 	files := map[string]importFile{}
 	loaded := map[string]string{}
 	for _, entry := range entries {
-		name := entry.Name()
-		if strings.HasPrefix(name, ".") { // skip temporary files, such as those of rsync
+		if !isArchive(entry) {
 			continue
 		}
+		name := entry.Name()
 		f := previous[name]
 		if now := fingerprint(filepath.Join(s.importDir(), name)); now != f.fingerprint {
 			f = importFile{fingerprint: now}
