@@ -14,9 +14,15 @@ import (
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// addressCheckInterval is how often the agent checks that the machine still has the node's address. Without this check, the
-// session would need several seconds to notice that the address is gone.
-const addressCheckInterval = time.Second
+const (
+	// addressSettleTime is the pause between a change of the machine's addresses and the check of the node's address. A program that
+	// deletes the address and adds it again within this time does not end the session.
+	addressSettleTime = 500 * time.Millisecond
+	// addressRecheckInterval is the longest time between two checks of the node's address. It covers a check that has failed.
+	addressRecheckInterval = time.Minute
+	// addressPollInterval is the time between two checks if the kernel does not report changes.
+	addressPollInterval = time.Second
+)
 
 // address is the IP address at which other machines reach this node. It can change, unless it was set with --advertise. If the IP
 // disappears from the machine, the agent reconnects to a coordinator. The source IP of that connection becomes the new address.
@@ -72,18 +78,44 @@ func shouldFollow(current, local netip.Addr, connected bool) bool {
 	return !connected && local.IsValid() && !local.IsLoopback() && local.Is4() == current.Is4()
 }
 
-// Run polls the machine's addresses until ctx ends. It notifies the channel a.lost when the node's address disappears.
+// Run notifies the channel a.lost when the node's address disappears from the machine. Without that, the session would need several
+// seconds to notice the loss. Run returns when ctx ends, or at once if the address is fixed.
 func (a *address) Run(ctx context.Context) error {
-	was := true
+	if a.fixed {
+		return nil
+	}
+	changed := make(chan struct{}, 1)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { a.watch(ctx, changed) })
+	var reported netip.Addr // the address whose loss was reported, while it is still missing
 	for {
-		if !wake.Sleep(ctx, addressCheckInterval) {
+		wake.WaitAtMost(ctx, changed, addressRecheckInterval)
+		if !wake.Sleep(ctx, addressSettleTime) {
 			return nil
 		}
-		present, _ := localaddr.State(a.IP())
-		if was && !present && !a.fixed {
+		ip := a.IP()
+		if present, _ := localaddr.State(ip); present {
+			reported = netip.Addr{}
+		} else if ip != reported {
+			reported = ip
 			wake.Notify(a.lost)
 		}
-		was = present
+	}
+}
+
+// watch notifies the channel whenever the machine's addresses may have changed, until ctx ends.
+func (a *address) watch(ctx context.Context, changed chan<- struct{}) {
+	err := localaddr.Watch(ctx, func() { wake.Notify(changed) })
+	if err == nil {
+		return
+	}
+	a.log.Warn("cannot watch the machine's addresses: polling them", "err", err)
+	for {
+		if !wake.Sleep(ctx, addressPollInterval) {
+			return
+		}
+		wake.Notify(changed)
 	}
 }
 
