@@ -355,7 +355,8 @@ func (a *Agent) serve(stop context.Context) error {
 	if a.podNet == nil {
 		wake.WaitAtMost(ctx, a.dns.Tried(), time.Second) // the first pods need the DNS server's address
 	}
-	start(a.services.run, a.watchGuard, a.address.Run, a.disk.Run, a.dir.KeepReserve, a.shared.Run)
+	start(a.services.run, a.watchGuard, a.address.Run, a.dir.KeepReserve, a.shared.Run)
+	g.Go(func() error { return a.disk.run(ctx, a.firstPod) })
 	if a.images.mode == spec.ImagesRun {
 		a.inventory.refresh(ctx, a.runtime.Images(), a.standby.Keeps) // the first session must report the stored images
 		start(a.runImageStore, a.standby.Run)
