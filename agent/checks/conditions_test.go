@@ -26,7 +26,7 @@ func idleVoter(t *testing.T) (*Voter, *target) {
 		v.cancel()
 		close(v.jobs)
 	})
-	v.setOutbox(&outbox{pending: make(chan struct{}, 1), urgent: make(chan struct{}, 1)})
+	v.setOutbox(&outbox{})
 	v.setCheckLocked(assignment("t", 1, 1, false))
 	return v, v.handles[1]
 }
@@ -35,10 +35,10 @@ func idleVoter(t *testing.T) (*Voter, *target) {
 func recordAll(v *Voter, target *target, letters string) (urgent bool) {
 	outcomes := map[rune]spec.Outcome{'s': spec.OutcomeSuccess, 'f': spec.OutcomeFailure, 'e': spec.OutcomeErrored}
 	for _, letter := range letters {
-		v.out.urgent = make(chan struct{}, 1)
+		v.out.due = time.Time{}
 		v.record(target, &check.Attempt{Time: time.Now(), Outcome: outcomes[letter]})
 	}
-	return len(v.out.urgent) > 0
+	return !v.out.due.After(time.Now())
 }
 
 func TestReportIsUrgentOnlyForAChangeOrATrigger(t *testing.T) {

@@ -22,9 +22,14 @@ import (
 )
 
 const (
-	// sendEvery is the longest time for which reports are collected before they are sent together. sendPause is the pause after each send. An
-	// urgent report, such as a changed result for a target, waits only until that pause is over.
+	// sendEvery is how long a report may wait for others, so that they are sent together. sendPause is the shortest time between two sends.
+	// An urgent report, such as a changed result for a target, waits only until that pause is over.
 	sendEvery, sendPause = 500 * time.Millisecond, 10 * time.Millisecond
+	// maxRoutineDelay limits how long the report of a repeated success may wait; see routineDelay.
+	maxRoutineDelay = 3 * time.Second
+	// enoughReports is the number of waiting reports from which none waits longer than sendEvery. A larger message would save little, and
+	// the coordinator's rate limit for outposts would delay the next one.
+	enoughReports = 16
 	// maxUnsent limits the reports that wait for a slow coordinator. It is enough to resend the results for all targets of a cluster. At the
 	// limit, the agent ends the stream and drops the waiting reports. The next stream sends only each target's current result.
 	maxUnsent = 3 * check.MaxClusterTargets
@@ -33,9 +38,24 @@ const (
 // outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
 type outbox struct {
 	reports, trials []check.VoteReport
-	// pending is notified for every new report. urgent is also notified if the report must be sent at once.
-	pending, urgent chan struct{}
-	abort           context.CancelCauseFunc
+	// due is when the reports must be sent. It is zero if there are none. sooner is notified when it is set or moves forward.
+	due    time.Time
+	sooner chan struct{}
+	abort  context.CancelCauseFunc
+}
+
+// sendWithin makes sure that all reports are sent after the delay at the latest.
+func (o *outbox) sendWithin(delay time.Duration) {
+	if due := time.Now().Add(delay); o.due.IsZero() || due.Before(o.due) {
+		o.due = due
+		wake.Notify(o.sooner)
+	}
+}
+
+// routineDelay returns how long the report of a repeated success may wait. No verdict or alert depends on such a report, as long as it
+// arrives before the vote expires after two periods. The delay saves messages, each of which wakes the coordinator.
+func routineDelay(period time.Duration) time.Duration {
+	return min(max(period/10, sendEvery), maxRoutineDelay)
 }
 
 // Serve keeps a stream open on the connection of a node's session, until ctx ends.
@@ -67,7 +87,7 @@ func (v *Voter) Vote(ctx context.Context, conn grpc.ClientConnInterface, outpost
 		// If Send fails, Recv returns the error.
 		_ = stream.Send(&agentv1.VoteRequest{Outpost: wire.NodeInfoToProto(outpost)})
 	}
-	out := &outbox{pending: make(chan struct{}, 1), urgent: make(chan struct{}, 1), abort: abort}
+	out := &outbox{sooner: make(chan struct{}, 1), abort: abort}
 	v.setOutbox(out)
 	defer v.setOutbox(nil)
 	group.Go(func() error {
@@ -93,8 +113,8 @@ func (v *Voter) setOutbox(out *outbox) {
 }
 
 // reportLocked queues a report with an attempt and with the node's current result for the target (its vote). It does
-// nothing unless the coordinator has assigned the target on the open stream.
-func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent, urgent bool) {
+// nothing unless the coordinator has assigned the target on the open stream. The report waits for others for at most the delay.
+func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent bool, delay time.Duration) {
 	out := v.out
 	if out == nil || target.handle == 0 {
 		return
@@ -105,25 +125,44 @@ func (v *Voter) reportLocked(target *target, attempt *check.Attempt, resent, urg
 	}
 	out.reports = append(out.reports,
 		check.VoteReport{Handle: target.handle, Vote: target.vote, Since: target.since, Attempt: attempt, Resent: resent})
-	wake.Notify(out.pending)
-	if urgent || len(out.reports) >= wire.MaxVoteReports {
-		wake.Notify(out.urgent)
+	if len(out.reports) >= wire.MaxVoteReports {
+		delay = 0
+	} else if len(out.reports) >= enoughReports {
+		delay = min(delay, sendEvery)
 	}
+	out.sendWithin(delay)
+}
+
+// awaitDue waits until the outbox must be sent, but at least until the given time. It returns false if ctx ends.
+func (v *Voter) awaitDue(ctx context.Context, out *outbox, earliest time.Time) bool {
+	for ctx.Err() == nil {
+		v.mu.Lock()
+		due := out.due
+		v.mu.Unlock()
+		pause := time.Until(spec.Later(due, earliest))
+		switch {
+		case due.IsZero():
+			wake.Wait(ctx, out.sooner)
+		case pause > 0:
+			wake.WaitAtMost(ctx, out.sooner, pause)
+		default:
+			return true
+		}
+	}
+	return false
 }
 
 // send sends the outbox until the stream ends.
 func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient, out *outbox) {
+	var sent time.Time
 	for {
-		if !wake.Wait(ctx, out.pending) {
-			return
-		}
-		// Collect more reports, unless one is urgent.
-		if !wake.WaitAtMost(ctx, out.urgent, sendEvery) {
+		if !v.awaitDue(ctx, out, sent.Add(sendPause)) {
 			return
 		}
 		v.mu.Lock()
 		reports, trials := out.reports, out.trials
 		out.reports, out.trials = nil, nil
+		out.due = time.Time{}
 		v.mu.Unlock()
 		for len(reports)+len(trials) > 0 {
 			// The result of a trial may have steps, so it counts as two reports.
@@ -142,7 +181,7 @@ func (v *Voter) send(ctx context.Context, stream agentv1.VoterService_VoteClient
 			reports = reports[reportCount:]
 			trials = trials[trialCount:]
 		}
-		wake.Sleep(ctx, sendPause)
+		sent = time.Now()
 	}
 }
 
@@ -232,12 +271,12 @@ func (v *Voter) setHandleLocked(target *target, handle uint64) {
 	delete(v.handles, target.handle)
 	target.handle = handle
 	v.handles[handle] = target
-	const resent, urgent = true, true
+	const resent = true
 	if target.cause != nil {
-		v.reportLocked(target, target.cause, resent, urgent)
+		v.reportLocked(target, target.cause, resent, 0)
 	}
 	if target.last != target.cause {
-		v.reportLocked(target, target.last, resent, urgent)
+		v.reportLocked(target, target.last, resent, 0)
 	}
 }
 
@@ -296,8 +335,7 @@ func (v *Voter) tryLocked(ctx context.Context, trial *agentv1.Trial, out *outbox
 			v.mu.Lock()
 			defer v.mu.Unlock()
 			out.trials = append(out.trials, check.VoteReport{Handle: assigned.GetHandle(), Vote: check.VoteMissing, Attempt: attempt, Path: path})
-			wake.Notify(out.pending)
-			wake.Notify(out.urgent)
+			out.sendWithin(0)
 		}
 		v.attempts.Go(func() {
 			// The results can only be sent on this stream, and the next leader does not count this trial against its limit. So the

@@ -183,7 +183,14 @@ func (v *Voter) record(target *target, attempt *check.Attempt) {
 		v.scheduleLocked(target, began)
 	}
 	changed := before.last == nil || target.vote != before.vote || target.errored() != before.errored()
-	v.reportLocked(target, attempt, false, target.awaited || changed)
+	delay := sendEvery
+	switch {
+	case target.awaited || changed:
+		delay = 0
+	case target.vote == check.VotePass && before.last.Outcome == spec.OutcomeSuccess && attempt.Outcome == spec.OutcomeSuccess:
+		delay = routineDelay(probe.Period)
+	}
+	v.reportLocked(target, attempt, false, delay)
 	target.awaited = false
 }
 

@@ -169,12 +169,12 @@ func (f *fixture) trigger(handle uint64) {
 	f.out <- &agentv1.VoteResponse{Message: &agentv1.VoteResponse_Trigger{Trigger: &agentv1.Trigger{Handles: []uint64{handle, 999}}}}
 }
 
-// settle waits until t0 has just had a scheduled attempt, so that the next one is a period away.
+// settle waits until t0 has just had a scheduled attempt, so that the next one is almost a period away.
 func (f *fixture) settle() {
 	for n := f.count("t0"); f.count("t0") == n; {
 		time.Sleep(100 * time.Millisecond)
 	}
-	f.after(time.Second)
+	f.after(maxRoutineDelay)
 }
 
 func TestVoteFollowsTheThresholds(t *testing.T) {
@@ -281,6 +281,33 @@ func TestTriggerAndRetriesDecideWithinSeconds(t *testing.T) {
 		f.want(50*time.Millisecond, "1:Pass:failure")
 		f.want(4*time.Second, "1:Pass:failure 1:Fail:failure")
 		f.want(20*time.Second, "") // the vote is decided, so the retries have ended
+	})
+}
+
+func TestOnlyRepeatedSuccessesWaitLongForOtherReports(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := start(t, MaxInFlight)
+		f.assignAll(assignment("t", 1, 1, false))
+		f.settle()
+		attempt := func(outcome spec.Outcome) {
+			f.locked(func() { f.outcome = outcome })
+			for n := f.count("t0"); f.count("t0") == n; {
+				time.Sleep(time.Millisecond)
+			}
+		}
+		attempt(spec.OutcomeSuccess)
+		f.want(2*sendEvery, "")
+		f.want(maxRoutineDelay-2*sendEvery, "1:Pass:success")
+		attempt(spec.OutcomeFailure)
+		f.want(sendEvery, "1:Pass:failure")
+		attempt(spec.OutcomeSuccess)
+		f.want(sendEvery, "1:Pass:success")
+
+		// An urgent report does not wait behind a routine one.
+		attempt(spec.OutcomeSuccess)
+		f.after(sendEvery)
+		f.trigger(1)
+		f.want(sendPause, "1:Pass:success 1:Pass:success")
 	})
 }
 
@@ -490,7 +517,7 @@ func TestStreamEndsWhenTooManyReportsWait(t *testing.T) {
 	defer abort(nil)
 	v := New(Config{})
 	v.setOutbox(&outbox{abort: abort, reports: make([]check.VoteReport, maxUnsent)})
-	v.reportLocked(&target{handle: 1}, &check.Attempt{}, false, false)
+	v.reportLocked(&target{handle: 1}, &check.Attempt{}, false, 0)
 	if ctx.Err() == nil || len(v.out.reports) > maxUnsent {
 		t.Errorf("%d reports wait: %v", len(v.out.reports), ctx.Err())
 	}
