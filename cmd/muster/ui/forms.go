@@ -96,9 +96,10 @@ func (f *form) Attempts() (list []trialResult) {
 // act carries out the action of a POST with the visitor's token. After a successful write, it responds with a redirect and returns
 // nil. Otherwise it returns the form with its errors or results, and the caller renders the view.
 func (s *Server) act(w http.ResponseWriter, r *http.Request, path, token, user string) *form {
+	checks := s.look(r.Context()).checks
 	// An attempt may take longer than the server allows for a response. The call fails only for a writer without deadlines.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(action.Timeout + sendTime))
-	request := action.Request{Fields: r.PostForm, User: user, Checks: maps.Values(s.mirror.current.Load().checks)}
+	request := action.Request{Fields: r.PostForm, User: user, Checks: maps.Values(checks)}
 	outcome, change := action.Do(client.WithToken(r.Context(), token), s.visitors, request)
 	if change == nil {
 		return &form{Form: *outcome}

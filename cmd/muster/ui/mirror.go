@@ -46,7 +46,7 @@ const (
 var errConnecting = errors.New("connecting")
 
 // mirror keeps a copy of the cluster's state, and publishes it as snapshots. It makes the same calls however many pages
-// are open.
+// are open. While no page is open, it rests: it makes no calls, and keeps its last copy (rest.go).
 //
 // The state comes from several sources. A source is a watch or a poll that runs in its own goroutine, and has a name.
 type mirror struct {
@@ -54,8 +54,6 @@ type mirror struct {
 	cfg     *Config
 	log     *slog.Logger
 	changed chan struct{}
-	// loaded is closed when the first snapshot is complete, or has an error.
-	loaded  chan struct{}
 	current atomic.Pointer[snapshot]
 	// due ends the pause of the polls whose results an action changes. The key is the name of the source.
 	due map[string]chan struct{}
@@ -87,6 +85,8 @@ type copied struct {
 	// cause. contact is the last time at which all sources were up to date, or zero.
 	behind  map[string]error
 	contact time.Time
+	// graceEnd is the time until which the public page hides that a source is out of date. It is zero after a rest.
+	graceEnd time.Time
 }
 
 // alertList has the firing alerts and the silences. If they can't be listed, only the view of alerts shows the error. The other views do
@@ -112,15 +112,28 @@ type diagnosis struct {
 }
 
 func newMirror(c *client.Client, cfg *Config, log *slog.Logger) *mirror {
-	m := &mirror{client: c, cfg: cfg, log: log, changed: make(chan struct{}, 1), loaded: make(chan struct{})}
-	m.behind = map[string]error{contactSource: errConnecting}
+	m := &mirror{client: c, cfg: cfg, log: log, changed: make(chan struct{}, 1)}
 	m.due = map[string]chan struct{}{"alerts": make(chan struct{}, 1), "notices": make(chan struct{}, 1)}
-	m.current.Store(m.snapshot())
+	m.rest()
 	return m
 }
 
+// rest marks the copy as out of date, and publishes it. The page shows that copy if the next run can't reach the cluster.
+// Call rest only while run is not running.
+func (m *mirror) rest() {
+	m.update(func() {
+		m.behind = map[string]error{contactSource: errConnecting}
+		m.graceEnd = time.Time{}
+		// The next run replaces these only step by step. Their old values would look current until then.
+		m.diagnoses = nil
+		m.latencies = nil
+	})
+	m.current.Store(m.snapshot())
+}
+
 // run follows the cluster until ctx ends. For the public page, it reads only the selected checks.
-func (m *mirror) run(ctx context.Context) {
+// It calls loaded after each snapshot that is worth showing to a waiting viewer.
+func (m *mirror) run(ctx context.Context, loaded func()) {
 	var group sync.WaitGroup
 	defer group.Wait()
 	start := func(name string, source func(ctx context.Context, name string) (time.Duration, error)) {
@@ -128,6 +141,9 @@ func (m *mirror) run(ctx context.Context) {
 		group.Go(func() {
 			for ctx.Err() == nil {
 				pause, err := source(ctx, name)
+				if ctx.Err() != nil {
+					return
+				}
 				m.report(name, err)
 				if err != nil {
 					pause = contactInterval
@@ -154,12 +170,13 @@ func (m *mirror) run(ctx context.Context) {
 	}
 	start(contactSource, m.pollCoordinators)
 
-	loaded := sync.OnceFunc(func() { close(m.loaded) })
 	for ctx.Err() == nil {
 		began := time.Now()
 		s := m.snapshot()
 		m.logChanges(m.current.Swap(s), s)
-		if !errors.Is(s.Stale, errConnecting) {
+		// The team learns of an outage at once. Public visitors keep waiting, because the cause may be a short change of the leader.
+		showsOutage := s.Unreachable && !m.cfg.Public
+		if s.Stale == nil || showsOutage {
 			loaded()
 		}
 		wake.Sleep(ctx, min(max(buildInterval, 5*time.Since(began)), 5*buildInterval))
@@ -216,6 +233,7 @@ func (m *mirror) report(source string, err error) {
 	}
 	if len(m.behind) == 0 {
 		m.contact = time.Now()
+		m.graceEnd = m.contact.Add(publicGrace)
 	}
 }
 

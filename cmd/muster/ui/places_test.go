@@ -41,6 +41,7 @@ func TestAPlaceIsSlowOnlyAfterSeveralSlowAttempts(t *testing.T) {
 			send(&musterv1.ListCheckTargetsResponse{Targets: []*musterv1.CheckTarget{current()}})
 		})
 		s := f.start(t, Config{})
+		get(s, "places")
 		millis.Store(200)
 		for _, want := range []string{"!slow: 200ms", "!slow: 200ms", "slow: 200ms 10×"} {
 			attempt.Add(1)

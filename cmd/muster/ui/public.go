@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	jsonPath, feedPath = "status.json", "feed.atom"
+	jsonPath, feedPath, badgePrefix = "status.json", "feed.atom", "badge/"
 	// publicOutages limits the outages that the public page lists. feedOutages limits the outages in the page's JSON and Atom feed.
 	publicOutages, feedOutages = 10, 100
 	// feedTexts limits the entries of one notice in the feed.

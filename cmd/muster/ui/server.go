@@ -3,7 +3,8 @@
 // One mirror follows the cluster, however many pages are open (mirror.go). It publishes snapshots, which say what is wrong
 // (snapshot.go). A request renders a part of the latest snapshot (views.go and the templates in assets). The view of one object adds
 // shared details (details.go, history.go). The public page has its own rows (public.go).
-// An open page reloads its own HTML twice a second, and merges the changes into the document.
+// An open page reloads its own HTML twice a second, and merges the changes into the document. Without such requests, the mirror
+// rests (rest.go).
 //
 // A visitor with a named token can also act (signin.go). Each action is a POST to the URL of its view, and calls the API with that
 // token, never with the mirror's certificate (forms.go). subjects.go finds the alerts and silences that belong to a problem.
@@ -46,7 +47,6 @@ import (
 	"github.com/musterhq/muster/cmd/muster/ui/session"
 	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/sys/connlimit"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -54,8 +54,6 @@ const (
 	defaultAddress = "127.0.0.1:7707"
 	// maxConns limits the open connections. At the limit, the oldest one of the address with the most is closed.
 	maxConns = 1000
-	// loadWait is how long the first requests wait for the state of the cluster.
-	loadWait = 3 * time.Second
 	// contentPolicy lets a page load only its own files, and forbids inline scripts and styles.
 	contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; " +
 		"form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -89,6 +87,7 @@ type Server struct {
 	log      *slog.Logger
 	listener net.Listener
 	mirror   *mirror
+	viewers  *viewers
 	// visitors is a client without a certificate. Its calls have only the rights of the token that client.WithToken adds.
 	// It is nil on the public page, and so is sessions.
 	visitors  *client.Client
@@ -139,6 +138,7 @@ func newServer(cfg Config, listener net.Listener, c, visitors *client.Client, lo
 	}
 	s.origins = newOriginCheck(cfg.ExternalURL)
 	s.mirror = newMirror(c, &s.cfg, log)
+	s.viewers = newViewers()
 	s.reports = monthly.NewReader(c.Checks)
 	s.details.client = c
 	s.details.views = map[string]*cachedView{}
@@ -157,10 +157,7 @@ func (s *Server) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s.details.work = ctx
-	mirroring.Go(func() { s.mirror.run(ctx) })
-	if !s.cfg.Public {
-		mirroring.Go(func() { s.sessions.Recheck(ctx) })
-	}
+	mirroring.Go(func() { s.followForViewers(ctx) })
 	// The server speaks only HTTP/1, so the limit of connections also limits the requests.
 	server := &http.Server{
 		Handler: s.withAPI(gzhttp.GzipHandler(s)), MaxHeaderBytes: 32 << 10, ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
@@ -280,20 +277,30 @@ func (s *Server) answerWithBug(w http.ResponseWriter, path string, err error) {
 	http.Error(w, "The page has a bug. The log of muster ui has the cause.", http.StatusInternalServerError)
 }
 
+// hasView reports whether the page renders a path, without its first slash, from a snapshot.
+func (s *Server) hasView(path string) bool {
+	if s.cfg.Public {
+		return path == "" || path == jsonPath || path == feedPath || strings.HasPrefix(path, badgePrefix)
+	}
+	return isView(path)
+}
+
 // respond returns the response for a path without its first slash, or nil if there is none.
 func (s *Server) respond(ctx context.Context, path string, query url.Values, from visit) (*response, error) {
 	if asset := s.assets[path]; asset != nil {
 		return asset, nil
 	}
-	wake.WaitAtMost(ctx, s.mirror.loaded, loadWait)
-	all := s.mirror.current.Load()
+	// A request for an unknown path is no viewer, and must not wake the mirror.
+	if !s.hasView(path) {
+		return nil, nil
+	}
+	all := s.look(ctx)
 	v := &view{snapshot: all, All: all, Name: path, Site: s.cfg.Site, Public: s.cfg.Public, HasLogo: s.cfg.logo != nil, Details: &details{}}
 	v.visit = from
 	v.path = path
 	// Remove the token from the query. The links in a view copy the query, and would otherwise contain the token.
 	query.Del("token")
-	name, isBadge := strings.CutPrefix(path, "badge/")
-	isPublicView := path == "" || path == jsonPath || path == feedPath
+	name, isBadge := strings.CutPrefix(path, badgePrefix)
 	switch {
 	case v.Public && isBadge:
 		name, svg := strings.CutSuffix(strings.TrimPrefix(name, "default/"), ".svg")
@@ -302,13 +309,13 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 		} else if svg && v.Contact.IsZero() {
 			// The checks have not been read yet, so this one may exist. Serve a badge with an unknown status.
 			v.Object = &publicCheck{row: row{Title: "status"}}
-			path = "badge/"
+			path = badgePrefix
 		} else {
 			return nil, nil
 		}
 		v.Name = "badge"
 		query = nil
-	case v.Public && isPublicView:
+	case v.Public:
 		v.Name = cmp.Or(path, "status")
 		if u := s.cfg.ExternalURL; u != nil {
 			v.Feed = u.JoinPath(feedPath).String()
@@ -317,11 +324,9 @@ func (s *Server) respond(ctx context.Context, path string, query url.Values, fro
 		// otherwise bypass the cache.
 		page, _ := strconv.Atoi(query.Get("page"))
 		query = url.Values{"page": {strconv.Itoa(min(max(page, 1), len(v.Checks)/pageRows+1))}}
-	case !v.Public && isView(path):
+	default:
 		v.Name = cmp.Or(path, "overview")
 		v.selectObject(ctx, &s.details, query)
-	default:
-		return nil, nil
 	}
 	if v.Form != nil {
 		v.selectRows(query)

@@ -106,17 +106,21 @@ func (s *Server) namedToken(r *http.Request) string {
 	return ""
 }
 
-// userOf returns the user of a named token. It asks the coordinator only about a token that is not remembered.
+// userOf returns the user of a named token. It asks the coordinator only if the token is new, or was last used before a rest.
 func (s *Server) userOf(r *http.Request, token string) (*musterv1.GetCallerResponse, error) {
 	if !identity.IsAPIToken(token) {
 		return nil, session.ErrNotAToken
 	}
-	if user := s.sessions.User(token); user != nil {
-		return user, nil
-	}
+	user, isCurrent := s.sessions.User(token)
 	// An open page sends two requests a second. None of them should wait for a coordinator that is known to be down.
-	if now := s.mirror.current.Load(); now.Unreachable {
+	// The snapshot of a resting mirror is never Unreachable.
+	switch now := s.mirror.current.Load(); {
+	case isCurrent, user != nil && now.Unreachable:
+		return user, nil
+	case now.Unreachable:
 		return nil, now.Stale
+	case user != nil:
+		return s.sessions.Confirm(r.Context(), token, user)
 	}
 	return s.sessions.Verify(r.Context(), token)
 }

@@ -251,7 +251,7 @@ func newSnapshot(c *copied, public bool, now time.Time) *snapshot {
 		s.Stale = c.behind[slices.Min(slices.Collect(maps.Keys(c.behind)))]
 	}
 	if public {
-		if now.Sub(c.contact) < publicGrace {
+		if now.Before(c.graceEnd) {
 			s.Stale, s.Unreachable = nil, false
 		}
 		s.addPublic(c)

@@ -5,6 +5,7 @@ package session
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	lru "github.com/hashicorp/golang-lru/v2"
@@ -22,6 +23,8 @@ const (
 	// recheckInterval is the time between two verifications of a remembered token. With many tokens that time grows, because
 	// minRecheckGap is the shortest pause between two such calls.
 	recheckInterval, minRecheckGap = 2 * time.Second, 20 * time.Millisecond
+	// rareRecheckInterval replaces recheckInterval while the page has no viewer.
+	rareRecheckInterval = time.Minute
 	// newTokenSlots limits the concurrent verifications of new tokens. A wrong token keeps its slot for wrongTokenDelay. So the
 	// coordinator gets at most 200 wrong tokens a second, and a valid one waits about 5 s behind 1000 wrong ones.
 	newTokenSlots, wrongTokenDelay = 4, 20 * time.Millisecond
@@ -36,23 +39,50 @@ var ErrNotAToken = errors.New("not a named token")
 // refuses it, or when it expires. While the coordinator is down, the remembered tokens stay valid, and no other token is accepted.
 type Cache struct {
 	credentials musterv1.CredentialServiceClient
-	known       *lru.Cache[string, *musterv1.GetCallerResponse]
+	known       *lru.Cache[string, entry]
 	slots       chan struct{}
+	// recheckStart is when the running call of Recheck began. It is nil while there is none.
+	recheckStart atomic.Pointer[time.Time]
+}
+
+// entry describes a remembered token. verified is when Verify or Confirm has last asked about it with success.
+type entry struct {
+	user     *musterv1.GetCallerResponse
+	verified time.Time
 }
 
 // NewCache returns an empty Cache. The client must have no certificate, so that each call has only the rights of its token.
 func NewCache(credentials musterv1.CredentialServiceClient) *Cache {
-	known, _ := lru.New[string, *musterv1.GetCallerResponse](maxSessions) // fails only for a size below 1
+	known, _ := lru.New[string, entry](maxSessions) // fails only for a size below 1
 	return &Cache{credentials: credentials, known: known, slots: make(chan struct{}, newTokenSlots)}
 }
 
-// User returns the user of a remembered token, or nil. It makes no call.
-func (c *Cache) User(token string) *musterv1.GetCallerResponse {
-	user, _ := c.known.Get(token)
-	if expiry := user.GetExpireTime(); expiry != nil && time.Now().After(expiry.AsTime()) {
-		return nil
+// User returns the user of a remembered token, or nil. It makes no call. isCurrent is true if [Cache.Recheck] has run without a
+// break since the token was verified. Otherwise the token may have been revoked a while ago, and needs [Cache.Confirm].
+func (c *Cache) User(token string) (user *musterv1.GetCallerResponse, isCurrent bool) {
+	e, found := c.known.Get(token)
+	expiry := e.user.GetExpireTime()
+	hasExpired := expiry != nil && time.Now().After(expiry.AsTime())
+	if !found || hasExpired {
+		return nil, false
 	}
-	return user
+	start := c.recheckStart.Load()
+	return e.user, start != nil && !e.verified.Before(*start)
+}
+
+// Confirm asks the coordinator about a remembered token and its user. It fails only if the coordinator refuses the token. Without an
+// answer in 3 s, it returns the remembered user. Wrong tokens don't delay it.
+func (c *Cache) Confirm(ctx context.Context, token string, remembered *musterv1.GetCallerResponse) (*musterv1.GetCallerResponse, error) {
+	// A failed call lets the visitor in. So the visitor must not be able to end the call by closing a half of the connection.
+	user, err := c.remember(context.WithoutCancel(ctx), token)
+	switch {
+	case IsWrongToken(err):
+		c.known.Remove(token)
+		return nil, err
+	case err != nil:
+		return remembered, nil
+	}
+	return user, nil
 }
 
 // Verify asks the coordinator for the user of a token, and remembers the token if it is valid. Callers get their turns in the order
@@ -65,25 +95,42 @@ func (c *Cache) Verify(ctx context.Context, token string) (*musterv1.GetCallerRe
 		return nil, ctx.Err()
 	}
 	// A visitor could free the slot early by closing the connection. So the call and the delay ignore the end of the request.
-	user, err := c.getCaller(context.WithoutCancel(ctx), token)
+	user, err := c.remember(context.WithoutCancel(ctx), token)
 	if err != nil {
 		time.Sleep(wrongTokenDelay)
-		return nil, err
 	}
-	c.known.Add(token, user)
-	return user, nil
+	return user, err
+}
+
+// remember asks the coordinator for the user of a token, and stores a valid token.
+func (c *Cache) remember(ctx context.Context, token string) (*musterv1.GetCallerResponse, error) {
+	asked := time.Now()
+	user, err := c.getCaller(ctx, token)
+	if err == nil {
+		c.known.Add(token, entry{user: user, verified: asked})
+	}
+	return user, err
 }
 
 // Recheck verifies the remembered tokens in turn, until ctx ends. It includes those that no page uses at present. Otherwise a revoked
 // token could come back while the coordinator is down.
 func (c *Cache) Recheck(ctx context.Context) {
+	c.recheckStart.Store(new(time.Now()))
+	defer c.recheckStart.Store(nil)
+	c.recheckEvery(ctx, recheckInterval)
+}
+
+// RecheckRarely replaces Recheck while the page has no viewer. It verifies each token once a minute, and makes no call without tokens.
+func (c *Cache) RecheckRarely(ctx context.Context) { c.recheckEvery(ctx, rareRecheckInterval) }
+
+func (c *Cache) recheckEvery(ctx context.Context, interval time.Duration) {
 	for ctx.Err() == nil {
 		tokens := c.known.Keys()
 		if len(tokens) == 0 {
-			wake.Sleep(ctx, recheckInterval)
+			wake.Sleep(ctx, interval)
 		}
 		for _, token := range tokens {
-			if !wake.Sleep(ctx, max(recheckInterval/time.Duration(len(tokens)), minRecheckGap)) {
+			if !wake.Sleep(ctx, max(interval/time.Duration(len(tokens)), minRecheckGap)) {
 				return
 			}
 			if _, err := c.getCaller(ctx, token); IsWrongToken(err) {
