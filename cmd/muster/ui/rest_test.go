@@ -38,6 +38,7 @@ func TestPageWithoutAViewerMakesNoCallsAndNoSnapshots(t *testing.T) {
 			for range 2 {
 				f.count()
 				last := s.mirror.current.Load()
+				wantPage(t, look(s, "", "healthz"), http.StatusOK, "ok")
 				get(s, "page.css")
 				get(s, "wp-login.php")
 				if !public {

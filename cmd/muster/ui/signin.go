@@ -11,8 +11,13 @@ import (
 	"github.com/musterhq/muster/internal/identity"
 )
 
-// signInStyle is the path of the style sheet for the sign-in form. It is the only file that needs no token.
-const signInStyle = "signin.css"
+// These are the only paths that need no token.
+const (
+	// signInStyle is the style sheet for the sign-in form.
+	signInStyle = "signin.css"
+	// healthPath is for the health checks of load balancers. It says nothing about the cluster, so it does not wake the mirror.
+	healthPath = "healthz"
+)
 
 // visitor describes who looks at a view. A rendered view depends on nothing else of the visitor, so this is part of its cache key.
 type visitor struct {
@@ -44,7 +49,7 @@ type signInPage struct {
 // written the response: a redirect, or the sign-in form. Otherwise the caller renders the view for the returned visit.
 func (s *Server) admit(w http.ResponseWriter, r *http.Request, path string) (v visit, answered bool) {
 	isPost := r.Method == http.MethodPost
-	needsNoToken := s.cfg.Public || path == signInStyle
+	needsNoToken := s.cfg.Public || path == signInStyle || path == healthPath
 	if needsNoToken && !isPost {
 		return visit{}, false
 	}

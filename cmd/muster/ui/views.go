@@ -61,6 +61,7 @@ func assets() map[string]*response {
 		"uplot.js": newResponse("text/javascript", "/*\n"+uplot.License+"*/\n"+uplot.Script),
 	}
 	all[signInStyle] = all["page.css"]
+	all[healthPath] = newResponse("text/plain", "ok\n")
 	all["report.css"] = newResponse("text/css", file("report.css"))
 	for l := range health.Failing + 1 {
 		all[l.String()+".svg"] = newResponse("image/svg+xml", file(l.String()+".svg"))
