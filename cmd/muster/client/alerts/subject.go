@@ -94,9 +94,12 @@ func SilenceNotes(ctx context.Context, c *object.Client, pod object.Ref) (notes 
 	if err != nil {
 		return nil
 	}
+	ofWorkload, err := silence.Compile(silence.ForWorkload(top.Kind.Name, spec.ObjectName{Namespace: top.Namespace, Name: top.Name}))
+	if err != nil {
+		return nil
+	}
 	for _, a := range firing {
-		labels := a.GetLabels()
-		if labels["namespace"] == top.Namespace && labels["kind"] == top.Kind.Name && labels["workload"] == top.Name {
+		if ofWorkload.Matches(a.GetLabels()) {
 			notes = append(notes, display.SilenceNotes(a)...)
 		}
 	}
