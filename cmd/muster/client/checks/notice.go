@@ -48,7 +48,6 @@ Incident is only a text. "muster create update notice/NAME" adds a dated text, a
   muster create notice payments --check cart --check pay --message 'Card payments fail' --type Incident --public`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.notice.Name = args[0]
-			r.notice.Namespace = o.Namespace
 			if err := r.selectChecks(o.Selector); err != nil {
 				return err
 			}
@@ -58,6 +57,8 @@ Incident is only a text. "muster create update notice/NAME" adds a dated text, a
 			if r.dryRun != cli.ClientDryRun {
 				return o.WithClient(cmd.Context(), func(ctx context.Context, c *object.Client) error { return r.send(ctx, o, c) })
 			}
+			// This has only the value of -n. The method send also gets the namespace of the context, because it has read the config.
+			r.notice.Namespace = o.Namespace
 			created, err := admitLocally(kind.Notice, &r.notice, noticeFlagNames)
 			if err != nil {
 				return err
