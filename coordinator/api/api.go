@@ -160,8 +160,8 @@ type API struct {
 	allocator *servicenet.Allocator
 	// snapshotSlots is a semaphore that limits concurrent snapshots.
 	snapshotSlots chan struct{}
-	// responderTurn is a semaphore with one slot, for the writes of responders; see inTurn.
-	responderTurn chan struct{}
+	// responderSlot is a semaphore with one slot, for the writes of responders; see serializeResponders.
+	responderSlot chan struct{}
 	// versions lets all watches of a kind share the objects that they send, which saves memory.
 	versions map[*kind.Kind]*versions
 }
@@ -169,7 +169,7 @@ type API struct {
 // New returns an API. Call Register to serve it.
 func New(cfg Config, deps Deps) *API {
 	a := &API{cfg: cfg, deps: deps, allocator: servicenet.New(cfg.ServiceCIDR, deps.Cache), snapshotSlots: make(chan struct{}, maxSnapshots)}
-	a.responderTurn = make(chan struct{}, 1)
+	a.responderSlot = make(chan struct{}, 1)
 	a.versions = map[*kind.Kind]*versions{}
 	for _, k := range kind.All() {
 		a.versions[k] = &versions{latest: map[spec.ObjectName]weak.Pointer[version]{}}

@@ -61,8 +61,8 @@ type resource struct {
 func (r *resource) handlers() kind.Handlers {
 	h := kind.Handlers{Get: r.get, List: r.list, Watch: r.watch, Create: r.create, Update: r.update, Delete: r.delete}
 	if r.authorize != nil {
-		h.Create = r.inTurn(h.Create)
-		h.Update = r.inTurn(h.Update)
+		h.Create = r.serializeResponders(h.Create)
+		h.Update = r.serializeResponders(h.Update)
 	}
 	return h
 }

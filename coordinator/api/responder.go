@@ -44,16 +44,16 @@ func needsEditor(path, what string) error {
 	return fmt.Errorf("%s: %w to a responder: %s needs the role editor", path, trust.ErrDenied, what)
 }
 
-// inTurn returns a handler that runs the calls of responders one after the other. Their limits count the stored objects, so concurrent
-// calls could exceed a limit together.
-func (a *API) inTurn(handle kind.Handler) kind.Handler {
+// serializeResponders returns a handler that runs the calls of responders one after the other. Their limits count the stored
+// objects, so concurrent calls could exceed a limit together.
+func (a *API) serializeResponders(handle kind.Handler) kind.Handler {
 	return func(ctx context.Context, req kind.Request) (kind.Response, error) {
 		if !isResponder(ctx) {
 			return handle(ctx, req)
 		}
 		select {
-		case a.responderTurn <- struct{}{}:
-			defer func() { <-a.responderTurn }()
+		case a.responderSlot <- struct{}{}:
+			defer func() { <-a.responderSlot }()
 			return handle(ctx, req)
 		case <-ctx.Done():
 			return kind.Response{}, ctx.Err()
@@ -75,15 +75,15 @@ func (a *API) authorizeCheck(ctx context.Context, old, object spec.Object) error
 	now := a.deps.Now()
 	switch {
 	case stored == nil:
-		return cmp.Or(mayHave(v, updated), mayAddTargets(v, len(updated.Spec.Targets)))
+		return cmp.Or(authorizeContent(v, updated), authorizeAddedTargets(v, len(updated.Spec.Targets)))
 	case updated == nil:
-		return mayTouch(v, stored, now)
+		return authorizeStored(v, stored, now)
 	}
 	return cmp.Or(
-		mayTouch(v, stored, now),
-		mayHave(v, withoutEndedPause(updated, stored, now)),
-		mayRegroup(v, stored, updated, now),
-		mayAddTargets(v, len(updated.Spec.Targets)-len(stored.Spec.Targets)),
+		authorizeStored(v, stored, now),
+		authorizeContent(v, withoutEndedPause(updated, stored, now)),
+		authorizeRegrouping(v, stored, updated, now),
+		authorizeAddedTargets(v, len(updated.Spec.Targets)-len(stored.Spec.Targets)),
 	)
 }
 
@@ -98,9 +98,9 @@ func responderOf(ctx context.Context, stored *check.Check) string {
 	return ""
 }
 
-// mayHave returns an error unless the check is plain and small, and no other object refers to its name. A check with such a name would
-// choose the endpoints of a Service, or could hide the outages of another check.
-func mayHave(v *store.View, c *check.Check) error {
+// authorizeContent returns an error unless the check is plain and small, and no other object refers to its name. A check with such a
+// name would choose the endpoints of a Service, or could hide the outages of another check.
+func authorizeContent(v *store.View, c *check.Check) error {
 	if violation := plain.FirstViolation(c); violation != nil {
 		return needsEditor(violation.Path, violation.Feature)
 	}
@@ -113,20 +113,21 @@ func mayHave(v *store.View, c *check.Check) error {
 	return nil
 }
 
-// mayTouch returns an error unless a responder may change or delete a stored check. A responder must have created the check. An editor
-// may have changed it since then, so it must also still be a check that a responder could create.
-func mayTouch(v *store.View, stored *check.Check, now time.Time) error {
+// authorizeStored returns an error unless a responder may change or delete a stored check. A responder must have created the check.
+// An editor may have changed it since then, so it must also still be a check that a responder could create.
+func authorizeStored(v *store.View, stored *check.Check, now time.Time) error {
 	if stored.Responder == "" {
 		return needsEditor("metadata.name", "a check that no responder has created")
 	}
-	if err := mayHave(v, withoutEndedPause(stored, stored, now)); err != nil {
+	if err := authorizeContent(v, withoutEndedPause(stored, stored, now)); err != nil {
 		return fmt.Errorf("the stored check: %w", err)
 	}
 	return nil
 }
 
-// mayRegroup returns an error if an update pauses or resumes a check. That happens if an open Maintenance selects checks by their group.
-func mayRegroup(v *store.View, stored, updated *check.Check, now time.Time) error {
+// authorizeRegrouping returns an error if an update pauses or resumes a check. That happens if an open Maintenance selects checks
+// by their group.
+func authorizeRegrouping(v *store.View, stored, updated *check.Check, now time.Time) error {
 	for n := range store.AllOf[*check.Notice](v, store.Notices) {
 		changesSelection := n.Spec.Type == check.NoticeMaintenance && n.Selects(stored) != n.Selects(updated)
 		if changesSelection && n.Status(now).Active {
@@ -167,8 +168,8 @@ func userOf(v *store.View, name spec.ObjectName) string {
 	return ""
 }
 
-// mayAddTargets returns an error if a write adds targets, and the checks of responders then have too many.
-func mayAddTargets(v *store.View, added int) error {
+// authorizeAddedTargets returns an error if a write adds targets, and the checks of responders then have too many.
+func authorizeAddedTargets(v *store.View, added int) error {
 	total := added
 	for c := range store.AllOf[*check.Check](v, store.Checks) {
 		if c.Responder != "" {
@@ -187,7 +188,7 @@ func (a *API) authorizeRun(ctx context.Context, req *musterv1.RunCheckRequest, c
 		return nil
 	}
 	if req.GetCheck() != nil {
-		return mayHave(a.deps.Cache.View(), c)
+		return authorizeContent(a.deps.Cache.View(), c)
 	}
 	// Only the nodes that probe a check have its credentials. all_nodes would send them to further nodes.
 	addsNodes := req.GetAllNodes() && !c.Spec.From.EachNode
