@@ -551,15 +551,6 @@ func (c *decoding) leadership(context *parser, source *v11.Leadership) *spec.Lea
 	}
 	return pSpecLeadership
 }
-func (c *decoding) matcher(context *parser, source *v11.Matcher) silence.Matcher {
-	var silenceMatcher silence.Matcher
-	if source != nil {
-		silenceMatcher.Name = (*source).Name
-		silenceMatcher.MatchType = decodeMatchType(context, (*source).MatchType)
-		silenceMatcher.Value = (*source).Value
-	}
-	return silenceMatcher
-}
 func (c *decoding) meta(context *parser, source *v11.ObjectMeta) spec.Meta {
 	var specMeta spec.Meta
 	if source != nil {
@@ -1529,6 +1520,15 @@ func (c *decoding) pMusterv1LabelExpressionToSpecSelectorExpression(source *v11.
 	}
 	return specSelectorExpression
 }
+func (c *decoding) pMusterv1MatcherToSilenceMatcher(source *v11.Matcher, context *parser) silence.Matcher {
+	var silenceMatcher silence.Matcher
+	if source != nil {
+		silenceMatcher.Name = (*source).Name
+		silenceMatcher.MatchType = decodeMatchType(context, (*source).MatchType)
+		silenceMatcher.Value = (*source).Value
+	}
+	return silenceMatcher
+}
 func (c *decoding) pMusterv1NodeAffinityToSpecNodeAffinity(source *v11.NodeAffinity, context *parser) spec.NodeAffinity {
 	var specNodeAffinity spec.NodeAffinity
 	if source != nil {
@@ -1930,7 +1930,7 @@ func (c *decoding) pMusterv1SilenceSpecToSilenceSpec(source *v11.SilenceSpec, co
 		if (*source).Matchers != nil {
 			silenceSpec.Matchers = make([]silence.Matcher, len((*source).Matchers))
 			for i := 0; i < len((*source).Matchers); i++ {
-				silenceSpec.Matchers[i] = c.matcher(context, (*source).Matchers[i])
+				silenceSpec.Matchers[i] = c.pMusterv1MatcherToSilenceMatcher((*source).Matchers[i], context)
 			}
 		}
 		silenceSpec.Reason = (*source).Reason

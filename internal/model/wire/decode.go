@@ -168,7 +168,6 @@ type decoder interface {
 	noticeStatus(p *parser, pb *musterv1.NoticeStatus) *check.NoticeStatus
 
 	silence(p *parser, pb *musterv1.Silence) *silence.Silence
-	matcher(p *parser, pb *musterv1.Matcher) silence.Matcher
 }
 
 var _ decoder = dec

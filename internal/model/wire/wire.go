@@ -80,7 +80,6 @@ var (
 	NodeStatusFromProto          = parseWith(dec.nodeStatus)
 	PathTestFromProto            = parseWith(dec.pathTest)
 	PathReportFromProto          = Tolerant(parseWith(dec.pathReport))
-	MatcherFromProto             = parseWith(dec.matcher)
 	NoticeFromProto              = parseWith(dec.notice)
 	NoticeStatusFromProto        = parseWith(dec.noticeStatus)
 	PodDisruptionBudgetFromProto = parseWith(dec.budget)
