@@ -343,3 +343,22 @@ func TestALargeStandingCutDoesNotDelayTheNextVerdict(t *testing.T) {
 		t.Errorf("%d nodes are Partitioned, want 201", got)
 	}
 }
+
+func TestAnUntestedPathIsRetriedOnlyWhileTheAgentMayBeStarting(t *testing.T) {
+	for wait, want := range map[time.Duration]int{0: startupRounds, startupTime: 1} {
+		f := newFleet(1, 1, nil)
+		f.now += wait
+		rounds := 0
+		for range 20 {
+			f.Observe(f.all[0], f.now, f.now, healthy)
+			if r := f.NextRound(f.now); r != nil {
+				rounds++
+				f.FinishRound(r, f.now)
+			}
+			f.now += time.Second
+		}
+		if rounds != want {
+			t.Errorf("%d rounds after a wait of %v for the first one, want %d", rounds, wait, want)
+		}
+	}
+}

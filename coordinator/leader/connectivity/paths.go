@@ -23,6 +23,9 @@ const (
 	// startupRounds limits the quick retries for a path that could not be tested. They apply only to the first rounds of a
 	// session, because an agent starts its gossip and its pod network after it has connected.
 	startupRounds = 5
+	// startupTime limits the same retries by the age of the session. In a large fleet, a node waits much longer for its first round. Its
+	// agent has started by then, so a retry would find nothing new, and would delay the first rounds of other nodes.
+	startupTime = 15 * time.Second
 	// maxTimeAlone applies if no other node is available to test the paths to a node. It is how long the earlier results from other nodes are
 	// kept in that case. After a leader change, the other nodes may simply not have reconnected yet.
 	maxTimeAlone = 15 * time.Second
@@ -113,6 +116,8 @@ type pathTests struct {
 	busy bool
 	// rounds counts the finished rounds of the current session.
 	rounds int
+	// sessionBegan is when the leader first saw the current session.
+	sessionBegan time.Duration
 	// aloneSince is the time since which no other node has been available to test this node. It is 0 if one took part in the last round.
 	aloneSince time.Duration
 
@@ -142,6 +147,7 @@ func (p *pathTests) load(stored *spec.NodePaths) {
 // failed while it was away must not count.
 func (p *pathTests) restart(now time.Duration) {
 	p.rounds = 0
+	p.sessionBegan = now
 	p.fromCoordinator = series{}
 	p.toCoordinator = series{}
 	p.witnesses = nil
@@ -290,8 +296,9 @@ func (t *Tracker) FinishRound(r *Round, now time.Duration) {
 		record.Blocked = j.blocked
 		record.Message = describeBlocked(j.blocked, r.Ports)
 	})
+	mayBeStarting := p.rounds < startupRounds && now-p.sessionBegan < startupTime
 	switch {
-	case j.unconfirmed, j.untested && p.rounds < startupRounds:
+	case j.unconfirmed, j.untested && mayBeStarting:
 		p.due = min(p.due, now+retryInterval)
 	case len(j.blocked) > 0:
 		p.due = min(p.due, now+t.roundInterval()/blockedSpeedup)
