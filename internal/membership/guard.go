@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net"
 	"syscall"
 	"time"
 
@@ -59,7 +58,7 @@ func QueryGuard(ctx context.Context, address string) GuardResult {
 func queryGuardOnce(ctx context.Context, address string) GuardResult {
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+	conn, err := shortDialer(guardTimeout).DialContext(ctx, "tcp", address)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return GuardResult{State: GuardRefused}
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/musterhq/muster/internal/fence"
 	"github.com/musterhq/muster/internal/model/spec"
-	"github.com/musterhq/muster/internal/wake"
 )
 
 const (
@@ -92,20 +91,28 @@ func repeat(ctx context.Context, s schedule, try attempt) spec.PathOutcome {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	outcomes := make(chan spec.PathOutcome, s.attempts)
-	for i := range s.attempts {
-		go func() {
-			if wake.Sleep(ctx, time.Duration(i)*s.interval) {
-				outcomes <- try(ctx)
+	// The first attempt usually succeeds, so an attempt gets its goroutine only when it is due.
+	began := time.Now()
+	started, silent := 0, 0
+	for silent < s.attempts && ctx.Err() == nil {
+		var next <-chan time.Time
+		if started < s.attempts {
+			wait := time.Duration(started)*s.interval - time.Since(began)
+			if wait <= 0 {
+				started++
+				go func() { outcomes <- try(ctx) }()
+				continue
 			}
-		}()
-	}
-	for range s.attempts {
+			next = time.After(wait)
+		}
 		select {
 		case <-ctx.Done():
+		case <-next:
 		case outcome := <-outcomes:
 			if outcome != spec.PathSilent {
 				return outcome
 			}
+			silent++
 		}
 	}
 	if ctx.Err() != nil {

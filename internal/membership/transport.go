@@ -203,7 +203,12 @@ func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 
 // DialTimeout implements memberlist.Transport.
 func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	return net.DialTimeout("tcp", addr, timeout)
+	return shortDialer(timeout).Dial("tcp", addr)
+}
+
+// shortDialer returns a dialer for connections that have a deadline. They need no keep-alive, whose setup takes four system calls.
+func shortDialer(timeout time.Duration) *net.Dialer {
+	return &net.Dialer{Timeout: timeout, KeepAlive: -1}
 }
 
 // StreamCh implements memberlist.Transport.

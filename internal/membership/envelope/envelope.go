@@ -56,8 +56,13 @@ func New(label string, primary []byte, others ...[]byte) (*Codec, error) {
 	return c, nil
 }
 
-func (c *Codec) encrypt(header, message []byte) []byte {
-	return c.ciphers[0].Seal([]byte{version}, nil, message, slices.Concat(header, []byte(c.label)))
+// encryptedSize returns the number of bytes that appendEncrypted adds for a message.
+func (c *Codec) encryptedSize(message []byte) int { return 1 + len(message) + c.ciphers[0].Overhead() }
+
+// appendEncrypted appends the version and the encrypted message to out. The header is only authenticated.
+func (c *Codec) appendEncrypted(out, header, message []byte) []byte {
+	out = slices.Grow(out, c.encryptedSize(message))
+	return c.ciphers[0].Seal(append(out, version), nil, message, slices.Concat(header, []byte(c.label)))
 }
 
 func (c *Codec) decrypt(header, data []byte) (message []byte, err error) {
@@ -75,7 +80,7 @@ func (c *Codec) decrypt(header, data []byte) (message []byte, err error) {
 
 // EncodeDatagram returns the datagram for a message, whose first byte is its type.
 func (c *Codec) EncodeDatagram(message []byte) ([]byte, error) {
-	return memberlist.AddLabelHeaderToPacket(c.encrypt(nil, message), c.label)
+	return memberlist.AddLabelHeaderToPacket(c.appendEncrypted(nil, nil, message), c.label)
 }
 
 // DecodeDatagram is the inverse of EncodeDatagram. It fails for the datagram of another cluster.
@@ -88,10 +93,21 @@ func (c *Codec) DecodeDatagram(datagram []byte) ([]byte, error) {
 }
 
 // Write writes one message to a stream.
-func (c *Codec) Write(to io.Writer, message []byte) error {
-	size := 1 + len(message) + c.ciphers[0].Overhead()
+func (c *Codec) Write(to io.Writer, message []byte) error { return c.write(to, nil, message) }
+
+// WriteFirst is like Write, for the first message of the side that dials. It sends the label header in the same packet.
+func (c *Codec) WriteFirst(to io.Writer, message []byte) error {
+	label, err := memberlist.AddLabelHeaderToPacket(nil, c.label) // a stream has the same header as a datagram
+	if err != nil {
+		return err
+	}
+	return c.write(to, label, message)
+}
+
+func (c *Codec) write(to io.Writer, prefix, message []byte) error {
+	size := c.encryptedSize(message)
 	header := binary.BigEndian.AppendUint32([]byte{encryptedType}, uint32(size))
-	_, err := to.Write(slices.Concat(header, c.encrypt(header, message)))
+	_, err := to.Write(c.appendEncrypted(slices.Concat(prefix, header), header, message))
 	return err
 }
 
