@@ -36,6 +36,9 @@ func (m *Membership) record(n *memberlist.Node, state State) {
 		member.Since = time.Now()
 	}
 	m.members[n.Name] = member
+	if n.Name != m.cfg.Name {
+		m.startTickersLocked()
+	}
 }
 
 const (
