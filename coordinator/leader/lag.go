@@ -17,12 +17,33 @@ const (
 
 // lagMeter adds up the time in which the coordinator could not answer agents promptly. That time is called lag. MeasureLag calls
 // beat at a fixed interval, and a gap of more than maxBeatGap between two beats counts as lag. The time before the first beat
-// does not count.
+// does not count, and neither does a pause.
 type lagMeter struct {
 	now func() time.Duration
+	// resumed is notified at the end of a pause.
+	resumed chan struct{}
 
 	mu              sync.Mutex
 	lastBeat, total time.Duration
+	paused          bool
+}
+
+// setPaused begins or ends a pause. Lag only excuses the silence of nodes, so a cluster without nodes needs no beats.
+func (m *lagMeter) setPaused(paused bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if paused {
+		m.lastBeat = 0
+	} else if m.paused {
+		wake.Notify(m.resumed)
+	}
+	m.paused = paused
+}
+
+func (m *lagMeter) isPaused() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.paused
 }
 
 // read returns the current time and the total lag up to that time. This includes a gap that has not ended yet.
@@ -43,15 +64,27 @@ func (m *lagMeter) readLocked() (now, total time.Duration) {
 func (m *lagMeter) beat() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.lastBeat, m.total = m.readLocked()
+	if !m.paused {
+		m.lastBeat, m.total = m.readLocked()
+	}
 }
 
-// MeasureLag measures the coordinator's own delay until ctx ends.
+// MeasureLag measures the coordinator's own delay until ctx ends. It sleeps while the cluster has no nodes.
 func (l *Leader) MeasureLag(ctx context.Context) error {
-	l.lag.beat()
 	for {
-		if !wake.Sleep(ctx, beatInterval) {
+		l.beatUntilPause(ctx)
+		if !wake.Wait(ctx, l.lag.resumed) {
 			return nil
+		}
+	}
+}
+
+// beatUntilPause returns when the lagMeter is paused, or when ctx ends.
+func (l *Leader) beatUntilPause(ctx context.Context) {
+	l.lag.beat()
+	for !l.lag.isPaused() {
+		if !wake.Sleep(ctx, beatInterval) {
+			return
 		}
 		l.deps.QueueBehindAgents()
 		if l.deps.Certain() {

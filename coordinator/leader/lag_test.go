@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/leader/failover"
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -104,5 +105,36 @@ func TestNewSessionsAndPollsOfALostNodeReconcileNothing(t *testing.T) {
 		if n := w.passes.Load() - before; n > 1 {
 			t.Errorf("the workloads were examined %d times", n)
 		}
+	})
+}
+
+func TestALeaderRestsWithoutNodesAndNoticesAStallAfterItsFirstOne(t *testing.T) {
+	lead(t, 0, func(w *world) {
+		var beats, passes atomic.Int64
+		var stalled atomic.Bool
+		w.endTerm()
+		w.leader.deps.QueueBehindAgents = func() { beats.Add(1) }
+		w.leader.deps.Certain = func() bool { return !stalled.Load() }
+		w.leader.deps.Coordinators = func() []string {
+			passes.Add(1)
+			return nil
+		}
+		w.nextTerm()
+		go w.leader.MeasureLag(w.t.Context())
+		time.Sleep(time.Minute + resyncInterval/2)
+		if beats.Load() > 1 || passes.Load() > 10 {
+			t.Errorf("%d beats and %d passes in a minute", beats.Load(), passes.Load())
+		}
+		w.addNode("n0")
+		time.Sleep(500 * time.Millisecond)
+		if node, _ := fleet.LookupNode(w.cache.View(), "n0"); node.Status == nil {
+			t.Error("the first node has no verdict")
+		}
+		if _, lag := w.leader.lag.read(); lag != 0 {
+			t.Errorf("the rest counts as a lag of %v", lag)
+		}
+		stalled.Store(true)
+		time.Sleep(4 * time.Second)
+		w.mustHaveEvent("CoordinatorLate")
 	})
 }

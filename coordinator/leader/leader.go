@@ -230,7 +230,7 @@ func New(cfg Config, deps Deps) *Leader {
 		cfg: cfg, deps: deps, wake: cmp.Or(deps.Wakeup, NewWakeup()), tracker: &failover.Tracker{},
 		delivered: map[int64]time.Duration{}, riskAccepted: map[int64]bool{}, avoid: map[spec.ObjectName]avoided{},
 		suspects: map[string]string{},
-		dryRun:   dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now},
+		dryRun:   dryRunner{fleet: deps.Fleet, now: cfg.Now}, lag: lagMeter{now: cfg.Now, resumed: make(chan struct{}, 1)},
 	}
 }
 

@@ -98,6 +98,9 @@ func (l *Leader) Run(ctx context.Context) error {
 		rest := max(took, t.rest)
 		pause := max(minPause, rest)
 		due := min(recheck, now+time.Second)
+		if t.hasNothingToWatch() {
+			due = t.due
+		}
 		notified = false
 		select {
 		case <-ctx.Done():
@@ -118,6 +121,13 @@ func (l *Leader) Run(ctx context.Context) error {
 	}
 }
 
+// hasNothingToWatch reports whether the loop may sleep until t.due, or until the store changes. Otherwise it runs at least once a second,
+// because the signals of nodes and the results of network tests don't wake it.
+func (t *loop) hasNothingToWatch() bool {
+	groups, _ := t.Split()
+	return len(t.index.Nodes) == 0 && t.reconciled != nil && groups == ""
+}
+
 // pass runs one iteration of the leader loop and returns the deadline for the next iteration. It always updates the verdicts of
 // the nodes. It calls reconcile only if something has changed or a deadline has passed.
 func (t *loop) pass(notified bool) time.Duration {
@@ -127,6 +137,7 @@ func (t *loop) pass(notified bool) time.Duration {
 	// early, and a single-instance pod could run twice.
 	now, totalLag := t.lag.read()
 	t.index.Update(v)
+	t.lag.setPaused(len(t.index.Nodes) == 0)
 	t.scanNodes(now, totalLag-t.totalLag)
 	t.totalLag = totalLag
 	idle := len(t.plan.Status)+len(t.plan.Evacuate)+len(t.moves) == 0
