@@ -29,11 +29,14 @@ func (r *run) followRotation(ctx context.Context) error {
 		if !wake.Sleep(ctx, time.Second) {
 			return nil
 		}
-		stored, err := r.authority.Stored(r.cache.View())
+		view := r.cache.View()
+		stored, err := r.authority.Stored(view)
 		if err != nil {
 			return err
 		}
 		if stored.Step() == r.authority.Step() {
+			config := view.Only(store.Config)
+			r.cache.WaitUntil(ctx, func(next *store.View) bool { return !next.SameIn(config, store.Config) })
 			continue
 		}
 		if pending := pendingMembers(r.peers.Members(), stored); len(pending) > 0 && pending[0].ID == r.id && r.peers.AllAnswer(ctx) {

@@ -323,9 +323,11 @@ func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matc
 	return selected
 }
 
-// tidySilences deletes the silences that are over, until ctx ends. A failed write is repeated after a second.
+// tidySilences deletes the silences that are over, until ctx ends. A failed write is repeated after a second. It sleeps while
+// there is no silence.
 func (a *Alerter) tidySilences(ctx context.Context) {
-	for {
+	hasSilences := func(view *store.View) bool { return view.Len(store.Silences) > 0 }
+	for a.deps.Cache.WaitUntil(ctx, hasSilences) {
 		if !wake.Sleep(ctx, time.Second) {
 			return
 		}

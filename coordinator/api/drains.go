@@ -87,9 +87,11 @@ func (a *API) BeginDrains(ctx context.Context) error {
 		}
 		view := a.deps.Cache.View()
 		empty := map[string]bool{}
+		anyAwaitsDrain := false
 		for record := range view.All(store.Nodes) {
 			node := record.Value.(*spec.Node)
 			awaitsDrain := node.Unschedulable && node.DrainEndTime.IsZero()
+			anyAwaitsDrain = anyAwaitsDrain || awaitsDrain
 			if !awaitsDrain || !a.emptiedByPlan(view, node.Name) {
 				continue
 			}
@@ -100,6 +102,10 @@ func (a *API) BeginDrains(ctx context.Context) error {
 			}
 		}
 		emptyBefore = empty
+		if !anyAwaitsDrain {
+			nodes := view.Only(store.Nodes)
+			a.deps.Cache.WaitUntil(ctx, func(next *store.View) bool { return !next.SameIn(nodes, store.Nodes) })
+		}
 	}
 }
 

@@ -71,8 +71,8 @@ type Checks struct {
 	agentv1.UnimplementedVoterServiceServer
 
 	deps Deps
-	// woken wakes Run, and transitioned wakes reportChanges.
-	woken, transitioned chan struct{}
+	// woken wakes Run, transitioned wakes reportChanges, and outpostChanged wakes judgeOutposts.
+	woken, transitioned, outpostChanged chan struct{}
 	// scraping is a semaphore for compressedMetrics.
 	scraping chan struct{}
 	// invalid limits the rate of log lines about invalid reports.
@@ -107,8 +107,8 @@ type Checks struct {
 	recordedURLs map[string][]string
 	// staleNodes has the nodes whose stream has opened or closed since the last sync.
 	staleNodes map[string]bool
-	// outposts has the last time at which each outpost (an agent that only probes checks) was connected. If an outpost has not connected yet,
-	// the value is the time at which this coordinator first saw it in the store. The times are in steady time.
+	// outposts has the time at which the last stream of each outpost (an agent that only probes checks) ended. If none has ended yet, the
+	// value is the time at which this coordinator first saw the outpost in the store. The times are in steady time.
 	outposts map[string]time.Time
 	// streamRates limits how often each outpost may open a new stream.
 	streamRates map[string]*rate.Limiter
@@ -128,18 +128,19 @@ func New(deps Deps) *Checks {
 		deps.Clock = clock.New(clock.Runtime(), 0)
 	}
 	c := &Checks{
-		deps:         deps,
-		woken:        make(chan struct{}, 1),
-		transitioned: make(chan struct{}, 1),
-		scraping:     make(chan struct{}, 1),
-		synced:       map[store.Family]*store.View{},
-		streams:      map[string]*stream{},
-		staleNodes:   map[string]bool{},
-		outposts:     map[string]time.Time{},
-		streamRates:  map[string]*rate.Limiter{},
-		unreported:   map[spec.ObjectName]bool{},
-		watches:      map[*Watch]bool{},
-		trials:       map[uint64]*trial{},
+		deps:           deps,
+		woken:          make(chan struct{}, 1),
+		transitioned:   make(chan struct{}, 1),
+		outpostChanged: make(chan struct{}, 1),
+		scraping:       make(chan struct{}, 1),
+		synced:         map[store.Family]*store.View{},
+		streams:        map[string]*stream{},
+		staleNodes:     map[string]bool{},
+		outposts:       map[string]time.Time{},
+		streamRates:    map[string]*rate.Limiter{},
+		unreported:     map[spec.ObjectName]bool{},
+		watches:        map[*Watch]bool{},
+		trials:         map[uint64]*trial{},
 	}
 	c.backlog = backlog.New(backlog.Owner[verdict.TargetID]{
 		Mutex: &c.mu, Record: c.recordLocked, Companion: c.archiveRemovedLocked, Commit: deps.Store.Commit,
@@ -316,8 +317,11 @@ func (c *Checks) syncNode(view *store.View, name string, now time.Time) {
 	if !node.Outpost() {
 		delete(c.outposts, name)
 		delete(c.streamRates, name)
-	} else if c.outposts[name].IsZero() {
-		c.outposts[name] = now.Add(-c.clock.Offset)
+	} else {
+		if c.outposts[name].IsZero() {
+			c.outposts[name] = now.Add(-c.clock.Offset)
+		}
+		wake.Notify(c.outpostChanged)
 	}
 	if node.Info == nil {
 		c.table.RemoveNode(name)

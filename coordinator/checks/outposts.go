@@ -23,6 +23,8 @@ import (
 const (
 	// outpostGrace is how long an outpost (an agent that only probes checks) may be disconnected before it is shown as Unreachable.
 	outpostGrace = 10 * time.Second
+	// judgePause is the shortest time between two rounds of judgeOutposts.
+	judgePause = 250 * time.Millisecond
 	// helloTimeout limits the wait for an outpost's first message. maxHello limits the size of that message, in bytes.
 	helloTimeout, maxHello = 15 * time.Second, 64 << 10
 	// maxField limits the version, OS and architecture in an outpost's first message, in bytes. The longest
@@ -96,25 +98,30 @@ func (c *Checks) registerOutpost(call agentv1.VoterService_VoteServer, node stri
 // that for other nodes, but ignores outposts. An outpost's verdict depends only on whether it has an open stream.
 func (c *Checks) judgeOutposts(ctx context.Context) {
 	for {
-		if !wake.Sleep(ctx, 250*time.Millisecond) {
+		txns, inGrace := c.outpostChanges(c.deps.Cache.View(), c.deps.Clock.Read())
+		if len(txns) > 0 {
+			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
+		}
+		if !wake.Sleep(ctx, judgePause) {
 			return
 		}
-		if txns := c.outpostChanges(c.deps.Cache.View(), c.deps.Clock.Read()); len(txns) > 0 {
-			_, _, _ = c.deps.Store.CommitEach(ctx, txns[:min(len(txns), store.MaxOps)]) // the next round retries
+		if len(txns) == 0 && !inGrace && !wake.Wait(ctx, c.outpostChanged) {
+			return
 		}
 	}
 }
 
-// outpostChanges notes which outposts are connected, and returns a transaction for each whose stored verdict is out of date.
-func (c *Checks) outpostChanges(view *store.View, now clock.Reading) (txns []store.Txn) {
+// outpostChanges returns a transaction for each outpost whose stored verdict is out of date. inGrace is true if an outpost has been
+// disconnected for less than outpostGrace.
+func (c *Checks) outpostChanges(view *store.View, now clock.Reading) (txns []store.Txn, inGrace bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for name, seen := range c.outposts {
 		want := &spec.NodeStatus{Verdict: spec.VerdictReady, Since: now.Wall}
 		switch {
 		case c.streams[name] != nil:
-			c.outposts[name] = now.Steady()
 		case now.Steady().Sub(seen) < outpostGrace:
+			inGrace = true
 			continue
 		default:
 			want.Verdict, want.Cause = spec.VerdictUnreachable, "the outpost is not connected"
@@ -130,5 +137,5 @@ func (c *Checks) outpostChanges(view *store.View, now clock.Reading) (txns []sto
 			})
 		}
 	}
-	return txns
+	return txns, inGrace
 }

@@ -90,6 +90,9 @@ func (c *Checks) removeStream(stream *stream) {
 	defer c.mu.Unlock()
 	if c.streams[stream.node] == stream {
 		delete(c.streams, stream.node)
+		if _, isOutpost := c.outposts[stream.node]; isOutpost {
+			c.outposts[stream.node] = c.deps.Clock.Read().Steady()
+		}
 		c.staleNodes[stream.node] = true
 		wake.Notify(c.woken)
 	}

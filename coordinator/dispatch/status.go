@@ -172,11 +172,19 @@ func (s *session) ack(a *agentv1.StatusAck) {
 
 // writeStatuses writes the statuses from q in batches of up to store.MaxOps, and the verdicts of q's pods, until ctx is canceled.
 func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
-	tick := time.Tick(verdictTick)
+	ticks := time.Tick(verdictTick)
 	for {
+		// Only pods have verdicts and statuses. Without any, wait for a change of the store in place of a tick.
+		tick, changed := ticks, d.deps.Cache.Changed()
+		if d.needsTicks(q) {
+			changed = nil
+		} else {
+			tick = nil
+		}
 		select {
 		case <-ctx.Done():
 			return
+		case <-changed:
 		case <-tick:
 			q.limit.expire()
 			for _, p := range q.deferred {
@@ -195,6 +203,11 @@ func (d *Dispatch) writeStatuses(ctx context.Context, q *statusQueue) {
 			}
 		}
 	}
+}
+
+// needsTicks reports whether the cluster has pods, or deleted pods have left work for writeStatuses.
+func (d *Dispatch) needsTicks(q *statusQueue) bool {
+	return d.deps.Cache.View().Len(store.Pods) > 0 || len(q.limit)+len(q.deferred) > 0 || len(d.deps.Probes.AllUnstored()) > 0
 }
 
 // sameStatus reports whether two statuses have the same encoding. It tries cheaper comparisons before it encodes them. Speed

@@ -199,6 +199,9 @@ func (v *View) SameExcept(earlier *View, except Family) bool {
 	return len(v.families) == len(earlier.families)
 }
 
+// SameIn reports whether no write since an earlier view went to the given family.
+func (v *View) SameIn(earlier *View, f Family) bool { return v.families[f] == earlier.families[f] }
+
 // Since yields the keys of [Family] f that were added, changed or deleted since an earlier view. The order is unspecified.
 // Comparing consecutive views takes about a microsecond, because the data that they share is skipped.
 func (v *View) Since(earlier *View, f Family) iter.Seq[Key] {
@@ -540,6 +543,19 @@ func (c *Cache) Changed() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.changed
+}
+
+// WaitUntil blocks until the condition holds for the current view, and returns true. It returns false if ctx ends first. It tests the
+// condition after each change, so the test must be quick.
+func (c *Cache) WaitUntil(ctx context.Context, holds func(*View) bool) bool {
+	for ctx.Err() == nil {
+		changed := c.Changed()
+		if holds(c.View()) {
+			return true
+		}
+		wake.Wait(ctx, changed)
+	}
+	return false
 }
 
 // Subscription delivers changes in order. It is dropped if its buffer overflows or its unread changes exceed 64 MiB. It can then be

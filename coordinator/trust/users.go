@@ -75,11 +75,13 @@ type Users struct {
 	// streams has an entry for each open stream of a user. The key is a channel, and an error sent to it ends the stream. The value is
 	// the caller's identity.Principal.
 	streams sync.Map
+	// tokenStreamOpened wakes Run when the user of an API token opens a stream.
+	tokenStreamOpened chan struct{}
 }
 
 // NewUsers returns Users that read the given view of the store.
 func NewUsers(view func() *store.View) *Users {
-	return &Users{HasLeader: func() bool { return true }, view: view}
+	return &Users{HasLeader: func() bool { return true }, view: view, tokenStreamOpened: make(chan struct{}, 1)}
 }
 
 // Load reads the users directly from a store. Users uses the result until its view (the cached copy of the store) has the record. The view
@@ -146,6 +148,9 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 	revoked, handled := make(chan error, 1), make(chan error, 1)
 	u.streams.Store(revoked, Principal(ctx))
 	defer u.streams.Delete(revoked)
+	if Principal(ctx).Token != "" {
+		wake.Notify(u.tokenStreamOpened)
+	}
 	// Check the user again. Run ends only registered streams, so it misses a revocation that came just before the registration above.
 	if err := u.check(Principal(ctx)); err != nil {
 		return err
@@ -162,8 +167,9 @@ func (u *Users) serveStream(ctx context.Context, handle func(context.Context) er
 // Run ends the streams of revoked users and expired tokens until ctx is canceled. It signals the channel notify after each change of
 // the stored record "users". It fails if that record is damaged.
 func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{}) error {
-	ticker := time.NewTicker(expiryPause)
-	defer ticker.Stop()
+	ticks := time.Tick(expiryPause)
+	// tick is nil while no stream has an API token.
+	var tick <-chan time.Time
 	for seen := int64(0); ; {
 		changed := cache.Changed()
 		t := u.table()
@@ -179,10 +185,24 @@ func (u *Users) Run(ctx context.Context, cache *store.Cache, notify chan struct{
 		case <-ctx.Done():
 			return nil
 		case <-changed:
-		case <-ticker.C:
+		case <-u.tokenStreamOpened:
+			tick = ticks
+		case <-tick:
 			u.endStreams()
+			if !u.hasTokenStreams() {
+				tick = nil
+			}
 		}
 	}
+}
+
+func (u *Users) hasTokenStreams() bool {
+	for _, p := range u.streams.Range {
+		if p.(identity.Principal).Token != "" {
+			return true
+		}
+	}
+	return false
 }
 
 // endStreams ends the streams whose certificate or token is no longer valid.
