@@ -297,8 +297,34 @@ func TestLoneMemberNeedsNoProofAndNoWaitUntilItGrows(t *testing.T) {
 			t.Fatal("it is uncertain, or waits for earlier leaders")
 		}
 		a.alone.Store(false)
+		sleep(fence.Certainty)
 		if a.certain() {
 			t.Error("it is certain without a proof, although there is another member")
+		}
+	})
+}
+
+func TestLoneMemberReadsNothingAndStaysCertainWhenItGrows(t *testing.T) {
+	bubble(t, true, func(t *testing.T, start func(string) *candidate) {
+		a := start("a")
+		a.alone.Store(true)
+		a.leads.Store(true)
+		sleep(time.Second)
+		var calls atomic.Int32
+		a.On(func(storetest.Call) storetest.Fault {
+			calls.Add(1)
+			return storetest.Fault{}
+		})
+		sleep(time.Minute)
+		if calls.Load() > 0 {
+			t.Errorf("it has made %d calls to the store", calls.Load())
+		}
+		a.alone.Store(false)
+		for range 100 {
+			if !a.certain() {
+				t.Fatal("it is uncertain")
+			}
+			sleep(fence.Certainty / 10)
 		}
 	})
 }

@@ -126,9 +126,12 @@ func (t *Term) verify() {
 	ctx, cancel := context.WithTimeout(t.ctx, fence.Certainty)
 	defer cancel()
 	var err error
-	if t.lease == 0 {
+	switch {
+	case t.elector.alone():
+		// A member that has always been alone is its own quorum. It still extends the time, so that it stays certain when a second one joins.
+	case t.lease == 0:
 		_, err = t.read(ctx)
-	} else {
+	default:
 		_, err = t.elector.store.Commit(ctx, t.guard(store.Txn{Then: []store.Write{{Key: absentKey}}}))
 	}
 	if errors.Is(err, store.ErrConflict) {

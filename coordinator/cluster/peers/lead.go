@@ -25,6 +25,8 @@ import (
 const (
 	// heartbeatInterval is the time between two heartbeats to a follower.
 	heartbeatInterval = 250 * time.Millisecond
+	// loneInterval replaces heartbeatInterval while the leader has no followers. It then only records that the cluster has a leader.
+	loneInterval = maxSilence / 2
 	// maxAnswerGap is the longest time between two responses of a follower, unless it or the leader is overloaded.
 	maxAnswerGap = 3 * heartbeatInterval
 	// handOverTimeout limits a hand-over.
@@ -201,9 +203,20 @@ func (f *Followers) Run(ctx context.Context) error {
 			revision := f.deps.Cache.View().Revision()
 			f.ask(ctx, &working, req, func(resp *peerv1.HeartbeatResponse) { f.record(resp, revision) })
 		}
-		wake.Sleep(ctx, heartbeatInterval)
+		f.awaitNextHeartbeat(ctx)
 	}
 	return nil
+}
+
+// awaitNextHeartbeat blocks until the next heartbeat is due, or until ctx ends. For the first follower, it is due at once.
+func (f *Followers) awaitNextHeartbeat(ctx context.Context) {
+	if f.hasOthers(f.deps.Cache.View()) {
+		wake.Sleep(ctx, heartbeatInterval)
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, loneInterval)
+	defer cancel()
+	f.deps.Cache.WaitUntil(ctx, f.hasOthers)
 }
 
 // record keeps the response to a heartbeat that the leader has sent at the given revision.
@@ -391,10 +404,10 @@ func (f *Followers) HasOlderBuild() bool {
 	})
 }
 
-// supervise promotes learners and hands over, until ctx ends.
+// supervise promotes learners and hands over, until ctx ends. It sleeps while there is no other coordinator.
 func (f *Followers) supervise(ctx context.Context) {
 	before := ""
-	for {
+	for f.deps.Cache.WaitUntil(ctx, f.hasOthers) {
 		if !wake.Sleep(ctx, heartbeatInterval) {
 			return
 		}

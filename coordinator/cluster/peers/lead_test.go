@@ -336,3 +336,19 @@ func TestSteadyTimePassesFromLeadersToFollowersAndBack(t *testing.T) {
 		w.equal("sent", time.Since(w.announced.Load().GetSteadyTime().AsTime()) <= heartbeatInterval, true)
 	})
 }
+
+func TestTheFirstFollowerEndsTheRestOfALoneLeaderAtOnce(t *testing.T) {
+	inCluster(t, "", func(w *world) {
+		w.raft.full.Store(true)
+		w.lead()
+		sleep(time.Hour + loneInterval/2)
+		contact, _ := w.Contact()
+		w.equal("has recorded that it leads", time.Since(contact) <= loneInterval, true)
+		w.states.Store(2, "ok")
+		w.raft.votes.Store(uint64(2), true)
+		w.edit(func(r *Roster) { r.put(member(2)) })
+		w.equal("sends a heartbeat", w.announced.Load() != nil, true)
+		sleep(2 * heartbeatInterval)
+		w.equal("Raft", w.raft.history(), "hand over to 2")
+	})
+}

@@ -122,6 +122,8 @@ type Peers struct {
 	// handingOver is true from the start of a hand-over until it fails, or until this coordinator leads again.
 	handingOver atomic.Bool
 	stopped     chan struct{}
+	// decoded caches the result of the method roster.
+	decoded atomic.Pointer[Roster]
 
 	mu     sync.Mutex
 	leader *Leader

@@ -67,10 +67,29 @@ func ReadRoster(v *store.View) (r Roster, err error) {
 	return r, nil
 }
 
-// Members returns the coordinators, sorted by name.
+// roster is like ReadRoster, but decodes each revision only once. Do not modify the result.
+func (p *Peers) roster(view *store.View) (*Roster, error) {
+	record := view.Lookup(RosterKey)
+	if known := p.decoded.Load(); known != nil && record != nil && known.revision == record.Revision {
+		return known, nil
+	}
+	r, err := ReadRoster(view)
+	if err == nil {
+		p.decoded.Store(&r)
+	}
+	return &r, err
+}
+
+// Members returns the coordinators, sorted by name. The caller may modify the result.
 func (p *Peers) Members() []Member {
-	r, _ := ReadRoster(p.deps.Cache.View()) // Run reports the error
-	return r.Members
+	r, _ := p.roster(p.deps.Cache.View()) // Run reports the error
+	return slices.Clone(r.Members)
+}
+
+// hasOthers reports whether the roster has more than one coordinator.
+func (p *Peers) hasOthers(view *store.View) bool {
+	r, _ := p.roster(view) // Run reports the error
+	return len(r.Members) > 1
 }
 
 // Leads implements election.Raft.
@@ -78,7 +97,7 @@ func (p *Peers) Leads() bool { return p.deps.Raft.Leads() }
 
 // Alone implements election.Raft.
 func (p *Peers) Alone() bool {
-	r, err := ReadRoster(p.deps.Cache.View())
+	r, err := p.roster(p.deps.Cache.View())
 	return err == nil && len(r.Members) <= 1 && len(r.Removed) == 0 && p.deps.Raft.Alone()
 }
 
