@@ -36,6 +36,7 @@ func Command(env cli.Env) *cobra.Command {
 		probesCommand(o), checksCommand(o), fleetCommand(o), targetCommand(o), ChildCommand(o.Env, "cluster", runCluster),
 		agentChildCommand(o.Env, "engine", probes.RunEngine),
 		ChildCommand(o.Env, "coordinator", func(ctx context.Context, in io.Reader, out io.Writer) error {
+			tuning.RaiseTimerSlack(o.Env)
 			return fleet.RunCoordinator(ctx, in, out, &tuning.Heap{Env: o.Env})
 		}), ChildCommand(o.Env, "agents", func(ctx context.Context, in io.Reader, out io.Writer) error {
 			// This process simulates many agents, and each lease renewal touches the memory of a different agent. Ask for huge memory pages, because

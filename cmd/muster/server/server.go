@@ -15,6 +15,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/config"
+	"github.com/musterhq/muster/cmd/muster/tuning"
 	"github.com/musterhq/muster/internal/telemetry"
 )
 
@@ -50,6 +51,8 @@ func (s *serverFlags) check() error {
 func (s *serverFlags) setRun(cmd *cobra.Command, env cli.Env, run func(context.Context, *slog.Logger) error) {
 	settings := config.Add(cmd.Name(), cmd.Flags())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		// This may execute the program again. Do it before the config file is read, because that file may be a pipe.
+		tuning.RaiseTimerSlack(env)
 		if err := settings.Resolve(env.Environ()); err != nil {
 			return cli.Usage(err)
 		}

@@ -2,10 +2,10 @@
 // and the kernel's timer slack (slack.go). These settings affect the whole process, so the agent and coordinator packages
 // must not change them. [RaiseTimerSlack] even re-executes the program.
 //
-// An agent runs with a timer slack of 1 ms. While a Go program is active, the runtime's monitor thread sleeps for only 20 µs
-// at a time. A node with probes is never fully idle, so with the kernel's default slack of 50 µs, that thread wakes 14,000
+// Agents and coordinators run with a timer slack of 1 ms. While a Go program is active, the runtime's monitor thread sleeps for only
+// 20 µs at a time. A node with probes is never fully idle, so with the kernel's default slack of 50 µs, that thread wakes 14,000
 // times a second. With a slack of 1 ms, the runtime notices a blocked thread up to 1 ms later. That delay is accepted, because
-// no timer of the agent needs more precision. Containers get the original slack back.
+// no timer of a server needs more precision. Containers get the original slack back.
 package tuning
 
 import (

@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// agentSlack is how long the kernel may delay the agent's timers. The agent needs only millisecond precision. A larger value
+	// serverSlack is how long the kernel may delay a server's timers. A server needs only millisecond precision. A larger value
 	// saves CPU time, because Go's sysmon thread wakes up less often. With Linux's default of 50 µs, these wakeups take a quarter
 	// of the agent's CPU time.
-	agentSlack = time.Millisecond
+	serverSlack = time.Millisecond
 	// envSlack is the environment variable in which RaiseTimerSlack saves the original timer slack, in nanoseconds, before it
-	// re-executes the agent. Pods run with that original value.
+	// re-executes the server. Pods run with that original value.
 	envSlack = supervisor.EnvTimerSlack
 )
 
@@ -33,7 +33,7 @@ func RaiseTimerSlack(env cli.Env) time.Duration {
 		return 0
 	}
 	original, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
-	if err != nil || time.Duration(original) >= agentSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(agentSlack), 0, 0, 0) != nil {
+	if err != nil || time.Duration(original) >= serverSlack || unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(serverSlack), 0, 0, 0) != nil {
 		return 0
 	}
 	_ = env.Exec(append(env.Environ(), envSlack+"="+strconv.Itoa(original))) // returns only on failure
