@@ -65,6 +65,8 @@ func TestOneCoordinatorGrowsToThreeThatActAsOne(t *testing.T) {
 }
 
 func testGrowingOneByOne(t *testing.T, g *localGroup) {
+	// An idle coordinator has stopped Raft's clock. It must grow without a restart, in which a lease could expire.
+	time.Sleep(time.Second)
 	start := time.Now()
 	steady := g.startWriting()
 	stop := g.keepWriting()
@@ -85,6 +87,15 @@ func testGrowingOneByOne(t *testing.T, g *localGroup) {
 	t.Logf("the longest pause of writes was %v", pause)
 	if pause > looseBound {
 		t.Errorf("want at most %v", looseBound)
+	}
+	if lease := g.awaitSession("node-1", nil); lease.GetState() != musterv1.LeaseState_LEASE_STATE_OPEN {
+		t.Errorf("the lease is %v", lease)
+	}
+	if events := g.Muster("get", "events", "-A"); strings.Contains(events, "NodeLost") {
+		t.Errorf("a node was lost:\n%s", events)
+	}
+	if starts := g.logged(coordinatorName(0), "coordinator is serving"); len(starts) != 1 {
+		t.Errorf("the first coordinator has restarted: %q", starts)
 	}
 }
 

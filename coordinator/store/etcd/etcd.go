@@ -1,6 +1,7 @@
 // Package etcd implements store.Store on etcd. Open runs an embedded etcd, which can grow into a cluster (member.go). Connect uses an
 // external cluster. All keys are under /muster/v1/, and a Codec encodes the values. Copy and Fill read and write raw records for snapshots.
-// quota.go and reserve.go keep room for the most important writes.
+// quota.go and reserve.go keep room for the most important writes. idle.go replaces etcd's timers, so that an idle store does
+// almost nothing.
 //
 // # Damaged records
 //
@@ -79,6 +80,7 @@ type Store struct {
 	page   int // largest page size of List
 
 	server   *embed.Etcd   // nil for an external etcd
+	private  *private      // nil for an external etcd
 	reserve  *reserve      // nil for an external etcd
 	quota    int64         // in bytes; 0 for an external etcd
 	full     atomic.Bool   // true if the last call of checkQuota found no room for users' objects

@@ -24,6 +24,9 @@ const peerScheme = "https://"
 // another member. Their sum is small enough that another coordinator can take over within 3 s after the disk begins to hang.
 const maintainInterval, maxStall = 250 * time.Millisecond, time.Second
 
+// loneMaintainInterval replaces maintainInterval while the member is alone and has room. It has no one to hand over to.
+const loneMaintainInterval = 2 * time.Second
+
 // Member is the embedded etcd as a member of a Raft cluster. Addresses have the form HOST:PORT. The methods that change the membership need
 // a quorum. They don't check whether the cluster still has a quorum after the change. The caller must check that.
 type Member struct {
@@ -129,14 +132,17 @@ func (m *Member) HandOver(ctx context.Context, id uint64) error {
 func (m *Member) Maintain(ctx context.Context) error {
 	counting := rate.Sometimes{Interval: 2 * time.Second}
 	var applied uint64
+	pause := maintainInterval
 	for {
-		if !wake.Sleep(ctx, maintainInterval) {
+		if !wake.Sleep(ctx, pause) {
 			return nil
 		}
 		full := m.store.checkQuota(ctx, userObjects) != nil
 		if m.Alone() && !full {
+			pause = loneMaintainInterval
 			continue
 		}
+		pause = maintainInterval
 		hanging, done := context.WithCancel(ctx)
 		go m.handOverUntil(hanging)
 		if full {

@@ -109,7 +109,7 @@ func (s *Store) checkQuota(ctx context.Context, p priority) error {
 // reuses it.
 func (s *Store) UsedBytes() int64 { return s.server.Server.Backend().SizeInUse() }
 
-// ReclaimIfFull frees the space of deleted records in an embedded store that is almost full. etcd itself does that after up to 10 minutes.
+// ReclaimIfFull frees the space of deleted records in an embedded store that is almost full. Otherwise that takes up to 10 minutes.
 func (s *Store) ReclaimIfFull(ctx context.Context) {
 	if s.server == nil {
 		return
@@ -138,10 +138,9 @@ func (s *Store) reclaim(ctx context.Context) error {
 // Even etcd's own read transaction ends only in the background (etcd 3.7.5, storage/backend/batch_tx.go). etcd updates the number of open
 // reads only at a commit, so each iteration forces a commit.
 func (s *Store) awaitOldReads() {
-	database := s.server.Server.Backend()
 	for range 100 {
-		database.ForceCommit()
-		if database.OpenReadTxN() <= 1 {
+		s.private.commitDatabase()
+		if s.server.Server.Backend().OpenReadTxN() <= 1 {
 			return
 		}
 		time.Sleep(20 * time.Millisecond)
@@ -152,6 +151,6 @@ func (s *Store) awaitOldReads() {
 // page was released, and a full store may have no other commits.
 func (s *Store) countFreePages() {
 	for range 2 {
-		s.server.Server.Backend().ForceCommit()
+		s.private.commitDatabase()
 	}
 }
