@@ -2,19 +2,56 @@ package coordinator
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
 	"os"
+	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/musterhq/muster/coordinator/checks"
 	"github.com/musterhq/muster/coordinator/clock"
 	"github.com/musterhq/muster/internal/datadir"
 	"github.com/musterhq/muster/internal/model/spec"
+	"github.com/musterhq/muster/internal/sys/exitnote"
 	"github.com/musterhq/muster/internal/sys/proc"
+	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
 )
 
-// touchInterval is how often a coordinator records in datadir.AliveFile that the cluster has a leader.
-const touchInterval = 15 * time.Second
+const (
+	// saveInterval is how often a coordinator writes datadir.AliveFile while the cluster has a leader. A write costs about 20 kB on ext4,
+	// with the journal. It is also the only regular write of an idle coordinator, so it makes a broken disk show.
+	saveInterval = 100 * time.Second
+	// noteInterval is how often the exit note gets the time since that write. So a crash of the process loses at most this much time.
+	noteInterval = 5 * time.Second
+	// saveIntervalWithoutNote replaces saveInterval if there can't be an exit note, for example on a full disk.
+	saveIntervalWithoutNote = 15 * time.Second
+	// assumedRun is how long a coordinator is assumed to have run after its last write, if the machine has crashed. A gap then begins at most
+	// 40 s too early. So a restart within 10 s stays below the minute from which a gap is reported.
+	assumedRun = saveInterval - 40*time.Second
+
+	// aliveBytes is the size of datadir.AliveFile. A disk writes one sector completely or not at all.
+	aliveBytes = 512
+	// exitNoteFile is a file in the data directory. It exists while the cluster has a leader, and after a crash. Its number is the seconds
+	// for which the cluster had a leader after the time in datadir.AliveFile.
+	exitNoteFile = "alive.note"
+)
+
+// aliveFile carries the last time at which the cluster had a leader across a restart. After the next start, it shows since when no leader
+// has evaluated the checks. It is not safe for concurrent use.
+type aliveFile struct {
+	dir    string
+	source clock.Source
+	memory *clock.Memory
+	log    *slog.Logger
+
+	// warnings limits the log lines about a disk that keeps failing.
+	warnings telemetry.Repeats
+}
 
 // knownBootID returns the ID of the machine's current boot, or "" if that is unknown.
 func knownBootID() string {
@@ -26,38 +63,105 @@ func knownBootID() string {
 
 // loadAliveFile reads when this coordinator last saw a leader before the current start.
 func (r *run) loadAliveFile() error {
-	r.leaderMemory = clock.NewMemory(clock.Source{Wall: time.Now, Boot: proc.Boottime})
-	path := r.path(datadir.AliveFile)
-	file, err := os.Stat(path)
-	if err != nil {
-		return nil //nolint:nilerr // a new coordinator has no such file
-	}
-	data, err := os.ReadFile(path)
-	if err == nil {
-		err = r.leaderMemory.Load(data, knownBootID())
-	}
-	age := r.leaderMemory.Last().Age
-	// The file has no usable content after a restore, an older build or a loss of power. Its modification time is still right.
-	if err != nil {
-		age = max(0, time.Since(file.ModTime()))
-	}
-	r.lastAlive = time.Now().Add(-age)
+	source := clock.Source{Wall: time.Now, Boot: proc.Boottime}
+	r.leaderMemory = clock.NewMemory(source)
+	r.alive = &aliveFile{dir: r.dir.Path(), source: source, memory: r.leaderMemory, log: r.log}
+	r.lastAlive, r.assumedStop = r.alive.load(knownBootID())
 	return nil
 }
 
-// keepAliveFile writes datadir.AliveFile while the cluster has a leader. After the next start, the file shows since when no leader has
-// evaluated the checks.
+// keepAliveFile keeps the files current while the cluster has a leader.
 func (r *run) keepAliveFile(ctx context.Context) error {
-	warned := false
+	hasLeader := func() bool {
+		state, _ := r.peers.State()
+		return state.GetTerm() != ""
+	}
 	for {
 		if !r.peers.AwaitLeader(ctx) {
 			return nil
 		}
-		if err := os.WriteFile(r.path(datadir.AliveFile), r.leaderMemory.Save(knownBootID()), 0o600); err != nil && !warned {
-			warned = true
-			r.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
+		r.alive.keep(ctx, hasLeader)
+	}
+}
+
+// load fills the memory. lastAlive is the last wall time at which the cluster is known to have had a leader, or zero for a new
+// coordinator. assumedStop is zero, unless the machine has crashed. It then estimates the real end, in steady time.
+func (a *aliveFile) load(bootID string) (lastAlive, assumedStop time.Time) {
+	path := filepath.Join(a.dir, datadir.AliveFile)
+	file, err := os.Stat(path)
+	if err != nil {
+		return time.Time{}, time.Time{}
+	}
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = a.memory.Load(data, bootID)
+	}
+	// The file has no usable content after a restore or an older build. Its modification time is still right.
+	if err != nil {
+		return time.Now().Add(-max(0, time.Since(file.ModTime()))), time.Time{}
+	}
+	switch seconds, err := exitnote.Read(filepath.Join(a.dir, exitNoteFile)); {
+	case err == nil:
+		a.memory.Extend(time.Duration(seconds) * time.Second)
+	case !errors.Is(err, fs.ErrNotExist):
+		last := a.memory.Last()
+		longestRun := last.Age
+		if last.Estimated {
+			longestRun -= a.source.Boot() // the coordinator has stopped before this boot
 		}
-		wake.Sleep(ctx, touchInterval)
+		assumedStop = last.Steady.Add(max(0, min(assumedRun, longestRun)))
+	}
+	return time.Now().Add(-a.memory.Last().Age), assumedStop
+}
+
+// keep records the contact with the leader, until hasLeader returns false or ctx ends. It then writes the exact end of that contact.
+func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
+	interval := saveInterval
+	setNote := func(seconds int) {}
+	if note, err := exitnote.Create(filepath.Join(a.dir, exitNoteFile)); err == nil {
+		defer note.Close()
+		setNote = note.Set
+	} else {
+		a.log.Warn("cannot create the exit note: the coordinator writes to its disk more often", "err", err)
+		interval = saveIntervalWithoutNote
+	}
+	// period is the interval of the wall clock in which the file was written, and saved is the steady time in the file.
+	var period, saved time.Time
+	written := func() {
+		saved = a.memory.Last().Steady
+		setNote(0)
+	}
+	for {
+		// The latencies of checks are written at multiples of the interval too, so the file system can commit both together. A large step of
+		// the wall clock also begins a new period, so the file gets the new offset soon.
+		if now := a.source.Wall().Truncate(interval); !now.Equal(period) {
+			period = now
+			a.save(written)
+		}
+		if !saved.IsZero() {
+			setNote(int(a.memory.Last().Steady.Sub(saved) / time.Second))
+		}
+		if !wake.SleepToPhase(ctx, noteInterval, 0) || !hasLeader() {
+			a.save(written)
+			return
+		}
+	}
+}
+
+// save writes the memory to the disk, and logs a failure. It calls written when the file has the new content, before the slow sync.
+func (a *aliveFile) save(written func()) {
+	// Overwrite the content in place. A truncation would free and allocate a block, and a loss of power could leave the file empty.
+	file, err := os.OpenFile(filepath.Join(a.dir, datadir.AliveFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err == nil {
+		defer file.Close()
+		_, err = fmt.Fprintf(file, "%-*s", aliveBytes, a.memory.Save(knownBootID()))
+	}
+	if err == nil {
+		written()
+		err = os.NewSyscallError("fdatasync", unix.Fdatasync(int(file.Fd())))
+	}
+	if err != nil && a.warnings.Due(err.Error()) {
+		a.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
 	}
 }
 

@@ -140,6 +140,13 @@ func (m *Memory) Load(data []byte, bootID string) error {
 	return nil
 }
 
+// Extend records that the cluster had a leader for d longer than Load has found, but at most until now.
+func (m *Memory) Extend(d time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mark = m.mark.advancedTo(m.mark.Steady.Add(min(d, m.source.Boot()-m.mark.Boot)))
+}
+
 // Continue returns the Clock for a new term. previous is the offset that the last leader has stored. If no leader is known, for example
 // after a restore, this machine's wall clock is taken to agree with the last leader's.
 func (m *Memory) Continue(previous time.Duration) *Clock {
