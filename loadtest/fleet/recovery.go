@@ -84,6 +84,8 @@ func (o *observers) watchProbes(ctx context.Context) error {
 	// The counter Watches needs no lock, because the method finish reads it only after this goroutine has ended.
 	opened := func() { o.result.Watches++ }
 	return followProbes(ctx, o.target, opened, func(m *musterv1.WatchProbesResponse) {
+		// A new leader delays GetStatus by up to 1 s, while it waits for the dead coordinator. So the watch often gets the first response.
+		o.setServingAfter(time.Since(o.killed))
 		verdict := m.GetProbe().GetVerdict()
 		switch m.GetType() {
 		case musterv1.ChangeType_CHANGE_TYPE_SYNCED:
