@@ -86,7 +86,8 @@ func TestTermEndsInARunningProcessAndTheNextStartsFromNothing(t *testing.T) {
 	r.router.Register(routed)
 	for service, info := range routed.GetServiceInfo() {
 		for _, m := range info.Methods {
-			if _, ok := first.services["/"+service+"/"+m.Name]; !ok {
+			// Every coordinator serves FollowerService itself, also without a term.
+			if _, ok := first.services["/"+service+"/"+m.Name]; !ok && service != "muster.agent.v1.FollowerService" {
 				t.Errorf("the router accepts %s/%s, but the term has no handler for it", service, m.Name)
 			}
 		}

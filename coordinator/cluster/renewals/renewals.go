@@ -122,6 +122,9 @@ func (f *Forwarder) ForwardRenewals(stream agentv1.FollowerService_ForwardRenewa
 			hello = req.GetHello()
 			helloBytes = proto.Size(hello)
 		}
+		if hello == nil {
+			return status.Error(codes.InvalidArgument, "the first message must have hello")
+		}
 		if hello.GetNode() != caller.Name {
 			return status.Errorf(codes.PermissionDenied, "hello.node is %q, the certificate is for %q", hello.GetNode(), caller.Name)
 		}

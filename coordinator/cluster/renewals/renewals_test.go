@@ -209,7 +209,7 @@ func TestBadStreamsEndWithoutReachingTheLeader(t *testing.T) {
 			stream stream
 			want   codes.Code
 		}{
-			"no hello":        {w.open("n", nil, nil), codes.PermissionDenied},
+			"no hello":        {w.open("n", nil, nil), codes.InvalidArgument},
 			"another node":    {w.open("n", &agentv1.Hello{Node: "m"}, nil), codes.PermissionDenied},
 			"a large hello":   {w.open("n", &agentv1.Hello{Node: "n", BootId: long}, nil), codes.InvalidArgument},
 			"a large renewal": {w.open("n", &agentv1.Hello{Node: "n"}, &agentv1.RenewRequest{Suspect: long}), codes.InvalidArgument},
