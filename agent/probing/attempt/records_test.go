@@ -106,7 +106,7 @@ func TestWaitWithinARecordEndsWithItsCause(t *testing.T) {
 			server.Close()
 		}, unix.ECONNRESET},
 		"deadline": {func(s *Stream, _ *net.TCPConn) {
-			awaitUnlimitedSleep(s)
+			awaitSleepWithoutData(s)
 			s.SetDeadline(time.Now())
 		}, os.ErrDeadlineExceeded},
 	} {
@@ -126,8 +126,8 @@ func TestWaitWithinARecordEndsWithItsCause(t *testing.T) {
 	}
 }
 
-// awaitUnlimitedSleep returns when the reader has taken all data, and has given up its low-water mark.
-func awaitUnlimitedSleep(s *Stream) {
+// awaitSleepWithoutData returns when the reader has taken all data, and sleeps without a low-water mark.
+func awaitSleepWithoutData(s *Stream) {
 	for isReached := false; !isReached; {
 		time.Sleep(time.Millisecond)
 		s.mu.Lock()

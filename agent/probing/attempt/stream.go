@@ -51,13 +51,26 @@ type Stream struct {
 	in, out direction
 	// lowWater is the socket's SO_RCVLOWAT, or 0 for the default.
 	lowWater int
-	// owesACK is true while the kernel delays the last ACK of the TCP handshake; see deferACK.
-	owesACK bool
+	ack      ackState
 	// hasWritten is true after the first write, and hasNoDelay after Nagle's algorithm was turned off.
 	hasWritten, hasNoDelay bool
 	// holdsNext is true if the next write must be held. isHolding is true while the kernel holds written data. See HoldNextWrite.
 	holdsNext, isHolding bool
 }
+
+// ackState says which ACK the kernel delays because of deferACK. The server may be waiting for that ACK.
+type ackState int
+
+const (
+	// ackNormal means that the socket sends ACKs like one of package net.
+	ackNormal ackState = iota
+	// ackOfHandshake means that the last ACK of the TCP handshake waits for the first write, or else for 200 ms.
+	ackOfHandshake
+	// ackAfterRequest means that the first write has completed the handshake. No data has been read yet, so no ACK is due.
+	ackAfterRequest
+	// ackOfResponse means that the ACK of the first response waits for the next write, or else for 40 ms.
+	ackOfResponse
+)
 
 // direction is the state of the reads or of the writes of a Stream.
 type direction struct {
@@ -114,7 +127,7 @@ func (s *Stream) connectTCPLocked() (err error) {
 		return err
 	}
 	deferACK(s.fd)
-	s.owesACK = true
+	s.ack = ackOfHandshake
 	switch err := startConnect(s.fd, s.to); {
 	case errors.Is(err, unix.EADDRNOTAVAIL):
 		// Package net retries a connect that fails with this error.
@@ -220,6 +233,9 @@ func (s *Stream) read(p []byte, lowWater int) (int, error) {
 		}
 		s.flushLocked()
 		n, err := read(s.fd, p)
+		if n > 0 && s.ack == ackAfterRequest {
+			s.ack = ackOfResponse
+		}
 		switch {
 		case n == 0 && len(p) > 0 && !s.isUDP:
 			return 0, io.EOF
@@ -236,6 +252,10 @@ func (s *Stream) read(p []byte, lowWater int) (int, error) {
 
 // awaitDataLocked makes one wait of the method read.
 func (s *Stream) awaitDataLocked(lowWater int) error {
+	if s.ack == ackOfHandshake || s.ack == ackOfResponse {
+		enable(s.fd, unix.TCP_QUICKACK)
+		s.ack = ackNormal
+	}
 	if lowWater != s.lowWater {
 		setLowWater(s.fd, max(1, lowWater))
 		s.lowWater = lowWater
@@ -247,12 +267,8 @@ func (s *Stream) awaitDataLocked(lowWater int) error {
 	return s.awaitLocked(&s.in, unix.EPOLLIN, until)
 }
 
-// flushLocked sends what the kernel has kept for the next write. The server may be waiting for it.
+// flushLocked sends the data of a held write.
 func (s *Stream) flushLocked() {
-	if s.owesACK {
-		enable(s.fd, unix.TCP_QUICKACK)
-		s.owesACK = false
-	}
 	if s.isHolding {
 		// Setting this option sends the queued data, even if the option is already on.
 		enable(s.fd, unix.TCP_NODELAY)
@@ -310,8 +326,14 @@ func (s *Stream) sendLocked(p []byte, holds bool) (int, error) {
 		return 0, err
 	}
 	s.hasWritten = true
-	s.owesACK = false
 	s.isHolding = holds
+	switch s.ack {
+	case ackOfHandshake:
+		s.ack = ackAfterRequest
+	case ackOfResponse:
+		s.ack = ackNormal
+	case ackNormal, ackAfterRequest:
+	}
 	return n, nil
 }
 
@@ -322,7 +344,6 @@ func (s *Stream) CloseWrite() error {
 	if s.fd < 0 {
 		return net.ErrClosed
 	}
-	s.owesACK = false
 	s.isHolding = false
 	return shutdown(s.fd)
 }
@@ -332,7 +353,7 @@ func (s *Stream) Close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// A reset would drop the held data, which may be a TLS alert.
-	if s.fd >= 0 && s.isHolding {
+	if s.fd >= 0 {
 		s.flushLocked()
 	}
 	if fd := s.detachLocked(); fd >= 0 {

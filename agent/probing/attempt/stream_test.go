@@ -199,3 +199,17 @@ func TestHeldWriteArrivesBeforeAReset(t *testing.T) {
 		t.Errorf("the server got %q", got)
 	}
 }
+
+// With TCP_DEFER_ACCEPT, the first write of a client counts as a quick reply. Linux then delays the ACKs of the server's first response by
+// 40 ms, which it does not do for a normal socket (Linux 7.3, tcp_event_data_sent in net/ipv4/tcp_output.c). A server with Nagle's
+// algorithm sends the rest of its response only after that ACK.
+func TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait(t *testing.T) {
+	stream, server := connectedPair(t)
+	_, err := io.WriteString(server, "b")
+	mustSucceed(t, err)
+	go io.ReadFull(stream, make([]byte, 2))
+	awaitSleepWithoutData(stream)
+	if sent := tcpInfo(t, stream).Segs_out; sent < 3 {
+		t.Errorf("the Stream has sent %d packets, want the SYN, the request and an ACK", sent)
+	}
+}
