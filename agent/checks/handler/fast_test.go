@@ -2,6 +2,7 @@ package handler
 
 import (
 	"bufio"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/net/http2"
 
 	"github.com/musterhq/muster/internal/model/check"
 )
@@ -167,4 +169,34 @@ func TestEmptyPacketOfNameServerIsTheSameFaultOnBothPaths(t *testing.T) {
 	c := testCheck{target: "tcp://site.test:1"}
 	c.Nameservers = []string{serveUDP(t, "127.0.0.1", func([]byte) [][]byte { return [][]byte{{}} })}
 	c.want(t, summary(c.from(generalNode()).run()))
+}
+
+// The HTTP/2 client reports the code of a GOAWAY frame only if the next read returns io.EOF or a *net.OpError (Go 1.26,
+// isEOFOrNetReadError in net/http).
+func TestResetAfterGOAWAYKeepsItsCodeOnBothPaths(t *testing.T) {
+	t.Parallel()
+	cfg := siteCert.config()
+	cfg.NextProtos = []string{"h2"}
+	address := serve(t, func(c net.Conn) {
+		secured := tls.Server(c, cfg)
+		io.CopyN(io.Discard, secured, int64(len(http2.ClientPreface)))
+		frames := http2.NewFramer(secured, secured)
+		frames.WriteSettings()
+		// The client must have nothing left to write, because a write could take the error of the reset.
+		for hasRequest, hasACK := false, false; !hasRequest || !hasACK; {
+			frame, err := frames.ReadFrame()
+			if err != nil {
+				return
+			}
+			header := frame.Header()
+			hasRequest = hasRequest || header.Type == http2.FrameHeaders
+			hasACK = hasACK || header.Type == http2.FrameSettings && header.Flags.Has(http2.FlagSettingsAck)
+		}
+		frames.WriteGoAway(1, http2.ErrCodeEnhanceYourCalm, nil)
+		c.(*net.TCPConn).SetLinger(0)
+		c.Close()
+	})
+	for _, node := range []*Handlers{generalNode(), newNode(Config{})} {
+		withHTTP("https://"+address, check.HTTP{Version: "2"}).from(node).want(t, "Content: response: …ENHANCE_YOUR_CALM…")
+	}
 }

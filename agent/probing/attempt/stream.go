@@ -30,8 +30,8 @@ func NewDialer() *Dialer {
 	return &Dialer{sockets: socketPool{limit: int(min(maxLingering, 1+files.Cur/16))}}
 }
 
-// Stream is a TCP or UDP connection that is cheaper than those of package net. It has a single deadline for reads and writes, and its
-// errors do not include the addresses. It needs a second file descriptor to wait; see waiter. It is safe for concurrent use.
+// Stream is a TCP or UDP connection that is cheaper than those of package net. It has a single deadline for reads and writes. It
+// needs a second file descriptor to wait; see waiter. It is safe for concurrent use.
 type Stream struct {
 	dialer *Dialer
 	to     netip.AddrPort
@@ -239,8 +239,10 @@ func (s *Stream) read(p []byte, lowWater int) (int, error) {
 		switch {
 		case n == 0 && len(p) > 0 && !s.isUDP:
 			return 0, io.EOF
+		case err == nil:
+			return n, nil
 		case !errors.Is(err, unix.EAGAIN):
-			return max(0, n), err
+			return 0, s.opError("read", err)
 		case hasWaited && lowWater > 0:
 			return 0, errNoData
 		}
@@ -323,7 +325,7 @@ func (s *Stream) sendLocked(p []byte, holds bool) (int, error) {
 	}
 	n, err := send(s.fd, p, flags)
 	if err != nil {
-		return 0, err
+		return 0, s.opError("write", err)
 	}
 	s.hasWritten = true
 	s.isHolding = holds
@@ -335,6 +337,12 @@ func (s *Stream) sendLocked(p []byte, holds bool) (int, error) {
 	case ackNormal, ackAfterRequest:
 	}
 	return n, nil
+}
+
+// opError gives the error of a system call the form of package net. The HTTP/2 client depends on that form.
+func (s *Stream) opError(op string, err error) error {
+	to := s.RemoteAddr()
+	return &net.OpError{Op: op, Net: to.Network(), Addr: to, Err: os.NewSyscallError(op, err)}
 }
 
 // CloseWrite sends FIN.
