@@ -91,11 +91,16 @@ func (p *socketPool) put(s socket, reusable, peerClosed bool) {
 		p.releaseLocked(s, true)
 		return
 	}
+	last := lingeringSocket{socket: s, reusable: reusable, deadline: time.Now().Add(lingerTime)}
+	// On an idle node, the next sweep would be a wake-up for only this socket. One read is cheaper, and the server has often closed.
+	if !p.scheduled && !reusable && p.drainLocked(&last, false) {
+		return
+	}
 	if len(p.lingering) == p.limit {
 		p.drainLocked(&p.lingering[0], true)
 		p.lingering = p.lingering[1:]
 	}
-	p.lingering = append(p.lingering, lingeringSocket{socket: s, reusable: reusable, deadline: time.Now().Add(lingerTime)})
+	p.lingering = append(p.lingering, last)
 	p.scheduleLocked()
 }
 

@@ -45,7 +45,7 @@ type Stream struct {
 	fd       int
 	ctx      context.Context
 	deadline time.Time
-	// stopWatching unregisters the callback that interrupts the waits at the end of ctx. It is nil until the first wait.
+	// stopWatching unregisters the callback that interrupts the waits at the end of ctx. A wait sets it if it is nil.
 	stopWatching func() bool
 	// in is for reads and for the connect, and out is for writes.
 	in, out direction
@@ -104,6 +104,8 @@ func (s *Stream) connect() error {
 	if s.isUDP {
 		return s.connectUDPLocked()
 	}
+	// A caller that tries several addresses cancels ctx after the connect. The callback would then start a goroutine for nothing.
+	defer s.unwatchContextLocked()
 	return s.connectTCPLocked()
 }
 

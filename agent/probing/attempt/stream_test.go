@@ -213,3 +213,17 @@ func TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait(t *testing.T) {
 		t.Errorf("the Stream has sent %d packets, want the SYN, the request and an ACK", sent)
 	}
 }
+
+func TestSocketOfAServerThatHasClosedNeedsNoTimer(t *testing.T) {
+	stream, server := connectedPair(t)
+	mustSucceed(t, server.CloseWrite())
+	_, err := io.ReadAll(stream)
+	mustSucceed(t, err)
+	stream.Linger()
+	pool := &stream.dialer.sockets
+	pool.mu.Lock()
+	defer pool.mu.Unlock()
+	if pool.scheduled {
+		t.Error("the socket lingers")
+	}
+}
