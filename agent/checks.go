@@ -30,9 +30,9 @@ func (a *Agent) buildVoter(context.Context) error {
 	files := syscall.Rlimit{Cur: 1024}
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) // never fails
 	a.voter = checks.New(checks.Config{
-		// One attempt at a target usually has up to two sockets open, and one more descriptor to wait for them. MaxInFlight is at most a
-		// sixth of the file descriptor limit, so checks use at most half of the descriptors. The other half is left for the pods.
-		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/6)), FindRoute: a.handlers.FindRoute, Log: a.log,
+		// One attempt at a target usually has up to two sockets open, and each needs a second descriptor to wait. MaxInFlight is at most an
+		// eighth of the file descriptor limit, so checks use at most half of the descriptors. The other half is left for the pods.
+		MaxInFlight: int(min(checks.MaxInFlight, files.Cur/8)), FindRoute: a.handlers.FindRoute, Log: a.log,
 		Compile: func(name spec.CheckHandler, probe *check.Probe, secrets map[string][]byte) checks.AttemptFunc {
 			if a.cfg.SimulateAttempt != nil {
 				return a.cfg.SimulateAttempt
