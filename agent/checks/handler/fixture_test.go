@@ -110,7 +110,7 @@ func waitFor(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// sharedDialer lets the tests share one poller, as the checks of a node do.
+// sharedDialer lets the tests share one dialer, as the checks of a node do.
 var sharedDialer = fast.NewDialer()
 
 // newNode returns the handlers of a node that trusts testCA. Unless cfg has rules, it may reach loopback addresses.

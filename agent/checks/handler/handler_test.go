@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"runtime/debug"
@@ -131,8 +132,7 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 		return
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // finalizers would close leaked sockets
-	descriptors := func() int { return len(must(os.ReadDir("/proc/self/fd"))) }
-	goroutines, open := runtime.NumGoroutine(), descriptors()
+	goroutines, open := runtime.NumGoroutine(), openSockets()
 	body := check.HTTP{FailIfBodyNotMatchesRegexp: []string{"end"}}
 	// The race detector makes sync.Pool drop a quarter of its items, so package regexp allocates 32 KiB for every fourth line.
 	build, _ := debug.ReadBuildInfo()
@@ -208,7 +208,17 @@ func TestHostileTargetsCostBoundedMemoryAndLeakNothing(t *testing.T) {
 		}
 	})
 	waitFor(t, "the end of all goroutines", func() bool { return runtime.NumGoroutine() <= goroutines })
-	waitFor(t, "all descriptors to be closed", func() bool { return descriptors() <= open+1 }) // the dialer keeps its epoll instance
+	waitFor(t, "all sockets to be closed", func() bool { return openSockets() <= open })
+}
+
+// openSockets counts the sockets of the process. Other descriptors don't count, because the dialer keeps epoll instances for reuse.
+func openSockets() (count int) {
+	for _, path := range must(filepath.Glob("/proc/self/fd/*")) {
+		if target, _ := os.Readlink(path); strings.HasPrefix(target, "socket:") {
+			count++
+		}
+	}
+	return count
 }
 
 func TestCanceledAttemptEndsEarly(t *testing.T) {
