@@ -91,8 +91,8 @@ func testGrowingOneByOne(t *testing.T, g *localGroup) {
 	if lease := g.awaitSession("node-1", nil); lease.GetState() != musterv1.LeaseState_LEASE_STATE_OPEN {
 		t.Errorf("the lease is %v", lease)
 	}
-	if events := g.Muster("get", "events", "-A"); strings.Contains(events, "NodeLost") {
-		t.Errorf("a node was lost:\n%s", events)
+	if events := g.Muster("get", "events", "-A"); strings.Contains(events, "NodeNotReady") {
+		t.Errorf("a node has left Ready:\n%s", events)
 	}
 	if starts := g.logged(coordinatorName(0), "coordinator is serving"); len(starts) != 1 {
 		t.Errorf("the first coordinator has restarted: %q", starts)
