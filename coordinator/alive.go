@@ -2,9 +2,7 @@ package coordinator
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -24,15 +22,11 @@ import (
 
 const (
 	// saveInterval is how often a coordinator writes datadir.AliveFile while the cluster has a leader. A write costs about 20 kB on ext4,
-	// with the journal. It is also the only regular write of an idle coordinator, so it makes a broken disk show.
-	saveInterval = 100 * time.Second
+	// with the journal. After a loss of power, a gap begins at the last write. So this interval and a restart within 10 s must stay below
+	// the minute from which a gap is reported.
+	saveInterval = 45 * time.Second
 	// noteInterval is how often the exit note gets the time since that write. So a crash of the process loses at most this much time.
 	noteInterval = 5 * time.Second
-	// saveIntervalWithoutNote replaces saveInterval if there can't be an exit note, for example on a full disk.
-	saveIntervalWithoutNote = 15 * time.Second
-	// assumedRun is how long a coordinator is assumed to have run after its last write, if the machine has crashed. A gap then begins at most
-	// 40 s too early. So a restart within 10 s stays below the minute from which a gap is reported.
-	assumedRun = saveInterval - 40*time.Second
 
 	// aliveBytes is the size of datadir.AliveFile. A disk writes one sector completely or not at all.
 	aliveBytes = 512
@@ -66,7 +60,7 @@ func (r *run) loadAliveFile() error {
 	source := clock.Source{Wall: time.Now, Boot: proc.Boottime}
 	r.leaderMemory = clock.NewMemory(source)
 	r.alive = &aliveFile{dir: r.dir.Path(), source: source, memory: r.leaderMemory, log: r.log}
-	r.lastAlive, r.assumedStop = r.alive.load(knownBootID())
+	r.lastAlive = r.alive.load(knownBootID())
 	return nil
 }
 
@@ -84,13 +78,12 @@ func (r *run) keepAliveFile(ctx context.Context) error {
 	}
 }
 
-// load fills the memory. lastAlive is the last wall time at which the cluster is known to have had a leader, or zero for a new
-// coordinator. assumedStop is zero, unless the machine has crashed. It then estimates the real end, in steady time.
-func (a *aliveFile) load(bootID string) (lastAlive, assumedStop time.Time) {
+// load fills the memory. It returns the last wall time at which the cluster is known to have had a leader, or zero for a new coordinator.
+func (a *aliveFile) load(bootID string) time.Time {
 	path := filepath.Join(a.dir, datadir.AliveFile)
 	file, err := os.Stat(path)
 	if err != nil {
-		return time.Time{}, time.Time{}
+		return time.Time{}
 	}
 	data, err := os.ReadFile(path)
 	if err == nil {
@@ -98,32 +91,23 @@ func (a *aliveFile) load(bootID string) (lastAlive, assumedStop time.Time) {
 	}
 	// The file has no usable content after a restore or an older build. Its modification time is still right.
 	if err != nil {
-		return time.Now().Add(-max(0, time.Since(file.ModTime()))), time.Time{}
+		return time.Now().Add(-max(0, time.Since(file.ModTime())))
 	}
-	switch seconds, err := exitnote.Read(filepath.Join(a.dir, exitNoteFile)); {
-	case err == nil:
+	// The note has a number only if the process has crashed and the machine has kept running.
+	if seconds, err := exitnote.Read(filepath.Join(a.dir, exitNoteFile)); err == nil {
 		a.memory.Extend(time.Duration(seconds) * time.Second)
-	case !errors.Is(err, fs.ErrNotExist):
-		last := a.memory.Last()
-		longestRun := last.Age
-		if last.Estimated {
-			longestRun -= a.source.Boot() // the coordinator has stopped before this boot
-		}
-		assumedStop = last.Steady.Add(max(0, min(assumedRun, longestRun)))
 	}
-	return time.Now().Add(-a.memory.Last().Age), assumedStop
+	return time.Now().Add(-a.memory.Last().Age)
 }
 
 // keep records the contact with the leader, until hasLeader returns false or ctx ends. It then writes the exact end of that contact.
 func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
-	interval := saveInterval
 	setNote := func(seconds int) {}
 	if note, err := exitnote.Create(filepath.Join(a.dir, exitNoteFile)); err == nil {
 		defer note.Close()
 		setNote = note.Set
 	} else {
-		a.log.Warn("cannot create the exit note: the coordinator writes to its disk more often", "err", err)
-		interval = saveIntervalWithoutNote
+		a.log.Warn("cannot create the exit note: after a crash, uptime counts less time as measured", "err", err)
 	}
 	// period is the interval of the wall clock in which the file was written, and saved is the steady time in the file.
 	var period, saved time.Time
@@ -132,9 +116,8 @@ func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
 		setNote(0)
 	}
 	for {
-		// The latencies of checks are written at multiples of the interval too, so the file system can commit both together. A large step of
-		// the wall clock also begins a new period, so the file gets the new offset soon.
-		if now := a.source.Wall().Truncate(interval); !now.Equal(period) {
+		// A large step of the wall clock also begins a new period, so the file gets the new offset soon.
+		if now := a.source.Wall().Truncate(saveInterval); !now.Equal(period) {
 			period = now
 			a.save(written)
 		}

@@ -77,18 +77,18 @@ func TestKilledCoordinatorKnowsWhenItStopped(t *testing.T) {
 		time.Sleep(lifetime)
 		killed := time.Now()
 		time.Sleep(10 * time.Second)
-		lastAlive, assumedStop := file.load(knownBootID())
+		lastAlive := file.load(knownBootID())
 		for _, got := range []time.Time{lastAlive, file.memory.Last().Steady} {
-			if early := killed.Sub(got); early < 0 || early > noteInterval+time.Second || !assumedStop.IsZero() {
-				t.Errorf("the stop is %v too early, and assumed at %v", early, assumedStop)
+			if early := killed.Sub(got); early < 0 || early > noteInterval+time.Second {
+				t.Errorf("the stop is %v too early", early)
 			}
 		}
 	})
 }
 
 func TestPowerLossIsAGapOnlyIfItIsLong(t *testing.T) {
-	for _, down := range []time.Duration{10 * time.Second, 2 * time.Minute} {
-		for lifetime := saveInterval - time.Second; lifetime < 2*saveInterval; lifetime += 10 * time.Second {
+	for _, down := range []time.Duration{10 * time.Second, verdict.Grace} {
+		for lifetime := saveInterval - time.Second; lifetime < 2*saveInterval; lifetime += noteInterval {
 			synctest.Test(t, func(t *testing.T) {
 				dir := t.TempDir()
 				keepWithLeader(t, dir, clocktest.Boot(0))
@@ -96,11 +96,10 @@ func TestPowerLossIsAGapOnlyIfItIsLong(t *testing.T) {
 				lost := time.Now()
 				dir = copyOfDisk(t, dir)
 				time.Sleep(down)
-				lastAlive, assumedStop := newAliveFile(dir, clocktest.Boot(0)).load("the next boot")
-				gap := time.Since(assumedStop)
-				if isGap := gap >= verdict.Grace; isGap != (down >= verdict.Grace) || gap < 0 || lastAlive.After(lost) {
-					t.Errorf("down for %v after %v: the gap is %v, and the last sign of life is %v before the loss",
-						down, lifetime, gap, lost.Sub(lastAlive))
+				lastAlive := newAliveFile(dir, clocktest.Boot(0)).load("the next boot")
+				gap := time.Since(lastAlive)
+				if isGap := gap >= verdict.Grace; isGap != (down >= verdict.Grace) || lastAlive.After(lost) {
+					t.Errorf("down for %v after %v: the gap is %v", down, lifetime, gap)
 				}
 			})
 		}
@@ -115,29 +114,29 @@ func TestEndOfTheLeaderIsKnownAfterAPowerLoss(t *testing.T) {
 		hasLeader.Store(false)
 		ended := time.Now()
 		time.Sleep(time.Hour)
-		lastAlive, assumedStop := newAliveFile(copyOfDisk(t, dir), clocktest.Boot(0)).load("the next boot")
-		if early := ended.Sub(lastAlive); early.Abs() > time.Second || !assumedStop.IsZero() {
-			t.Errorf("the end is %v too early, and assumed at %v", early, assumedStop)
+		lastAlive := newAliveFile(copyOfDisk(t, dir), clocktest.Boot(0)).load("the next boot")
+		if early := ended.Sub(lastAlive); early.Abs() > time.Second {
+			t.Errorf("the end is %v too early", early)
 		}
 	})
 }
 
-func TestAliveFileIsWrittenOftenOnlyWithoutAnExitNote(t *testing.T) {
-	for blocked, interval := range map[bool]time.Duration{false: saveInterval, true: saveIntervalWithoutNote} {
+func TestAliveFileIsWrittenOncePerIntervalWithOrWithoutAnExitNote(t *testing.T) {
+	for _, blocked := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
 			if blocked {
 				os.Mkdir(filepath.Join(dir, exitNoteFile), 0o700)
 			}
 			keepWithLeader(t, dir, clocktest.Boot(0))
-			const length = 5 * time.Minute
+			const length = 5 * saveInterval
 			contents := map[string]bool{}
 			for range length / time.Second {
 				synctest.Wait()
 				contents[string(must(os.ReadFile(filepath.Join(dir, datadir.AliveFile))))] = true
 				time.Sleep(time.Second)
 			}
-			if want := int(length / interval); len(contents) != want {
+			if want := int(length / saveInterval); len(contents) != want {
 				t.Errorf("note blocked %v: got %d writes, want %d", blocked, len(contents), want)
 			}
 		})

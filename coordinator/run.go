@@ -121,9 +121,7 @@ type run struct {
 
 	// lastAlive is when this coordinator last saw a leader before the current start. It comes from datadir.AliveFile.
 	lastAlive time.Time
-	// assumedStop estimates when the previous run ended, in steady time. It is zero unless the machine has crashed.
-	assumedStop time.Time
-	alive       *aliveFile
+	alive     *aliveFile
 	// leaderMemory carries the steady time from one leader to the next.
 	leaderMemory *clock.Memory
 	// plannedStart is Config.PlannedStart in steady time. The first term sets it.

@@ -232,7 +232,7 @@ func (t *term) forwardEvents(ctx context.Context) error {
 func (t *term) buildChecks() {
 	deps := checks.Deps{
 		Store: t.store, Cache: t.cache, Changed: t.endpoints.ChecksChanged, History: t.settings.CheckHistory, Log: t.log,
-		Clock: t.clock, LastRun: t.lastRun, AssumedStop: t.assumedStop,
+		Clock: t.clock, LastRun: t.lastRun,
 		Returning: func(node string) bool {
 			activity := t.leases.Activity(node)
 			return activity.Resumed && activity.Connected && !activity.Expired

@@ -61,9 +61,6 @@ type Deps struct {
 	// LastRun is when the cluster last had a leader, in the steady time of Clock. The time since then is recorded as a gap in the
 	// monitoring. If LastRun is zero, no such gap is recorded.
 	LastRun time.Time
-	// AssumedStop estimates the real end of the last leader, if LastRun may be much too early. The gap in the monitoring then begins at the
-	// later of both. Pings may still have been lost since LastRun. AssumedStop is in steady time, and may be zero.
-	AssumedStop time.Time
 	// History configures the series of latencies. With the zero value, no series are kept and the stored ones are deleted.
 	History series.Config
 	Log     *slog.Logger

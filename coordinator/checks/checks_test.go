@@ -45,13 +45,10 @@ type fixture struct {
 	cache      *store.Cache
 	quota      *frameQuota
 	lastLeader time.Time
-
-	assumedStop time.Time
-
-	termClock *clock.Clock
-	conn      *grpc.ClientConn
-	stop      func()
-	agents    map[string]*agent
+	termClock  *clock.Clock
+	conn       *grpc.ClientConn
+	stop       func()
+	agents     map[string]*agent
 
 	mu      sync.Mutex
 	failing bool
@@ -99,7 +96,7 @@ func start(t *testing.T, nodes ...string) *fixture {
 func (f *fixture) startCoordinator() {
 	f.Checks = New(Deps{
 		Store: f.quota, Cache: f.cache, LastRun: f.lastLeader, Log: slog.New(slog.DiscardHandler), Caller: f.caller,
-		History: series.Defaults, Clock: f.termClock, AssumedStop: f.assumedStop,
+		History: series.Defaults, Clock: f.termClock,
 		Register: func(_ context.Context, node string, info *spec.NodeInfo) error {
 			f.put(store.Key{Family: store.NodeInfo, Name: node}, info)
 			return nil

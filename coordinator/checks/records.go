@@ -182,11 +182,7 @@ func (c *Checks) noteGapLocked(now time.Time) {
 	if gap.To.Sub(gap.From) >= minPingGap || len(c.synced) == 0 {
 		c.table.NotePingGap(push.Gap{From: c.wallLocked(gap.From), To: c.wallLocked(gap.To)})
 	}
-	if gap.From.IsZero() {
-		return
-	}
-	gap.From = spec.Later(gap.From, c.deps.AssumedStop)
-	if gap.To.Sub(gap.From) < minGap {
+	if gap.From.IsZero() || gap.To.Sub(gap.From) < minGap {
 		return
 	}
 	var kept []verdict.Gap

@@ -31,19 +31,6 @@ func (f *fixture) restartAfter(downtime time.Duration) {
 	f.sleep(time.Second)
 }
 
-func TestGapBeginsAtTheAssumedStop(t *testing.T) {
-	for downtime, want := range map[time.Duration]bool{2*minGap - time.Second: false, 2 * minGap: true} {
-		synctest.Test(t, func(t *testing.T) {
-			f := start(t)
-			f.assumedStop = time.Now().Add(minGap)
-			f.restartAfter(downtime)
-			if got := f.cache.View().Lookup(gapsKey) != nil; got != want {
-				t.Errorf("a gap %v after the last known run: got %v, want %v", downtime, got, want)
-			}
-		})
-	}
-}
-
 func manyTargets(n int) func(*check.Check) {
 	return func(c *check.Check) {
 		for i := range n - 1 {
