@@ -327,8 +327,8 @@ func (a *Alerter) Select(ctx context.Context, id string, matchers []silence.Matc
 // there is no silence.
 func (a *Alerter) tidySilences(ctx context.Context) {
 	hasSilences := func(view *store.View) bool { return view.Len(store.Silences) > 0 }
-	for a.deps.Cache.WaitUntil(ctx, hasSilences) {
-		if !wake.Sleep(ctx, time.Second) {
+	for {
+		if !a.deps.Cache.WaitUntil(ctx, hasSilences) || !wake.Sleep(ctx, time.Second) {
 			return
 		}
 		changes := a.silenceChanges()

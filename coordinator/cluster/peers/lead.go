@@ -407,8 +407,8 @@ func (f *Followers) HasOlderBuild() bool {
 // supervise promotes learners and hands over, until ctx ends. It sleeps while there is no other coordinator.
 func (f *Followers) supervise(ctx context.Context) {
 	before := ""
-	for f.deps.Cache.WaitUntil(ctx, f.hasOthers) {
-		if !wake.Sleep(ctx, heartbeatInterval) {
+	for {
+		if !f.deps.Cache.WaitUntil(ctx, f.hasOthers) || !wake.Sleep(ctx, heartbeatInterval) {
 			return
 		}
 		all := f.statuses()
