@@ -129,6 +129,7 @@ func (t *Term) verify() {
 	switch {
 	case t.elector.alone():
 		// A member that has always been alone is its own quorum. It still extends the time, so that it stays certain when a second one joins.
+		// That is safe, because until was computed before this test, and any other leader begins its wait after it.
 	case t.lease == 0:
 		_, err = t.read(ctx)
 	default:
