@@ -58,6 +58,12 @@ func (s *Store) probe() error {
 		if err := os.Remove(s.reserve.walFile("absent")); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+		// An ext4 file system that has stopped after an error passes that test, but refuses to open a file for writing.
+		file, err := os.OpenFile(databaseFile(s.reserve.dir), os.O_WRONLY, 0)
+		if err != nil {
+			return err
+		}
+		file.Close()
 	}
 	if s.unconfirmed.Load() {
 		if _, err := s.Commit(ctx, store.Txn{Then: []store.Write{{Key: store.Key{Family: store.Config, Name: "absent"}}}}); err != nil {

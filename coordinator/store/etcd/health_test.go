@@ -8,9 +8,29 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/musterhq/muster/coordinator/store"
 	"github.com/musterhq/muster/internal/model/spec"
 )
+
+// After an error, ext4 with errors=remount-ro refuses to open a file for writing. But it keeps the flag rw, and the removal of an absent
+// file fails with ENOENT (seen with Linux 7.3 and /sys/fs/ext4/DEVICE/trigger_fs_error). A read-only mount of one file looks the same.
+func TestWritableReportsAFileSystemThatHasStoppedAfterAnError(t *testing.T) {
+	t.Parallel()
+	s := open(t, t.TempDir(), 0)
+	file := databaseFile(s.reserve.dir)
+	if err := unix.Mount(file, file, "", unix.MS_BIND, ""); err != nil {
+		t.Skipf("cannot mount a file: %v", err)
+	}
+	defer unix.Unmount(file, unix.MNT_DETACH)
+	if err := unix.Mount("", file, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
+		t.Skipf("cannot make the mount read-only: %v", err)
+	}
+	if err := s.Writable(t.Context()); !errors.Is(err, unix.EROFS) {
+		t.Errorf("got %v, want %v", err, unix.EROFS)
+	}
+}
 
 func TestWritableReportsAHangAndItsEnd(t *testing.T) {
 	if testing.Short() {
