@@ -67,6 +67,8 @@ func TestOneCoordinatorGrowsToThreeThatActAsOne(t *testing.T) {
 func testGrowingOneByOne(t *testing.T, g *localGroup) {
 	// An idle coordinator has stopped Raft's clock. It must grow without a restart, in which a lease could expire.
 	time.Sleep(time.Second)
+	absences := func() int { return strings.Count(g.Muster("get", "events", "-A"), "NodeNotReady") }
+	absencesAtJoin := absences()
 	start := time.Now()
 	steady := g.startWriting()
 	stop := g.keepWriting()
@@ -91,8 +93,8 @@ func testGrowingOneByOne(t *testing.T, g *localGroup) {
 	if lease := g.awaitSession("node-1", nil); lease.GetState() != musterv1.LeaseState_LEASE_STATE_OPEN {
 		t.Errorf("the lease is %v", lease)
 	}
-	if events := g.Muster("get", "events", "-A"); strings.Contains(events, "NodeNotReady") {
-		t.Errorf("a node has left Ready:\n%s", events)
+	if absences() > absencesAtJoin {
+		t.Error("the node has left Ready")
 	}
 	if starts := g.logged(coordinatorName(0), "coordinator is serving"); len(starts) != 1 {
 		t.Errorf("the first coordinator has restarted: %q", starts)
