@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -27,6 +28,8 @@ const (
 	saveInterval = 45 * time.Second
 	// noteInterval is how often the exit note gets the time since that write. So a crash of the process loses at most this much time.
 	noteInterval = 5 * time.Second
+	// maxSaveTime is how long a write may take before the disk counts as hanging.
+	maxSaveTime = 10 * time.Second
 
 	// aliveBytes is the size of datadir.AliveFile. A disk writes one sector completely or not at all.
 	aliveBytes = 512
@@ -36,7 +39,7 @@ const (
 )
 
 // aliveFile carries the last time at which the cluster had a leader across a restart. After the next start, it shows since when no leader
-// has evaluated the checks. It is not safe for concurrent use.
+// has evaluated the checks. Only the method checkDisk is safe for concurrent use.
 type aliveFile struct {
 	dir    string
 	source clock.Source
@@ -45,6 +48,8 @@ type aliveFile struct {
 
 	// warnings limits the log lines about a disk that keeps failing.
 	warnings telemetry.Repeats
+	// savingSince is when the current write began, on the boot clock. It is nil between two writes.
+	savingSince atomic.Pointer[time.Duration]
 }
 
 // knownBootID returns the ID of the machine's current boot, or "" if that is unknown.
@@ -133,6 +138,8 @@ func (a *aliveFile) keep(ctx context.Context, hasLeader func() bool) {
 
 // save writes the memory to the disk, and logs a failure. It calls written when the file has the new content, before the slow sync.
 func (a *aliveFile) save(written func()) {
+	a.savingSince.Store(new(a.source.Boot()))
+	defer a.savingSince.Store(nil)
 	// Overwrite the content in place. A truncation would free and allocate a block, and a loss of power could leave the file empty.
 	file, err := os.OpenFile(filepath.Join(a.dir, datadir.AliveFile), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err == nil {
@@ -146,6 +153,14 @@ func (a *aliveFile) save(written func()) {
 	if err != nil && a.warnings.Due(err.Error()) {
 		a.log.Warn("cannot record that the coordinator runs: after its next start, uptime counts less time as measured", "err", err)
 	}
+}
+
+// checkDisk fails while a write hangs. An idle store can't notice that, because it may not write for hours.
+func (a *aliveFile) checkDisk() error {
+	if since := a.savingSince.Load(); since != nil && a.source.Boot()-*since > maxSaveTime {
+		return fmt.Errorf("its disk has not finished a write within %v", maxSaveTime)
+	}
+	return nil
 }
 
 // buildClock builds the clock of the term, and finds the end of the previous term. It must run before the first heartbeat.

@@ -142,3 +142,21 @@ func TestAliveFileIsWrittenOncePerIntervalWithOrWithoutAnExitNote(t *testing.T) 
 		})
 	}
 }
+
+func TestHangingWriteIsReportedUntilItEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := newAliveFile(t.TempDir(), clocktest.Boot(0))
+		file.save(func() {
+			if err := file.checkDisk(); err != nil {
+				t.Errorf("at the start of the write: %v", err)
+			}
+			time.Sleep(maxSaveTime + time.Second)
+			if file.checkDisk() == nil {
+				t.Error("the hang is not reported")
+			}
+		})
+		if err := file.checkDisk(); err != nil {
+			t.Errorf("after the write: %v", err)
+		}
+	})
+}

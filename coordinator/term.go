@@ -280,6 +280,7 @@ func (t *term) controlFacts(ctx context.Context) rules.Control {
 	control.CAExpiry = t.authority.CA().NotAfter
 	control.StoreError = t.db.Writable(ctx)
 	if t.cfg.Etcd == nil {
+		control.StoreError = cmp.Or(control.StoreError, t.alive.checkDisk())
 		control.StoreShare = float64(t.db.UsedBytes()) / etcd.DefaultQuota
 	}
 	return control
