@@ -288,11 +288,6 @@ func (s *checkService) encode(g *check.TargetStatus, since time.Duration, includ
 		}
 		pb.History, pb.HistoryTime = wire.TargetRecordToProto(brief), timestamppb.New(now)
 	}
-	return pb
-}
-
-// addRecent sets the fields RecentOutcomes and RecentSince of a target.
-func (s *checkService) addRecent(pb *musterv1.CheckTarget, id verdict.TargetID) {
 	var results []check.Result
 	s.deps.Checks.Do(func(t *verdict.Table, _ time.Time) { results = t.Results(id, verdict.RecentAttempts) })
 	for _, result := range results {
@@ -301,6 +296,7 @@ func (s *checkService) addRecent(pb *musterv1.CheckTarget, id verdict.TargetID) 
 	if len(results) > 0 {
 		pb.RecentSince = timestamppb.New(results[0].Attempt.Time)
 	}
+	return pb
 }
 
 func (s *checkService) ListCheckTargets(
@@ -325,11 +321,7 @@ func (s *checkService) ListCheckTargets(
 	key := func(g *check.TargetStatus) string { return targetKey(idOfTarget(g)) }
 	targets, next := truncatePage(targets, key, n)
 	page, next := convertPage(targets, key, next, func(i int) *musterv1.CheckTarget {
-		pb := s.encode(&targets[i], filter.since, req.GetIncludeDays())
-		if req.GetIncludeRecent() {
-			s.addRecent(pb, idOfTarget(&targets[i]))
-		}
-		return pb
+		return s.encode(&targets[i], filter.since, req.GetIncludeDays())
 	})
 	return &musterv1.ListCheckTargetsResponse{Targets: page, NextPageToken: next}, nil
 }

@@ -81,7 +81,7 @@ func (r *Result) estimate(external bool) string {
 // failedAttempts returns the failed attempts at the test's targets. The coordinator keeps only the latest attempts of a
 // target. So a target in relapses counts as one failure if its failed attempts are gone.
 func (t *test) failedAttempts(ctx context.Context, relapses map[string]string) (failures harness.Failures, _ error) {
-	request := &musterv1.ListCheckTargetsRequest{Filter: t.filter(), IncludeRecent: true}
+	request := &musterv1.ListCheckTargetsRequest{Filter: t.filter(), IncludeDays: true}
 	for target, err := range client.List[*musterv1.CheckTarget](ctx, t.conn, request) {
 		if err != nil {
 			return failures, fmt.Errorf("list the targets: %w", err)

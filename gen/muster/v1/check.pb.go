@@ -3583,7 +3583,7 @@ type CheckTarget struct {
 	PausedUntil *timestamppb.Timestamp `protobuf:"bytes,18,opt,name=paused_until,json=pausedUntil,proto3" json:"paused_until,omitempty"`
 	// The time that the target was Down. It is unset unless the request's filter has the field "since".
 	Downtime *durationpb.Duration `protobuf:"bytes,19,opt,name=downtime,proto3" json:"downtime,omitempty"`
-	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request has include_recent.
+	// The outcomes of the last 50 attempts of all nodes, oldest first. It is empty unless the request has include_days.
 	RecentOutcomes []ProbeOutcome `protobuf:"varint,20,rep,packed,name=recent_outcomes,json=recentOutcomes,proto3,enum=muster.v1.ProbeOutcome" json:"recent_outcomes,omitempty"`
 	// When the first of those attempts began.
 	RecentSince *timestamppb.Timestamp `protobuf:"bytes,21,opt,name=recent_since,json=recentSince,proto3" json:"recent_since,omitempty"`
@@ -5386,10 +5386,8 @@ type ListCheckTargetsRequest struct {
 	PageSize int32 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
 	// The next_page_token of the previous page.
 	PageToken string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// If true, each target has its daily counters in the field "history".
-	IncludeDays bool `protobuf:"varint,4,opt,name=include_days,json=includeDays,proto3" json:"include_days,omitempty"`
-	// If true, each target has the fields "recent_outcomes" and "recent_since". The default is false.
-	IncludeRecent bool `protobuf:"varint,5,opt,name=include_recent,json=includeRecent,proto3" json:"include_recent,omitempty"`
+	// If true, each target has its daily counters in the field "history", and its recent outcomes.
+	IncludeDays   bool `protobuf:"varint,4,opt,name=include_days,json=includeDays,proto3" json:"include_days,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5448,13 +5446,6 @@ func (x *ListCheckTargetsRequest) GetPageToken() string {
 func (x *ListCheckTargetsRequest) GetIncludeDays() bool {
 	if x != nil {
 		return x.IncludeDays
-	}
-	return false
-}
-
-func (x *ListCheckTargetsRequest) GetIncludeRecent() bool {
-	if x != nil {
-		return x.IncludeRecent
 	}
 	return false
 }
@@ -7891,14 +7882,13 @@ const file_muster_v1_check_proto_rawDesc = "" +
 	"\x0elabel_selector\x18\x03 \x01(\tR\rlabelSelector\x121\n" +
 	"\averdict\x18\x04 \x01(\x0e2\x17.muster.v1.CheckVerdictR\averdict\x12\x12\n" +
 	"\x04node\x18\x05 \x01(\tR\x04node\x12/\n" +
-	"\x05since\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xd5\x01\n" +
+	"\x05since\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x05since\"\xae\x01\n" +
 	"\x17ListCheckTargetsRequest\x124\n" +
 	"\x06filter\x18\x01 \x01(\v2\x1c.muster.v1.CheckTargetFilterR\x06filter\x12\x1b\n" +
 	"\tpage_size\x18\x02 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x03 \x01(\tR\tpageToken\x12!\n" +
-	"\finclude_days\x18\x04 \x01(\bR\vincludeDays\x12%\n" +
-	"\x0einclude_recent\x18\x05 \x01(\bR\rincludeRecent\"t\n" +
+	"\finclude_days\x18\x04 \x01(\bR\vincludeDays\"t\n" +
 	"\x18ListCheckTargetsResponse\x120\n" +
 	"\atargets\x18\x01 \x03(\v2\x16.muster.v1.CheckTargetR\atargets\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"s\n" +
