@@ -3,6 +3,8 @@ package runner_test
 import (
 	"testing"
 	"time"
+
+	"github.com/musterhq/muster/agent/runner"
 )
 
 func TestRunnerPollsOnlyWhileItHasPods(t *testing.T) {
@@ -34,4 +36,44 @@ func TestRunnerPollsOnlyWhileItHasPods(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestFirstPodStartsAsFastAsALaterOne(t *testing.T) {
+	withFixture(t, func(t *testing.T, b *fixture) {
+		var assigned []runner.Assignment
+		timeToStart := func(uid string) time.Duration {
+			b.settle(time.Minute + time.Second)
+			assigned = append(assigned, fast(pod(uid), 1))
+			begun := time.Now()
+			b.fullSync(1, assigned...)
+			for b.settle(0); len(b.running()) < len(assigned); {
+				b.settle(time.Millisecond)
+			}
+			return time.Since(begun)
+		}
+		b.fullSync(1)
+		if first, second := timeToStart("a"), timeToStart("b"); first > second {
+			t.Errorf("the first pod has started after %v, and the second after %v", first, second)
+		}
+	})
+}
+
+// The check of the data directory calls FirstPod, and must go on while the runner waits for a hanging disk.
+func TestFirstPodRespondsWhileTheRunnerHangs(t *testing.T) {
+	b := newFixture(t)
+	b.start()
+	defer b.stop()
+	b.log.mu.Lock()
+	defer b.log.mu.Unlock()
+	go b.fullSync(1, fast(pod("a"), 0)) // the runner logs the invalid epoch
+	responded := make(chan struct{})
+	time.AfterFunc(100*time.Millisecond, func() {
+		b.r.FirstPod()
+		close(responded)
+	})
+	select {
+	case <-responded:
+	case <-time.After(10 * time.Second):
+		t.Error("FirstPod waits for the log")
+	}
 }

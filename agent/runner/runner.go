@@ -40,8 +40,8 @@ type Runner struct {
 	mu   sync.Mutex
 	ctx  context.Context // the context of Run; nil before Run
 	pods map[container.PodRef]*podEntry
-	// firstPod is nil while pods has entries. Otherwise it is open, and the next entry closes it.
-	firstPod chan struct{}
+	// firstPod is nil while pods has entries. Otherwise it points to an open channel, which the next entry closes. Only writes need mu.
+	firstPod atomic.Pointer[chan struct{}]
 	// session is the number of the newest connection to the coordinator that has delivered assignments.
 	session int64
 	// listing counts the calls of Runtime.List, including one that is in progress.
@@ -167,7 +167,7 @@ type podEntry struct {
 // New returns a Runner with the pods saved in cfg.StateDir. It fails if that directory cannot be created or read.
 func New(cfg Config, deps Deps) (*Runner, error) {
 	r := &Runner{
-		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{}, firstPod: make(chan struct{}),
+		cfg: cfg, deps: deps, pods: map[container.PodRef]*podEntry{},
 		state: stateDir(cfg.StateDir), starts: make(startSlots, maxStarts), writeSlots: make(chan struct{}, maxWriters),
 		listNow: make(chan struct{}, 1), wake: make(chan struct{}, 1), statusReady: make(chan struct{}, 1), reopen: make(chan struct{}, 1),
 		listedOnce: make(chan struct{}), restartsReady: make(chan struct{}, 1),
@@ -175,6 +175,7 @@ func New(cfg Config, deps Deps) (*Runner, error) {
 		disconnectedAt: time.Now(), releasedAt: map[string]time.Time{},
 	}
 	r.host.Store(&cfg.HostIP)
+	r.firstPod.Store(new(make(chan struct{})))
 	r.builder = podconfig.Builder{Node: cfg.Node, RunsImages: deps.Runtime.Images() != nil, HostIP: r.hostIP}
 	if err := r.load(); err != nil {
 		return nil, err
@@ -190,19 +191,19 @@ func (r *Runner) addEntry(ref container.PodRef, p *spec.Pod, class spec.Failover
 	pe.pulls = map[string]context.CancelFunc{}
 	pe.images = map[string]*container.Image{}
 	r.pods[ref] = pe
-	if r.firstPod != nil {
-		close(r.firstPod)
-		r.firstPod = nil
+	if firstPod := r.firstPod.Swap(nil); firstPod != nil {
+		close(*firstPod)
 	}
 	return pe
 }
 
 // FirstPod lets periodic work for pods pause on an empty node. It returns nil if the node has a pod in any state. Otherwise it returns
-// a channel that is closed when a pod arrives, before that pod starts.
+// a channel that is closed when a pod arrives, before that pod starts. It never blocks, even if the runner waits for a hanging disk.
 func (r *Runner) FirstPod() <-chan struct{} {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.firstPod
+	if firstPod := r.firstPod.Load(); firstPod != nil {
+		return *firstPod
+	}
+	return nil
 }
 
 // sleepForPods waits until the node has a pod, and then sleeps for d. It returns false if ctx ends first.
@@ -570,8 +571,8 @@ func (r *Runner) forgetLocked(pe *podEntry) {
 		r.deps.Prober.Remove(id)
 	}
 	delete(r.pods, pe.ref)
-	if len(r.pods) == 0 && r.firstPod == nil {
-		r.firstPod = make(chan struct{})
+	if len(r.pods) == 0 {
+		r.firstPod.CompareAndSwap(nil, new(make(chan struct{})))
 	}
 	r.removed = append(r.removed, pe.ref)
 	if !pe.stopped {
