@@ -1,8 +1,14 @@
 package agent
 
 import (
+	"context"
+	"log/slog"
 	"net/netip"
+	"sync"
 	"testing"
+	"time"
+
+	"github.com/musterhq/muster/internal/wake"
 )
 
 func TestNodeAddressFollowsMachineAddress(t *testing.T) {
@@ -23,5 +29,18 @@ func TestNodeAddressFollowsMachineAddress(t *testing.T) {
 				t.Errorf("shouldFollow = %v, want %v", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestAddressThatWasLostBeforeTheWatchIsReported(t *testing.T) {
+	t.Parallel()
+	a := &address{ip: netip.MustParseAddr("203.0.113.77"), log: slog.New(slog.DiscardHandler), lost: make(chan struct{}, 1)}
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), addressRecheckInterval-10*time.Second)
+	defer cancel()
+	running.Go(func() { a.Run(ctx) })
+	if !wake.Wait(ctx, a.lost) {
+		t.Error("the loss was not reported")
 	}
 }

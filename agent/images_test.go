@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -69,6 +70,47 @@ func TestImageThatDidNotFitIsDeclinedForAWhile(t *testing.T) {
 			check("before "+name, "docker.io/library/big:latest")
 			end()
 			check("after "+name, "")
+		}
+	})
+}
+
+// changingStore is an image store whose content a test sets.
+type changingStore struct {
+	container.Images
+	images  atomic.Pointer[[]container.Image]
+	lists   atomic.Int64
+	changes chan struct{}
+}
+
+func (s *changingStore) Changes() <-chan struct{} { return s.changes }
+
+func (s *changingStore) List(context.Context) ([]container.Image, error) {
+	s.lists.Add(1)
+	return *s.images.Load(), nil
+}
+
+func TestEmptyInventoryWakesForAFailedPullAndForAnImage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &changingStore{changes: make(chan struct{}, 1)}
+		store.images.Store(&[]container.Image{})
+		v := &inventory{free: func() uint64 { return 0 }, event: func(bool, string, string) {}, pullFailed: make(chan struct{}, 1)}
+		go v.run(t.Context(), store, func(string) bool { return false })
+		time.Sleep(time.Hour)
+		if n := store.lists.Load(); n > 0 {
+			t.Errorf("an empty store was listed %d times", n)
+		}
+
+		v.pulled("big", syscall.ENOSPC)
+		time.Sleep(noSpaceTime + 2*inventoryInterval)
+		if _, noSpaceFor := v.report(); len(noSpaceFor) > 0 {
+			t.Errorf("the node still declines %v", noSpaceFor)
+		}
+
+		store.images.Store(&[]container.Image{{Tags: []string{"app:1"}}})
+		store.changes <- struct{}{}
+		time.Sleep(time.Second)
+		if stored, _ := v.report(); len(stored) != 1 {
+			t.Errorf("the node reports %v, want one image", stored)
 		}
 	})
 }

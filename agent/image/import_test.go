@@ -164,3 +164,15 @@ func TestEmptyImportDirectoryIsWatchedUntilAnArchiveArrives(t *testing.T) {
 		t.Error("the archive was not noticed")
 	}
 }
+
+func TestWaitForAnArchiveEndsWhenTheImportDirectoryIsDeleted(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	time.AfterFunc(50*time.Millisecond, func() { os.Remove(dir) })
+	_ = awaitEntry(ctx, dir, time.Hour) // it fails if the directory is already gone
+	if err := awaitEntry(ctx, dir, time.Hour); err == nil || ctx.Err() != nil {
+		t.Errorf("the error is %v and the timeout %v, want only an error, so that the store polls", err, ctx.Err())
+	}
+}

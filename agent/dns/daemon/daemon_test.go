@@ -39,6 +39,8 @@ type node struct {
 	address atomic.Value // netip.Addr
 	clients atomic.Value // netip.Prefix
 	reports chan string
+	// firstPod is the result of Config.FirstPod. Set it before startAgent.
+	firstPod chan struct{}
 }
 
 var lastAddress atomic.Int32
@@ -122,7 +124,7 @@ func (n *node) startAgent(program string) *agent {
 		Address:   func() netip.Addr { return n.address.Load().(netip.Addr) },
 		Clients:   func() []netip.Prefix { return []netip.Prefix{n.clients.Load().(netip.Prefix)} },
 		Throttled: func(_ netip.Addr, message string) { n.reports <- message },
-		FirstPod:  func() <-chan struct{} { return nil },
+		FirstPod:  func() <-chan struct{} { return n.firstPod },
 	}, slog.New(slog.NewTextHandler(n.t.Output(), nil)))
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
@@ -305,4 +307,22 @@ func TestServerAppliesTheAgentsClientsAndReportsThrottling(t *testing.T) {
 	n.clients.Store(netip.MustParsePrefix("192.0.2.0/24"))
 	a.Refresh()
 	n.until("the client is refused", func() bool { return lookUp("tcp", at, time.Minute) != "10.0.0.1" })
+}
+
+func TestIdleClientNoticesADeadServerAndTheFirstPodAtOnce(t *testing.T) {
+	n := newNode(t)
+	n.firstPod = make(chan struct{}, 1)
+	a, at := n.startServing()
+	begun := time.Now()
+	old := n.servers()
+	n.signal(unix.SIGKILL)
+	n.untilReplaced(old)
+	n.setAndAwait(a, "10.0.0.2", false)
+
+	n.clients.Store(netip.MustParsePrefix("192.0.2.0/24"))
+	n.firstPod <- struct{}{}
+	n.until("the server has the new clients", func() bool { return lookUp("tcp", at, time.Minute) != "10.0.0.2" })
+	if took := time.Since(begun); took >= idlePingInterval-pingInterval {
+		t.Errorf("the client has waited for its next ping: %v", took)
+	}
 }

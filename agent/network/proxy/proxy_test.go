@@ -361,6 +361,21 @@ func TestRepairsWhatOthersRemove(t *testing.T) {
 	}
 }
 
+func TestProxyWithoutATableRepairsItAfterTheFirstService(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t, "127.0.0.1")
+	a := newAgent(m, newClusterID(), "127.128.0.0/19", nil)
+	first := service("127.128.0.1", m.serve("127.77.1.1"))
+	a.set(first)
+	a.proxy.Update(spec.ServiceUpdate{Services: map[spec.ObjectName]*spec.ServiceRoute{{Name: "127.128.0.1"}: nil}})
+	eventually(t, "the table is removed", func() bool { return a.routes() == 0 })
+
+	a.set(first)
+	check(t, a.model.kernel.remove(a.model.kernel.owner))
+	time.Sleep(auditInterval)
+	eventually(t, "the table is repaired", func() bool { return a.ask("tcp", "127.128.0.1:80").err == nil })
+}
+
 func TestAgentsAndClustersShareLoopback(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the kernel and the proxy in real time")
