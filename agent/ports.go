@@ -18,8 +18,7 @@ import (
 const (
 	// portScanInterval is how often the agent lists the ports in use on its machine.
 	portScanInterval = 2 * time.Second
-	// idlePortScanPause is added to portScanInterval on a node that has neither pods nor a pod network. Such a node reserves only the ports
-	// of muster's servers, and these rarely change.
+	// idlePortScanPause is added to portScanInterval while no rule of the node can take a port; see portScanCanWait.
 	idlePortScanPause = 30 * time.Second
 	// A port stays reserved for some time after its server was last seen, so that no pod takes the port while the server restarts. programHold
 	// is that time for the ports of other programs. musterHold is that time for the ports of muster's own servers.
@@ -104,7 +103,7 @@ func (a *Agent) ownPorts() []int32 {
 // watchPorts keeps the reserved ports up to date until ctx ends.
 func (a *Agent) watchPorts(ctx context.Context) error {
 	for {
-		if firstPod := a.runner.FirstPod(); firstPod != nil && a.podNet == nil {
+		if firstPod := a.runner.FirstPod(); firstPod != nil && a.portScanCanWait() {
 			wake.WaitAtMost(ctx, firstPod, idlePortScanPause)
 		}
 		if !wake.Sleep(ctx, portScanInterval) {
@@ -114,6 +113,10 @@ func (a *Agent) watchPorts(ctx context.Context) error {
 	}
 }
 
+// portScanCanWait reports whether a node without pods has no rule that depends on the reserved ports. Node ports are such rules, also
+// without a pod network. They must give way soon to a server that starts later.
+func (a *Agent) portScanCanWait() bool { return a.podNet == nil && !a.services.obeysReservedPorts() }
+
 // scanPorts updates the reserved ports, passes a change to the coordinator and the Service proxy, and returns the ports.
 func (a *Agent) scanPorts() *spec.ReservedPorts {
 	a.ports.mu.Lock()
@@ -121,9 +124,7 @@ func (a *Agent) scanPorts() *spec.ReservedPorts {
 	r := a.listReserved(a.ownPorts(), a.runner.HostNetworkPorts())
 	if !reflect.DeepEqual(a.ports.reserved.Swap(r), r) {
 		wake.Notify(a.infoChanged)
-		// Agents with loopback addresses on one machine share one nftables table, so they must all write the same rules. Each of these agents has
-		// different reserved ports. So such an agent does not pass its reserved ports to its Service proxy.
-		if a.services.proxy != nil && !a.services.loopback {
+		if a.services.obeysReservedPorts() {
 			a.services.proxy.Reserve(r)
 		}
 	}

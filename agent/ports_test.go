@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/musterhq/muster/agent/network/proxy"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -34,6 +35,21 @@ func TestPortsStayReservedThroughARestartOfTheirServer(t *testing.T) {
 		got := w.observe(start.Add(step.at), step.used, func(p spec.HostPort) bool { return p.Number == 81 })
 		if !reflect.DeepEqual(got, step.want) {
 			t.Errorf("%s: got %v, want %v", step.name, got, step.want)
+		}
+	}
+}
+
+func TestNodeWithNodePortsScansOftenEvenWithoutAPodNetwork(t *testing.T) {
+	for name, tc := range map[string]struct {
+		services *services
+		canWait  bool
+	}{
+		"a proxy":             {&services{proxy: &proxy.Proxy{}}, false},
+		"a proxy on loopback": {&services{proxy: &proxy.Proxy{}, loopback: true}, true},
+		"no proxy":            {&services{}, true},
+	} {
+		if got := (&Agent{services: tc.services}).portScanCanWait(); got != tc.canWait {
+			t.Errorf("with %s, the scan can wait: %t", name, got)
 		}
 	}
 }

@@ -61,6 +61,10 @@ func newServices(cfg proxy.Config, podNet *hostgw.Network, names *dns.Names, cha
 	return s
 }
 
+// obeysReservedPorts reports whether the node has a proxy that closes reserved node ports. Agents with loopback addresses on one machine
+// share one nftables table, so they must all write the same rules. Each of them has different reserved ports, so their proxies get none.
+func (s *services) obeysReservedPorts() bool { return s.proxy != nil && !s.loopback }
+
 func (s *services) run(ctx context.Context) error {
 	if s.proxy == nil {
 		return nil
