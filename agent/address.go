@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// addressSettleTime is the pause between a change of the machine's addresses and the check of the node's address. A program that
-	// deletes the address and adds it again within this time does not end the session.
+	// addressSettleTime is the pause between a change of the machine's addresses and the check of the node's address. It gives a
+	// program that deletes the address time to add it again, and limits the rate of checks.
 	addressSettleTime = 500 * time.Millisecond
 	// addressRecheckInterval is the longest time between two checks of the node's address. It covers a check that has failed.
 	addressRecheckInterval = time.Minute

@@ -88,7 +88,7 @@ func (r *diskCheck) space() datadir.Space {
 // request triggers a check without blocking. It is called when a pod fails to start.
 func (r *diskCheck) request() { wake.Notify(r.requested) }
 
-// run checks the directory periodically and on request, until ctx ends. firstPod is runner.Runner.FirstPod.
+// run checks the directory periodically and on request, until ctx ends. firstPod is runner.Runner.FirstPod, and must not block.
 func (r *diskCheck) run(ctx context.Context, firstPod func() <-chan struct{}) error {
 	written, created := time.Now(), time.Now()
 	for {

@@ -38,7 +38,7 @@ const (
 // outbox has the reports that the open stream has not sent yet. Voter.mu guards it.
 type outbox struct {
 	reports, trials []check.VoteReport
-	// due is when the reports must be sent. It is zero if there are none. sooner is notified when it is set or moves forward.
+	// due is when the reports must be sent. It is zero if there are none. sooner is notified when it is set or becomes earlier.
 	due    time.Time
 	sooner chan struct{}
 	abort  context.CancelCauseFunc
@@ -52,8 +52,8 @@ func (o *outbox) sendWithin(delay time.Duration) {
 	}
 }
 
-// routineDelay returns how long the report of a repeated success may wait. No verdict or alert depends on such a report, as long as it
-// arrives before the vote expires after two periods. The delay saves messages, each of which wakes the coordinator.
+// routineDelay returns how long the report of a repeated success may wait. Such a report changes no vote. It only has to arrive
+// before the vote expires, which takes more than two periods. The delay saves messages, each of which wakes the coordinator.
 func routineDelay(period time.Duration) time.Duration {
 	return min(max(period/10, sendEvery), maxRoutineDelay)
 }

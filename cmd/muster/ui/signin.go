@@ -111,7 +111,7 @@ func (s *Server) namedToken(r *http.Request) string {
 	return ""
 }
 
-// userOf returns the user of a named token. It asks the coordinator only if the token is new, or was last used before a rest.
+// userOf returns the user of a named token. It asks the coordinator only if the token is new, or was last verified before the page woke.
 func (s *Server) userOf(r *http.Request, token string) (*musterv1.GetCallerResponse, error) {
 	if !identity.IsAPIToken(token) {
 		return nil, session.ErrNotAToken
