@@ -79,7 +79,7 @@ func TestAgentReceivesRestartPermitsAndChanges(t *testing.T) {
 	}
 }
 
-func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
+func TestRestartReportsAreForwardedAndInvalidOnesAreDropped(t *testing.T) {
 	w := serve(t)
 	w.limiter.set("uid-a", spec.RestartPermit{})
 	a := w.connect(1)
@@ -95,10 +95,8 @@ func TestRestartReportsAreForwardedAndInvalidOnesEndSession(t *testing.T) {
 		t.Errorf("the limiter received %+v, want %+v", got, want)
 	}
 	say(&agentv1.RestartReport{Uid: "uid-a", RestartedAgo: durationpb.New(-time.Second)})
-	if _, err := a.stream.Recv(); err == nil {
-		t.Error("a negative duration was accepted")
-	}
-	if len(w.limiter.received) != 0 {
-		t.Error("the invalid report reached the limiter")
+	say(&agentv1.RestartReport{Uid: "uid-a", Version: 6})
+	if got := <-w.limiter.received; got.Version != 6 {
+		t.Errorf("the limiter received %+v, want the report after the invalid one", got)
 	}
 }
