@@ -126,6 +126,19 @@ func TestChangesWithoutAReceiptGoToTheNextSessionInOrder(t *testing.T) {
 	}
 }
 
+func TestReportIsCompletedAlthoughNoStateIsLeftToSend(t *testing.T) {
+	// The digest stands for a probe that has gone since the agent's first report.
+	lacksOne := func(*agentv1.VerdictReport) *agentv1.VerdictReceipt {
+		return &agentv1.VerdictReceipt{UnknownDigests: []uint64{1}}
+	}
+	withNewLeader(t, nil, lacksOne, func(_ *world, l *newLeader) {
+		<-l.requests
+		if r := (<-l.requests).GetVerdicts(); r == nil || r.GetMore() {
+			t.Errorf("second report %v, want an empty one that is complete", r)
+		}
+	})
+}
+
 func TestLargeReportIsSplitAndOnlyItsLastPartIsComplete(t *testing.T) {
 	var states []spec.ProbeState
 	for i := range wire.MaxReportChanges + 1 {

@@ -5,6 +5,8 @@ const (
 	forwardedGo     = "coordinator/lease/forwarded.go"
 	forwarderGo     = "coordinator/cluster/renewals/renewals.go"
 	agentRenewGo    = "agent/session/renew.go"
+	leaderWaitingGo = "coordinator/dispatch/waiting.go"
+	agentWaitingGo  = "agent/session/waiting.go"
 )
 
 var renewalMutants = []mutant{
@@ -48,4 +50,25 @@ var renewalMutants = []mutant{
 	{"renewals", agentRenewGo, `urgent = true`, `urgent = false`},
 	// The lease is not renewed between two sessions.
 	{"renewals", "agent/session/session.go", `s.bridge()`, ``},
+
+	// An earlier stream overwrites the verdicts of a later one.
+	{"renewals", leaderWaitingGo, `w.compared && d.waiting[w.node] != w`, `false`},
+	// A waiting agent overwrites the verdicts of a session.
+	{"renewals", leaderWaitingGo, ` || d.sessions[w.node] != nil`, ``},
+	// A stored verdict is shown as current although the agent has another one.
+	{"renewals", leaderWaitingGo, `len(receipt.GetUnknownDigests()) == 0 && `, ``},
+	// The verdicts are current after the first part of a report.
+	{"renewals", leaderWaitingGo, ` && !report.GetMore()`, ``},
+	// The verdicts stay current after the agent has gone.
+	{"renewals", leaderWaitingGo, `delete(d.waiting, w.node)`, ``},
+	// The end of an earlier stream makes the verdicts of a later one stale.
+	{"renewals", leaderWaitingGo, `if d.waiting[w.node] == w {`, `if true {`},
+	// A change without a receipt is lost.
+	{"renewals", agentWaitingGo, `w.results.putBack(w.taken)`, ``},
+	// The agent never sends the states that differ.
+	{"renewals", agentWaitingGo, `w.differing[w.digests[digest]] = true`, `_ = digest`},
+	// The agent calls a part of its report complete.
+	{"renewals", agentWaitingGo, `{More: w.more}`, `{}`},
+	// The verdicts stay stale if the probe that differed has gone.
+	{"renewals", agentWaitingGo, `len(w.taken) == 0 && w.reported`, `len(w.taken) == 0`},
 }
