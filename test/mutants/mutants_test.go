@@ -39,7 +39,7 @@ var selections = map[string]string{
 	"agent":                 "Counted",
 	"agent/probing/attempt": "Judged|Commands|Sent|Redirects|Certificates|HTTP2|Opens|Declared|Connection|Stall|TargetsPod|FinishWriting",
 	"coordinator":           "Outpost",
-	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding",
+	"coordinator/dispatch":  "Outpost|Surplus|Renewal|OldBinding|Verdict",
 	"test/promise":          "Random",
 	"coordinator/lease":     "Deleted|Forwarded",
 }
