@@ -12,12 +12,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -171,10 +174,9 @@ func create(t testing.TB, parent string, opts ...Option) *Cluster {
 // StartCoordinator starts the coordinator on its data directory and waits until it answers.
 func (c *Cluster) StartCoordinator() *Process {
 	c.t.Helper()
-	anyPort := c.host("coordinator") + ":0"
-	listen := anyPort
-	if c.join != "" {
-		listen = c.join // restart on the address that the agents know
+	listen := c.join // a restart uses the address that the agents know
+	if listen == "" {
+		listen = fmt.Sprint(c.host("coordinator"), ":", unusedPort())
 	}
 	p := c.startCoordinator("coordinator", listen)
 	c.Eventually(20*time.Second, "the coordinator answers", func() bool {
@@ -190,6 +192,29 @@ func (c *Cluster) StartCoordinator() *Process {
 		return err == nil
 	})
 	return p
+}
+
+// The kernel gives ports from 32768 on to sockets that ask for any, and node ports begin at 30000.
+const firstOwnPort, ownPorts = 20000, 10000
+
+// portOffset begins at a random place, so that two test processes rarely try the same ports.
+var (
+	portOffset = rand.Int64N(ownPorts)
+	portsGiven atomic.Int64
+)
+
+// unusedPort returns a free port that no other test gets. A port from the kernel could go to another test while its server is down.
+func unusedPort() int64 {
+	for {
+		port := firstOwnPort + (portOffset+portsGiven.Add(1))%ownPorts
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
+		if err == nil {
+			l.Close()
+		}
+		if !errors.Is(err, syscall.EADDRINUSE) {
+			return port
+		}
+	}
 }
 
 // startCoordinator starts a coordinator without waiting for it to serve.
