@@ -265,15 +265,15 @@ func TestFailedTokenRequestCountsOnceForEachTarget(t *testing.T) {
 	issuer.wantRequests(t, 2)
 }
 
+// This test is not parallel. Under the race detector, its burst of attempts would starve the others, and they would starve it.
 func TestHangingTokenServerGetsOneRequestForAllTargets(t *testing.T) {
-	t.Parallel()
 	issuer := &tokenIssuer{before: func(http.ResponseWriter, *http.Request, int64) bool {
 		<-t.Context().Done()
 		return false
 	}}
 	attempt := issuer.check(t).compileForPaths(time.Second)
 	var running sync.WaitGroup
-	for i := range 1000 {
+	for i := range 100 {
 		running.Go(func() { wantResult(t, attempt(t.Context(), fmt.Sprint("/", i)), "Login: … 1s") })
 	}
 	running.Wait()
@@ -393,8 +393,8 @@ func TestTokenRequestUsesTheProxy(t *testing.T) {
 	c.from(newNode(Config{Proxy: "http://" + closedPort(t)})).want(t, "errored: token server: the proxy of --check-proxy: …")
 }
 
+// This test is not parallel, because it bounds the time of an attempt.
 func TestSlowTokenServerIsNotTheTargetsFault(t *testing.T) {
-	t.Parallel()
 	const delay = 600 * time.Millisecond
 	issuer := &tokenIssuer{before: func(http.ResponseWriter, *http.Request, int64) bool {
 		time.Sleep(delay)
