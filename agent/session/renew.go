@@ -155,8 +155,8 @@ func (r *renewer) renewal() *agentv1.RenewRequest {
 	return m
 }
 
-// nextRenewal returns the number for a renewal that is about to be sent, and records its time. The ways to the leader share the numbers, so
-// that no acknowledgement counts for a later renewal.
+// nextRenewal returns the number for a renewal that is about to be sent, and records its time. Direct and forwarded renewals share one
+// counter, so that no acknowledgement counts for a later renewal.
 func (s *Session) nextRenewal(session int64) uint64 {
 	number := s.renewals.Add(1)
 	s.deps.Lease.Sent(session, number)

@@ -58,7 +58,7 @@ func (o *renewalOrder) acceptForwarded(number uint64, usersRevision int64) bool 
 	return true
 }
 
-// announced has what the acknowledgements on one stream have told the agent.
+// announced has the values that the acknowledgements on one stream have already carried.
 type announced struct {
 	coordinators  []string
 	forwarding    bool
@@ -208,8 +208,8 @@ func (d *Dispatch) renewForwarded(forwarded *agentv1.ForwardedRenewal, usersRevi
 	hello := leaseHello(forwarded.GetHello())
 	r := forwarded.GetRenewal()
 	s := d.session(hello.Node, hello.Session)
-	// A new incarnation of the node may have the session number of the old one. The connection tells their direct renewals apart. Here, the
-	// incarnation must do so, or the old agent's pods would run on with the new agent's lease.
+	// A new incarnation of the node may have the session number of the old one. A direct renewal is identified by its connection. A forwarded
+	// one needs the incarnation, or the old agent's pods would run on with the new agent's lease.
 	if s == nil || s.incarnation != hello.Incarnation {
 		return nil, ""
 	}

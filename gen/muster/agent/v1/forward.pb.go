@@ -206,7 +206,7 @@ type ForwardedRenewal struct {
 	Renewal *RenewRequest `protobuf:"bytes,2,opt,name=renewal,proto3" json:"renewal,omitempty"`
 	// The same as ForwardRenewalsRequest.resume.
 	Resume bool `protobuf:"varint,3,opt,name=resume,proto3" json:"resume,omitempty"`
-	// The series number in the node's certificate, which tells whether the certificate is revoked.
+	// The series number in the node's certificate. The leader uses it to detect a revoked certificate.
 	CertificateSeries int64 `protobuf:"varint,4,opt,name=certificate_series,json=certificateSeries,proto3" json:"certificate_series,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
