@@ -3,6 +3,7 @@ package handler
 import (
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -369,9 +370,14 @@ func TestFailingLoginsDoNotLockOutTheNode(t *testing.T) {
 		t.Errorf("a server without a valid certificate must see only the placeholder:\n%s", log)
 	}
 
-	// This shows that the server of this test does block an address.
+	// This shows that the server of this test does block an address. Each connection has its own thread in the server, and a login that
+	// overtakes those threads resets the count. So wait until the server has closed each connection.
 	for range 4 {
-		testCheck{target: "tcp://" + lockoutHost + ":" + s.Port, node: c.node}.run()
+		aborted := must(net.Dial("tcp", net.JoinHostPort(lockoutHost, s.Port))).(*net.TCPConn)
+		must(0, aborted.SetDeadline(time.Now().Add(time.Minute)))
+		must(0, aborted.CloseWrite())
+		must(io.ReadAll(aborted))
+		aborted.Close()
 	}
 	c.want(t, "errored: login: the server has blocked the node's address… (1129)")
 }
