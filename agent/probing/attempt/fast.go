@@ -369,7 +369,7 @@ func (c *conn) receive(buf []byte) stage {
 		case errors.Is(err, unix.EINTR):
 			continue
 		case errors.Is(err, unix.EAGAIN):
-			c.read = append(c.read[:0], buf[:n]...)
+			c.keepPartOfResponse(buf[:n])
 			return wait
 		case err == nil && got == 0:
 			err = io.EOF
@@ -387,9 +387,17 @@ func (c *conn) receive(buf []byte) stage {
 			}
 		}
 		c.err = err
-		c.read = append(c.read[:0], buf[:n]...)
+		c.keepPartOfResponse(buf[:n])
 		return fallBack
 	}
+}
+
+// keepPartOfResponse stores all that has arrived so far. The server may wait for the ACK of its first bytes before it sends the rest.
+func (c *conn) keepPartOfResponse(part []byte) {
+	if len(c.read) == 0 && len(part) > 0 {
+		stopDeferringACKs(c.fd)
+	}
+	c.read = append(c.read[:0], part...)
 }
 
 // evaluate parses the response bytes received so far into h. It decides whether the attempt is finished, must wait for more bytes, or

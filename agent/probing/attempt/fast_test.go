@@ -366,6 +366,31 @@ func TestTheLastACKOfTheHandshakeTravelsWithTheRequestOrFIN(t *testing.T) {
 	}
 }
 
+// TestPartOfTheFirstResponseIsAcknowledgedBeforeAWait describes the kernel's behaviour. Python's http.server is such a server.
+func TestServerWithNaglesAlgorithmDoesNotWaitForADelayedACK(t *testing.T) {
+	const delayedACK = 40 * time.Millisecond
+	for header, body := range map[string]string{"Content-Length: 2": "ok", "Transfer-Encoding: chunked": "2\r\nok\r\n0\r\n\r\n"} {
+		port := serve(t, func(c net.Conn, _ string) {
+			_ = c.(*net.TCPConn).SetNoDelay(false)
+			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\n"+header+"\r\n\r\n")
+			_, _ = io.WriteString(c, body)
+			_, _ = io.Copy(io.Discard, c) // a close would send the body at once
+		})
+		a := New(nil)
+		fastest := enough
+		for try := 0; fastest >= delayedACK && try < 50; try++ {
+			began := time.Now()
+			if got := a.Attempt(t.Context(), get(port, nil)); got.Output != "ok" {
+				t.Fatal(got)
+			}
+			fastest = min(fastest, time.Since(began))
+		}
+		if fastest >= delayedACK {
+			t.Errorf("%s: the fastest attempt took %v", header, fastest)
+		}
+	}
+}
+
 // segmentsOfAttempt serves one attempt, and returns how many segments had arrived with its request or FIN. The socket is spare afterwards.
 func segmentsOfAttempt(t *testing.T, a *Attempter, q *Request, l net.Listener) (segments uint32) {
 	t.Helper()

@@ -75,6 +75,9 @@ func connect(fd int, to netip.AddrPort) error {
 // are ignored, because a failure only costs one extra packet.
 func deferACK(fd int) { enable(fd, unix.TCP_DEFER_ACCEPT) }
 
+// stopDeferringACKs sends the ACK that is delayed because of deferACK, if there is one. Later ACKs are sent as usual.
+func stopDeferringACKs(fd int) { enable(fd, unix.TCP_QUICKACK) }
+
 // enable turns a TCP option on.
 func enable(fd int, option uintptr) { setOption(fd, unix.IPPROTO_TCP, option, 1) }
 

@@ -257,7 +257,7 @@ func (s *Stream) read(p []byte, lowWater int) (int, error) {
 // awaitDataLocked makes one wait of the method read.
 func (s *Stream) awaitDataLocked(lowWater int) error {
 	if s.ack == ackOfHandshake || s.ack == ackOfResponse {
-		enable(s.fd, unix.TCP_QUICKACK)
+		stopDeferringACKs(s.fd)
 		s.ack = ackNormal
 	}
 	if lowWater != s.lowWater {
