@@ -144,7 +144,7 @@ func (s *Session) bridge() {
 	s.resumedDirectly.Store(false)
 	f.working.Go(func() {
 		// Keep the rhythm of the session, so that the renewals of all agents stay spread over the interval.
-		pause := time.Until(previous.nextRenewal)
+		pause := time.Until(previous.renewalDue)
 		for {
 			if !wake.Sleep(f.ctx, pause) {
 				return

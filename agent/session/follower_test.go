@@ -212,6 +212,36 @@ func TestSlowLeaderDoesNotDriveTheAgentAwayFromItsFollower(t *testing.T) {
 	})
 }
 
+// If an overloaded leader got each renewal twice, it would never catch up.
+func TestSlowLeaderGetsEachRenewalOnlyOnce(t *testing.T) {
+	for _, delay := range []time.Duration{followerTimeout + 50*time.Millisecond, renewEvery + 10*time.Millisecond} {
+		withFollowers(t, func(w *world, _ string) {
+			w.followers.change(func(f *fakeFollowers) { f.leaderDelay = delay })
+			w.observe(3 * time.Second)
+			if seen := w.observe(20 * time.Second); len(seen.direct) < 19 || len(seen.forwarded) > 0 {
+				t.Errorf("with a delay of %v: %d direct, %d forwarded", delay, len(seen.direct), len(seen.forwarded))
+			}
+			w.followers.change(func(f *fakeFollowers) { f.leaderDelay = 0 })
+			w.observe(2 * time.Second)
+		})
+	}
+}
+
+// A late batch makes many agents renew directly in the same second. They must not do that again every 9 s.
+func TestExtraDirectRenewalDoesNotMoveTheRegularOnes(t *testing.T) {
+	withFollowers(t, func(w *world, preferred string) {
+		regular := w.observe(9 * time.Second).direct[0] % 9
+		for range 9 {
+			w.followers.change(func(f *fakeFollowers) { f.faults[preferred] = refuses })
+			w.observe(time.Second)
+			w.followers.change(func(f *fakeFollowers) { clear(f.faults) })
+			if seen := w.observe(9 * time.Second); len(seen.direct) != 1 || seen.direct[0]%9 != regular {
+				t.Errorf("got the direct renewals %v, want one with the remainder %d", seen.direct, regular)
+			}
+		}
+	})
+}
+
 func TestAgentWhoseLeaderIsSilentAsksTheFollowerOnlyToResume(t *testing.T) {
 	withFollowers(t, func(w *world, _ string) {
 		w.silent.Store(true)

@@ -26,9 +26,11 @@ const (
 	// maxRenewalResults limits the number of probe results that are attached to a lease renewal. The limit keeps a renewal below
 	// 4 KiB. Larger batches are sent on the main stream.
 	maxRenewalResults = 128
-	// maxForwarding is how long after a direct renewal the next ones may go through a follower. With one renewal a second, every ninth is
-	// direct. The leader demands one in 10 s, and gRPC would ping a connection that is idle for that long.
+	// maxForwarding is the time after which the next regular direct renewal is due. With one renewal a second, every ninth is direct. The
+	// leader demands one in 10 s, and gRPC would ping a connection that is idle for that long.
 	maxForwarding = 8500 * time.Millisecond
+	// slowResponse is the time of a direct response above which a follower's response would often miss followerTimeout.
+	slowResponse = followerTimeout / 2
 	// avoidTime is the shortest time for which the agent avoids a follower that has failed. A random time of up to the same length is added,
 	// so that the agents don't all return at once.
 	avoidTime = time.Minute
@@ -44,9 +46,10 @@ type renewer struct {
 
 	// acknowledged is the leader's last direct acknowledgement. It is never nil.
 	acknowledged atomic.Pointer[acknowledgement]
-	// direct is the number of the last direct renewal, and directTime is when it was sent. Only the sending goroutine uses them.
-	direct     uint64
-	directTime time.Time
+	// Only the sending goroutine uses these fields. direct is the number of the last direct renewal, and directTime is when it was sent.
+	// directDue is when the next regular one is due.
+	direct                uint64
+	directTime, directDue time.Time
 }
 
 // acknowledgement has the number of an acknowledged renewal, and the time at which the acknowledgement arrived.
@@ -117,7 +120,7 @@ func (r *renewer) sendRenewals(ctx context.Context) error {
 		pause := r.every - time.Duration(time.Now().UnixNano())%min(renewalGrid, r.every)
 		due.Reset(pause)
 		if m.GetSynced() {
-			r.previous = previous{session: r.number, renewEvery: r.every, nextRenewal: time.Now().Add(pause)}
+			r.previous = previous{session: r.number, renewEvery: r.every, renewalDue: time.Now().Add(pause)}
 		}
 		r.search.expect(r.term, r.renewalTimeout())
 		forwarded := !urgent && r.forward(m)
@@ -166,24 +169,33 @@ func (s *Session) nextRenewal(session int64) uint64 {
 func (r *renewer) sendDirectly(m *agentv1.RenewRequest) error {
 	r.direct = m.GetNumber()
 	r.directTime = time.Now()
+	// A late batch makes many agents renew directly at once. If that moved their regular renewals, they would stay in step.
+	if r.directTime.After(r.directDue) {
+		r.directDue = r.directTime.Add(maxForwarding)
+	}
 	return r.leader.Send(m)
 }
 
 // forward sends a renewal through a follower if it may, and reports whether the leader has acknowledged the renewal that way.
 func (r *renewer) forward(m *agentv1.RenewRequest) bool {
 	// The leader has not answered the last direct renewal. Either the session is broken, and the node must not look Ready through a follower.
-	// Or the leader is gone, and the follower may know its successor.
-	if r.acknowledged.Load().number < r.direct {
-		if r.follower != nil {
+	// Or the leader is gone, and the follower may know its successor. A leader that has answered an earlier renewal since then is only slow.
+	if last := r.acknowledged.Load(); last.number < r.direct {
+		leaderIsSilent := !last.arrived.After(r.directTime)
+		if leaderIsSilent && r.follower != nil {
 			r.follower.resume(m.GetNumber())
 		}
 		return false
 	}
-	if !m.GetSynced() || time.Since(r.directTime) > maxForwarding {
+	if !m.GetSynced() || time.Now().After(r.directDue) {
 		return false
 	}
 	afterDirect := m.GetNumber() == r.direct+1
 	if afterDirect && !r.chooseFollower() {
+		return false
+	}
+	// The follower's response would be late, and the agent would repeat the renewal. An overloaded leader must not get each one twice.
+	if r.leaderIsSlow() {
 		return false
 	}
 	ttl := r.follower.renew(m)
@@ -194,6 +206,11 @@ func (r *renewer) forward(m *agentv1.RenewRequest) bool {
 	return true
 }
 
+// leaderIsSlow reports whether the response to the last direct renewal was slow. That response must have arrived.
+func (r *renewer) leaderIsSlow() bool {
+	return r.acknowledged.Load().arrived.Sub(r.directTime) > slowResponse
+}
+
 // chooseFollower makes sure that r.follower is the best follower, and reports whether there is one that works. If not, it keeps the stream
 // to the last follower. That one may have failed only because the leader did, and can then still bridge the takeover.
 func (r *renewer) chooseFollower() bool {
@@ -202,16 +219,7 @@ func (r *renewer) chooseFollower() bool {
 		r.closeFollower()
 		return false
 	}
-	// A slow leader makes every follower late. If all agents avoided their followers then, the leader would get even more work.
-	leaderIsSlow := r.acknowledged.Load().arrived.Sub(r.directTime) > followerTimeout/2
-	if r.follower != nil && leaderIsSlow {
-		r.follower.misses = 0
-	}
-	maps.DeleteFunc(r.avoided, func(_ string, until time.Time) bool { return time.Now().After(until) })
-	if f := r.follower; f != nil && f.failed() && !f.retired {
-		f.retired = true
-		r.avoided[f.address] = time.Now().Add(avoidTime + rand.N(avoidTime))
-	}
+	r.updateAvoided()
 	address, conn := r.bestFollower(followers)
 	if conn == nil {
 		return false
@@ -222,6 +230,19 @@ func (r *renewer) chooseFollower() bool {
 	r.closeFollower()
 	r.follower = r.openFollower(address, conn, r.number)
 	return r.follower != nil
+}
+
+// updateAvoided adds the current follower to r.avoided if it has failed, and removes the addresses whose time is up.
+func (r *renewer) updateAvoided() {
+	// A slow leader makes every follower late. The agents must return to their followers as soon as it has caught up.
+	if r.follower != nil && r.leaderIsSlow() {
+		r.follower.misses = 0
+	}
+	maps.DeleteFunc(r.avoided, func(_ string, until time.Time) bool { return time.Now().After(until) })
+	if f := r.follower; f != nil && f.failed() && !f.retired {
+		f.retired = true
+		r.avoided[f.address] = time.Now().Add(avoidTime + rand.N(avoidTime))
+	}
 }
 
 // bestFollower returns the address with the highest hash among those that have a connection and are not avoided. Each agent has its own

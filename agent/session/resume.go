@@ -18,8 +18,8 @@ import (
 type previous struct {
 	session    int64
 	renewEvery time.Duration
-	// nextRenewal is when the session would have sent its next renewal.
-	nextRenewal time.Time
+	// renewalDue is when the session would have sent its next renewal.
+	renewalDue time.Time
 	// fenced is true if the agent ended the session itself, in order to restart a pod whose lease had expired.
 	// Such a pod can restart only in a new session.
 	fenced bool

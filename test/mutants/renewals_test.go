@@ -41,11 +41,16 @@ var renewalMutants = []mutant{
 	// A batch waits for a leader that has been replaced.
 	{"renewals", forwarderGo, `defer context.AfterFunc(leader.Context, cancel)()`, ``},
 	// The agent goes back to its follower although the leader has not answered.
-	{"renewals", agentRenewGo, `r.acknowledged.Load().number < r.direct`, `false`},
+	{"renewals", agentRenewGo, `last.number < r.direct`, `last.number < 0`},
 	// The agent never renews directly.
-	{"renewals", agentRenewGo, `time.Since(r.directTime) > maxForwarding`, `r.directTime.IsZero()`},
+	{"renewals", agentRenewGo, `time.Now().After(r.directDue)`, `r.directTime.IsZero()`},
 	// A slow leader drives the agents away from their followers.
-	{"renewals", agentRenewGo, `r.follower != nil && leaderIsSlow`, `false && leaderIsSlow`},
+	{"renewals", agentRenewGo, `r.follower != nil && r.leaderIsSlow()`, `false`},
+	// A slow leader gets each renewal twice.
+	{"renewals", agentRenewGo, `if r.leaderIsSlow() {`, `if false {`},
+	{"renewals", agentRenewGo, `leaderIsSilent && `, `(leaderIsSilent || true) && `},
+	// A late batch puts the direct renewals of all agents in step.
+	{"renewals", agentRenewGo, `r.directTime.After(r.directDue)`, `true`},
 	// A new pod waits for a follower.
 	{"renewals", agentRenewGo, `urgent = true`, `urgent = false`},
 	// The lease is not renewed between two sessions.
