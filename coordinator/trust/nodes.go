@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/store"
@@ -103,11 +104,38 @@ func (u *Users) CheckRevoked(p identity.Principal) error {
 	if p.Kind != identity.KindNode {
 		return u.check(p)
 	}
-	r, err := parseNode(u.view().Lookup(nodeKey(p.Name)))
-	if err == nil && p.Series < r.Series {
+	series, err := u.nodeSeries(p.Name)
+	if err == nil && p.Series < series {
 		err = revoked(p.Name)
 	}
 	return err
+}
+
+// seriesCache has the values of nodeRecord.Series that were read from one view of the store.
+type seriesCache struct {
+	// view has only the family store.Config, so that the cache keeps no other old records in memory.
+	view *store.View
+	// byNode maps a node's name to an int64.
+	byNode sync.Map
+}
+
+// nodeSeries returns the lowest valid series of a node's certificates. A follower asks for it with each renewal, so it is cached.
+func (u *Users) nodeSeries(node string) (int64, error) {
+	view := u.view()
+	cache := u.latestSeries.Load()
+	if cache == nil || !view.SameIn(cache.view, store.Config) {
+		cache = &seriesCache{view: view.Only(store.Config)}
+		u.latestSeries.Store(cache)
+	}
+	if series, ok := cache.byNode.Load(node); ok {
+		return series.(int64), nil
+	}
+	r, err := parseNode(view.Lookup(nodeKey(node)))
+	if err != nil {
+		return 0, err
+	}
+	cache.byNode.Store(node, r.Series)
+	return r.Series, nil
 }
 
 func revoked(node string) error {

@@ -72,6 +72,7 @@ type Users struct {
 	view         func() *store.View
 	latest       atomic.Pointer[userTable]
 	latestTokens atomic.Pointer[apiTokenTable]
+	latestSeries atomic.Pointer[seriesCache]
 	// streams has an entry for each open stream of a user. The key is a channel, and an error sent to it ends the stream. The value is
 	// the caller's identity.Principal.
 	streams sync.Map
