@@ -218,7 +218,8 @@ func (t *loop) writeVerdicts(v *store.View, nodes []*fleet.Node) {
 		}
 		_, revision, _ := store.Get[*spec.NodeStatus](v, statusKey(n.Name))
 		changed = append(changed, n)
-		txns = append(txns, store.Swap(statusKey(n.Name), revision, &st))
+		// With &st, each node would cost an allocation, also if its status is unchanged.
+		txns = append(txns, store.Swap(statusKey(n.Name), revision, new(st)))
 	}
 	for i, w := range t.commitAll(txns) {
 		n := changed[i]

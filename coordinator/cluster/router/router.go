@@ -153,10 +153,7 @@ func (r *Router) unary(name string, request protoreflect.MessageType) grpc.Metho
 			err = r.route(ctx, call{
 				method: name,
 				run: func(ctx context.Context, h handler) (err error) {
-					resp, err = h.unary(h.service, ctx, func(to any) error {
-						proto.Merge(to.(proto.Message), req)
-						return nil
-					}, nil)
+					resp, err = h.call(ctx, name, req)
 					return err
 				},
 				forward: func(ctx context.Context, leader string) (err error) {
@@ -167,6 +164,20 @@ func (r *Router) unary(name string, request protoreflect.MessageType) grpc.Metho
 			return resp, err
 		})
 	}
+}
+
+// call runs a unary method. A handler may change its request, and the audit log reads the request afterwards. So the handler gets a copy.
+// The methods of leases need none, and copying their batches would double the garbage of a leader at rest.
+func (h handler) call(ctx context.Context, method string, req proto.Message) (any, error) {
+	if !slices.Contains(leaseMethods, method) {
+		req = proto.Clone(req)
+	}
+	// Generated code makes its own empty request, and only an interceptor can replace that.
+	skipDecoding := func(any) error { return nil }
+	replaceRequest := func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, run grpc.UnaryHandler) (any, error) {
+		return run(ctx, req)
+	}
+	return h.unary(h.service, ctx, skipDecoding, replaceRequest)
 }
 
 type contextStream struct {
