@@ -85,7 +85,9 @@ const toleratedShare, toleratedAttempts = 0.02, 3
 func (w workload) problems(f *figures) (problems []string) {
 	want := float64(w.targets) * f.elapsed.Seconds() / w.period.Seconds()
 	tolerance := toleratedShare*want + toleratedAttempts
-	if f.responses == 0 || math.Abs(float64(f.responses)-want) > tolerance {
+	// muster's attempts drift within their period, so each target has one more or one less in a window, by chance.
+	drift := 2 * math.Sqrt(float64(w.targets))
+	if f.responses == 0 || math.Abs(float64(f.responses)-want) > tolerance+drift {
 		problems = append(problems, fmt.Sprintf("the site has answered %d attempts, want %.0f", f.responses, want))
 	}
 	if math.Abs(float64(f.handshakes-f.responses)) > tolerance {
