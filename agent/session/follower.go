@@ -30,7 +30,7 @@ type follower struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 	working sync.WaitGroup
-	// responses has the latest response that renew has not read.
+	// responses has the latest response that has not been read.
 	responses  chan *agentv1.ForwardRenewalsResponse
 	unanswered atomic.Int32
 	// misses counts the calls of renew that have failed in a row.
@@ -120,6 +120,28 @@ func (f *follower) awaitResponse(number uint64) *agentv1.ForwardRenewalsResponse
 // resume asks a new leader, if there is one, to resume the lease. It does not wait for the response.
 func (f *follower) resume(number uint64) { f.send(&agentv1.RenewRequest{Number: number}, true) }
 
+// waitWhileAcknowledged waits for the given time, but only while a leader acknowledges each renewal of Session.bridge. It returns at
+// once if no response has come yet.
+func (f *follower) waitWhileAcknowledged(ctx context.Context, length, renewEvery time.Duration) {
+	if len(f.responses) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, length)
+	defer cancel()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(renewEvery + followerTimeout):
+			return
+		case resp := <-f.responses:
+			if resp.GetTtl() == nil {
+				return
+			}
+		}
+	}
+}
+
 // failed reports whether the agent should look for another follower. One miss is not enough, because the leader may have caused it.
 func (f *follower) failed() bool { return f.ctx.Err() != nil || f.misses >= 2 }
 
@@ -141,6 +163,7 @@ func (s *Session) bridge() {
 		return
 	}
 	f.bridging = true
+	wake.Clear(f.responses)
 	s.resumedDirectly.Store(false)
 	f.working.Go(func() {
 		// Keep the rhythm of the session, so that the renewals of all agents stay spread over the interval.

@@ -301,3 +301,44 @@ func TestFollowerKeepsTheLeaseFromTheEndOfASessionUntilALeaderAnswers(t *testing
 		}
 	})
 }
+
+// returnAfterTakeover ends the session in a fleet of 4,000 nodes, and returns when the agent has opened the next one. The follower gets the
+// fault after the given time.
+func returnAfterTakeover(t *testing.T, fault followerFault, after time.Duration) (took time.Duration) {
+	t.Helper()
+	withFollowers(t, func(w *world, preferred string) {
+		w.s.spread.Store(int64(takeoverSpread))
+		time.AfterFunc(after, func() { w.followers.change(func(f *fakeFollowers) { f.faults[preferred] = fault }) })
+		synctest.Wait()
+		ended := time.Now()
+		w.link(1).ended <- errLeaderDied
+		w.observe(10 * time.Second)
+		took = w.link(2).at.Sub(ended)
+	})
+	return took
+}
+
+const takeoverSpread = 2 * time.Second
+
+func TestAgentTakesItsTimeOnlyWhileItsFollowerKeepsTheLease(t *testing.T) {
+	const longestStagger = takeoverSpread * 5 / 4
+	for name, tc := range map[string]struct {
+		fault        followerFault
+		after        time.Duration
+		above, below time.Duration // the bounds of the slowest return
+	}{
+		"the follower works":        {forwards, 0, 2 * takeoverSpread, longestStagger + 2*takeoverSpread},
+		"it hangs":                  {hangs, 0, 0, longestStagger},
+		"it has no leader":          {refuses, 0, 0, longestStagger},
+		"it works once, then hangs": {hangs, 1100 * time.Millisecond, longestStagger, longestStagger + renewEvery + followerTimeout},
+	} {
+		var took []time.Duration
+		for range 60 {
+			took = append(took, returnAfterTakeover(t, tc.fault, tc.after))
+		}
+		fastest, slowest := slices.Min(took), slices.Max(took)
+		if fastest < takeoverSpread*3/4 || slowest < tc.above || slowest > tc.below {
+			t.Errorf("%s: the agent returns after %v to %v", name, fastest, slowest)
+		}
+	}
+}

@@ -308,7 +308,11 @@ func (s *Session) Run(ctx context.Context) error {
 		if wasStable || errors.Is(err, errOtherLeader) {
 			pause = 0
 		}
-		if !wake.Sleep(ctx, max(rand.N(pause+1), s.stagger(err))) {
+		stagger := s.stagger(err)
+		if !wake.Sleep(ctx, max(rand.N(pause+1), stagger)) {
+			return nil
+		}
+		if opened && stagger > 0 && !s.yieldToFollower(ctx, stagger) {
 			return nil
 		}
 	}
@@ -321,8 +325,32 @@ func (s *Session) stagger(err error) time.Duration {
 	if !leaderGone(err) || s.nodes() < locator.LargeFleet {
 		return 0
 	}
-	spread := min(time.Duration(s.spread.Load()), maxRetry*4/5)
+	spread := s.staggerSpread()
 	return spread/4 + rand.N(spread)
+}
+
+// staggerSpread returns the length of the period in which the results of stagger lie. The longest result is maxRetry.
+func (s *Session) staggerSpread() time.Duration {
+	return min(time.Duration(s.spread.Load()), maxRetry*4/5)
+}
+
+// yieldToFollower waits some more after the given stagger, if the agent has a follower. It returns false if ctx ends.
+//
+// A new leader gets all leases back in a few batches from its followers, unless a crowd of agents takes its CPUs. So the first agents of
+// the crowd wait for those batches. An agent whose lease is back has time, and the crowd then arrives at half its rate. An agent whose
+// follower does not work never waits longer than the longest stagger.
+func (s *Session) yieldToFollower(ctx context.Context, stagger time.Duration) bool {
+	f := s.follower
+	if f == nil || f.ctx.Err() != nil {
+		return true
+	}
+	spread := s.staggerSpread()
+	isEarly := stagger < spread*3/4
+	if isEarly && !wake.Sleep(ctx, spread/2) {
+		return false
+	}
+	f.waitWhileAcknowledged(ctx, rand.N(2*spread), s.previous.renewEvery)
+	return ctx.Err() == nil
 }
 
 // leaderGone reports whether err means that the connection to the leader has broken, or that this coordinator no longer leads. Such errors
