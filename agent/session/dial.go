@@ -39,18 +39,20 @@ const (
 	window = 1 << 20
 )
 
-// dial opens a TCP connection that fails if sent data is not acknowledged within ackTimeout.
-//
-// dial sets the socket option TCP_USER_TIMEOUT. If gRPC gets a *net.TCPConn, gRPC overwrites this option with its own ping timeout. To
-// prevent this, dial wraps the connection in another type.
-func dial(ctx context.Context, address string) (net.Conn, error) {
-	dialer := &net.Dialer{Timeout: connectTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
+// Dialer returns the dialer of an agent. Its connections fail if sent data is not acknowledged within 5 s (TCP_USER_TIMEOUT).
+func Dialer() *net.Dialer {
+	return &net.Dialer{Timeout: connectTimeout, Control: func(_, _ string, socket syscall.RawConn) error {
 		return socket.Control(func(fd uintptr) {
 			// Ignore an error. Without this option, gRPC's pings still detect a dead connection.
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(ackTimeout.Milliseconds()))
 		})
 	}}
-	conn, err := dialer.DialContext(ctx, "tcp", address)
+}
+
+// dial opens a TCP connection with Dialer. If gRPC gets a *net.TCPConn, gRPC overwrites TCP_USER_TIMEOUT with its own ping timeout. To
+// prevent this, dial wraps the connection in another type.
+func dial(ctx context.Context, address string) (net.Conn, error) {
+	conn, err := Dialer().DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}

@@ -173,8 +173,9 @@ func (f *fleet) dialer(i int, creds *identity.Credentials) func(string) (locator
 
 // socketDialer returns what opens the TCP connections of the i-th agent to an address.
 func (f *fleet) socketDialer(i int, to string) proxy.ContextDialer {
+	// A real network can be cut. A connection that has outlived a long cut then looks ready, but waits for TCP's back-off.
 	if !strings.HasPrefix(to, "127.") {
-		return &net.Dialer{}
+		return session.Dialer()
 	}
 	// Give each agent its own source address. With one address for all, the kernel's search for a free port is slow.
 	from := simnode.Address(i)
