@@ -20,6 +20,9 @@ import (
 // forwardAlways is the variable that makes the agents of a small cluster renew their leases through followers.
 const forwardAlways = "MUSTER_COORDINATOR_FORWARD_RENEWALS_FROM=1"
 
+// directRenewalInterval is how often an agent renews directly while its follower works.
+const directRenewalInterval = 9 * time.Second
+
 func TestOnHostsThreeCoordinatorsSurviveWithForwardedRenewals(t *testing.T) {
 	testTakeovers(t, machinesConfig{forwarded: true}, 3*time.Second, 5*time.Second, func(f takeoverFault) bool { return !f.disk })
 }

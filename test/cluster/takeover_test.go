@@ -51,6 +51,8 @@ type takeoverFault struct {
 	losesMachine bool
 	// stopsAgents means that the fault restarts agents, or keeps them from the leader. Their nodes may leave Ready.
 	stopsAgents bool
+	// hiddenByFollowers means that agents that renew through followers notice the fault only at their next direct renewal.
+	hiddenByFollowers bool
 	// losesQuorum means that fenced pods may restart, and that the goals for a takeover don't apply.
 	losesQuorum bool
 	// lasts is the least duration of the fault in "make soak". The default is longer than a lease and the wait after a takeover.
@@ -67,7 +69,9 @@ var takeoverFaults = []takeoverFault{
 		r.cutLeaderFrom(machineName(r.followers[0]), machineName(r.followers[1]), etcdHost)
 	}},
 	{name: "leader-loses-power", ci: true, losesMachine: true, inject: powerLeaderOff},
-	{name: "leader-cut-off-from-agents", stopsAgents: true, inject: func(r *faultRound) { r.cutLeaderFrom(outsideHost) }},
+	{name: "leader-cut-off-from-agents", stopsAgents: true, hiddenByFollowers: true, inject: func(r *faultRound) {
+		r.cutLeaderFrom(outsideHost)
+	}},
 	{name: "leader-cut-off-from-all", external: true, losesMachine: true, inject: func(r *faultRound) {
 		r.net.Cut(machineName(r.leader))
 		r.repair = func() { r.net.Heal(machineName(r.leader)) }
@@ -113,9 +117,14 @@ func testTakeovers(t *testing.T, cfg machinesConfig, median, worst time.Duration
 		passed := t.Run(f.name, func(t *testing.T) {
 			for number := range pick(t, 1, 3) {
 				write, back := f.run(&faultRound{machines: m.in(t), number: number})
-				if !f.losesQuorum && !f.leaderStays {
+				isHidden := cfg.forwarded && f.hiddenByFollowers
+				limit := 2 * worst
+				if isHidden {
+					limit = directRenewalInterval + worst
+				}
+				if !f.losesQuorum && !f.leaderStays && !isHidden {
 					writes, agents = append(writes, write), append(agents, back)
-				} else if limit := pick(t, looseBound, 2*worst); back > limit {
+				} else if limit := pick(t, looseBound, limit); back > limit {
 					t.Errorf("the agents are back after %v, want at most %v", back, limit)
 				}
 			}
