@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// standbyPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their standby
+	// StandbyPerNode, multiplied by the number of nodes, is the interval over which agents spread the dialing of their standby
 	// connections. These are idle connections to the coordinators that are not the leader. With this value, each of these
 	// coordinators gets about 80 TLS handshakes per second.
-	standbyPerNode = 12 * time.Millisecond
+	StandbyPerNode = 12 * time.Millisecond
 	// minStandbyInterval is the shortest interval between two rounds of KeepStandby. It keeps the agents of a small fleet from waking often.
 	minStandbyInterval = 10 * time.Second
 	// standbyTimeout is how long KeepStandby waits for one connection. A slower handshake continues in the background.
@@ -45,7 +45,7 @@ func (l *Locator) KeepStandby(ctx context.Context, nodes func() int) {
 	// round slept for a new random time, the rate of connections at the start would be twice the average.
 	offset := rand.N(time.Hour)
 	for {
-		interval := max(minStandbyInterval, time.Duration(nodes())*standbyPerNode)
+		interval := max(minStandbyInterval, time.Duration(nodes())*StandbyPerNode)
 		if !wake.SleepToPhase(ctx, interval, offset) {
 			return
 		}

@@ -78,7 +78,7 @@ type agentsMessage struct {
 	// Lost asks the main process to simulate the death of these nodes' machines. Their gossip and their guards (the
 	// processes that show that a machine is alive) stop responding.
 	Lost []string `json:",omitempty"`
-	// AddFollowers asks the load test's main process to start the other coordinators.
+	// AddFollowers asks the load test's main process to start two more coordinators.
 	AddFollowers bool `json:",omitempty"`
 	// Throttle asks the main process to limit the coordinators' CPU time, for the duration Config.Throttle.
 	Throttle bool `json:",omitempty"`
@@ -274,7 +274,7 @@ func (f *fleet) run(ctx context.Context) error {
 		defer unwatch()
 		f.unwatch = unwatch
 		g.Go(func() error { return f.watcher.run(watching) })
-		if err := f.phase(ctx, "preparation", settleTimeout, f.prepare); err != nil {
+		if err := f.phase(ctx, "preparation", settleTimeout+f.standbyTime(), f.prepare); err != nil {
 			return err
 		}
 		// Copy the slice for the goroutine below, because loseNodes changes f.agents.

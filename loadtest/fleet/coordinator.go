@@ -16,6 +16,7 @@ import (
 
 	"github.com/musterhq/muster/coordinator"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
+	"github.com/musterhq/muster/internal/clientconfig"
 	"github.com/musterhq/muster/internal/wake"
 	"github.com/musterhq/muster/loadtest/harness"
 )
@@ -87,6 +88,8 @@ type coordinators struct {
 	// children and pids are keyed by the coordinator's name. A killed coordinator is removed from pids, but stays in children.
 	children map[string]*harness.Child
 	pids     map[string]int
+	// tokens has a join token for each follower.
+	tokens []string
 }
 
 // firstCoordinator is the name of the coordinator that creates the cluster. That coordinator is also the first leader.
@@ -116,7 +119,11 @@ func (c *coordinators) start(ctx context.Context, j coordinatorJob) error {
 	return nil
 }
 
-// addFollowers starts all coordinators except the first. The test calls it only after the pods are placed,
+// followersPerStep is how many coordinators join together. Each agent then opens a connection to each of them. With four at once, these
+// TLS handshakes would take more than a core, which the test's coordinators and agents have to share.
+const followersPerStep = 2
+
+// addFollowers starts followersPerStep more coordinators. The test calls it only after the pods are placed,
 // because placing pods is much slower with several coordinators.
 func (c *coordinators) addFollowers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, phaseGrace)
@@ -125,25 +132,34 @@ func (c *coordinators) addFollowers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Create all tokens before any follower starts. Once a follower has joined, an election can break the connection.
+	if len(c.children) == 1 {
+		if err := c.createTokens(ctx, target); err != nil {
+			return err
+		}
+	}
+	for range followersPerStep {
+		name := fmt.Sprintf("%s-coordinator-%d", firstCoordinator, len(c.children)+1)
+		token := c.tokens[len(c.children)-1]
+		if err := c.start(ctx, coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: token}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *coordinators) createTokens(ctx context.Context, target clientconfig.Context) error {
 	conn, err := target.Dial()
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	// Create all tokens before any follower starts. Once a follower has joined, an election can break the connection.
-	var tokens []string
 	for range c.test.cfg.Coordinators - 1 {
 		made, err := musterv1.NewClusterServiceClient(conn).CreateToken(ctx, &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR})
 		if err != nil {
 			return fmt.Errorf("create a token: %w", err)
 		}
-		tokens = append(tokens, made.GetToken())
-	}
-	for i, token := range tokens {
-		name := fmt.Sprintf("%s-coordinator-%d", firstCoordinator, i+2)
-		if err := c.start(ctx, coordinatorJob{Name: name, Listen: anyPort, Join: []string{target.Server}, Token: token}); err != nil {
-			return err
-		}
+		c.tokens = append(c.tokens, made.GetToken())
 	}
 	return nil
 }
