@@ -327,7 +327,7 @@ func TestAgentTakesItsTimeOnlyWhileItsFollowerKeepsTheLease(t *testing.T) {
 		after        time.Duration
 		above, below time.Duration // the bounds of the slowest return
 	}{
-		"the follower works":        {forwards, 0, 2 * takeoverSpread, longestStagger + 2*takeoverSpread},
+		"the follower works":        {forwards, 0, longestStagger + renewEvery, longestStagger + takeoverSpread},
 		"it hangs":                  {hangs, 0, 0, longestStagger},
 		"it has no leader":          {refuses, 0, 0, longestStagger},
 		"it works once, then hangs": {hangs, 1100 * time.Millisecond, longestStagger, longestStagger + renewEvery + followerTimeout},

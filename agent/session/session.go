@@ -337,7 +337,7 @@ func (s *Session) staggerSpread() time.Duration {
 // yieldToFollower waits some more after the given stagger, if the agent has a follower. It returns false if ctx ends.
 //
 // A new leader gets all leases back in a few batches from its followers, unless a crowd of agents takes its CPUs. So the first agents of
-// the crowd wait for those batches. An agent whose lease is back has time, and the crowd then arrives at half its rate. An agent whose
+// the crowd wait for those batches. An agent whose lease is back has time, and spreads the crowd further. An agent whose
 // follower does not work never waits longer than the longest stagger.
 func (s *Session) yieldToFollower(ctx context.Context, stagger time.Duration) bool {
 	f := s.follower
@@ -349,7 +349,7 @@ func (s *Session) yieldToFollower(ctx context.Context, stagger time.Duration) bo
 	if isEarly && !wake.Sleep(ctx, spread/2) {
 		return false
 	}
-	f.waitWhileAcknowledged(ctx, rand.N(2*spread), s.previous.renewEvery)
+	f.waitWhileAcknowledged(ctx, rand.N(spread), s.previous.renewEvery)
 	return ctx.Err() == nil
 }
 

@@ -137,7 +137,7 @@ type Deps struct {
 	// "deferred") because liveness probes may restart only half of a Deployment's pods at a time.
 	ResumeRestarts func(uid string) bool
 	Tokens         Tokens
-	// AgentsReturning reports whether agents are still renewing their leases for the first time with this leader. It may be nil.
+	// AgentsReturning reports whether agents are still coming to this leader for the first time. It may be nil.
 	AgentsReturning func() bool
 	// Warnings returns the problems of other components, for GetStatus.
 	Warnings func() []string

@@ -212,8 +212,8 @@ const (
 	pacePause                   = 100 * time.Millisecond
 )
 
-// paced wraps the send function of one watch. The wrapper slows the watch down until a new leader has renewed the leases of the agents.
-// The function returning reports whether leases are still missing. It may be nil.
+// paced wraps the send function of one watch. The wrapper slows the watch down until the agents have come to a new leader.
+// The function returning reports whether agents are still missing. It may be nil.
 func paced[M any](ctx context.Context, returning func() bool, send func(M) error) func(M) error {
 	sent := 0
 	return func(m M) error {

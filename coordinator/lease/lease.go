@@ -130,7 +130,7 @@ type Leases struct {
 	mu       sync.Mutex
 	slots    map[string]*slot
 	lastOpen time.Duration // when the last session opened; initially, when this coordinator became the leader
-	// returned counts the nodes that have opened or resumed a lease with this leader. lastReturn is when it last grew. Initially, that is
+	// returned counts the nodes that have opened or directly resumed a lease here. lastReturn is when it last grew. Initially, that is
 	// when this coordinator became the leader.
 	returned   int
 	lastReturn time.Duration
@@ -256,7 +256,7 @@ func (l *Leases) markOpen(ctx context.Context, h Hello, s *slot, received time.D
 		s.mu.Unlock()
 		return ErrSealed
 	}
-	if !s.seen {
+	if !s.seen || s.onlyForwarded {
 		l.countReturn()
 	}
 	first := !s.opened
@@ -337,6 +337,7 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 	}
 	now := l.cfg.Now()
 	if !s.seen || s.onlyForwarded {
+		l.countReturn()
 		l.mu.Lock()
 		l.arrival = now
 		l.mu.Unlock()
@@ -347,9 +348,6 @@ func (l *Leases) Resume(h Hello) (Ack, error) {
 
 // renewResumedLocked handles the renewal of a session that the node's Grantor has resumed. The caller holds s.mu.
 func (l *Leases) renewResumedLocked(s *slot, session int64, now time.Duration) (Ack, error) {
-	if !s.seen {
-		l.countReturn()
-	}
 	s.session = session
 	s.lastSeen = now
 	s.seen = true
@@ -450,7 +448,7 @@ const (
 	returnPause = 2 * time.Second
 )
 
-// countReturn records that a node has opened or resumed its lease for the first time with this leader.
+// countReturn records that a node has come to this leader itself for the first time, to open or resume its lease.
 func (l *Leases) countReturn() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -458,8 +456,8 @@ func (l *Leases) countReturn() {
 	l.lastReturn = l.cfg.Now()
 }
 
-// Returning reports whether nodes are still renewing their leases for the first time with this leader. A node whose lease is
-// resumed has returned, although it still waits for its new session.
+// Returning reports whether nodes are still coming to this leader for the first time. A node that has resumed its lease directly has
+// returned, although it still waits for its new session. One that has only reached a follower has not.
 func (l *Leases) Returning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
