@@ -2,6 +2,7 @@ package lease
 
 import (
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
@@ -30,6 +31,38 @@ func TestForwardedResumptionsEndWithTheTakeover(t *testing.T) {
 		b.resume(ttl, nil)
 		if a := b.Activity("n1"); !a.Connected {
 			t.Errorf("after the agent has come itself: %+v", a)
+		}
+	})
+}
+
+func TestNodeHasReturnedOnlyWhenItComesItself(t *testing.T) {
+	inherit(t, func(b *bench) {
+		b.resumeForwarded(ttl, nil)
+		if !b.Returning() {
+			t.Error("false, but the only node has reached only a follower")
+		}
+		b.resume(ttl, nil)
+		if b.Returning() {
+			t.Error("true, but the only node has come")
+		}
+	})
+}
+
+func TestOneDeadNodeOfTwentyDoesNotProlongTheReturn(t *testing.T) {
+	bubble(t, func(b *bench) {
+		node := func(i int, session int64) Hello { return Hello{strconv.Itoa(i), hello(session).Hello} }
+		for i := range 20 {
+			b.open(node(i, 1))
+		}
+		b.restart()
+		for i := range 19 {
+			if !b.Returning() {
+				t.Errorf("false after %d of 20 nodes", i)
+			}
+			b.open(node(i, 2))
+		}
+		if b.Returning() {
+			t.Error("true after 19 of 20 nodes")
 		}
 	})
 }

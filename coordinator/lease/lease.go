@@ -446,6 +446,8 @@ const (
 	maxReturnTime = time.Minute
 	// returnPause lets Returning become false earlier. If no lease has returned for this time, no further ones are expected.
 	returnPause = 2 * time.Second
+	// returnedPercent is the share of the nodes after which the rest is no crowd. A large fleet always has some dead nodes.
+	returnedPercent = 95
 )
 
 // countReturn records that a node has come to this leader itself for the first time, to open or resume its lease.
@@ -462,7 +464,8 @@ func (l *Leases) Returning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.cfg.Now()
-	return now-l.start < maxReturnTime && now-l.lastReturn < returnPause && l.returned < l.cache.View().Len(store.NodeLeases)
+	mostAreBack := 100*l.returned >= returnedPercent*l.cache.View().Len(store.NodeLeases)
+	return now-l.start < maxReturnTime && now-l.lastReturn < returnPause && !mostAreBack
 }
 
 // Run watches the stored leases until ctx is canceled. It seals a lease (refuses further renewals) when the leader asks for that. If a
