@@ -132,6 +132,8 @@ func (f *follower) waitWhileAcknowledged(ctx context.Context, length, renewEvery
 		select {
 		case <-ctx.Done():
 			return
+		case <-f.ctx.Done():
+			return
 		case <-time.After(renewEvery + followerTimeout):
 			return
 		case resp := <-f.responses:

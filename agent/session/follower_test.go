@@ -329,6 +329,7 @@ func TestAgentTakesItsTimeOnlyWhileItsFollowerKeepsTheLease(t *testing.T) {
 	}{
 		"the follower works":        {forwards, 0, longestStagger + renewEvery, longestStagger + takeoverSpread},
 		"it hangs":                  {hangs, 0, 0, longestStagger},
+		"it works once, then dies":  {dies, 1100 * time.Millisecond, 0, longestStagger},
 		"it has no leader":          {refuses, 0, 0, longestStagger},
 		"it works once, then hangs": {hangs, 1100 * time.Millisecond, longestStagger, longestStagger + renewEvery + followerTimeout},
 	} {

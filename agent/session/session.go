@@ -329,7 +329,7 @@ func (s *Session) stagger(err error) time.Duration {
 	return spread/4 + rand.N(spread)
 }
 
-// staggerSpread returns the length of the period in which the results of stagger lie. The longest result is maxRetry.
+// staggerSpread returns the length of the period in which the results of stagger lie. It is limited, so that none exceeds maxRetry.
 func (s *Session) staggerSpread() time.Duration {
 	return min(time.Duration(s.spread.Load()), maxRetry*4/5)
 }
@@ -338,7 +338,7 @@ func (s *Session) staggerSpread() time.Duration {
 //
 // A new leader gets all leases back in a few batches from its followers, unless a crowd of agents takes its CPUs. So the first agents of
 // the crowd wait for those batches. An agent whose lease is back has time, and spreads the crowd further. An agent whose
-// follower does not work never waits longer than the longest stagger.
+// follower has not renewed the lease waits no longer than the longest stagger.
 func (s *Session) yieldToFollower(ctx context.Context, stagger time.Duration) bool {
 	f := s.follower
 	if f == nil || f.ctx.Err() != nil {
