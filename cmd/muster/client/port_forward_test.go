@@ -89,9 +89,10 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	}
 	f.setPod(p)
 	s := newShell(t, f)
-	stdout, stderr, stop := s.background("port-forward", "web", ":http", "0:81", "--address", "127.0.0.1")
-	open := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 80\n`)[1]
-	refusing := eventually(t, stdout, `Forwarding from (127.0.0.1:\d+) -> 81\n`)[1]
+	// The test has its own address, so that no other test takes the port when it is free again.
+	stdout, stderr, stop := s.background("port-forward", "web", ":http", "0:81", "--address", "127.0.80.81")
+	open := eventually(t, stdout, `Forwarding from (127.0.80.81:\d+) -> 80\n`)[1]
+	refusing := eventually(t, stdout, `Forwarding from (127.0.80.81:\d+) -> 81\n`)[1]
 	if answer, err := roundTrip(refusing, "x"); err == nil && answer != "" {
 		t.Errorf("message for a closed port: %q", answer)
 	}
@@ -112,8 +113,16 @@ func TestPortForwardSurvivesFailedConnection(t *testing.T) {
 	if strings.Count(stderr.String(), "\n") != 1 {
 		t.Errorf("unexpected message %q", stderr)
 	}
-	if _, err := net.Dial("tcp", open); err == nil {
-		t.Error("the local port is still open")
+	// Another test may be starting a program. That process has a copy of the listener until its exec.
+	for stopped := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		conn, err := net.Dial("tcp", open)
+		if err != nil {
+			return
+		}
+		conn.Close()
+		if time.Since(stopped) > 10*time.Second {
+			t.Fatal("the local port is still open")
+		}
 	}
 }
 
