@@ -26,14 +26,14 @@ const (
 
 // installation is a release of the chart that is called "muster".
 type installation struct {
-	*node
+	*cluster
 	mu sync.Mutex
 	// alerts has each alert that the webhook has got, as "STATUS NAME CHECK".
 	alerts []string
 }
 
 func TestChart(t *testing.T) {
-	i := &installation{node: startNode(t)}
+	i := &installation{cluster: startCluster(t)}
 	i.serve("80", i.ingressController())
 	i.serve("9000", http.HandlerFunc(i.receive))
 	for _, step := range []struct {
@@ -59,14 +59,8 @@ func TestChart(t *testing.T) {
 func (i *installation) ingressController() http.Handler {
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: "10.96.0.80"})
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }
-	proxy.Transport = &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, to string) (net.Conn, error) {
-		var conn net.Conn
-		err := i.net.Do(nodeName, func() (err error) {
-			conn, err = new(net.Dialer).DialContext(ctx, network, to)
-			return err
-		})
-		return conn, err
-	}}
+	dial := func(ctx context.Context, _, to string) (net.Conn, error) { return i.net.Dial(ctx, control, to) }
+	proxy.Transport = &http.Transport{DisableKeepAlives: true, DialContext: dial}
 	return proxy
 }
 
@@ -103,20 +97,6 @@ var theOutage = []string{"firing CheckDown " + shop, "resolved CheckDown " + sho
 // muster returns a script that runs a command as the chart's notes say.
 func muster(args string) string { return "kubectl exec muster-1 -c coordinator -- muster " + args }
 
-// prints returns an error unless the output of the script matches the pattern.
-func (n *node) prints(script, pattern string) error {
-	out, err := n.try(script)
-	if err == nil && !regexp.MustCompile(pattern).MatchString(out) {
-		err = fmt.Errorf("%s does not print %s:\n%s", script, pattern, out)
-	}
-	return err
-}
-
-func (n *node) awaitOutput(script, pattern string) {
-	n.t.Helper()
-	n.await(func() error { return n.prints(script, pattern) })
-}
-
 // verdicts is a script that prints the verdicts of all checks.
 var verdicts = muster(`get checks -o 'jsonpath={.items[*].status.verdict}'`)
 
@@ -126,7 +106,7 @@ func (i *installation) install() {
 		kubectl create secret generic receivers --from-literal 'receivers.yaml=webhook: [http://alerts.example.test:9000/]'
 		helm install muster "$MUSTER_DIST"/muster-*.tgz --wait --timeout 4m ` + values))
 	i.awaitOutput(muster("get checks "+shop), `\sUp\s`)
-	i.awaitOutput(muster("get nodes --show-labels"), nodeName+`\s+Ready.*zone=north`)
+	i.awaitOutput(muster("get nodes --show-labels"), `(node-\d\s+Ready.*zone=zone-\d.*\n?){3}`)
 }
 
 func (i *installation) stopServer() {
@@ -137,7 +117,7 @@ func (i *installation) stopServer() {
 }
 
 func (i *installation) addChecks() {
-	i.sh(muster("create check node icmp://$NODE --period 5s"))
+	i.sh(muster("create check node icmp://$CONTROL --period 5s"))
 	i.sh(muster("create check service http://shop.default --period 5s"))
 	_, path, _ := strings.Cut(i.sh(muster("create check backup push://backup --period 1h")), "ping path: ")
 	i.sh("curl -fsS http://muster-ping.default.svc.cluster.local" + path)
@@ -157,7 +137,7 @@ func (i *installation) checkRights() {
 
 // awaitPods waits until each pod of the release is ready.
 func (i *installation) awaitPods() {
-	i.awaitOutput(`kubectl get pods --no-headers -l app.kubernetes.io/instance=muster`, `^(\S+ +(1/1|2/2) +Running.*\n?){6}$`)
+	i.awaitOutput(`kubectl get pods --no-headers -l app.kubernetes.io/instance=muster`, `^(\S+ +(1/1|2/2) +Running.*\n?){8}$`)
 }
 
 func (i *installation) replacePods() {
@@ -180,7 +160,7 @@ func (i *installation) replacePods() {
 			i.t.Errorf("the upgrade has left the pod %s", uid)
 		}
 	}
-	must(i.t, i.prints(muster("get nodes --no-headers"), `^`+nodeName+`\s+Ready.*$`))
+	must(i.t, i.prints(muster("get nodes --no-headers"), `^(node-\d\s+Ready.*\n?){3}$`))
 	must(i.t, i.prints(verdicts, "^Up Up Up Up$"))
 	must(i.t, i.hasAlerts(theOutage...))
 	must(i.t, i.prints(muster("get outages -o json"), "^"+regexp.QuoteMeta(outages)+"$"))
@@ -207,16 +187,16 @@ func (i *installation) addRemoteOutpost() {
 
 // deleteNode adds a Node without a kubelet, and runs its outpost as a plain process.
 func (i *installation) deleteNode() {
-	i.sh(`echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-2", "labels": {"topology.kubernetes.io/zone": "south"}}}' |
+	i.sh(`echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-4", "labels": {"topology.kubernetes.io/zone": "south"}}}' |
 			kubectl create -f -
 		tar -xzf "$MUSTER_DIST"/muster_*.tar.gz muster/muster
 		export MUSTER_AGENT_TOKEN=$(kubectl get secret muster-outpost -o 'jsonpath={.data.token}' | base64 -d)
-		muster/muster agent --outpost --node node-2 --data-dir node-2 --join muster.default.svc.cluster.local:7700 \
-			--check-allow 10.0.0.0/8 >node-2.log 2>&1 &
-		echo $! >node-2.pid`)
-	i.awaitOutput(muster("get nodes --show-labels"), `node-2\s+Ready.*zone=south`)
-	i.sh("kill -KILL $(cat node-2.pid); kubectl delete node node-2")
+		muster/muster agent --outpost --node node-4 --data-dir node-4 --join muster.default.svc.cluster.local:7700 \
+			--check-allow 10.0.0.0/8 >node-4.log 2>&1 &
+		echo $! >node-4.pid`)
+	i.awaitOutput(muster("get nodes --show-labels"), `node-4\s+Ready.*zone=south`)
+	i.sh("kill -KILL $(cat node-4.pid); kubectl delete node node-4")
 	time.Sleep(2 * time.Minute) // NodeLost would begin after 50 s
-	must(i.t, i.prints(muster("get nodes -o name"), "^node/elsewhere\nnode/"+nodeName+"$"))
+	must(i.t, i.prints(muster("get nodes -o name"), "^node/elsewhere\nnode/node-1\nnode/node-2\nnode/node-3$"))
 	must(i.t, i.hasAlerts(theOutage...))
 }
