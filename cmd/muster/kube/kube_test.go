@@ -1,6 +1,7 @@
 package kube_test
 
 import (
+	"crypto/tls"
 	"fmt"
 	"io"
 	"net/http"
@@ -9,15 +10,20 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/musterhq/muster/cmd/muster/kube"
 )
 
 func serve(t *testing.T, handler http.HandlerFunc) *kube.Client {
 	t.Helper()
-	server := httptest.NewTLSServer(handler)
+	server := httptest.NewUnstartedServer(handler)
+	server.EnableHTTP2 = true
+	server.TLS = &tls.Config{NextProtos: []string{"h2", "http/1.1"}}
+	server.StartTLS()
 	t.Cleanup(server.Close)
 	path := filepath.Join(t.TempDir(), "kubeconfig")
 	config := fmt.Sprintf(`{"apiVersion": "v1", "kind": "Config", "current-context": "c",
@@ -50,6 +56,58 @@ func TestPatchSendsTheTokenAndAMergePatch(t *testing.T) {
 	want := "PATCH /prefix/api/v1/namespaces/shop/secrets/a muster Bearer secret application/merge-patch+json [1]\n"
 	if got := <-requests; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestWritesToPodsCarryTheirPreconditions(t *testing.T) {
+	requests := make(chan string, 1)
+	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		requests <- fmt.Sprintln(r.Method, r.URL.Path, r.Header.Get("Content-Type"), string(body))
+		fmt.Fprint(w, `{"kind": "Pod"}`)
+	}).In("other")
+	want := func(err error, text string) {
+		t.Helper()
+		if got := <-requests; err != nil || !strings.Contains(got, text) {
+			t.Errorf("got %q and %v, want %q", got, err, text)
+		}
+	}
+	want(c.PatchStatus(t.Context(), kube.Pods, "a", 1), "/namespaces/other/pods/a/status application/strategic-merge-patch+json 1")
+	options := kube.DeleteOptions{UID: "u", ResourceVersion: "7"}
+	want(c.Delete(t.Context(), kube.Pods, "a", options), `"v1","preconditions":{"uid":"u","resourceVersion":"7"}`)
+	options.Force = true
+	want(c.Delete(t.Context(), kube.Pods, "a", options), `"gracePeriodSeconds":0,"preconditions"`)
+}
+
+// The Service "kubernetes" sends each connection to one of several API servers, and one of those can die.
+func TestTheRequestAfterATimeoutGetsANewConnection(t *testing.T) {
+	const connections = 3
+	var arrived, finished sync.WaitGroup
+	var dead sync.Map
+	arrived.Add(connections)
+	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		_, isDead := dead.Load(r.RemoteAddr)
+		switch {
+		case filepath.Base(r.URL.Path) == "last-words":
+			dead.Store(r.RemoteAddr, true)
+			arrived.Done()
+			arrived.Wait()
+		case isDead:
+			<-r.Context().Done()
+			return
+		}
+		fmt.Fprint(w, `{"kind": "Pod"}`)
+	})
+	for range connections {
+		finished.Go(func() { c.Get(t.Context(), kube.Pods, "last-words", &item{}) })
+	}
+	finished.Wait()
+	err := c.WithTimeout(100*time.Millisecond).Get(t.Context(), kube.Pods, "a", &item{})
+	if want := "GET /api/v1/namespaces/shop/pods/a: no response within 100ms"; fmt.Sprint(err) != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+	if err := c.Get(t.Context(), kube.Pods, "a", &item{}); err != nil {
+		t.Error(err)
 	}
 }
 
