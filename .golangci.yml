@@ -77,6 +77,8 @@ linters:
             - "${base-path}/internal/model/spec/*.go"
             - "${base-path}/internal/model/validation/*.go"
             - "${base-path}/cmd/muster/client/probelint/*.go"
+            - "${base-path}/cmd/muster/kube/core/*.go"
+            - "${base-path}/cmd/muster/operator/failover/plan/*.go"
             - "${base-path}/internal/diagnosis/*.go"
             - "${base-path}/internal/excerpt/*.go"
             - "${base-path}/internal/fence/*.go"
@@ -93,6 +95,7 @@ linters:
             - github.com/musterhq/muster/coordinator/checks/report
             - github.com/musterhq/muster/coordinator/checks/series
             - github.com/musterhq/muster/coordinator/checks/verdict
+            - github.com/musterhq/muster/cmd/muster/kube/core
             - github.com/dustin/go-humanize/english
             - github.com/robfig/cron/v3 # only its parser is used
             - golang.org/x/net/idna
@@ -246,7 +249,7 @@ linters:
     rules:
       # Only the pure packages are forbidden to read the clock.
       - linters: [forbidigo]
-        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
+        path-except: ^(agent/pod|agent/probing/health|coordinator/api/disruption|coordinator/alert/(delivery|rules)|coordinator/checks/(paths|push|report|series|verdict)|coordinator/leader/claims|coordinator/leader/connectivity|coordinator/leader/failover|coordinator/leader/placement|coordinator/network/podnet|coordinator/restarts/restartlimit|coordinator/leader/workload|cmd/muster/client/probelint|cmd/muster/operator/failover/plan|internal/model/(check|schedule|silence|spec|validation)|internal/diagnosis|internal/fence)/
       - linters: [forbidigo]
         path: _test\.go$
       # Errors from Close only matter for written files, and that code checks them explicitly.
