@@ -17,8 +17,6 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/cli"
 	"github.com/musterhq/muster/cmd/muster/config"
-	"github.com/musterhq/muster/internal/clientconfig"
-	"github.com/musterhq/muster/internal/dnscache"
 	"github.com/musterhq/muster/internal/model/spec"
 	"github.com/musterhq/muster/internal/telemetry"
 )
@@ -143,7 +141,7 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 		return err
 	}
 	defer listener.Close()
-	names := keepNames(&target, log)
+	names := cli.KeepNames(&target, log)
 	defer names.Close()
 	server, err := New(s.Config, listener, target, log)
 	if err != nil {
@@ -155,20 +153,4 @@ func (s *flags) run(ctx context.Context, env cli.Env, log *slog.Logger) error {
 	fmt.Fprintln(env.Stdout, server.Link())
 	telemetry.NotifySystemdWaiting("for visitors", log)
 	return server.Run(ctx)
-}
-
-// keepNames returns a DNS cache for the host names of target's coordinators. With it, the page can reach a new leader
-// even while DNS is down. keepNames wraps target.Learned, so that the cache also gets names that are learned later.
-func keepNames(target *clientconfig.Context, log *slog.Logger) *dnscache.Cache {
-	names := dnscache.Open("", log)
-	server := []string{target.Server}
-	names.Set(slices.Concat(server, target.Coordinators)...)
-	save := target.Learned
-	target.Learned = func(coordinators []string) {
-		names.Set(slices.Concat(server, coordinators)...)
-		if save != nil {
-			save(coordinators)
-		}
-	}
-	return names
 }
