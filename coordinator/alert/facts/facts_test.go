@@ -130,6 +130,15 @@ func TestShortProblemsAreQuietAndLastingOnesWriteNothing(t *testing.T) {
 	}
 }
 
+func TestNodeLostShowsTheStepsOfTheOperator(t *testing.T) {
+	inCluster(t, "two steps", func(f *fixture) {
+		steps := map[string]string{spec.AnnotationFailoverSteps: "muster tainted the Node\nmuster deleted 1 pod"}
+		f.put(store.Nodes, "n1", &spec.Node{Meta: spec.Meta{Name: "n1", Annotations: steps}})
+		f.loseMachine()
+		f.expect(someMinutes, "+NodeLost", "On Kubernetes: muster tainted the Node; muster deleted 1 pod")
+	})
+}
+
 func TestALostMachineIsOneAlertThatHidesNothingElse(t *testing.T) {
 	for name, then := range map[string]func(*fixture){
 		"it returns": func(f *fixture) {

@@ -6,11 +6,13 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert/rules"
 	"github.com/musterhq/muster/coordinator/fleet"
 	"github.com/musterhq/muster/coordinator/store"
+	"github.com/musterhq/muster/internal/excerpt"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
@@ -21,6 +23,8 @@ const (
 	// jobStartTime is how long the pod of a Job may take to start before the Job counts as unavailable. The number of ready pods can't be
 	// used for that, because a healthy Job with short-lived pods may never have a ready one.
 	jobStartTime = 2 * time.Minute
+	// maxStepsBytes limits the part of spec.AnnotationFailoverSteps that an alert shows. The operator writes less.
+	maxStepsBytes = 1500
 )
 
 // objects has the nodes and workloads with problems, in one view of the store.
@@ -142,6 +146,9 @@ func causeOf(node *fleet.Node) string {
 	cause := fmt.Sprintf("Node %s is %s: %s", node.Name, node.Status.Verdict, node.Status.Cause)
 	if node.User != nil && !node.User.DrainEndTime.IsZero() {
 		cause += ". Its drain ended at " + spec.FormatUTC(node.User.DrainEndTime)
+	}
+	if steps := node.Meta().Annotations[spec.AnnotationFailoverSteps]; steps != "" {
+		cause += ". On Kubernetes: " + excerpt.Head(excerpt.OneLine(strings.ReplaceAll(steps, "\n", "; ")), maxStepsBytes)
 	}
 	return cause
 }

@@ -32,6 +32,10 @@ const AnnotationApplied = "muster.dev/applied"
 // outpost's Node is cordoned.
 const AnnotationSetByOperator = "muster.dev/set-by-operator"
 
+// AnnotationFailoverSteps is an annotation of an outpost. In it, muster's operator for Kubernetes lists what it has done about the loss
+// of the outpost's Node, with one step on each line. The alert NodeLost shows the steps.
+const AnnotationFailoverSteps = "muster.dev/failover-steps"
+
 // AnnotationCheck is an annotation of a Service. Its value is the name of a check in the same namespace. The targets (URLs) that
 // pass this check become the Service's endpoints.
 const AnnotationCheck = "muster.dev/check"

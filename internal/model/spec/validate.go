@@ -206,7 +206,7 @@ func ValidateLabels(at string, labels map[string]string) validation.List {
 var knownAnnotations = []string{
 	AnnotationAlert, AnnotationCheck, AnnotationDisplayName, AnnotationFailover, AnnotationPauseReason, AnnotationPauseUntil,
 	AnnotationProbeOverride, AnnotationRestartLimit, AnnotationResumed, AnnotationScheduleDialect, AnnotationSetByOperator,
-	AnnotationUnreadable, AnnotationAbsentTargets, AnnotationAbsentUntil, AnnotationApplied,
+	AnnotationUnreadable, AnnotationAbsentTargets, AnnotationAbsentUntil, AnnotationApplied, AnnotationFailoverSteps,
 }
 
 // meantForMuster matches the annotation keys that are probably meant for muster. Besides the correct prefix "muster.dev/", it matches
