@@ -55,7 +55,13 @@ type fakeAPI struct {
 
 func newFakeAPI(t *testing.T) *fakeAPI {
 	api := &fakeAPI{secrets: map[string]secretData{}}
-	server := httptest.NewServer(api)
+	api.client = serveAPI(t, api)
+	return api
+}
+
+// serveAPI returns a client for a handler that plays Kubernetes.
+func serveAPI(t *testing.T, handler http.Handler) *kube.Client {
+	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
 	file := filepath.Join(t.TempDir(), "kubeconfig")
 	config := fmt.Sprintf(`{"apiVersion": "v1", "kind": "Config", "current-context": "c",
@@ -63,8 +69,7 @@ func newFakeAPI(t *testing.T) *fakeAPI {
 	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	api.client = must(kube.New(file))
-	return api
+	return must(kube.New(file))
 }
 
 func (f *fakeAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {

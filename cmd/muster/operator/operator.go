@@ -1,6 +1,8 @@
 // Package operator automates the admin's routine work when muster runs on Kubernetes. "muster operator" keeps valid tokens and client
 // configs in Secrets (secrets.go). It also updates and removes outposts, which are agents that only probe targets, when their Kubernetes
-// Nodes change (outposts.go). start.go decides whether a starting coordinator creates a cluster or joins one.
+// Nodes change (outposts.go). With --failover, it runs package failover (leadership.go).
+//
+// start.go decides whether a starting coordinator creates a cluster or joins one.
 package operator
 
 import (
@@ -8,6 +10,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -16,6 +19,8 @@ import (
 	"github.com/musterhq/muster/cmd/muster/client/command"
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/kube"
+	"github.com/musterhq/muster/cmd/muster/operator/failover"
+	"github.com/musterhq/muster/cmd/muster/operator/failover/plan"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/telemetry"
 	"github.com/musterhq/muster/internal/wake"
@@ -35,6 +40,8 @@ type operator struct {
 	// clients is the value of --clients. The operator keeps one client config for each entry. The key is the name of the client, and the
 	// value is the client's role, such as "viewer".
 	clients map[string]string
+	// mode is the value of --failover.
+	mode plan.Mode
 
 	kube   *kube.Client
 	muster *object.Client
@@ -55,9 +62,10 @@ func Command(env cli.Env) *cobra.Command {
 	o := &command.Options{Env: env}
 	cmd := &cobra.Command{
 		Use: "operator --name NAME --coordinator NAME --server HOST:PORT", Args: cobra.NoArgs,
-		Short: "Manage the credentials and outposts on Kubernetes",
+		Short: "Manage the credentials, outposts and failover on Kubernetes",
 		Long: `Keep join tokens in the Secrets NAME-coordinator and NAME-outpost of Kubernetes, and a client config in NAME-CLIENT.
 Give outposts the zone of their Node, and remove those whose Node was deleted.
+With --failover, probe each kubelet, and take traffic and pods off dead Nodes.
 The Helm chart runs this command in each coordinator's pod, with an admin's client config.`,
 		Example: "  muster operator --name muster --coordinator muster-0 --server muster:7700 --clients page=viewer",
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -67,17 +75,27 @@ The Helm chart runs this command in each coordinator's pod, with an admin's clie
 			if op.name == "" || op.coordinator == "" || op.server == "" {
 				return cli.Usagef("--name, --coordinator and --server are required")
 			}
-			if op.kube, err = kube.New(""); err == nil {
-				op.run(cmd.Context(), o)
+			if !slices.Contains([]plan.Mode{plan.Off, plan.Report, plan.Traffic, plan.Replace}, op.mode) {
+				return cli.Usagef("--failover %s: want off, report, traffic or replace", op.mode)
 			}
-			return err
+			if op.kube, err = kube.New(""); err != nil {
+				return err
+			}
+			var running sync.WaitGroup
+			if op.mode != plan.Off {
+				running.Go(func() { op.runFailover(cmd.Context(), o) })
+			}
+			op.run(cmd.Context(), o)
+			running.Wait()
+			return nil
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&op.name, "name", "", "beginning of the Secrets' names, and value of the outposts' label "+ownerLabel)
+	f.StringVar(&op.name, "name", "", "beginning of the Secrets' names, and value of the outposts' label "+failover.OwnerLabel)
 	f.StringVar(&op.coordinator, "coordinator", "", "work only while this coordinator leads")
 	f.StringVar(&op.server, "server", "", "HOST:PORT of the API, for the client configs")
 	f.StringToStringVar(&op.clients, "clients", nil, "client configs to keep, as CLIENT=ROLE")
+	f.StringVar((*string)(&op.mode), "failover", string(plan.Off), "what to do about a dead Node: off, report, traffic or replace")
 	o.ConfigFlags(cmd)
 	logConfig.AddFlags(f)
 	return cmd
@@ -103,7 +121,11 @@ func (op *operator) run(ctx context.Context, o *command.Options) {
 				return nil
 			}
 			op.muster = c
-			return errors.Join(op.renewSecrets(ctx), op.followNodes(ctx))
+			err = errors.Join(op.renewSecrets(ctx), op.followNodes(ctx))
+			if op.mode == plan.Off {
+				err = errors.Join(err, failover.RemoveChecks(ctx, op.failoverConfig(c)))
+			}
+			return err
 		})
 		if err != nil && ctx.Err() == nil && repeats.Due(err.Error()) {
 			op.log.Warn("the round has failed, and will be repeated", "err", err)

@@ -15,6 +15,9 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/musterhq/muster/agent"
+	"github.com/musterhq/muster/agent/checks/handler"
+	"github.com/musterhq/muster/cmd/muster/kube/core"
+	"github.com/musterhq/muster/cmd/muster/operator/failover"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
@@ -104,7 +107,7 @@ func (op *operator) startOutpost(t *testing.T, name, token string) (stop func())
 	stop = background(t, func(ctx context.Context) error {
 		return must(agent.New(agent.Config{
 			DataDir: probes.dir, Node: name, Join: []string{op.server}, Token: token, Outpost: true, OutpostListen: probes.metrics, Log: quiet,
-			OpenHealth: true,
+			OpenHealth: true, Checks: handler.Config{Allow: []string{"127.0.0.1"}},
 		})).Run(ctx)
 	})
 	eventually(t, name+" is ready", func() bool { return probes.status("/readyz") == http.StatusOK })
@@ -123,7 +126,7 @@ func TestOutpostsFollowTheirNodes(t *testing.T) {
 	api, op := startOne(t)
 	own := api.get("m-outpost", tokenKey)
 	foreign := op.newToken(t, &musterv1.CreateTokenRequest{
-		Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{ownerLabel: "other"},
+		Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{failover.OwnerLabel: "other"},
 	})
 	lasting := op.newToken(t, &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_OUTPOST})
 	op.startOutpost(t, "connected", own)
@@ -151,7 +154,7 @@ func TestOutpostsFollowTheirNodes(t *testing.T) {
 
 	t.Log("a new pod replaces the outpost, and has its labels")
 	op.startOutpost(t, "exists", own)
-	if labels := op.outpost(t, "exists").GetMeta().GetLabels(); labels[zoneLabel] != "a" || labels[ownerLabel] != "m" {
+	if labels := op.outpost(t, "exists").GetMeta().GetLabels(); labels[zoneLabel] != "a" || labels[failover.OwnerLabel] != "m" {
 		t.Errorf("got the labels %v", labels)
 	}
 }
@@ -201,24 +204,24 @@ func TestAnOutpostRaisesNoAlertWhileItsNodeIsCordoned(t *testing.T) {
 }
 
 func TestTheOperatorUndoesOnlyItsOwnChangesOfAnOutpost(t *testing.T) {
-	var schedulable, cordoned node
+	var schedulable, cordoned core.Node
 	cordoned.Spec.Unschedulable = true
 	for _, drained := range []bool{false, true} {
 		for _, alert := range []string{"", "false", "true"} {
 			outpost := &musterv1.Node{Meta: &musterv1.ObjectMeta{}}
-			schedulable.copyTo(outpost)
+			copyNode(&schedulable, outpost)
 			outpost.Unschedulable = drained
 			if alert != "" {
 				outpost.Meta.Annotations[spec.AnnotationAlert] = alert
 			}
-			if schedulable.copyTo(outpost) {
+			if copyNode(&schedulable, outpost) {
 				t.Errorf("drained %t, alert %q: changed to %v without a cordon", drained, alert, outpost)
 			}
-			cordoned.copyTo(outpost)
-			if isMuted(outpost) != (alert != "true") || cordoned.copyTo(outpost) {
+			copyNode(&cordoned, outpost)
+			if isMuted(outpost) != (alert != "true") || copyNode(&cordoned, outpost) {
 				t.Errorf("drained %t, alert %q: got %v during the cordon, or a second change", drained, alert, outpost)
 			}
-			schedulable.copyTo(outpost)
+			copyNode(&schedulable, outpost)
 			if outpost.Unschedulable != drained || outpost.Meta.Annotations[spec.AnnotationAlert] != alert {
 				t.Errorf("drained %t, alert %q: got %v after the cordon", drained, alert, outpost)
 			}
@@ -227,8 +230,8 @@ func TestTheOperatorUndoesOnlyItsOwnChangesOfAnOutpost(t *testing.T) {
 
 	ofOlderOperator := &musterv1.Node{Unschedulable: true, Meta: &musterv1.ObjectMeta{}}
 	ofOlderOperator.Meta.Annotations = map[string]string{spec.AnnotationAlert: "false"}
-	cordoned.copyTo(ofOlderOperator)
-	schedulable.copyTo(ofOlderOperator)
+	copyNode(&cordoned, ofOlderOperator)
+	copyNode(&schedulable, ofOlderOperator)
 	if ofOlderOperator.Unschedulable || isMuted(ofOlderOperator) {
 		t.Errorf("the changes of an older operator stay: %v", ofOlderOperator)
 	}

@@ -3,47 +3,31 @@ package operator
 import (
 	"context"
 	"errors"
-	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/musterhq/muster/client"
 	"github.com/musterhq/muster/cmd/muster/kube"
+	"github.com/musterhq/muster/cmd/muster/kube/core"
+	"github.com/musterhq/muster/cmd/muster/operator/failover"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-const (
-	// ownerLabel marks the outposts (agents that only probe targets) that have joined with the operator's token. An outpost can't set this
-	// label itself, because its labels come only from its join token or from an admin.
-	ownerLabel = "muster.dev/kubernetes"
-	zoneLabel  = "topology.kubernetes.io/zone"
-)
+const zoneLabel = "topology.kubernetes.io/zone"
 
-// node has the fields of a Node of Kubernetes that the operator reads.
-type node struct {
-	Metadata struct {
-		Name, DeletionTimestamp string
-		Labels                  map[string]string
-	}
-	Spec struct {
-		Unschedulable bool
-		Taints        []taint
-	}
-}
-
-type taint struct{ Key string }
-
-// leaving reports whether an autoscaler is removing the Node. Its machine can stop minutes before the Node is gone.
-func (n *node) leaving() bool {
-	return n.Metadata.DeletionTimestamp != "" || slices.Contains(n.Spec.Taints, taint{"ToBeDeletedByClusterAutoscaler"})
+// isLeaving reports whether an autoscaler is removing the Node. Its machine can stop minutes before the Node is gone.
+func isLeaving(n *core.Node) bool {
+	return !n.Metadata.DeletionTimestamp.IsZero() || n.FindTaint("ToBeDeletedByClusterAutoscaler") != nil
 }
 
 // followNodes keeps the operator's outposts (agents that only probe targets) in sync with the Kubernetes Nodes on which they run. It
 // deletes a disconnected outpost if its Node is gone or is being removed.
 func (op *operator) followNodes(ctx context.Context) error {
 	var outposts []*musterv1.Node
-	for n, err := range client.List[*musterv1.Node](ctx, op.muster, &musterv1.ListNodesRequest{LabelSelector: ownerLabel + "=" + op.name}) {
+	req := &musterv1.ListNodesRequest{LabelSelector: failover.OwnerLabel + "=" + op.name}
+	for n, err := range client.List[*musterv1.Node](ctx, op.muster, req) {
 		if err != nil {
 			return err
 		}
@@ -53,13 +37,13 @@ func (op *operator) followNodes(ctx context.Context) error {
 	}
 	// List the Kubernetes Nodes after muster's outposts. In the opposite order, a new Node and its outpost could appear between the two
 	// requests. That outpost would seem to have no Node, and could be deleted.
-	nodes, err := kube.List[node](ctx, op.kube, kube.Nodes, "", "")
+	nodes, err := kube.List[core.Node](ctx, op.kube, kube.Nodes, "", "")
 	if err != nil {
 		return err
 	}
-	staying := map[string]*node{}
+	staying := map[string]*core.Node{}
 	for _, n := range nodes {
-		if !n.leaving() {
+		if !isLeaving(&n) {
 			staying[n.Metadata.Name] = &n
 		}
 	}
@@ -72,17 +56,20 @@ func (op *operator) followNodes(ctx context.Context) error {
 			// connected outpost would just join again.
 			op.log.Info("removing an outpost whose Node was deleted", "node", name)
 			_, failed = op.muster.Nodes.DeleteNode(ctx, &musterv1.DeleteNodeRequest{Name: name})
-		case n != nil && n.copyTo(outpost):
-			_, failed = op.muster.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: outpost})
+		case n != nil:
+			forgot := failover.ForgetSteps(outpost, time.Now())
+			if copied := copyNode(n, outpost); copied || forgot {
+				_, failed = op.muster.Nodes.UpdateNode(ctx, &musterv1.UpdateNodeRequest{Node: outpost})
+			}
 		}
 		err = errors.Join(err, failed)
 	}
 	return err
 }
 
-// copyTo copies the zone label of the Kubernetes Node n to the outpost (the probing agent) that runs on n. It also turns off the outpost's
-// alerts while the Node is cordoned. It reports whether it has changed the outpost.
-func (n *node) copyTo(outpost *musterv1.Node) bool {
+// copyNode copies the zone label of the Kubernetes Node n to the outpost (the probing agent) that runs on n. It also turns off the
+// outpost's alerts while the Node is cordoned. It reports whether it has changed the outpost.
+func copyNode(n *core.Node, outpost *musterv1.Node) bool {
 	before, meta := proto.Clone(outpost), outpost.Meta
 	if zone := n.Metadata.Labels[zoneLabel]; zone != "" {
 		meta.Labels[zoneLabel] = zone

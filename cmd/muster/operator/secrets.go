@@ -12,6 +12,7 @@ import (
 
 	"github.com/musterhq/muster/cmd/muster/client/object"
 	"github.com/musterhq/muster/cmd/muster/kube"
+	"github.com/musterhq/muster/cmd/muster/operator/failover"
 	"github.com/musterhq/muster/coordinator/trust"
 	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/clientconfig"
@@ -54,7 +55,7 @@ func (op *operator) renewSecrets(ctx context.Context) error {
 	err := errors.Join(
 		op.renewToken(ctx, "coordinator", &musterv1.CreateTokenRequest{Role: musterv1.Role_ROLE_COORDINATOR}),
 		op.renewToken(ctx, "outpost", &musterv1.CreateTokenRequest{
-			Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{ownerLabel: op.name},
+			Role: musterv1.Role_ROLE_OUTPOST, Ephemeral: true, Labels: map[string]string{failover.OwnerLabel: op.name},
 		}))
 	for client, role := range op.clients {
 		err = errors.Join(err, op.renewConfig(ctx, op.name+"-"+client, role))
