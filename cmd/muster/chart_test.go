@@ -38,7 +38,7 @@ func helm(t *testing.T, args ...string) (string, error) {
 	return string(out), err
 }
 
-// renderChart returns the text of each object by KIND/NAME.
+// renderChart returns the text of each object by KIND/NAME. A second one with that name gets KIND/NAME/NAMESPACE.
 func renderChart(t *testing.T, values string) map[string]string {
 	t.Helper()
 	out, err := helm(t, "template", "muster", chartDir, "--kube-version=1.34.0", "--set="+values)
@@ -49,12 +49,16 @@ func renderChart(t *testing.T, values string) map[string]string {
 	for text := range strings.SplitSeq(out, "\n---\n") {
 		var head struct {
 			Kind     string
-			Metadata struct{ Name string }
+			Metadata struct{ Name, Namespace string }
 		}
 		if err := yaml.Unmarshal([]byte(text), &head); err != nil {
 			t.Fatal(err)
 		}
-		objects[head.Kind+"/"+head.Metadata.Name] = text
+		name := head.Kind + "/" + head.Metadata.Name
+		if objects[name] != "" {
+			name += "/" + head.Metadata.Namespace
+		}
+		objects[name] = text
 	}
 	return objects
 }
@@ -197,9 +201,68 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"remote.name=home":                                "name",
 		"receivers.notify={ntfy://example.test/a}":        "notify",
 		"coordinator.extraArgs={--webhook=http://a.test}": "receivers.secretName",
+		"failover.mode=on":                                "mode",
+		"failover.mode=traffic,coordinator.replicas=1":    "coordinator.replicas=3",
+		"failover.mode=report," + remoteValues:            "remote.join",
 	} {
 		if out, err := helm(t, "template", chartDir, "--set="+values); err == nil || !strings.Contains(out, field) {
 			t.Errorf("%s: got %v and %.300s, want an error that names %s", values, err, out, field)
+		}
+	}
+}
+
+func TestChartGivesEachFailoverModeOnlyItsRights(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
+	t.Parallel()
+	const reads = "[create] [events] in default; [get] [leases] in kube-node-lease; [list] [pods] in "
+	const patches = reads + "; [patch] [nodes pods/status] in "
+	for mode, want := range map[string]string{
+		"off": "", "false": "", "report": reads, "traffic": patches,
+		"replace": strings.Replace(patches, "[get]", "[delete] [pods] in ; [get]", 1),
+	} {
+		objects := renderChart(t, "coordinator.tolerations[0].key=a,failover.mode="+mode)
+		var rights []string
+		for name, text := range objects {
+			if strings.Contains(name, "Role/") && strings.Contains(name, "-failover") {
+				role := decodeStrictly[rbacv1.Role](t, text)
+				for _, rule := range role.Rules {
+					rights = append(rights, fmt.Sprint(rule.Verbs, rule.Resources, " in ", role.Namespace))
+				}
+			}
+		}
+		slices.Sort(rights)
+		if got := strings.Join(rights, "; "); got != want {
+			t.Errorf("%s: got the rights %q, want %q", mode, got, want)
+		}
+		_, hasPolicy := objects["ValidatingAdmissionPolicyBinding/default.muster-failover"]
+		if hasPolicy != strings.Contains(want, "patch") {
+			t.Errorf("%s: the policy exists: %t", mode, hasPolicy)
+		}
+		pod := decodeStrictly[appsv1.StatefulSet](t, objects["StatefulSet/muster"]).Spec.Template.Spec
+		checkChartPod(t, mode, pod)
+		if len(pod.Tolerations) != 2 || pod.Tolerations[0].Key != "a" || pod.Tolerations[1].Key != "muster.dev/lost" {
+			t.Errorf("%s: the coordinators have the tolerations %v", mode, pod.Tolerations)
+		}
+		if hasFlag := strings.Contains(objects["StatefulSet/muster"], "--failover="+mode); hasFlag != (want != "") {
+			t.Errorf("%s: the operator has the flag: %t", mode, hasFlag)
+		}
+	}
+}
+
+func TestChartRefusesWritesWithoutAnAdmissionPolicy(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs helm")
+	}
+	t.Parallel()
+	// The second one is a cluster that lists its kinds, and has turned that API off.
+	for _, cluster := range []string{"--kube-version=1.29.0", "--api-versions=v1/Pod"} {
+		for mode, isRefused := range map[string]bool{"report": false, "traffic": true, "replace": true} {
+			out, err := helm(t, "template", chartDir, cluster, "--set=failover.mode="+mode)
+			if (err != nil) != isRefused || strings.Contains(out, "ValidatingAdmissionPolicy") != isRefused {
+				t.Errorf("%s with %s: got %v and %.300s", mode, cluster, err, out)
+			}
 		}
 	}
 }

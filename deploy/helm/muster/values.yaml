@@ -44,6 +44,14 @@ operator:
     requests: {cpu: 5m, memory: 32Mi}
     limits: {memory: 256Mi}
 
+# The operator can take traffic and pods off dead Nodes. It needs three Nodes, and for traffic and replace also three coordinators.
+failover:
+  # off      does nothing, and needs no further right.
+  # report   only writes Events that say what "replace" would do.
+  # traffic  taints a dead Node, and takes its pods out of their Services.
+  # replace  also deletes the pods that are safe to run twice, so that their ReplicaSets replace them.
+  mode: "off"
+
 externalEtcd:
   # URLs such as https://etcd-0.etcd:2379. Without any, the coordinators use their embedded etcd.
   endpoints: []

@@ -31,6 +31,11 @@ labels:
 {{- define "muster.pod" -}}
 {{- $root := first . -}}
 {{- $values := get $root.Values (last .) -}}
+{{- if eq (last .) "coordinator" -}}
+{{- /* The operator's taint must not keep a coordinator away from its volume, also after failover was turned off. */ -}}
+{{- $lost := dict "key" "muster.dev/lost" "operator" "Exists" "effect" "NoSchedule" -}}
+{{- $values = set (deepCopy $values) "tolerations" (append ($values.tolerations | default list) $lost) -}}
+{{- end -}}
 metadata:
   labels:
     {{- include "muster.labels" . | nindent 4 }}
@@ -113,4 +118,11 @@ prometheus: viewer
 {{- range .Values.operator.roles }}
 {{ . }}: {{ . }}
 {{- end }}
+{{- end -}}
+
+{{/* The value of failover.mode, or nothing if it is off. */}}
+{{- define "muster.failover" -}}
+{{- /* After "helm upgrade --reuse-values" from an older chart, the whole key is missing. */ -}}
+{{- $mode := get (.Values.failover | default dict) "mode" | default "off" -}}
+{{- if ne $mode "off" }}{{ $mode }}{{ end -}}
 {{- end -}}

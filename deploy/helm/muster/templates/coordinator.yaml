@@ -125,6 +125,9 @@ spec:
             - --name={{ $name }}
             - --coordinator=$(POD)
             - --server={{ $name }}:7700
+            {{- with include "muster.failover" . }}
+            - --failover={{ . }}
+            {{- end }}
             {{- range $client, $role := include "muster.clients" . | fromYaml }}
             - --clients={{ $client }}={{ $role }}
             {{- end }}
