@@ -14,6 +14,11 @@ step_failover() { # how fast pods leave lost nodes (cutting a node off needs roo
 	bin/bench failover "$@"
 }
 
+step_kubernetes() { # as root: how fast traffic and pods leave a dead Node of Kubernetes, with and without muster (18 min)
+	prepare_kubernetes
+	go test -run '^$' -bench Failover -benchtime 1x -v -timeout 1h "$@" ./test/kubernetes
+}
+
 step_peers() { # the probes of pods against the kubelet and blackbox_exporter; updates docs/performance.md (30 min; --quick only prints)
 	build_bench
 	go -C test/bench/peers/kubelet vet ./...

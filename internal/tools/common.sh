@@ -92,3 +92,12 @@ prepare_images() {
 	internal/tools/install.sh mmdebstrap
 	prepare internal/tools/images/build.sh "$cache/images" internal/tools/images/*/*
 }
+
+# prepare_kubernetes builds what test/kubernetes needs, and exports its variables.
+prepare_kubernetes() {
+	need_root
+	internal/tools/install.sh
+	prepare internal/tools/kubelet.sh "$cache/kubelet"
+	make release DIST=bin/dist-kubernetes RELEASE_ARCH="$(go env GOHOSTARCH)"
+	export CI=true MUSTER_KUBELET="$cache/kubelet/bin" MUSTER_DIST="$PWD/bin/dist-kubernetes"
+}

@@ -182,11 +182,9 @@ step_packages() { # as root: install, reboot, upgrade, restore and purge three m
 	MUSTER_NSPAWN=$cache/guests/nspawn MUSTER_DIST=$PWD/bin/dist go_test -count=1 -v -timeout 1h ./test/release
 }
 
-step_kubernetes() { # as root: install the Helm chart on a real Kubernetes, delete its pods and upgrade it
-	install_tools
-	prepare internal/tools/kubelet.sh "$cache/kubelet"
-	make release DIST=bin/dist-kubernetes RELEASE_ARCH="$(go env GOHOSTARCH)"
-	MUSTER_KUBELET=$cache/kubelet/bin MUSTER_DIST=$PWD/bin/dist-kubernetes go_test -count=1 -v -timeout 1h ./test/kubernetes
+step_kubernetes() { # as root: install and upgrade the Helm chart on three real kubelets, and take their power away
+	prepare_kubernetes
+	go_test -count=1 -v -timeout 1h ./test/kubernetes
 }
 
 # test_guest ARCH QEMU runs the checks on Debian 12's own kernel. QEMU is the Debian package that emulates the architecture.
