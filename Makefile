@@ -1,5 +1,5 @@
 # "make" lists the targets. Only Go and make are needed for build, test and demo; the other tools are built from source,
-# at the versions that internal/tools pins. docs/testing.md describes the tiers of tests.
+# at the versions that internal/tools pins. docs/design/testing.md describes the tiers of tests.
 
 # All builds except -race use the same flags, so that they share the build cache.
 export CGO_ENABLED := 0
@@ -87,7 +87,7 @@ lint: ## check style and import rules (PACKAGES=./agent/... selects)
 	$(lint) run $(PACKAGES)
 
 .PHONY: gen
-gen: ## generate gen/, the OpenAPI file and docs/api-reference.md from proto/, then the deep copies and the converters in internal/model
+gen: ## generate gen/, the OpenAPI file and docs/reference/api-reference.md from proto/, then the deep copies and the converters in internal/model
 	go run ./internal/model/kind/protogen proto/muster/v1 internal/model/kind/*.proto
 	$(buf) generate --template proto/buf.gen.yaml
 	$(buf) generate --template proto/httpapi/buf.gen.yaml

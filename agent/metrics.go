@@ -18,7 +18,7 @@ import (
 )
 
 // metrics records probe results under the kubelet's metric names and labels. It does not use OpenTelemetry for these metrics,
-// because OpenTelemetry can't delete the series of a removed probe (rule 13.1 of docs/probes.md). Each probe uses about 200
+// because OpenTelemetry can't delete the series of a removed probe (rule 13.1 of docs/reference/probes.md). Each probe uses about 200
 // bytes.
 type metrics struct {
 	lag metric.Float64Histogram
@@ -56,7 +56,7 @@ func newMetrics(t *telemetry.Metrics) (*metrics, error) {
 	return m, err
 }
 
-// registerMetrics registers the agent's own metrics. docs/monitoring.md lists them all.
+// registerMetrics registers the agent's own metrics. docs/reference/monitoring.md lists them all.
 func (a *Agent) registerMetrics() error {
 	err := a.metrics.Gauge("muster_session_up", "1 while the agent has a session with a coordinator.", func() float64 {
 		up, _ := a.session.Up()
@@ -67,7 +67,7 @@ func (a *Agent) registerMetrics() error {
 
 var resultLabels = [...]string{spec.ResultUnknown: "unknown", spec.ResultSuccess: "successful", spec.ResultFailure: "failed"}
 
-// Run records the result of one probe run (rule 13 of docs/probes.md).
+// Run records the result of one probe run (rule 13 of docs/reference/probes.md).
 func (m *metrics) Run(pod spec.ObjectName, id spec.ProbeID, r spec.Result, took time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -32,7 +32,7 @@ func newTestMetrics(t testing.TB) (*metrics, *telemetry.Metrics) {
 	return m, all
 }
 
-// Rules 13 and 13.1 of docs/probes.md.
+// Rules 13 and 13.1 of docs/reference/probes.md.
 func TestProbesAreCountedUnderTheKubeletsNamesForAsLongAsTheyLast(t *testing.T) {
 	m, all := newTestMetrics(t)
 	pod := spec.ObjectName{Namespace: "default", Name: "web"}

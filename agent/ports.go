@@ -28,7 +28,7 @@ const (
 	firstEphemeralPort, minUDPAge = 32768, 5 * time.Second
 )
 
-// portWatch tracks the ports of the machine that pods and Services must not take. See docs/decisions/0058-reserved-ports.md.
+// portWatch tracks the ports of the machine that pods and Services must not take. See docs/design/decisions/0058-reserved-ports.md.
 type portWatch struct {
 	joined   []int32 // the ports in --join that are on this machine
 	reserved atomic.Pointer[spec.ReservedPorts]

@@ -3,7 +3,7 @@
 // [FromConfig] and [FromPEM] return a [Client], which has a field for each service. [List] reads all pages of a list. [Watch]
 // follows a set of objects across lost connections. Errors keep their gRPC status, and match a [Reason] with [errors.Is].
 //
-// The messages are in package [musterv1]. The file docs/api.md in muster's repository describes the API.
+// The messages are in package [musterv1]. The file docs/reference/api.md in muster's repository describes the API.
 package client
 
 import (

@@ -26,7 +26,7 @@ type Reason string
 
 func (r Reason) Error() string { return string(r) }
 
-// These are the reasons that a client can receive. docs/api.md lists the gRPC code of each.
+// These are the reasons that a client can receive. docs/reference/api.md lists the gRPC code of each.
 const (
 	ErrAlreadyExists      Reason = "ALREADY_EXISTS"       // an object with this name exists
 	ErrCanceled           Reason = "CANCELED"             // the call was canceled

@@ -77,7 +77,7 @@ func (r *run) checkBearer(ctx context.Context, token string) error {
 	return err
 }
 
-// ownHelp has the metrics that every coordinator reports. docs/monitoring.md lists all metrics.
+// ownHelp has the metrics that every coordinator reports. docs/reference/monitoring.md lists all metrics.
 var ownHelp = telemetry.Help{
 	"muster_coordinator_is_leader":                 "1 if this coordinator leads.",
 	"muster_coordinator_has_leader":                "1 if this coordinator leads or has contact with the leader.",

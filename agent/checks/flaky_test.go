@@ -190,7 +190,7 @@ func TestSharesOfFailuresShowAsSoonAsTheDocsSay(t *testing.T) {
 	if testing.Short() {
 		t.Skip("simulates hundreds of histories")
 	}
-	docs, err := os.ReadFile("../../docs/alerts.md")
+	docs, err := os.ReadFile("../../docs/reference/alerts.md")
 	if err != nil {
 		t.Fatal(err)
 	}

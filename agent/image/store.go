@@ -1,5 +1,5 @@
 // Package image is a node's image store. It pulls and imports images, keeps their layers unpacked, and deletes unused images when
-// the disk fills. docs/images.md describes its behaviour.
+// the disk fills. docs/reference/images.md describes its behaviour.
 //
 // The store's directory contains:
 //

@@ -16,5 +16,5 @@
 // If a container runs from an image rather than a host program, a PullImage action precedes each start. A failed pull has a
 // separate back-off and does not count as a restart.
 //
-// Rule numbers such as 8.3.1 refer to docs/probes.md.
+// Rule numbers such as 8.3.1 refer to docs/reference/probes.md.
 package pod

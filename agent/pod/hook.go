@@ -3,7 +3,7 @@ package pod
 import "github.com/musterhq/muster/internal/model/spec"
 
 // waitsForHook reports whether the container is running but its postStart hook has not finished. During this time, the container
-// does not count as started, and later containers wait. Its probes do not run (rule 5.3.4 of docs/probes.md).
+// does not count as started, and later containers wait. Its probes do not run (rule 5.3.4 of docs/reference/probes.md).
 func (c *container) waitsForHook(sc *spec.Container) bool {
 	return sc.PostStart != nil && c.running() && c.Instance.ID != "" && c.PostStartDone != c.Instance.ID
 }

@@ -26,7 +26,7 @@ func (w *world) stops() (all []pod.Action) {
 	return all
 }
 
-// Rule 5.3.4 of docs/probes.md.
+// Rule 5.3.4 of docs/reference/probes.md.
 func TestContainerIsNotStartedUntilPostStartFinishes(t *testing.T) {
 	w := newWorld(t, onePod(withPostStart, withProbes(spec.Liveness, spec.Readiness, spec.Startup), withContainer("log")))
 	w.hold[pod.RunPostStart] = true
@@ -138,7 +138,7 @@ func TestPostStartResultOfOldInstanceIsIgnored(t *testing.T) {
 	}
 }
 
-// Rule 8.2 of docs/probes.md.
+// Rule 8.2 of docs/reference/probes.md.
 func TestPreStopRunsOncePerInstance(t *testing.T) {
 	deleted := func(grace time.Duration) func(*world) {
 		return func(w *world) { w.w.Pod.DeleteTime, w.w.Pod.DeleteGrace = w.now, grace }

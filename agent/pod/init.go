@@ -26,7 +26,8 @@ func (m *Machine) initialized(w *Desired, s *Observed) bool {
 	})
 }
 
-// incomplete returns the names of the init containers that still block the regular containers (rules 7.3 and 9.1 of docs/probes.md).
+// incomplete returns the names of the init containers that still block the regular containers (rules 7.3 and 9.1 of
+// docs/reference/probes.md).
 func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	if m.initialized(w, s) {
 		return nil
@@ -40,7 +41,7 @@ func (m *Machine) incomplete(w *Desired, s *Observed) []string {
 	return names
 }
 
-// initFailed reports whether an init container has failed and will not restart (rule 9.4 of docs/probes.md).
+// initFailed reports whether an init container has failed and will not restart (rule 9.4 of docs/reference/probes.md).
 func (m *Machine) initFailed(w *Desired) bool {
 	for sc, c := range m.inOrder(w) {
 		if c.role == plainInit && c.exited() && c.Instance.ExitCode != 0 && !c.willStart(w, sc) {
@@ -126,7 +127,7 @@ func (c *container) needsBackoff() bool {
 }
 
 // stopSidecar stops the last running sidecar and returns it, or nil if none is running. Sidecars stop one at a time in reverse
-// order. Each gets the rest of the pod's grace period, but at least MinGrace (rule 10.4 of docs/probes.md).
+// order. Each gets the rest of the pod's grace period, but at least MinGrace (rule 10.4 of docs/reference/probes.md).
 func (m *Machine) stopSidecar(now time.Time, w *Desired, plan *Plan) *container {
 	for _, sc := range slices.Backward(w.Pod.Spec.AllContainers()) {
 		c := m.containers[sc.Name]

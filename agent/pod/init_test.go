@@ -42,7 +42,7 @@ func (w *world) wantActions(t *testing.T, want ...string) {
 	w.actions = nil
 }
 
-// Rules 9.1, 7.3 and 7.7 of docs/probes.md.
+// Rules 9.1, 7.3 and 7.7 of docs/reference/probes.md.
 func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a", "b"), withContainer("log")))
 	w.step()
@@ -76,7 +76,7 @@ func TestInitContainersRunOneAfterTheOtherBeforeTheRest(t *testing.T) {
 	w.wantActions(t, "start container web")
 }
 
-// Rules 9.4, 7.7 and 7.8 of docs/probes.md.
+// Rules 9.4, 7.7 and 7.8 of docs/reference/probes.md.
 func TestFailedInitContainerIsTriedAgainUnlessThePolicyIsNever(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a"), withPolicy(spec.RestartOnFailure)))
 	w.step()
@@ -126,7 +126,7 @@ func idOf(w *world, name string, attempt int) string {
 	return ""
 }
 
-// Rule 9.1 of docs/probes.md for sidecars: the next container waits for a startup probe, if there is one, but not for readiness.
+// Rule 9.1 of docs/reference/probes.md for sidecars: the next container waits for a startup probe, if there is one, but not for readiness.
 func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "a"), sidecarProbe(0, spec.Startup)))
 	w.step()
@@ -153,7 +153,7 @@ func TestStartedSidecarUnblocksNextContainer(t *testing.T) {
 	}
 }
 
-// Rule 9.2 of docs/probes.md.
+// Rule 9.2 of docs/reference/probes.md.
 func TestSidecarIsRestartedWhateverThePolicy(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+"), sidecarProbe(0, spec.Liveness), withPolicy(spec.RestartNever)))
 	w.step()
@@ -174,7 +174,7 @@ func TestSidecarIsRestartedWhateverThePolicy(t *testing.T) {
 	}
 }
 
-// Rules 9.3 and 10.4 of docs/probes.md.
+// Rules 9.3 and 10.4 of docs/reference/probes.md.
 func TestSidecarsStopInReverseOrderAfterRegularContainers(t *testing.T) {
 	w := newWorld(t, onePod(withInit("s+", "z+"), withPolicy(spec.RestartNever)))
 	w.step()

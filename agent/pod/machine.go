@@ -119,7 +119,7 @@ type container struct {
 	// ending is true if the container is a sidecar and the pod's work is over. The sidecar then does not restart.
 	ending bool
 	// restored is the container's status from before the agent restarted. It is ignored once the container
-	// itself has restarted (rule 11.3 of docs/probes.md).
+	// itself has restarted (rule 11.3 of docs/reference/probes.md).
 	restored spec.ContainerStatus
 	verdicts [spec.Startup + 1]verdict
 	// ended is the instance's exit time on the monotonic clock.
@@ -703,7 +703,7 @@ func (m *Machine) planKills(now time.Time, w *Desired, plan *Plan) {
 			continue
 		}
 		switch {
-		// Only a sidecar can fail a probe here, because other init containers have no probes (rule 9.2 of docs/probes.md).
+		// Only a sidecar can fail a probe here, because other init containers have no probes (rule 9.2 of docs/reference/probes.md).
 		case c.role != regular:
 			if kind != 0 {
 				m.stop(now, w, sc, c, kind, grace(w, sc, kind), fmt.Sprintf("Init container %s failed %s probe", sc.Name, kind), plan)
@@ -746,7 +746,7 @@ func (m *Machine) stop(
 			return
 		}
 		m.event(spec.EventNormal, "Killing", why, sc.Name)
-		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2 of docs/probes.md).
+		// A deletion with a grace period of 0 skips the preStop hook (rule 8.2 of docs/reference/probes.md).
 		hook = sc.PreStop != nil && c.preStopStarted != c.Instance.ID && (!w.Pod.Deleting() || w.Pod.DeleteGrace > 0)
 	}
 	if c.recordStop(now, g, why, probe) && probe != 0 {
@@ -760,7 +760,7 @@ func (m *Machine) stop(
 	m.act(plan, Action{Kind: StopContainer, Container: sc.Name, ID: c.Instance.ID, Grace: g, PreStop: hook, Why: why})
 }
 
-// planStop terminates a pod that is deleted or must leave the node, or whose node shuts down (section 10 of docs/probes.md).
+// planStop terminates a pod that is deleted or must leave the node, or whose node shuts down (section 10 of docs/reference/probes.md).
 func (m *Machine) planStop(now time.Time, w *Desired, s *Observed, plan *Plan) {
 	if m.stopSince.IsZero() {
 		m.stopSince = now
@@ -867,7 +867,7 @@ func (p *Plan) recheck(t time.Time) {
 }
 
 // planProbes lists the probes that should run. It also triggers the readiness probes of unready containers (rule 5.5.1 of
-// docs/probes.md).
+// docs/reference/probes.md).
 func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 	trigger := m.changed || now.Sub(m.triggered) >= extraReadinessInterval
 	for sc, c := range m.inOrder(w) {
@@ -898,7 +898,7 @@ func (m *Machine) planProbes(now time.Time, w *Desired, plan *Plan) {
 }
 
 // started reports whether the container is running, has finished its postStart hook and has passed its startup probe, if it has them. After
-// each restart, the container must pass the startup probe again (rules 7.1 and 11.3 of docs/probes.md).
+// each restart, the container must pass the startup probe again (rules 7.1 and 11.3 of docs/reference/probes.md).
 func (c *container) started(sc *spec.Container) bool {
 	switch {
 	case !c.running(), c.waitsForHook(sc):

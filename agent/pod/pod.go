@@ -209,10 +209,10 @@ type Probe struct {
 	StartedAt time.Time
 	Running   bool
 	// Started has the same meaning as in a container's status. Once it is true, the startup probe stops, and liveness and
-	// readiness probes run (rule 5.2.9 of docs/probes.md).
+	// readiness probes run (rule 5.2.9 of docs/reference/probes.md).
 	Started bool
 	// Adopted means that the instance was started before the agent restarted. The probe's verdict then starts as unknown (rule
-	// 11.2 of docs/probes.md).
+	// 11.2 of docs/reference/probes.md).
 	Adopted bool
 	// ReportFirst makes the prober report the first verdict for an instance, even if it equals the probe's initial state. For a
 	// liveness probe, the initial state is success.

@@ -44,7 +44,7 @@ func TestPodComesUpInOrder(t *testing.T) {
 	}
 }
 
-// Rule 8.4 of docs/probes.md, and the pod phases of rule 7.7.
+// Rule 8.4 of docs/reference/probes.md, and the pod phases of rule 7.7.
 func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	rules := func(in bool, codes ...int32) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) {
@@ -105,7 +105,7 @@ func TestRestartPolicyDecidesAfterExit(t *testing.T) {
 	}
 }
 
-// Rules 7.7 and 7.8 of docs/probes.md.
+// Rules 7.7 and 7.8 of docs/reference/probes.md.
 func TestPhaseWithSeveralContainers(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withPolicy(spec.RestartNever)))
 	w.hold[pod.StartContainer] = true
@@ -132,7 +132,7 @@ func TestPhaseWithSeveralContainers(t *testing.T) {
 	}
 }
 
-// Rule 8.5 of docs/probes.md.
+// Rule 8.5 of docs/reference/probes.md.
 func TestRestartDelaysDouble(t *testing.T) {
 	w := newWorld(t, onePod())
 	w.step()
@@ -204,7 +204,7 @@ func TestBackoffSurvivesAgentRestartAndClockJump(t *testing.T) {
 	}
 }
 
-// Rules 8.1, 8.2 and 8.3.1 of docs/probes.md, with the event messages of section 12.
+// Rules 8.1, 8.2 and 8.3.1 of docs/reference/probes.md, with the event messages of section 12.
 func TestProbeKills(t *testing.T) {
 	grace := func(kind spec.ProbeKind, d time.Duration) func(*spec.Pod, *spec.Container) {
 		return func(_ *spec.Pod, c *spec.Container) { c.Probe(kind).TerminationGrace = &d }
@@ -307,7 +307,7 @@ func TestVerdictOfAnOlderInstanceIsDropped(t *testing.T) {
 	}
 }
 
-// Rules 7.1, 7.1.1, 7.2, 7.5 and 5.4.3 of docs/probes.md.
+// Rules 7.1, 7.1.1, 7.2, 7.5 and 5.4.3 of docs/reference/probes.md.
 func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	check := func(when string, started, ready bool) {
@@ -342,8 +342,8 @@ func TestStartedAndReadyFollowVerdicts(t *testing.T) {
 	}
 }
 
-// Rules 5.5, 5.5.1 and 5.5.2 of docs/probes.md: an unready container gets an extra readiness probe whenever the pod's state changes.
-// Without such changes, it gets an extra probe once a minute.
+// Rules 5.5, 5.5.1 and 5.5.2 of docs/reference/probes.md: an unready container gets an extra readiness probe whenever the pod's state
+// changes. Without such changes, it gets an extra probe once a minute.
 func TestChangesTriggerReadinessProbe(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Readiness)))
 	w.step()
@@ -374,7 +374,7 @@ func TestChangesTriggerReadinessProbe(t *testing.T) {
 	}
 }
 
-// Rules 5.1.6, 5.2.7, 8.3, 10.1, 10.2 and 10.5 of docs/probes.md.
+// Rules 5.1.6, 5.2.7, 8.3, 10.1, 10.2 and 10.5 of docs/reference/probes.md.
 func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -428,7 +428,7 @@ func TestDeletionStopsAllContainersTogetherAndPermanently(t *testing.T) {
 	}
 }
 
-// Rule 7.8 of docs/probes.md: a deleted pod is Failed unless all containers exited with 0. A pod that moves keeps its phase.
+// Rule 7.8 of docs/reference/probes.md: a deleted pod is Failed unless all containers exited with 0. A pod that moves keeps its phase.
 func TestPhaseAfterAStop(t *testing.T) {
 	for name, tt := range map[string]struct {
 		deleted bool
@@ -670,7 +670,7 @@ func TestDeadSupervisorRebuildsThePodOnce(t *testing.T) {
 	}
 }
 
-// Rules 11.1, 11.3 and 11.4 of docs/probes.md: an agent restart does not change the pod's status.
+// Rules 11.1, 11.3 and 11.4 of docs/reference/probes.md: an agent restart does not change the pod's status.
 func TestAgentRestartChangesNothing(t *testing.T) {
 	w := newWorld(t, onePod(withContainer("b"), withProbes(spec.Liveness, spec.Readiness, spec.Startup)))
 	w.step()
@@ -815,7 +815,7 @@ func TestSandboxFailureIsTriedAgainAtGrowingIntervals(t *testing.T) {
 	}
 }
 
-// Rules 7.4 and 7.6 of docs/probes.md.
+// Rules 7.4 and 7.6 of docs/reference/probes.md.
 func TestReadinessGates(t *testing.T) {
 	p := onePod(func(p *spec.Pod, _ *spec.Container) { p.Spec.ReadinessGates = []string{"a.example/x", "b.example/y"} })
 	w := newWorld(t, p)
@@ -857,7 +857,7 @@ func TestTransitionTimeMovesWithTheStatusOnly(t *testing.T) {
 	}
 }
 
-// Rule 3.2.4 of docs/probes.md.
+// Rule 3.2.4 of docs/reference/probes.md.
 func TestProbeErroredSaysWhetherTheProbeKeepsThePodFromBeingReady(t *testing.T) {
 	for kind, want := range map[spec.ProbeKind]string{
 		spec.Liveness: "ProbeErrored", spec.Readiness: spec.ReasonProbeBlocksReadiness, spec.Startup: spec.ReasonProbeBlocksReadiness,
@@ -872,7 +872,7 @@ func TestProbeErroredSaysWhetherTheProbeKeepsThePodFromBeingReady(t *testing.T) 
 	}
 }
 
-// Rules 4.2 and 12.1 of docs/probes.md, with the event messages of section 12.
+// Rules 4.2 and 12.1 of docs/reference/probes.md, with the event messages of section 12.
 func TestProbeEvents(t *testing.T) {
 	w := newWorld(t, onePod(withProbes(spec.Liveness, spec.Readiness)))
 	w.step()

@@ -29,7 +29,7 @@ func withPreStopOn(name string) func(*spec.Pod, *spec.Container) {
 	}
 }
 
-// Rule 8.4 of docs/probes.md, RestartAllContainers.
+// Rule 8.4 of docs/reference/probes.md, RestartAllContainers.
 func TestRestartAllRerunsInitContainersInSameSandbox(t *testing.T) {
 	w := newWorld(t, onePod(withInit("a", "side+"), withContainer("b"), withPolicy(spec.RestartNever), resetOn(88), withPreStopOn("b")))
 	w.step()

@@ -8,8 +8,8 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// These constants define the restart back-off (rule 8.5 of docs/probes.md) and the minimum grace period (rule 8.3). The back-off starts
-// at BackoffFirst, and doubles with each restart up to BackoffMax.
+// These constants define the restart back-off (rule 8.5 of docs/reference/probes.md) and the minimum grace period (rule 8.3). The back-off
+// starts at BackoffFirst, and doubles with each restart up to BackoffMax.
 const (
 	BackoffFirst = 10 * time.Second
 	BackoffMax   = 300 * time.Second
@@ -57,7 +57,7 @@ func policy(p *spec.Pod, c *spec.Container) spec.RestartPolicy {
 	return cmp.Or(c.RestartPolicy, p.Spec.RestartPolicy, spec.RestartAlways)
 }
 
-// restarts reports whether the container restarts after exiting with exitCode (rule 8.4 of docs/probes.md).
+// restarts reports whether the container restarts after exiting with exitCode (rule 8.4 of docs/reference/probes.md).
 func restarts(p *spec.Pod, c *spec.Container, exitCode int32) bool {
 	if c.RestartPolicy != "" {
 		for _, r := range c.RestartRules {

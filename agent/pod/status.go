@@ -153,7 +153,7 @@ func (m *Machine) allExitedZero() bool {
 	return !m.any(func(c *container) bool { return c.role == regular && !c.succeeded() })
 }
 
-// conditions adds the pod's conditions to st (rules 7.3 to 7.6 of docs/probes.md).
+// conditions adds the pod's conditions to st (rules 7.3 to 7.6 of docs/reference/probes.md).
 func (m *Machine) conditions(now time.Time, w *Desired, s *Observed, st *spec.PodStatus) {
 	set := func(kind string, status spec.ConditionStatus, reason, message string) {
 		c := spec.Condition{Type: kind, Status: status, Reason: reason, Message: message, TransitionTime: wall(now)}

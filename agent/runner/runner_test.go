@@ -537,7 +537,7 @@ func TestLatestStatusIsResentUntilAcknowledged(t *testing.T) {
 	})
 }
 
-// Rules 5.1.1, 3.2.1 and 8.1 of docs/probes.md.
+// Rules 5.1.1, 3.2.1 and 8.1 of docs/reference/probes.md.
 func TestLivenessFailureRestartsContainerAndUpdatesProbes(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		p := pod("a")

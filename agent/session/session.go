@@ -460,7 +460,7 @@ func (s *Session) runOnce(ctx context.Context) (opened bool, err error) {
 	if welcome.GetAskLocalPods() {
 		// The coordinator was restored from a snapshot, and asks which pods still run here. Make this list only after Welcome, when
 		// the old coordinator is gone. An earlier list could include a pod that the old coordinator then moved to another node. That
-		// pod would run twice (docs/decisions/0029).
+		// pod would run twice (docs/design/decisions/0029).
 		pods := localPodsToProto(s.deps.Pods.LocalPods(ctx))
 		if err := o.send(&agentv1.ConnectRequest{Message: &agentv1.ConnectRequest_LocalPods{LocalPods: pods}}); err != nil {
 			return false, recvError(stream, err)

@@ -39,7 +39,7 @@ func TestCommandReferenceIsUpToDate(t *testing.T) {
 		}
 	}
 	walk(rootWithoutEnv())
-	compareGenerated(t, "../../docs/commands.md", fmt.Appendf(nil, "# Commands\n\n"+
+	compareGenerated(t, "../../docs/reference/commands.md", fmt.Appendf(nil, "# Commands\n\n"+
 		"This page has the text of `muster COMMAND --help`. `go test ./cmd/muster -update` generates it. The exit status is 0 for\n"+
 		"success, 1 for a failure and 2 for a wrong command line.\n\n| command | purpose |\n|---|---|\n%s%s", &index, &sections))
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func TestEveryReasonIsDocumentedAndInPackageClient(t *testing.T) {
-	page, pageErr := os.ReadFile("../../docs/api.md")
+	page, pageErr := os.ReadFile("../../docs/reference/api.md")
 	constants, constantsErr := os.ReadFile("../../client/errors.go")
 	if err := errors.Join(pageErr, constantsErr); err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func TestEveryReasonIsDocumentedAndInPackageClient(t *testing.T) {
 			continue
 		}
 		if row := fmt.Sprintf("| `%s` | %s |", r, s.Code()); !strings.Contains(string(page), row) {
-			t.Errorf("docs/api.md has no row %s", row)
+			t.Errorf("docs/reference/api.md has no row %s", row)
 		}
 		if !strings.Contains(string(constants), fmt.Sprintf("Reason = %q", r)) {
 			t.Errorf("client/errors.go has no constant for %s", r)

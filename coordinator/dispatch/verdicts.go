@@ -13,7 +13,7 @@ import (
 )
 
 // A verdict is the state of a probe after its thresholds. A changed verdict usually changes the pod's status too, and writeBatch stores
-// both in one transaction. writeVerdicts stores the remaining changes of verdicts. docs/probes.md documents the limits below.
+// both in one transaction. writeVerdicts stores the remaining changes of verdicts. docs/reference/probes.md documents the limits below.
 const (
 	// statusWait is how long a changed verdict waits for the pod's next status, so that one transaction can store both.
 	statusWait = 100 * time.Millisecond

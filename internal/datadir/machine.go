@@ -11,7 +11,7 @@ import (
 	"github.com/musterhq/muster/internal/sys/proc"
 )
 
-// defaultRoot is the parent of the data directories in a standard installation. See docs/operations.md.
+// defaultRoot is the parent of the data directories in a standard installation. See docs/reference/operations.md.
 const defaultRoot = "/var/lib/muster"
 
 // scanInterval is how long Machine.Dirs caches its result.

@@ -4,7 +4,7 @@
 // Occurrences with the same object, type, reason and message become one Event with a count. The first occurrence is delivered
 // immediately, and updates at most once per minute.
 //
-// The limits follow rule 12.2 of docs/probes.md:
+// The limits follow rule 12.2 of docs/reference/probes.md:
 //   - After 10 events in 10 minutes that differ only in their message, further ones are combined into one Event.
 //   - Each object may have a burst of 25 new Events of each type, and then one every 5 minutes.
 //   - The cache is limited to 4,096 Events and 4,096 objects. The count of an evicted Event restarts at 1.

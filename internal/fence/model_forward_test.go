@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// This file adds forwarded renewals to the model, with the rules of docs/decisions/0082. An agent sends most renewals to a follower, which
-// passes them on to the leader in batches. A batch may be lost, late or repeated, and may reach several leaders. Its responses may be
+// This file adds forwarded renewals to the model, with the rules of docs/design/decisions/0082. An agent sends most renewals to a follower,
+// which passes them on to the leader in batches. A batch may be lost, late or repeated, and may reach several leaders. Its responses may be
 // lost or late too. The follower is the process of a coordinator, so it hangs and dies with that process.
 //
 // The model leaves out the rules that only refuse more: revoked users, revoked certificates, and the end of a direct resumption. Random

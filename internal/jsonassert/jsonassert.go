@@ -1,4 +1,4 @@
-// Package jsonassert validates and applies the assertions of checks on JSON bodies. docs/checks.md has the rules for users.
+// Package jsonassert validates and applies the assertions of checks on JSON bodies. docs/reference/checks.md has the rules for users.
 //
 // path.go selects values, and value.go compares them. The package has no clock: its caller limits the time through a [Budget].
 //

@@ -19,48 +19,48 @@ step_kubernetes() { # as root: how fast traffic and pods leave a dead Node of Ku
 	go test -run '^$' -bench Failover -benchtime 1x -v -timeout 1h "$@" ./test/kubernetes
 }
 
-step_peers() { # the probes of pods against the kubelet and blackbox_exporter; updates docs/performance.md (30 min; --quick only prints)
+step_peers() { # the probes of pods against the kubelet and blackbox_exporter; updates docs/reference/performance.md (30 min; --quick only prints)
 	build_bench
 	go -C test/bench/peers/kubelet vet ./...
 	go -C test/bench/peers/kubelet test ./...
 	go -C test/bench/peers/kubelet build -o "$PWD/bin/kubelet-prober" .
-	bin/bench peers --write docs/performance.md "$@"
+	bin/bench peers --write docs/reference/performance.md "$@"
 }
 
-step_checks() { # an agent's checks against blackbox_exporter; updates docs/performance.md (9 min; --quick only prints)
+step_checks() { # an agent's checks against blackbox_exporter; updates docs/reference/performance.md (9 min; --quick only prints)
 	build_bench
 	exporter=$(grep -o 'github.com/prometheus/blackbox_exporter@.*' internal/tools/references.sh)
 	if ! GOBIN=$cache/references/bin go install "$exporter"; then
 		echo "the benchmark runs without $exporter" >&2
 	fi
-	bin/bench peers --checks --blackbox-current "$cache/references/bin/blackbox_exporter" --write docs/performance.md "$@"
+	bin/bench peers --checks --blackbox-current "$cache/references/bin/blackbox_exporter" --write docs/reference/performance.md "$@"
 }
 
-step_https() { # as root: HTTPS checks over a paced link, against blackbox_exporter; updates docs/performance.md (4 min)
+step_https() { # as root: HTTPS checks over a paced link, against blackbox_exporter; updates docs/reference/performance.md (4 min)
 	need_root
 	build_bench
-	bin/bench https --write docs/performance.md "$@"
+	bin/bench https --write docs/reference/performance.md "$@"
 }
 
-step_idle() { # as root: CPU, wake-ups and disk writes of small installations; updates docs/performance.md (6 min)
+step_idle() { # as root: CPU, wake-ups and disk writes of small installations; updates docs/reference/performance.md (6 min)
 	need_root
 	build_bench
-	bin/bench idle --write docs/performance.md "$@"
+	bin/bench idle --write docs/reference/performance.md "$@"
 }
 
-step_fleet() { # as root: each coordinator of 1,200 simulated agents at rest; updates docs/performance.md (5 min)
+step_fleet() { # as root: each coordinator of 1,200 simulated agents at rest; updates docs/reference/performance.md (5 min)
 	need_root
 	build_bench
-	bin/bench fleet --write docs/performance.md "$@"
+	bin/bench fleet --write docs/reference/performance.md "$@"
 }
 
-step_images() { # as root: images and containers against containerd; without arguments, it updates docs/performance.md
+step_images() { # as root: images and containers against containerd; without arguments, it updates docs/reference/performance.md
 	need_root
 	prepare_images
 	make build
 	go -C test/bench/peers/containerd build -tags supervisor_embedded -o "$PWD/bin/bench-images" .
 	if [ $# = 0 ]; then
-		set -- --write docs/performance.md
+		set -- --write docs/reference/performance.md
 	fi
 	bin/bench-images --images "$cache/images" "$@"
 }

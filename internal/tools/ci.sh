@@ -72,9 +72,9 @@ step_gen() { # fail if generated code is out of date
 	copy=$(mktemp -d)
 	trap 'rm -rf "$copy"' EXIT
 	cp -R Makefile go.mod go.sum buf.yaml deploy internal proto "$copy"
-	mkdir "$copy/docs"
+	mkdir -p "$copy/docs/reference"
 	make -s -C "$copy" gen
-	for path in gen internal proto deploy docs/api-reference.md; do
+	for path in gen internal proto deploy docs/reference/api-reference.md; do
 		diff -r "$copy/$path" "$path" || fail 'generated code is out of date: run "make gen"'
 	done
 }

@@ -1,6 +1,6 @@
 #!/bin/sh
 # soak.sh [SUITE] is "make soak". It runs one suite, or all of them. Then it goes on after a failure, and ends with a table.
-# A suite installs what it needs, and is meant to take at most an hour on two idle cores. docs/testing.md records when each one last passed.
+# A suite installs what it needs, and is meant to take at most an hour on two idle cores. docs/design/testing.md records when each one last passed.
 # shellcheck disable=SC2046,SC2086 # lists of packages and files
 set -eu
 cd "$(dirname "$0")/../.."

@@ -82,7 +82,7 @@ func TestAlertsFireInPrometheus(t *testing.T) {
 
 	tested := p.fired + repoFile(t, "deploy/prometheus/muster-alerts-test.yml")
 	for _, m := range regexp.MustCompile(`alert: (\w+)`).FindAllStringSubmatch(repoFile(t, "deploy/prometheus/muster-alerts.yml"), -1) {
-		if !strings.Contains(tested, m[1]) || !strings.Contains(repoFile(t, "docs/monitoring.md"), "### "+m[1]) {
+		if !strings.Contains(tested, m[1]) || !strings.Contains(repoFile(t, "docs/reference/monitoring.md"), "### "+m[1]) {
 			t.Errorf("%s needs a test and a runbook", m[1])
 		}
 	}

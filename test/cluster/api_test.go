@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// apiExamples returns the commands of the two parts of docs/api.md.
+// apiExamples returns the commands of the two parts of docs/reference/api.md.
 func apiExamples(t *testing.T, port string) (withCurl, withGRPC []example) {
-	all := readExamples(t, "docs/api.md", port)
+	all := readExamples(t, "docs/reference/api.md", port)
 	second := slices.IndexFunc(all, func(e example) bool { return strings.HasPrefix(e.command, "export MUSTER=") })
 	return all[:second], all[second:]
 }
@@ -43,7 +43,7 @@ func TestAPIExamplesPrintWhatThePageShows(t *testing.T) {
 	s.run("go telemetry off") // its background process would write to HOME while the test removes it
 	local := strings.NewReplacer("127.0.0.1:7700", s.startDev("muster dev"), "~/muster", source)
 
-	page, err := os.ReadFile(filepath.Join(source, "docs/api.md"))
+	page, err := os.ReadFile(filepath.Join(source, "docs/reference/api.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

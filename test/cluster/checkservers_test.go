@@ -100,7 +100,7 @@ postlog unix-dgram n - n - 1 postlogd
 	w.Muster("delete", "check", "mail")
 }
 
-// The check is the example of docs/checks.md.
+// The check is the example of docs/reference/checks.md.
 func testPostgreSQLDialogue(t *testing.T, w *world) {
 	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(programs) == 0 {
@@ -125,7 +125,7 @@ func testPostgreSQLDialogue(t *testing.T, w *world) {
 		return started
 	})
 
-	docs, err := os.ReadFile("../../docs/checks.md")
+	docs, err := os.ReadFile("../../docs/reference/checks.md")
 	w.noError(err)
 	example := regexp.MustCompile("apiVersion.*\nkind: Check\nmetadata: {name: postgres}[^`]*").Find(docs)
 	w.Apply(string(example) + "  periodSeconds: 5\n")

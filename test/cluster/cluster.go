@@ -1,4 +1,4 @@
-// Package cluster contains the end-to-end tests, which check the guarantees in the README and docs/failover.md. [Start] runs
+// Package cluster contains the end-to-end tests, which check the guarantees in the README and docs/reference/failover.md. [Start] runs
 // a coordinator and agents as real processes, and tests drive them through the CLI. The servers use loopback or, with [OnHosts],
 // simulated hosts in separate namespaces. [Writers] detects a fenced pod that runs twice.
 //

@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	// exportersTable matches the generated table in docs/monitoring.md. The group has its rows.
+	// exportersTable matches the generated table in docs/reference/monitoring.md. The group has its rows.
 	exportersTable = regexp.MustCompile(`\| metrics \| scrape \| OTLP \|\n\|---\|---\|---\|\n((?:\|.*\n)*)`)
 	// sampleName matches the metrics that have a series. A family without one has only comments.
 	sampleName = regexp.MustCompile(`(?m)^([a-z_]+?)(?:_bucket|_sum|_count)?[{ ]`)
@@ -24,8 +24,8 @@ var (
 	unitSuffix = regexp.MustCompile(`_(seconds|bytes|total)$`)
 )
 
-// requireTableOfExporters checks that each metric of the servers reaches the collector, or that docs/monitoring.md says that it doesn't.
-// With UPDATE_GOLDEN=1, it writes that table instead.
+// requireTableOfExporters checks that each metric of the servers reaches the collector, or that docs/reference/monitoring.md says that it
+// doesn't. With UPDATE_GOLDEN=1, it writes that table instead.
 func (c *Cluster) requireTableOfExporters(collector *collectortest.Collector, coordinator, agent string) {
 	c.t.Helper()
 	c.Apply(checkManifest("self", quickly, "tcp://"+c.Address(coordinator, "http")))
@@ -50,11 +50,11 @@ func (c *Cluster) requireTableOfExporters(collector *collectortest.Collector, co
 		}
 		return strings.Join(slices.Sorted(maps.Keys(rows)), "")
 	}
-	page := repoFile(c.t, "docs/monitoring.md")
+	page := repoFile(c.t, "docs/reference/monitoring.md")
 	rows := exportersTable.FindStringSubmatchIndex(page)[2:]
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		time.Sleep(5 * time.Second) // for several exports
-		c.noError(os.WriteFile(filepath.Join(root(), "docs/monitoring.md"), []byte(page[:rows[0]]+observe()+page[rows[1]:]), 0o644))
+		c.noError(os.WriteFile(filepath.Join(root(), "docs/reference/monitoring.md"), []byte(page[:rows[0]]+observe()+page[rows[1]:]), 0o644))
 		return
 	}
 	defer func() {
@@ -62,7 +62,7 @@ func (c *Cluster) requireTableOfExporters(collector *collectortest.Collector, co
 			c.t.Logf("the exporters have:\n%s", observe())
 		}
 	}()
-	c.Eventually(30*time.Second, "the exporters match the table in docs/monitoring.md", func() bool {
+	c.Eventually(30*time.Second, "the exporters match the table in docs/reference/monitoring.md", func() bool {
 		return observe() == page[rows[0]:rows[1]]
 	})
 }

@@ -16,7 +16,7 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 	code := regexp.MustCompile("(?ms)^```go$.*?^```$") // a call of a generic function looks like a link
 	punctuation := regexp.MustCompile(`[^\w\n #-]`)
 	anchors := map[string]string{} // by file
-	for _, pattern := range []string{"*.md", "docs/*.md", "docs/decisions/*.md"} {
+	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "docs/design/decisions/*.md"} {
 		pages, _ := filepath.Glob(filepath.Join(root(), pattern))
 		if len(pages) == 0 {
 			t.Errorf("no page matches %s", pattern)
@@ -52,7 +52,7 @@ func TestEveryDecisionIsLinkedFromAPage(t *testing.T) {
 		t.Skip("this copy of the project has no source files")
 	}
 	var docs strings.Builder
-	pages, _ := filepath.Glob(filepath.Join(root(), "docs/*.md"))
+	pages, _ := filepath.Glob(filepath.Join(root(), "docs/*/*.md"))
 	for _, page := range pages {
 		text, err := os.ReadFile(page)
 		if err != nil {
@@ -60,9 +60,9 @@ func TestEveryDecisionIsLinkedFromAPage(t *testing.T) {
 		}
 		docs.Write(text)
 	}
-	decisions, _ := filepath.Glob(filepath.Join(root(), "docs/decisions/*.md"))
+	decisions, _ := filepath.Glob(filepath.Join(root(), "docs/design/decisions/*.md"))
 	for _, path := range decisions {
-		if name := filepath.Base(path); !strings.Contains(docs.String(), "](decisions/"+name) {
+		if name := filepath.Base(path); !strings.Contains(docs.String(), "decisions/"+name) {
 			t.Errorf("no page links to %s", name)
 		}
 	}

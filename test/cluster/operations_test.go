@@ -47,7 +47,7 @@ func (c *Cluster) scrapePath(name, path string) string {
 
 func TestDocsListExactlyTheServedMetrics(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile(filepath.Join(root(), "docs", "monitoring.md"))
+	page, err := os.ReadFile(filepath.Join(root(), "docs/reference/monitoring.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ spec:
 	var missing []string
 	defer func() {
 		if len(missing) > 0 {
-			t.Errorf("named by docs/monitoring.md and not served: %v", missing)
+			t.Errorf("named by docs/reference/monitoring.md and not served: %v", missing)
 		}
 	}()
 	// Poll, because the failover histograms appear only after the first failover.
@@ -117,7 +117,7 @@ spec:
 	c.requireTableOfExporters(collector, "coordinator", "node-1")
 	for name := range served {
 		if (strings.HasPrefix(name, "muster_") || strings.HasPrefix(name, "prober_")) && !named[name] {
-			t.Errorf("%s is served, and docs/monitoring.md does not say what it is for", name)
+			t.Errorf("%s is served, and docs/reference/monitoring.md does not say what it is for", name)
 		}
 	}
 	for server, lines := range map[string][]string{

@@ -247,7 +247,7 @@ func TestREADMECommandsPrintWhatItShows(t *testing.T) {
 	var token, address string
 	var chat func() string
 	var web *exec.Cmd
-	for _, e := range append(readExamples(t, "README.md", s.port), readExamples(t, "docs/quick-start.md", s.port)...) {
+	for _, e := range append(readExamples(t, "README.md", s.port), readExamples(t, "docs/tutorials/quick-start.md", s.port)...) {
 		switch line := strings.ReplaceAll(e.command, "/var/lib/muster", servers.Dir); {
 		case strings.HasPrefix(line, "muster dev --notify"):
 			address = s.startDev(strings.ReplaceAll(line, "9099", chatPort))
@@ -296,7 +296,7 @@ func TestTourCommandsSucceed(t *testing.T) {
 	Binary(t)
 	t.Parallel()
 	s := newShell(t, "18472")
-	for _, e := range readExamples(t, "docs/tour.md", s.port) {
+	for _, e := range readExamples(t, "docs/tutorials/tour.md", s.port) {
 		switch line := e.command; {
 		case line == "muster dev":
 			s.startDev(line)

@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/agent/checks/database/databasetest"
 )
 
-// recipeShop returns the site that docs/recipes.md checks. Each page needs exactly the credentials of its recipe.
+// recipeShop returns the site that docs/guides/recipes.md checks. Each page needs exactly the credentials of its recipe.
 func recipeShop() http.Handler {
 	const password = "pa$$&word"
 	csrf, session, token := rand.Text()+"+/=", rand.Text(), rand.Text()
@@ -76,7 +76,7 @@ func TestEachRecipeGivesACheckThatIsUp(t *testing.T) {
 		"-w, 20%, -c, 10%", "-w, 0.2%, -c, 0.1%",
 	)
 	var disk string
-	for _, e := range readExamples(t, "docs/recipes.md", s.port) {
+	for _, e := range readExamples(t, "docs/guides/recipes.md", s.port) {
 		switch line := local.Replace(e.command); {
 		case strings.HasPrefix(line, "muster dev"):
 			s.startDev(line)

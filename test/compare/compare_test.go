@@ -269,7 +269,7 @@ func TestOnlyListedDifferencesPass(t *testing.T) {
 }
 
 func TestDocsListAtMost25Differences(t *testing.T) {
-	const page, mark = "../../docs/kubelet.md", "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./test/compare -->\n"
+	const page, mark = "../../docs/reference/kubelet.md", "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./test/compare -->\n"
 	kinds := readKinds(t)
 	if len(kinds) > 25 {
 		t.Errorf("%d kinds of difference, want at most 25", len(kinds))

@@ -1,4 +1,4 @@
-# The differences between the kubelet and muster that remain. The table in docs/kubelet.md is generated from this file.
+# The differences between the kubelet and muster that remain. The table in docs/reference/kubelet.md is generated from this file.
 #
 # Each of the lines is two regular expressions, separated by the first space. One matches the name of a report, and the other
 # matches "KEY: KUBELET'S VALUE => MUSTER'S VALUE". Keep them narrow, so that they hide nothing else. "except" matches the names of

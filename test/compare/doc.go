@@ -1,5 +1,5 @@
 // Package compare runs the same pods under a real kubelet and under muster, and compares their statuses and logs.
-// docs/kubelet.md describes the method and lists the differences.
+// docs/reference/kubelet.md describes the method and lists the differences.
 //
 //   - features.yaml has the pods' fields, and pods_test.go generates pods from them.
 //   - The program in reporter/ prints what a container, a probe or a hook can see and do.

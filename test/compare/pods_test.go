@@ -187,9 +187,9 @@ func TestAtLeast200PodsWithDistinctNamesAreGenerated(t *testing.T) {
 }
 
 // acceptedFields returns the paths of the pod fields that muster supports or ignores. They come from the table in
-// docs/kubernetes.md, which TestDocsListEveryField compares with the decoder.
+// docs/reference/kubernetes.md, which TestDocsListEveryField compares with the decoder.
 func acceptedFields(t *testing.T) (paths []string) {
-	_, table, _ := strings.Cut(readFile(t, "../../docs/kubernetes.md"), "\n### Pod\n")
+	_, table, _ := strings.Cut(readFile(t, "../../docs/reference/kubernetes.md"), "\n### Pod\n")
 	table, _, _ = strings.Cut(table, "\n### ")
 	for _, row := range regexp.MustCompile("(?m)^\\| `(.*)` \\|(.*)\\|(.*)\\|.*\\|$").FindAllStringSubmatch(table, -1) {
 		for name := range strings.FieldsSeq(strings.ReplaceAll(row[2]+row[3], ",", "")) {
@@ -197,7 +197,7 @@ func acceptedFields(t *testing.T) (paths []string) {
 		}
 	}
 	if len(paths) < 200 {
-		t.Fatalf("found only %d fields in docs/kubernetes.md", len(paths))
+		t.Fatalf("found only %d fields in docs/reference/kubernetes.md", len(paths))
 	}
 	return paths
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/musterhq/muster/test/cluster"
 )
 
-// step returns the shell commands of a numbered step of docs/operations.md.
+// step returns the shell commands of a numbered step of docs/reference/operations.md.
 func (g guest) step(n int) string {
 	g.Helper()
-	page, err := os.ReadFile("../../docs/operations.md")
+	page, err := os.ReadFile("../../docs/reference/operations.md")
 	if err != nil {
 		g.Fatal(err)
 	}
@@ -26,12 +26,12 @@ func (g guest) step(n int) string {
 		script.WriteString(m[1])
 	}
 	if script.Len() == 0 {
-		g.Fatalf("docs/operations.md has no commands in step %d", n)
+		g.Fatalf("docs/reference/operations.md has no commands in step %d", n)
 	}
 	return script.String()
 }
 
-// setUp does steps 1 and 2 of docs/operations.md, and imports the image busybox:1.
+// setUp does steps 1 and 2 of docs/reference/operations.md, and imports the image busybox:1.
 func (g guest) setUp() {
 	begin := time.Now()
 	defer g.logStateOnFailure(0)

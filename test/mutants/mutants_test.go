@@ -15,7 +15,7 @@ import (
 
 // mutant is a fault to inject into a source file.
 type mutant struct {
-	// rule is the number of the violated rule in docs/probes.md, or an area such as "fence" or "alerts".
+	// rule is the number of the violated rule in docs/reference/probes.md, or an area such as "fence" or "alerts".
 	rule string
 	// The test injects the fault by replacing text in a source file. The original text must occur exactly once in that file.
 	file, original, replacement string
@@ -66,7 +66,7 @@ func TestEveryGroupOfProbeRulesHasAMutant(t *testing.T) {
 	}
 }
 
-// chapter returns the group of a rule in docs/probes.md. This is usually the first number: rule 8.5 is in group 8. Chapters 3 and
+// chapter returns the group of a rule in docs/reference/probes.md. This is usually the first number: rule 8.5 is in group 8. Chapters 3 and
 // 5 are split further: rule 5.2.9 is in group 5.2.
 func chapter(rule string) string {
 	parts := strings.Split(rule, ".")

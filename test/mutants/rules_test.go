@@ -14,22 +14,22 @@ import (
 	"testing"
 )
 
-// documentedRules returns the numbers of the rules that docs/probes.md defines, in list items such as "- **5.1.6** Text".
+// documentedRules returns the numbers of the rules that docs/reference/probes.md defines, in list items such as "- **5.1.6** Text".
 func documentedRules(t *testing.T) (all []string) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join(root, "docs/probes.md"))
+	text, err := os.ReadFile(filepath.Join(root, "docs/reference/probes.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	definition := regexp.MustCompile(`(?m)^- \*\*([0-9]+(?:\.[0-9]+)*)\*\* `)
 	for _, m := range definition.FindAllStringSubmatch(string(text), -1) {
 		if slices.Contains(all, m[1]) {
-			t.Errorf("docs/probes.md defines rule %s twice", m[1])
+			t.Errorf("docs/reference/probes.md defines rule %s twice", m[1])
 		}
 		all = append(all, m[1])
 	}
 	if len(all) < 90 {
-		t.Fatalf("found only %d rules in docs/probes.md", len(all))
+		t.Fatalf("found only %d rules in docs/reference/probes.md", len(all))
 	}
 	return all
 }
@@ -94,15 +94,15 @@ func TestEveryRuleHasATestThatNamesIt(t *testing.T) {
 	}
 }
 
-// Each row of the table of differences in docs/probes.md must name an existing test.
+// Each row of the table of differences in docs/reference/probes.md must name an existing test.
 func TestEveryDifferenceFromTheKubeletHasATest(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root, "docs/probes.md"))
+	text, err := os.ReadFile(filepath.Join(root, "docs/reference/probes.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, table, ok := strings.Cut(string(text), "\n| kubelet | muster | reason | test |\n")
 	if !ok {
-		t.Fatal("docs/probes.md has no table of differences")
+		t.Fatal("docs/reference/probes.md has no table of differences")
 	}
 	table, _, _ = strings.Cut(table, "\n\n")
 	rows := strings.Split(table, "\n")[1:]
@@ -137,7 +137,7 @@ func TestEveryDifferenceFromTheKubeletHasATest(t *testing.T) {
 }
 
 func TestDocsCiteOnlyKnownRules(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root, "docs/probes.md"))
+	text, err := os.ReadFile(filepath.Join(root, "docs/reference/probes.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,7 +149,7 @@ func TestDocsCiteOnlyKnownRules(t *testing.T) {
 	for _, c := range cited {
 		chapter := c[1] + "."
 		if !slices.ContainsFunc(rules, func(r string) bool { return r == c[1] || strings.HasPrefix(r, chapter) }) {
-			t.Errorf("docs/probes.md cites the unknown rule %s", c[1])
+			t.Errorf("docs/reference/probes.md cites the unknown rule %s", c[1])
 		}
 	}
 }

@@ -1,5 +1,5 @@
-// Package promise tests the three rules at the top of docs/alerts.md. It runs the real voters, verdicts, alert rules and queues on fake
-// time, from the attempts to the requests at the receivers.
+// Package promise tests the three rules at the top of docs/reference/alerts.md. It runs the real voters, verdicts, alert rules and queues
+// on fake time, from the attempts to the requests at the receivers.
 //
 // world_test.go has the true state of the world, as a list of faults, and draw_test.go draws random worlds. cluster_test.go runs muster in
 // a world, and user_test.go acts as its users and jobs. judge_test.go compares the world with the messages that the receivers got. It does

@@ -96,7 +96,7 @@ func (d *drawer) conflicts(f fault) bool {
 }
 
 // movesTimesOf reports whether a wrong clock changes the meaning of another fault. Dates and schedules follow the leader's clock, and
-// so does the gap of a restore; see docs/limits.md.
+// so does the gap of a restore; see docs/reference/limits.md.
 func movesTimesOf(step, f fault) bool {
 	if step.kind != clockStep {
 		return false

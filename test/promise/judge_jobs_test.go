@@ -137,7 +137,7 @@ func (j *judge) latestDeadline(job target, last time.Duration) time.Duration {
 	for _, pause := range j.pausesOf(job.name) {
 		if pause.overlaps(due-early, due+job.grace+judgeEvery) {
 			due = max(due, job.nextRun(pause.to))
-			early = min(early, job.period/4) // docs/push.md: a job may be that early
+			early = min(early, job.period/4) // docs/reference/push.md: a job may be that early
 		}
 	}
 	return due + job.grace

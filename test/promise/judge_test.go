@@ -28,7 +28,7 @@ func (c *simulatedCheck) unit() time.Duration { return max(c.alertAfter, minute)
 // memory returns the time in which bad spells add up. After a relapse, an alert may keep firing for half of that.
 func (c *simulatedCheck) memory() time.Duration { return 20 * c.unit() }
 
-// longestInterval returns the longest time between two attempts of a node; see periodSeconds in docs/checks.md.
+// longestInterval returns the longest time between two attempts of a node; see periodSeconds in docs/reference/checks.md.
 func (c *simulatedCheck) longestInterval() time.Duration { return c.period * 11 / 10 }
 
 // resolution returns how late the attempts may show that a spell has ended.

@@ -46,7 +46,7 @@ func (c *simulatedCheck) allows(n node) bool { return c.from == "" || c.from == 
 // nextRun returns when a job is due after a run.
 func (c *simulatedCheck) nextRun(last time.Duration) time.Duration {
 	if c.scheduled {
-		return (last + 2*second).Truncate(c.period) + c.period // docs/push.md: a run may be 2 s early
+		return (last + 2*second).Truncate(c.period) + c.period // docs/reference/push.md: a run may be 2 s early
 	}
 	return last + c.period
 }

@@ -1,5 +1,5 @@
 // Package handler makes one attempt at the target of a check. Each protocol has its own files and one line in the table "handlers".
-// docs/extending.md shows how to add one.
+// docs/design/extending.md shows how to add one.
 //
 // Every attempt resolves the name, opens a new connection and makes a full TLS handshake, so it sees what a new client sees. It ends
 // within the check's timeout plus judgeTime and closeWait, and reads a bounded number of bytes. A fault of the node gives the outcome

@@ -5,8 +5,8 @@
 // agents can share a machine. Each pod has the [Group] /muster/HASH/UID-EPOCH, with one child per container. Processes must go
 // into the containers' groups, because cgroup v2 allows them only in leaves. agent/supervisor puts them there.
 //
-// The library opencontainers/cgroups writes the limits and lists the processes. docs/decisions/0001-libraries.md explains why the rest is
-// muster's own code. agent/supervisor must not import this package, because the supervisor's binary must stay small.
+// The library opencontainers/cgroups writes the limits and lists the processes. docs/design/decisions/0001-libraries.md explains why the
+// rest is muster's own code. agent/supervisor must not import this package, because the supervisor's binary must stay small.
 package cgroup
 
 import (

@@ -164,7 +164,7 @@ func (r *Runtime) setCapabilities(c *container.ContainerConfig, cfg *supervisor.
 	cfg.DropCapabilities = ^uint64(bounding)
 	if c.UID > 0 && r.isolation != supervisor.IsolationUser {
 		// If the container does not run as the root user, pass the added capabilities as ambient capabilities, so that its processes really have
-		// them. The kubelet does not do this (docs/decisions/0063-requested-rights.md).
+		// them. The kubelet does not do this (docs/design/decisions/0063-requested-rights.md).
 		cfg.AmbientCapabilities = uint64(bounding&spec.CapabilitiesOf(c.AddCapabilities)) & proc.Capabilities()
 	}
 	return nil

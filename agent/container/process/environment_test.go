@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// docs/pods.md compares muster's containers with those of runc. The tests in this file check the claims in that comparison.
+// docs/reference/pods.md compares muster's containers with those of runc. The tests in this file check the claims in that comparison.
 
 func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *fixture)) {
 	t.Parallel()

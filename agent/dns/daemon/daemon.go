@@ -1,5 +1,5 @@
 // Package daemon runs a node's DNS server in a process that outlives the agent, so that pods resolve names while the agent is away.
-// [Main] is that process, and [Client] is the agent's side. docs/decisions/0064-dns-outlives-the-agent.md has the reasons.
+// [Main] is that process, and [Client] is the agent's side. docs/design/decisions/0064-dns-outlives-the-agent.md has the reasons.
 //
 // The agent binds the UDP and the TCP socket, and starts the server with them. The agent then sends requests, and the server
 // answers each with one reply. Requests and replies are JSON. After a restart, the agent connects to DATA/dns.sock, and first

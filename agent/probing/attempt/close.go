@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file closes connections without a reset (rule 3.1.4 of docs/probes.md). Linux sends a reset if a socket is closed with unread
-// data, or if data arrives after the close. A probe therefore sends only FIN, and its socket lingers until the server closes too.
+// This file closes connections without a reset (rule 3.1.4 of docs/reference/probes.md). Linux sends a reset if a socket is closed with
+// unread data, or if data arrives after the close. A probe therefore sends only FIN, and its socket lingers until the server closes too.
 
 const (
 	// lingerTime limits how long a socket waits for the server's FIN. It is nginx's default lingering_timeout.

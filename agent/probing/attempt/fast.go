@@ -245,7 +245,7 @@ const (
 )
 
 // advance starts the attempt if buf is nil, and otherwise continues it. It turns a panic into an error result, so that a parser
-// bug cannot crash the agent (rule 5.1.5 of docs/probes.md).
+// bug cannot crash the agent (rule 5.1.5 of docs/reference/probes.md).
 func (c *conn) advance(buf []byte) (next stage) {
 	defer func() {
 		if r := recover(); r != nil {

@@ -27,14 +27,15 @@ const maxHeader = 1 << 20
 // handshakeTimeout is the kubelet's limit for a TLS handshake. It matters only if a probe's timeout is longer.
 const handshakeTimeout = 10 * time.Second
 
-// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/probes.md). There is no
-// TLS session cache. A resumed handshake does not use the server's certificate and key, so a probe would not notice if they were broken.
+// tlsConfig returns the TLS settings of all probes and hooks. They don't verify certificates (rule 3.3.3 of docs/reference/probes.md).
+// There is no TLS session cache. A resumed handshake does not use the server's certificate and key, so a probe would not notice if they
+// were broken.
 func tlsConfig() *tls.Config { return &tls.Config{InsecureSkipVerify: true} } //nolint:gosec // rule 3.3.3
 
 // httpClient sends requests like the kubelet: on a new connection each time, without a proxy and without verifying certificates.
 type httpClient struct {
 	client *http.Client
-	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4 of docs/probes.md).
+	// h2c uses HTTP/2 without TLS and without negotiation (rule 3.3.4 of docs/reference/probes.md).
 	h2c     *http.Client
 	sockets *socketPool
 }
@@ -83,7 +84,7 @@ func checkRedirect(req *http.Request, via []*http.Request) error {
 	return nil
 }
 
-// target returns the URL to probe (rule 3.3.1 of docs/probes.md).
+// target returns the URL to probe (rule 3.3.1 of docs/reference/probes.md).
 func target(a *spec.HTTPAction, host string, port int) *url.URL {
 	u, err := url.Parse(a.Path)
 	if err != nil {

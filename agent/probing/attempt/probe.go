@@ -1,4 +1,4 @@
-// Package attempt executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section 3 of docs/probes.md.
+// Package attempt executes a single attempt of an exec, HTTP, TCP or gRPC probe, following section 3 of docs/reference/probes.md.
 // agent/probing/prober schedules the attempts, and agent/probing/health applies the thresholds.
 //
 // [Attempter] performs the attempts. [Local] runs exec probes outside a container, for "muster probe run".
@@ -172,7 +172,7 @@ func (q *Request) endpoint() (host string, port int, err error) {
 	return host, port, err
 }
 
-// execute runs an exec probe (rule 3.2 of docs/probes.md).
+// execute runs an exec probe (rule 3.2 of docs/reference/probes.md).
 func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	command := q.Probe.Exec.Command
 	res, err := a.exec.Exec(ctx, q.Instance, container.ExecConfig{Argv: command, Timeout: q.Probe.Timeout, OutputLimit: MaxOutput})
@@ -190,7 +190,7 @@ func (a *Attempter) execute(ctx context.Context, q *Request) Result {
 	return result
 }
 
-// connect runs a TCP probe by opening and closing a connection (rule 3.4 of docs/probes.md).
+// connect runs a TCP probe by opening and closing a connection (rule 3.4 of docs/reference/probes.md).
 func (a *Attempter) connect(ctx context.Context, address string) Result {
 	conn, err := a.sockets.dial(ctx, "tcp", address)
 	if err != nil {

@@ -154,7 +154,7 @@ func TestOnlyAFailingResponseSetsTheHTTPStatus(t *testing.T) {
 	}
 }
 
-// Rules 3.1.1, 3.3.10 and 3.3.11 of docs/probes.md.
+// Rules 3.1.1, 3.3.10 and 3.3.11 of docs/reference/probes.md.
 func TestAServerThatStallsIsAFailureWithinTheTimeout(t *testing.T) {
 	t.Parallel()
 	for name, result := range map[string]string{

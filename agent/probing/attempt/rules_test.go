@@ -14,7 +14,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Rule 3.1.2 of docs/probes.md: the host defaults to the pod's address. A gRPC probe has no host field.
+// Rule 3.1.2 of docs/reference/probes.md: the host defaults to the pod's address. A gRPC probe has no host field.
 func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 	asked := make(chan string, 1)
 	listen := func(address string, port int) int32 {
@@ -59,7 +59,7 @@ func TestProbeTargetsPodUnlessHostIsSet(t *testing.T) {
 	}
 }
 
-// Rule 3.1.4 of docs/probes.md. Probes must close gracefully, because some servers crash on a connection reset.
+// Rule 3.1.4 of docs/reference/probes.md. Probes must close gracefully, because some servers crash on a connection reset.
 func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -113,7 +113,7 @@ func TestServerReadsEOFOnProbeConnection(t *testing.T) {
 	}
 }
 
-// Rule 3.3.5 of docs/probes.md.
+// Rule 3.3.5 of docs/reference/probes.md.
 func TestProbesIgnoreProxySettings(t *testing.T) {
 	proxy := serve(t, func(c net.Conn, _ string) { _, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nno") })
 	for _, name := range []string{"HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "ALL_PROXY"} {

@@ -1,5 +1,5 @@
 // Package health turns the results of a probe into a verdict. It applies the success and failure thresholds and decides when the
-// probe may run, following sections 4 and 5 of docs/probes.md.
+// probe may run, following sections 4 and 5 of docs/reference/probes.md.
 //
 // The package does no I/O. Package agent/probing/prober supplies the results, and package agent/pod acts on the verdict.
 package health
@@ -102,7 +102,8 @@ func (t *Tracker) set(v spec.Result, now time.Time) {
 	t.verdict = v
 }
 
-// MayRun reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8 of docs/probes.md).
+// MayRun reports whether an attempt may run now: the probe is enabled and its initial delay has passed (rule 5.2.8 of
+// docs/reference/probes.md).
 func (t *Tracker) MayRun(now time.Time) bool {
 	return t.Enabled() && now.Sub(t.container.StartedAt) >= t.delay
 }
@@ -120,7 +121,7 @@ func (t *Tracker) Enabled() bool {
 func (t *Tracker) DelayEnd() time.Time { return t.container.StartedAt.Add(t.delay) }
 
 // Observe records a result and reports whether the verdict changed. The verdict changes when the number of equal results in a row
-// reaches the threshold (rules 5.2.11 to 5.2.13 of docs/probes.md).
+// reaches the threshold (rules 5.2.11 to 5.2.13 of docs/reference/probes.md).
 //
 // A startup probe pauses after any verdict. A liveness probe pauses after a failing verdict, except while the restart waits for the
 // coordinator's permission (Container.Deferred). A paused probe resumes with the next container instance.

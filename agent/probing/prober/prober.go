@@ -7,7 +7,7 @@
 // does not count (stall.go). If many attempts start late, the prober reports that it is overloaded (overload.go).
 //
 // agent/probing/attempt executes a single attempt, and agent/probing/health applies the thresholds. Comments cite the numbered rules of
-// docs/probes.md.
+// docs/reference/probes.md.
 package prober
 
 import (
@@ -39,7 +39,7 @@ const (
 	// their lag.
 	MaxInFlight = 256
 	// maxAttempts limits how often a probe is tried each time it is due. The prober retries only if the probe could not be executed (the
-	// outcome "errored"), not if it failed (rule 4.1 of docs/probes.md).
+	// outcome "errored"), not if it failed (rule 4.1 of docs/reference/probes.md).
 	maxAttempts = 3
 	// maxOutput limits the recorded output of an attempt, in bytes.
 	maxOutput = 1 << 10
@@ -307,7 +307,7 @@ func (p *Prober) Remove(id spec.ProbeID) {
 	}
 }
 
-// Trigger runs a probe immediately and restarts its period (rule 5.5 of docs/probes.md). It does nothing if the probe is not
+// Trigger runs a probe immediately and restarts its period (rule 5.5 of docs/reference/probes.md). It does nothing if the probe is not
 // allowed to run now.
 func (p *Prober) Trigger(id spec.ProbeID) {
 	p.mu.Lock()
@@ -583,7 +583,7 @@ func (r *run) applyResult(res *attempt.Result, lateness time.Duration) {
 }
 
 // attempt executes a probe once. It turns a panic into OutcomeErrored, so a bug in a probe handler cannot crash the agent (rule
-// 5.1.5 of docs/probes.md).
+// 5.1.5 of docs/reference/probes.md).
 func (p *Prober) attempt(ctx context.Context, q *attempt.Request) (res attempt.Result) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -685,7 +685,7 @@ func resultOf(o spec.Outcome) spec.Result {
 
 // scheduleNext queues the probe for its next period. If the last attempt began several periods late, those periods are skipped, so
 // that no burst of attempts follows. If the attempt itself lasted longer than a period, the next one starts immediately (rule 5.1.3
-// of docs/probes.md).
+// of docs/reference/probes.md).
 //
 // scheduleNext also spreads out the probes of pods that started together. After each success, it delays the next attempt by up to a
 // tenth of the period, until the probe runs at its own offset (see phaseOf).

@@ -179,7 +179,7 @@ func TestAProbeThatFailsKeepsItsPeriod(t *testing.T) {
 	}
 }
 
-// Rules 5.1.2, 5.3.1 and 5.3.3 of docs/probes.md. muster deliberately differs from the kubelet in 5.1.2 and 5.3.3.
+// Rules 5.1.2, 5.3.1 and 5.3.3 of docs/reference/probes.md. muster deliberately differs from the kubelet in 5.1.2 and 5.3.3.
 func TestFirstAttemptRunsRightAfterInitialDelay(t *testing.T) {
 	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -249,7 +249,7 @@ func TestNewInstanceWaitsOnlyForAttemptInFlight(t *testing.T) {
 }
 
 // The test adds 1,000 probes, as after an agent restart, and checks two things. The number of goroutines stays far below the number
-// of probes. The first attempts are spread evenly over one period (rule 11.4 of docs/probes.md).
+// of probes. The first attempts are spread evenly over one period (rule 11.4 of docs/reference/probes.md).
 func TestAdoptedProbesAreSpreadAndShareGoroutines(t *testing.T) {
 	most := 0
 	var mu sync.Mutex
@@ -303,7 +303,7 @@ func TestConcurrentAttemptsAreLimited(t *testing.T) {
 	}
 }
 
-// Rules 4.1, 4.2 and 4.3 of docs/probes.md.
+// Rules 4.1, 4.2 and 4.3 of docs/reference/probes.md.
 func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 	n := 0 // needs no lock, because attempts of one probe never overlap
 	r := probing(t, 15*time.Second, func(context.Context, *attempt.Request) attempt.Result {
@@ -325,7 +325,7 @@ func TestErroredAttemptIsTriedThreeTimesThenDiscarded(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 of docs/probes.md, as it applies to triggered attempts.
+// Rule 5.1.3 of docs/reference/probes.md, as it applies to triggered attempts.
 func TestTriggerRunsImmediatelyAndRestartsPeriod(t *testing.T) {
 	target := Target{}
 	r := probing(t, 20*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -357,7 +357,7 @@ func TestProbesRunImmediatelyAfterStartup(t *testing.T) {
 	}
 }
 
-// Rule 5.1.4 of docs/probes.md.
+// Rule 5.1.4 of docs/reference/probes.md.
 func TestRemovedProbeStopsRunning(t *testing.T) {
 	target := Target{}
 	r := probing(t, time.Minute, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -374,7 +374,7 @@ func TestRemovedProbeStopsRunning(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3, and section 6 of docs/probes.md.
+// Rule 5.1.3, and section 6 of docs/reference/probes.md.
 func TestSlowProbeBlocksNoOther(t *testing.T) {
 	slow, quick := Target{}, Target{}
 	r := probing(t, 10500*time.Millisecond, func(ctx context.Context, q *attempt.Request) attempt.Result {
@@ -396,7 +396,7 @@ func TestSlowProbeBlocksNoOther(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 of docs/probes.md: missed periods are dropped, like the ticks of a time.Ticker.
+// Rule 5.1.3 of docs/reference/probes.md: missed periods are dropped, like the ticks of a time.Ticker.
 func TestDelayedProbeKeepsItsSchedule(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {

@@ -9,7 +9,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Rule 3.2.6 of docs/probes.md.
+// Rule 3.2.6 of docs/reference/probes.md.
 func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 	cut, over := false, false
 	r := probing(t, 5*time.Second, func(ctx context.Context, _ *attempt.Request) attempt.Result {
@@ -31,7 +31,7 @@ func TestRemovingProbeDoesNotCancelAttempt(t *testing.T) {
 	}
 }
 
-// Rule 5.1.5 of docs/probes.md.
+// Rule 5.1.5 of docs/reference/probes.md.
 func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	n := 0
 	r := probing(t, 15*time.Second, func(context.Context, *attempt.Request) attempt.Result {
@@ -47,7 +47,7 @@ func TestAPanicInAnAttemptEndsNeitherTheProbeNorTheAgent(t *testing.T) {
 	}
 }
 
-// Rules 5.2.10, 5.2.11 and 13 of docs/probes.md: in the metrics, an attempt and its retries count as one result. If all of them
+// Rules 5.2.10, 5.2.11 and 13 of docs/reference/probes.md: in the metrics, an attempt and its retries count as one result. If all of them
 // end with OutcomeErrored, no result is counted.
 func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	n := 0
@@ -70,7 +70,7 @@ func TestARunIsCountedOnceUnlessItErrored(t *testing.T) {
 	}
 }
 
-// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/probes.md, for attempts that Prober.Trigger requests.
+// Rules 5.5.3, 5.2.8 and 5.2.9 of docs/reference/probes.md, for attempts that Prober.Trigger requests.
 func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	delayed, gated := Target{}, Target{}
 	r := probing(t, 8*time.Second, always(spec.OutcomeSuccess), func(r *recorder) {
@@ -93,7 +93,7 @@ func TestTriggerRespectsInitialDelayAndStartup(t *testing.T) {
 	}
 }
 
-// Rule 5.6.1 of docs/probes.md.
+// Rule 5.6.1 of docs/reference/probes.md.
 func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	n := 0
 	r := probing(t, 95*time.Second, func(context.Context, *attempt.Request) attempt.Result {
@@ -123,7 +123,7 @@ func TestStateIsReportedOnlyOnChange(t *testing.T) {
 	}
 }
 
-// Rule 5.3.2 of docs/probes.md: the kubelet truncates the start time to seconds, so its initial delay can end early. muster uses
+// Rule 5.3.2 of docs/reference/probes.md: the kubelet truncates the start time to seconds, so its initial delay can end early. muster uses
 // the exact start time.
 func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	target := Target{}
@@ -138,7 +138,7 @@ func TestInitialDelayHasSubsecondPrecision(t *testing.T) {
 	}
 }
 
-// Rule 5.1.3 of docs/probes.md: if a probe is triggered several times during an attempt, it runs only once more afterwards.
+// Rule 5.1.3 of docs/reference/probes.md: if a probe is triggered several times during an attempt, it runs only once more afterwards.
 func TestTriggerDuringAttemptRunsOnceMoreAfterIt(t *testing.T) {
 	target := Target{}
 	r := probing(t, 20*time.Second, func(ctx context.Context, q *attempt.Request) attempt.Result {

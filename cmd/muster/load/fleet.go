@@ -29,7 +29,7 @@ are simulated. The phases are:
 Healthy nodes must keep their leases, their pods and the verdict Ready. Each phase has a time limit. A run is invalid
 if it is starved, or if the simulator waits more than 600ms for a CPU. A failed or invalid run exits with status 1, and
 keeps the logs of the coordinators. Vary --lease-ttl to find the value that your fleet needs. The default test takes
-about two minutes on two cores. docs/scale.md explains the result.
+about two minutes on two cores. docs/guides/scale.md explains the result.
 With --ingest-only, there is one phase instead: results arrive and verdicts change for --duration.
 An invalid run then exits with status 0.
 

@@ -1,4 +1,4 @@
-// Package report reads the report of a month from the API, and formats it for "muster report" and for the page. docs/reports.md
+// Package report reads the report of a month from the API, and formats it for "muster report" and for the page. docs/guides/reports.md
 // describes the formats.
 package report
 

@@ -377,7 +377,7 @@ func (m *machine) checkFirewall(ctx context.Context) *problem {
 		rules, _ := exec.CommandContext(ctx, cmp.Or(program, "/usr/sbin/"+list[0]), list[1:]...).Output()
 		if cause := blockedBy(string(rules), ports); cause != "" {
 			return fails("open the ports to the other machines, and allow forwarding for the pod network: "+
-				`docs/operations.md has the commands under "Firewalls"`, "%q shows that %s", strings.Join(list, " "), cause)
+				`docs/reference/operations.md has the commands under "Firewalls"`, "%q shows that %s", strings.Join(list, " "), cause)
 		}
 	}
 	return nil

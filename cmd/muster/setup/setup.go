@@ -234,7 +234,7 @@ func (m *machine) setUp(ctx context.Context) error {
 		fmt.Fprint(m.env.Stdout, `To add two coordinators with agents, or another node, run the output of these commands on those machines:
   muster token create --role coordinator --uses 2 --print-join-command
   muster token create --print-join-command
-To get alerts, set notify and heartbeat in /etc/muster/coordinator.yaml.d/alerts.yaml (see docs/alerts.md), and run:
+To get alerts, set notify and heartbeat in /etc/muster/coordinator.yaml.d/alerts.yaml (see docs/guides/alerts.md), and run:
   systemctl restart muster-coordinator
   muster notify test
 `)
@@ -255,7 +255,7 @@ func needSystemd(ctx context.Context) error {
 		return fmt.Errorf(`this command needs systemd: without it, run "muster coordinator" and "muster agent" yourself: %w`, err)
 	}
 	if systemctl(ctx, "cat", unit(agent), unit(coordinator)) != nil {
-		return errors.New("muster's systemd units are missing: install its package, or follow docs/operations.md for the archive")
+		return errors.New("muster's systemd units are missing: install its package, or follow docs/tutorials/set-up-a-cluster.md")
 	}
 	return nil
 }
@@ -308,7 +308,8 @@ func (m *machine) startAgent(ctx context.Context) (err error) {
 	}
 	fmt.Fprintf(m.env.Stdout, "the agent is running as node %s\n", m.node)
 	if !m.outpost && !m.runsPods() {
-		fmt.Fprintln(m.env.Stdout, `This node runs checks, but no pods. To change that, see "Nodes without pods" in docs/operations.md.`)
+		fmt.Fprintln(m.env.Stdout,
+			`This node runs checks, but no pods. To change that, see "Nodes without pods" in docs/reference/operations.md.`)
 	}
 	return nil
 }

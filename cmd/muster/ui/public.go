@@ -198,7 +198,7 @@ func mergeOutages(all []*musterv1.Outage, checks map[string]*publicCheck, now ti
 	return list
 }
 
-// publicJSON returns the value of status.json; see docs/page.md.
+// publicJSON returns the value of status.json; see docs/reference/page.md.
 func publicJSON(v *view) any {
 	type jsonCheck struct {
 		Name        string    `json:"name"`

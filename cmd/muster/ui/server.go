@@ -14,7 +14,7 @@
 //   - chart, places and monthly prepare the pictures, the grid of places, and the report of a month for the templates.
 //   - session verifies named tokens, action carries out the forms, and gateway serves JSON over HTTP.
 //
-// This file serves HTTP, and access.go decides who gets a response. docs/page.md describes the page for users.
+// This file serves HTTP, and access.go decides who gets a response. docs/reference/page.md describes the page for users.
 package ui
 
 import (

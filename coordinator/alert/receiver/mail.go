@@ -55,7 +55,7 @@ func cleanAddresses(c *mailurl.Config, server *url.URL) bool {
 // send to a local name such as "root", refuses a server without 8BITMIME, and keeps only the text of some replies.
 func (d *delivery) sendMail() error {
 	c := d.config.(*mailurl.Config)
-	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // docs/alerts.md says that LOGIN is not supported
+	if !cleanAddresses(c, &d.url) || c.Auth == mailurl.AuthLogin { // docs/reference/alerts.md says that LOGIN is not supported
 		return errNotSent
 	}
 	server := net.JoinHostPort(c.Host, fmt.Sprint(c.Port))

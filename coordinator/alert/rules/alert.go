@@ -1,4 +1,4 @@
-// Package rules decides when an alert begins and ends, and writes its texts. docs/alerts.md has the promise that the rules keep.
+// Package rules decides when an alert begins and ends, and writes its texts. docs/reference/alerts.md has the promise that the rules keep.
 //
 // The package has no clock, I/O or goroutines. A rule reads facts and the firing alerts, and notes its changes in an [Evaluation].
 //

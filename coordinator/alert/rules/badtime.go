@@ -10,7 +10,7 @@ import (
 
 const (
 	// windowParts sets the limit of bad time in a target's window (see verdict.Window). An alert is due if more than one of this many
-	// parts was bad. That is a quarter of the share that docs/alerts.md promises, because the attempts miss many short spells.
+	// parts was bad. That is a quarter of the share that docs/reference/alerts.md promises, because the attempts miss many short spells.
 	windowParts = 20
 	// chanceOutagePeriods and chanceBreakPeriods are the longest outage and the longest good time that a flaky target has by chance, as
 	// multiples of the check's period.

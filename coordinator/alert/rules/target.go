@@ -114,7 +114,7 @@ func ruleOf(key Key, alert *Alert) *targetRule {
 	return nil
 }
 
-// decision says whether an alert about a target begins now, and if not, why. docs/alerts.md promises an alert for every
+// decision says whether an alert about a target begins now, and if not, why. docs/reference/alerts.md promises an alert for every
 // bad target. Only the decisions muted, alreadyNamed, covered, drained and nodeAway are exceptions to that promise. Each "awaits"
 // decision only delays the alert for a limited time.
 type decision string

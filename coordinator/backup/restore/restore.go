@@ -5,7 +5,7 @@
 // unconfirmed, and each agent reports its local pods when it connects. If a node still has a pod at the restored epoch, the
 // binding is confirmed and the containers keep running. All other bindings are rewritten with new, higher epochs. For pods of
 // the failover class "fast", this happens when their node connects. Other pods wait until every lease granted by the lost
-// coordinator has expired. See docs/decisions/0029.
+// coordinator has expired. See docs/design/decisions/0029.
 //
 // A binding is the record that puts a pod on a node. Its epoch is a number that increases with each new binding of that pod. The
 // [Generation] belongs to the whole cluster, and increases with each restore.

@@ -1,6 +1,6 @@
 // Package paths decides which nodes trace the route to a failing target, and which path each vote shows. A trace is the measurement,
-// like a run of traceroute, and a path is its result. Paths are only evidence for people: no verdict depends on them. docs/paths.md has
-// the rules for users, and decision 76 has the reasons.
+// like a run of traceroute, and a path is its result. Paths are only evidence for people: no verdict depends on them.
+// docs/reference/paths.md has the rules for users, and decision 76 has the reasons.
 //
 // The package has no clock, lock or I/O. The caller passes the votes of a target and the time to [Tracker.Update], sends the requests
 // that it returns, and passes the responses to [Tracker.Observe].

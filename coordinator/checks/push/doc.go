@@ -1,5 +1,5 @@
 // Package push has the state machine of a push check. No node probes such a check. Its job sends a ping when a run ends, and
-// optionally when a run starts. A missing ping is an outage. docs/push.md has the rules for users.
+// optionally when a run starts. A missing ping is an outage. docs/reference/push.md has the rules for users.
 //
 // The package has no clock, lock or I/O. The caller passes pings, gaps and the time to a [Job], and stores [Job.Record].
 //

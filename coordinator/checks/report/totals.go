@@ -1,4 +1,4 @@
-// Package report sums up checks by calendar month; see docs/reports.md. It has no clock, I/O or goroutines.
+// Package report sums up checks by calendar month; see docs/guides/reports.md. It has no clock, I/O or goroutines.
 //
 // Each moment of a target is counted in exactly one place. While the target exists, that place is its own record; see package verdict.
 // After that, it is the [Archive], which also keeps what a report must know about a deleted check. totals.go adds up both.

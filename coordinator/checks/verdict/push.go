@@ -161,8 +161,8 @@ func (t *Table) decideJob(target *targetState, now time.Time) conclusion {
 	return result
 }
 
-// concludePush returns the verdict of a push check, by the table in docs/push.md. The first two rows of that table, about the token and the
-// dependency, are decided here. The job's state decides the other rows.
+// concludePush returns the verdict of a push check, by the table in docs/reference/push.md. The first two rows of that table, about the
+// token and the dependency, are decided here. The job's state decides the other rows.
 func (t *Table) concludePush(target *targetState, now time.Time) conclusion {
 	job := target.push.job
 	switch users := t.tokenUsers[target.push.token]; {

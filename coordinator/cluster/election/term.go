@@ -120,7 +120,7 @@ func (t *Term) keepVerifying(requests *sync.WaitGroup) error {
 
 // verify asks a quorum to confirm that this term still owns the leader key. On success, it extends the time in which Certain
 // is true. For an external etcd it uses a transaction, because some versions of etcd renew leases and answer linearizable
-// reads without a quorum (docs/decisions/0015).
+// reads without a quorum (docs/design/decisions/0015).
 func (t *Term) verify() {
 	until := int64(t.elector.cfg.Now() + fence.Certainty)
 	ctx, cancel := context.WithTimeout(t.ctx, fence.Certainty)

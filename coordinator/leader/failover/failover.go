@@ -59,7 +59,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Timeouts and limits of the failover rules. See docs/failover.md.
+// Timeouts and limits of the failover rules. See docs/reference/failover.md.
 const (
 	// MaxRenewalAge is the time without a lease renewal after which a node is Unreachable. Agents renew at least once per second.
 	MaxRenewalAge = 1600 * time.Millisecond

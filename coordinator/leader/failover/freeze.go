@@ -12,7 +12,7 @@ import (
 // protects against faults on the coordinator's side. If many nodes have really failed, their pods still move, at a limited rate.
 //
 // A freeze has no timeout, and continues under a new leader. It ends when its cause ends, or when a user resumes failover.
-// docs/failover.md describes the rule under "When failover freezes".
+// docs/reference/failover.md describes the rule under "When failover freezes".
 func (t *Tracker) decideFreeze(p *Plan, in *Input, lost map[string]string) {
 	c := t.countNodes(in)
 	unconfirmed := c.massLoss() && !t.confirmLosses(p, in, &c)

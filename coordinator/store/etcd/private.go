@@ -13,7 +13,7 @@ import (
 )
 
 // private has the unexported fields of etcd's server that an idle store needs. etcd 3.7.5 can't change its timers while it runs. See
-// docs/decisions/0083-an-idle-store.md.
+// docs/design/decisions/0083-an-idle-store.md.
 type private struct {
 	// ticker is Raft's clock.
 	ticker *time.Ticker

@@ -6,7 +6,7 @@ metadata: {name: needs-credentials}
 spec:
   containers:
   - name: main
-    image: registry.example.com/sample:1 # docs/tour.md shows how to import it
+    image: registry.example.com/sample:1 # docs/tutorials/tour.md shows how to import it
     command: [sample, back]
     env: [{name: PORT, value: "8095"}]
     livenessProbe:

@@ -1,4 +1,4 @@
-# docs/helm.md explains these values. The names in the comments are those of a release that is called "muster".
+# docs/guides/helm.md explains these values. The names in the comments are those of a release that is called "muster".
 
 image:
   repository: muster

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// Check probes services that muster does not run. Several nodes probe each of its targets; see docs/checks.md.
+// Check probes services that muster does not run. Several nodes probe each of its targets; see docs/reference/checks.md.
 type Check struct {
 	spec.Meta
 	Spec Spec

@@ -12,7 +12,7 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// Notice announces a maintenance or an incident for a set of checks; see docs/maintenance.md.
+// Notice announces a maintenance or an incident for a set of checks; see docs/guides/maintenance.md.
 type Notice struct {
 	spec.Meta
 	Spec NoticeSpec

@@ -14,7 +14,7 @@ import (
 )
 
 // This file declares the protocols of checks. Each has a section with its schemes, settings, defaults, validation and Secret keys.
-// docs/extending.md shows how to add one.
+// docs/design/extending.md shows how to add one.
 
 // Probe contains the settings that a node needs to probe a target. When the settings change, the coordinator discards the nodes' existing
 // results (votes). At most one of the fields for a protocol, such as HTTP or TCP, is set.

@@ -16,7 +16,7 @@ import (
 )
 
 // HandlerPush is the handler of push checks. In a push check, a job such as a backup reports to a coordinator with a request, called a
-// ping. No node probes such a check. docs/push.md has the rules for users.
+// ping. No node probes such a check. docs/reference/push.md has the rules for users.
 const HandlerPush spec.CheckHandler = "push"
 
 const (

@@ -4,7 +4,7 @@
 // protobuf conversion (internal/model/wire) and its Kubernetes form (internal/model/manifest), which includes the defaults and validation.
 //
 // The store's codec, access control, the API server and the command line all iterate over [All]. A kind that only stores data
-// therefore needs no code outside this directory. docs/extending.md shows how to add a kind.
+// therefore needs no code outside this directory. docs/design/extending.md shows how to add a kind.
 //
 // Read-only kinds, such as Probe, have only names, a table and a JSON form. [Listable] returns them together with the others.
 //

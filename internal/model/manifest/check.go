@@ -11,8 +11,8 @@ import (
 	"github.com/musterhq/muster/internal/model/validation"
 )
 
-// CheckForm converts checks to and from manifests. docs/checks.md describes the fields. A field has the same name as in Kubernetes' probes
-// if they have such a field. Other names come from Prometheus' blackbox_exporter.
+// CheckForm converts checks to and from manifests. docs/reference/checks.md describes the fields. A field has the same name as in
+// Kubernetes' probes if they have such a field. Other names come from Prometheus' blackbox_exporter.
 var CheckForm = RegisterOwn("Check", mapCheck, withDefaults(check.Default, validateCheck))
 
 func mapCheck(m *Mapper, c *check.Check) {

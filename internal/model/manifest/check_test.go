@@ -195,7 +195,7 @@ func TestRiskyChecksGetAWarning(t *testing.T) {
 }
 
 func TestManifestsInTheDocumentationOfChecksAreValid(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/checks.md")
+	text, err := os.ReadFile("../../../docs/reference/checks.md")
 	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllSubmatch(text, -1)
 	if len(blocks) < 2 {
 		t.Fatalf("%d examples: %v", len(blocks), err)

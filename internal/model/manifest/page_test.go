@@ -12,17 +12,17 @@ import (
 
 // These constants name the document that lists the supported fields, and the line at which its generated part begins.
 const (
-	page = "../../../docs/kubernetes.md"
+	page = "../../../docs/reference/kubernetes.md"
 	mark = "<!-- What follows is generated: UPDATE_GOLDEN=1 go test ./internal/model/manifest -->\n"
 )
 
-// known lists Kubernetes' kinds in the order in which docs/kubernetes.md describes them.
+// known lists Kubernetes' kinds in the order in which docs/reference/kubernetes.md describes them.
 var known = []*Form{
 	PodForm, DeploymentForm, StatefulSetForm, DaemonSetForm, JobForm, CronJobForm, ClaimForm,
 	ServiceForm, EndpointsForm, ConfigMapForm, SecretForm, BudgetForm, ServiceAccountForm,
 }
 
-// row is one row of a table in docs/kubernetes.md. It groups the fields of one struct by their level of support.
+// row is one row of a table in docs/reference/kubernetes.md. It groups the fields of one struct by their level of support.
 type row struct {
 	path                       string
 	supported, warned, refused []string
@@ -144,7 +144,7 @@ func TestDocsListEveryField(t *testing.T) {
 	if rest != generated() {
 		t.Errorf("%s is stale: UPDATE_GOLDEN=1 go test ./internal/model/manifest", page)
 	}
-	// docs/kubernetes.md must list every field, or one of the field's parents.
+	// docs/reference/kubernetes.md must list every field, or one of the field's parents.
 	for _, k := range known {
 		n := 0
 		leaves(k.schema, "", 0, func(path string, _ func(reflect.Value)) {

@@ -31,8 +31,8 @@ type Crontab struct {
 	needsBothDays bool
 }
 
-// ParseCrontab reads the five time fields of a crontab line, or a macro such as "@daily". docs/schedules.md has the syntax. An error about
-// one field names that field.
+// ParseCrontab reads the five time fields of a crontab line, or a macro such as "@daily". docs/reference/schedules.md has the syntax. An
+// error about one field names that field.
 //
 // It also accepts two forms that Debian's cron does not run: "22-2" wraps around, and "5/15" ends at the last value of its field.
 func ParseCrontab(expression string) (Crontab, error) {

@@ -1,7 +1,7 @@
 // Package schedule reads cron expressions, and finds their next time in a time zone.
 //
 // The package supports two dialects. Timetable follows the rules of Kubernetes, and is used for CronJobs. Crontab follows the rules of
-// Debian's cron, and is used for push checks and notices. docs/schedules.md describes both for users.
+// Debian's cron, and is used for push checks and notices. docs/reference/schedules.md describes both for users.
 package schedule
 
 import (

@@ -1,4 +1,4 @@
-// Package silence has the kind Silence, which stops the messages of alerts; see docs/alerts.md. It has no clock and no I/O.
+// Package silence has the kind Silence, which stops the messages of alerts; see docs/reference/alerts.md. It has no clock and no I/O.
 package silence
 
 import (

@@ -1,6 +1,6 @@
 package spec
 
-// These are the reasons of warning events. Each reason means that a pod has hit one of its limits, which docs/pods.md lists.
+// These are the reasons of warning events. Each reason means that a pod has hit one of its limits, which docs/reference/pods.md lists.
 const (
 	ReasonOOMKilled       = "OOMKilled"
 	ReasonPIDLimitReached = "PIDLimitReached"

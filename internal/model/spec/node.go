@@ -53,7 +53,8 @@ type NodeInfo struct {
 	// MaxPods limits the number of pods on the node, and is at most 1000. It is 0 if the node runs
 	// no pods, and only probes the targets of checks.
 	MaxPods int32
-	// Isolation is how strongly the node separates pods from each other: "full", "user" or "none". docs/pods.md describes the levels.
+	// Isolation is how strongly the node separates pods from each other: "full", "user" or "none". docs/reference/pods.md describes the
+	// levels.
 	Isolation string
 	// Images defines how the node treats a container that specifies an image. It is ImagesRun, ImagesIgnore or ImagesRefuse.
 	Images string
@@ -157,7 +158,7 @@ type StandbyImage struct {
 // Verdict is the leader's assessment of a node's health.
 type Verdict string
 
-// The node verdicts. docs/failover.md describes them.
+// The node verdicts. docs/reference/failover.md describes them.
 const (
 	VerdictReady       Verdict = "Ready"
 	VerdictUnreachable Verdict = "Unreachable"

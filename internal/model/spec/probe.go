@@ -140,7 +140,7 @@ type PortRef struct {
 	Name   string
 }
 
-// Resolve returns the number of a numeric or named port (rule 3.1.3 of docs/probes.md).
+// Resolve returns the number of a numeric or named port (rule 3.1.3 of docs/reference/probes.md).
 func (p PortRef) Resolve(ports []Port) (int, error) {
 	n := int(p.Number)
 	if p.Name != "" {

@@ -642,7 +642,7 @@ func validateProbesAndHooks(at string, k *Container, grace time.Duration, opts O
 	return append(errs, validateHook(at+".lifecycle.preStop", k.PreStop, grace, opts)...)
 }
 
-// validateProbe enforces rules 2.1 to 2.4 of docs/probes.md.
+// validateProbe enforces rules 2.1 to 2.4 of docs/reference/probes.md.
 func validateProbe(at string, kind ProbeKind, p *Probe, opts Options) validation.List {
 	errs := validateHandler(at, &p.Handler, opts)
 	for _, x := range []struct {

@@ -88,7 +88,7 @@ func CheckLabelValue(s string) string {
 	return "a valid label must be an empty string or at most 63 alphanumeric characters, '-', '_' or '.'" + alphanumericEnds
 }
 
-// CheckPortName returns the reason why s is not a valid port name (rule 2.4 of docs/probes.md), or "" if it is valid.
+// CheckPortName returns the reason why s is not a valid port name (rule 2.4 of docs/reference/probes.md), or "" if it is valid.
 func CheckPortName(s string) string {
 	letter := false
 	for i := range len(s) {

@@ -1,5 +1,5 @@
 version: v2
 plugins:
   - local: [go, run, ./internal/tools/apidoc]
-    out: docs
+    out: docs/reference
     strategy: all

@@ -145,7 +145,7 @@ func TestAMistypedSelectionStartsNothing(t *testing.T) {
 }
 
 func TestTheDocsListEverySuite(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/testing.md")
+	page, err := os.ReadFile("../../../docs/design/testing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func TestTheDocsListEverySuite(t *testing.T) {
 	for line := range strings.Lines(out) {
 		suite, _, _ := strings.Cut(line, " ")
 		if !regexp.MustCompile("(?m)^\\| [^|]*`" + suite + "`").Match(page) {
-			t.Errorf("the table in docs/testing.md lacks the suite %s", suite)
+			t.Errorf("the table in docs/design/testing.md lacks the suite %s", suite)
 		}
 	}
 }

@@ -107,7 +107,7 @@ func TestOnlyValidRunsReachTheDocument(t *testing.T) {
 
 func TestDocumentHasAPlaceForEachTable(t *testing.T) {
 	for _, b := range []Benchmark{&HTTPS{}, &Idle{}, &Fleet{}} {
-		cfg := Config{Runs: 1, Duration: time.Minute, Write: "../../../docs/performance.md", Muster: "/missing"}
+		cfg := Config{Runs: 1, Duration: time.Minute, Write: "../../../docs/reference/performance.md", Muster: "/missing"}
 		if err := Run(t.Context(), b, cfg, io.Discard, io.Discard); err == nil || !strings.Contains(err.Error(), "find muster") {
 			t.Errorf("%s: got %v, want only the missing binary", b.Name(), err)
 		}

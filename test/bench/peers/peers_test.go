@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 
 func TestCommandOmitsLocalPaths(t *testing.T) {
 	for want, args := range map[string]string{
-		"make bench NAME=peers": "--write docs/performance.md",
+		"make bench NAME=peers": "--write docs/reference/performance.md",
 		"make bench NAME=peers ARGS='--loads http:10:1s --rounds 2'": "--write=x --loads http:10:1s --blackbox /opt/b --rounds 2 " +
 			"--muster m --kubelet=k",
 		"make bench NAME=peers ARGS='--quick'": "--write x --quick",

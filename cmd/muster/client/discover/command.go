@@ -1,4 +1,4 @@
-// Package discover implements "muster discover", which keeps checks in sync with a source of targets. See docs/discovery.md.
+// Package discover implements "muster discover", which keeps checks in sync with a source of targets. See docs/reference/discovery.md.
 //
 // The command works in rounds (round.go). A round first reads the checks that earlier rounds have stored in the cluster. It then asks
 // the source which checks should exist, and writes the difference. The sources are in kubernetes.go, prometheus.go and nodes.go. They

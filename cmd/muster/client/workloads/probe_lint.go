@@ -27,7 +27,7 @@ func probeLintCommand(o *command.Options) *cobra.Command {
 		Use: "lint -f FILE|DIR|- | POD…", Short: "Find risky probe settings in manifests or pods",
 		Long: `Find probe settings that are valid but likely to cause problems, and suggest fixes. Manifests need no cluster.
 For a running pod, the command also checks the CPU cost of its probes, and liveness responses with status 401 or 403.
-docs/probes.md lists the rules. The exit status is 1 if there is a warning.`,
+docs/reference/probes.md lists the rules. The exit status is 1 if there is a warning.`,
 		Example: "  muster probe lint -f web.yaml\n  muster probe lint web -o json",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {

@@ -1,5 +1,5 @@
 // Package gateway serves the gRPC API as JSON over HTTP, at /api/v1/ of "muster ui". Package httpapi has the routes, and
-// docs/api.md describes them for users.
+// docs/reference/api.md describes them for users.
 //
 // The gateway adds no rights. Its connection has no certificate, and a call carries only the named token of its request (call.go).
 //

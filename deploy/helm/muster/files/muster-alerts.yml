@@ -1,4 +1,4 @@
-# Alert rules for muster. docs/monitoring.md has a runbook for each. They need Prometheus 2.42 or later.
+# Alert rules for muster. docs/reference/monitoring.md has a runbook for each. They need Prometheus 2.42 or later.
 #
 # Only the leader reports the cluster's metrics. A rule about them drops the label "instance", so that its alert stays the same when
 # another coordinator takes over. "keep_firing_for" covers the time until the first scrape of the new leader.
@@ -13,7 +13,7 @@ groups:
         annotations:
           summary: No muster coordinator is reachable.
           description: "Without a coordinator there is no failover, and fenced pods stop."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercoordinatordown
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercoordinatordown
 
       - alert: MusterNoLeader
         expr: max(muster_coordinator_is_leader) == 0
@@ -23,7 +23,7 @@ groups:
         annotations:
           summary: No reachable coordinator is the leader.
           description: "Without a leader there is no API and no failover, and fenced pods stop."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternoleader
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternoleader
 
       - alert: MusterQuorumAtRisk
         expr: min(muster_coordinator_failures_tolerated) == 0 and max(muster_coordinators) > 1
@@ -34,7 +34,7 @@ groups:
         annotations:
           summary: One more loss stops the cluster.
           description: "The loss of one more coordinator can stop the API, failover and fenced pods."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterquorumatrisk
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterquorumatrisk
 
       - alert: MusterCoordinatorUnreachable
         expr: max without (instance) (muster_coordinator_reachable) == 0
@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: A coordinator does not answer the leader.
           description: "Coordinator {{ $labels.coordinator }} is down or cut off."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercoordinatorunreachable
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercoordinatorunreachable
 
       - alert: MusterFrequentElections
         expr: max(increase(muster_coordinator_leader_changes_seen_total[15m])) > 5
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: The leader changes often.
           description: "The leader has changed about {{ $value | printf \"%.0f\" }} times in 15 minutes."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterfrequentelections
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterfrequentelections
 
       - alert: MusterFailoverFrozen
         expr: max without (instance) (muster_failover_frozen) == 1
@@ -66,7 +66,7 @@ groups:
         annotations:
           summary: Failover is frozen.
           description: "Too many nodes are unreachable at once, so their pods are not being moved."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterfailoverfrozen
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterfailoverfrozen
 
       - alert: MusterStoreAlmostFull
         expr: max without (instance) (muster_store_size_bytes / muster_store_quota_bytes) > 0.8
@@ -77,7 +77,7 @@ groups:
         annotations:
           summary: The store is almost full.
           description: "The embedded etcd uses {{ $value | humanizePercentage }} of its quota, and becomes read-only at 100%."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterstorealmostfull
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterstorealmostfull
 
       - alert: MusterSnapshotTooOld
         expr: time() - muster_snapshot_last_success_timestamp_seconds > 2 * muster_snapshot_interval_seconds
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: Scheduled snapshots are failing.
           description: "Coordinator {{ $labels.instance }} has no snapshot from the last two intervals."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustersnapshottooold
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustersnapshottooold
 
       - alert: MusterDiskAlmostFull
         expr: muster_data_dir_available_bytes / muster_data_dir_size_bytes < 0.1
@@ -97,7 +97,7 @@ groups:
         annotations:
           summary: The disk of a data directory is almost full.
           description: "{{ $labels.job }} on {{ or $labels.node $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdiskalmostfull
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterdiskalmostfull
 
       - alert: MusterCertificateExpiring
         expr: muster_certificate_not_after_timestamp_seconds - time() < 7 * 86400
@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: A server has not renewed its certificate.
           description: "The certificate of {{ $labels.job }} on {{ or $labels.node $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercertificateexpiring
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercertificateexpiring
 
       - alert: MusterScraperCertificateExpiring
         expr: min(muster_scraper_certificate_not_after_timestamp_seconds) - time() < 30 * 86400
@@ -117,7 +117,7 @@ groups:
         annotations:
           summary: The client certificate of Prometheus expires soon.
           description: "Prometheus loses access to muster in {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterscrapercertificateexpiring
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterscrapercertificateexpiring
 
       - alert: MusterCAExpiring
         expr: min without (instance) (muster_ca_not_after_timestamp_seconds) - time() < 180 * 86400
@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: The cluster's CA expires soon.
           description: "All connections in the cluster will fail in {{ $value | humanizeDuration }}."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercaexpiring
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercaexpiring
 
   - name: muster-nodes
     rules:
@@ -140,7 +140,7 @@ groups:
         annotations:
           summary: An agent is not reachable.
           description: "Prometheus cannot scrape the agent of node {{ $labels.node }}."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentdown
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musteragentdown
 
       - alert: MusterAgentsNotDiscovered
         expr: sum(max without (instance) (muster_nodes)) > 0 unless on () up{job="muster-agent"}
@@ -151,7 +151,7 @@ groups:
         annotations:
           summary: Prometheus has not discovered any agent.
           description: "The disks, certificates and probes of {{ $value }} node(s) are not monitored."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musteragentsnotdiscovered
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musteragentsnotdiscovered
 
       - alert: MusterNodeLost
         expr: max without (instance) (muster_node_status{verdict="Lost"})
@@ -162,7 +162,7 @@ groups:
         annotations:
           summary: A node is lost.
           description: "The coordinator considers node {{ $labels.node }} lost."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodelost
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternodelost
 
       - alert: MusterNodePartitioned
         expr: max without (instance) (muster_node_status{verdict="Partitioned"})
@@ -173,7 +173,7 @@ groups:
         annotations:
           summary: The other nodes can't reach a node.
           description: "Node {{ $labels.node }} reaches the coordinator, but the other nodes can't reach it."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodepartitioned
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternodepartitioned
 
       - alert: MusterNodeNetworkBlocked
         expr: count without (node) (max without (instance) (muster_node_network_blocked) == 1 and on (node) muster_node_status{verdict="Ready"})
@@ -184,7 +184,7 @@ groups:
         annotations:
           summary: Network paths between nodes are blocked.
           description: "A port that muster needs is blocked for {{ $value }} node(s)."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenetworkblocked
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternodenetworkblocked
 
       - alert: MusterNodeNotReady
         expr: max without (instance, verdict) (muster_node_status{verdict!~"Ready|Lost|Partitioned"})
@@ -195,7 +195,7 @@ groups:
         annotations:
           summary: A node is not ready.
           description: "Node {{ $labels.node }} is not ready, but its pods stay because it is not confirmed lost."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenotready
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternodenotready
 
       - alert: MusterNodeNetworkUnavailable
         expr: max without (instance) (muster_node_network_unavailable) == 1
@@ -206,7 +206,7 @@ groups:
         annotations:
           summary: The pod network does not work on a node.
           description: "Pods on node {{ $labels.node }} can't reach other pods or DNS, and the node gets no new pods."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodenetworkunavailable
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternodenetworkunavailable
 
       - alert: MusterNodeDiskPressure
         expr: max without (instance) (muster_node_disk_pressure) == 1
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: A node cannot start pods.
           description: "The data directory of node {{ $labels.node }} is full or not writable."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternodediskpressure
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternodediskpressure
 
       - alert: MusterProbesLate
         expr: histogram_quantile(0.99, rate(muster_prober_lag_seconds_bucket[5m])) > 0.25
@@ -227,7 +227,7 @@ groups:
         annotations:
           summary: Probes start late.
           description: "The slowest 1% of the probes on node {{ $labels.node }} start at least {{ $value | humanizeDuration }} late."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterprobeslate
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterprobeslate
 
   - name: muster-workloads
     rules:
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: A pod is crash-looping.
           description: "A container of pod {{ $labels.namespace }}/{{ $labels.pod }} keeps restarting."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodcrashlooping
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterpodcrashlooping
 
       - alert: MusterPodNotReady
         expr: max without (instance, node, state) (muster_pod_unhealthy{state=~"Starting|NotReady|Unreachable|Terminating"})
@@ -250,7 +250,7 @@ groups:
         annotations:
           summary: A pod is not ready.
           description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} has not been ready for 15 minutes."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodnotready
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterpodnotready
 
       - alert: MusterPodUnschedulable
         expr: max without (instance) (muster_pod_unhealthy{state="Unschedulable"})
@@ -261,7 +261,7 @@ groups:
         annotations:
           summary: A pod cannot be scheduled.
           description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} fits on no node."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterpodunschedulable
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterpodunschedulable
 
       - alert: MusterProbeErrored
         expr: max without (instance) (muster_pod_probe_errored)
@@ -272,7 +272,7 @@ groups:
         annotations:
           summary: A probe cannot run.
           description: "Pod {{ $labels.namespace }}/{{ $labels.pod }} has a probe that neither passes nor fails."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterprobeerrored
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterprobeerrored
 
       - alert: MusterDeploymentReplicasMissing
         expr: max without (instance) (muster_deployment_replicas_desired - muster_deployment_replicas_available) > 0
@@ -283,7 +283,7 @@ groups:
         annotations:
           summary: A Deployment has too few available replicas.
           description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} is missing {{ $value }} of its replicas."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentreplicasmissing
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterdeploymentreplicasmissing
 
       - alert: MusterDeploymentUnavailable
         expr: max without (instance) (muster_deployment_replicas_available == 0 and muster_deployment_replicas_desired > 0)
@@ -294,7 +294,7 @@ groups:
         annotations:
           summary: A Deployment has no available replica.
           description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} is down."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdeploymentunavailable
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterdeploymentunavailable
 
       - alert: MusterRolloutStuck
         expr: max without (instance) (muster_deployment_rollout_stuck)
@@ -305,7 +305,7 @@ groups:
         annotations:
           summary: A rollout is stuck.
           description: "Deployment {{ $labels.namespace }}/{{ $labels.deployment }} has exceeded its progress deadline."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterrolloutstuck
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterrolloutstuck
 
       - alert: MusterStatefulSetReplicasMissing
         expr: max without (instance) (muster_statefulset_replicas_desired - muster_statefulset_replicas_available) > 0
@@ -316,7 +316,7 @@ groups:
         annotations:
           summary: A StatefulSet has too few available replicas.
           description: "StatefulSet {{ $labels.namespace }}/{{ $labels.statefulset }} is missing {{ $value }} of its replicas."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterstatefulsetreplicasmissing
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterstatefulsetreplicasmissing
 
       - alert: MusterDaemonSetReplicasMissing
         expr: max without (instance) (muster_daemonset_replicas_desired - muster_daemonset_replicas_available) > 0
@@ -327,7 +327,7 @@ groups:
         annotations:
           summary: A DaemonSet has no available pod on some nodes.
           description: "DaemonSet {{ $labels.namespace }}/{{ $labels.daemonset }} is missing on {{ $value }} node(s)."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterdaemonsetreplicasmissing
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterdaemonsetreplicasmissing
 
       - alert: MusterJobFailed
         expr: max without (instance) (muster_job_failed) > 0
@@ -338,7 +338,7 @@ groups:
         annotations:
           summary: A Job has failed.
           description: "Job {{ $labels.namespace }}/{{ $labels.job_name }} has failed."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterjobfailed
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterjobfailed
 
       - alert: MusterRestartsDeferred
         expr: max without (instance) (muster_restarts_deferred{kind="deployments"}) > 0
@@ -349,7 +349,7 @@ groups:
         annotations:
           summary: Liveness restarts are deferred.
           description: "In {{ $value }} Deployment(s), too many pods fail their liveness probes at once."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterrestartsdeferred
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterrestartsdeferred
 
   - name: muster-checks
     rules:
@@ -362,7 +362,7 @@ groups:
         annotations:
           summary: A target is down.
           description: "{{ $labels.instance }}{{ with $labels.node }} on {{ . }}{{ end }} of the check {{ $labels.namespace }}/{{ $labels.check }} is Down."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercheckdown
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercheckdown
 
       - alert: MusterCheckWarning
         expr: muster_check_verdict{verdict="Warning"} unless on (namespace, check, instance) muster_check_paused == 1
@@ -373,7 +373,7 @@ groups:
         annotations:
           summary: A target needs attention.
           description: "{{ $labels.instance }}{{ with $labels.node }} on {{ . }}{{ end }} of the check {{ $labels.namespace }}/{{ $labels.check }} has the warning {{ $labels.reason }}."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#mustercheckwarning
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#mustercheckwarning
 
       - alert: MusterChecksUnknown
         expr: count(muster_check_verdict{verdict="Unknown", reason!~"Dependency|NoPing"} unless on (namespace, check, instance) muster_check_paused == 1)
@@ -384,7 +384,7 @@ groups:
         annotations:
           summary: Targets have no verdict.
           description: "{{ $value }} target(s) are Unknown, so their outages would go unnoticed."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musterchecksunknown
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musterchecksunknown
 
       - alert: MusterNotificationsFailing
         expr: max without (instance) (muster_alert_receivers_failing) > 0
@@ -395,4 +395,4 @@ groups:
         annotations:
           summary: Notifications about checks are not delivered.
           description: "{{ $value }} receiver(s) refuse notifications or do not respond."
-          runbook_url: https://github.com/musterhq/muster/blob/main/docs/monitoring.md#musternotificationsfailing
+          runbook_url: https://github.com/musterhq/muster/blob/main/docs/reference/monitoring.md#musternotificationsfailing

@@ -1,4 +1,4 @@
-// Package plan decides what muster writes to Kubernetes when a Node seems dead. docs/helm.md has the rules for users.
+// Package plan decides what muster writes to Kubernetes when a Node seems dead. docs/guides/helm.md has the rules for users.
 //
 // The package has no clock, I/O or goroutines, and [Decide] remembers nothing: the progress of a failover is in Kubernetes' objects.
 // votes.go reads the outposts' votes, lease.go bounds the age of the Node's Lease, and pods.go says which pods may run twice.
