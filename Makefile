@@ -59,7 +59,7 @@ sample: ## build bin/sample, the toy server of the examples
 	go build -o bin/sample ./deploy/examples/sample
 
 .PHONY: demo
-demo: build ## show a check, a failing probe, and the loss of a node and of the leader on this machine
+demo: build ## show an alert, a failing probe, and the loss of a node and of the leader on this machine
 	sh deploy/examples/demo.sh
 
 .PHONY: test

@@ -1,31 +1,24 @@
 #!/bin/sh
-# Shows muster at work on this machine: four nodes, a check of a service that goes down, a node whose checks move, the
-# examples in this directory, a container that fails its probe, a node whose pods move, and a leader that dies.
-# Exits non-zero if the pods do not move in time, or if no other coordinator takes over.
-# Cleans up on exit, including Ctrl-C.
+# Shows muster at work on this machine: an outage and its alert, a failing probe, a dead node and a dead leader.
+# It waits for each condition, so a busy machine only makes it slower. It cleans up on exit, also after Ctrl-C.
 # "make demo" builds bin/muster and runs it.
 set -eu
 cd "$(dirname "$0")/../.."
 
-deployments_within=400 # hundredths of a second from the node's death
-single_within=1000
-takeover_within=500 # from the leader's death
+# patience limits each wait, in seconds.
+patience=120
 
 say() { printf '\n\033[1m%s\033[0m\n' "$*"; }
 [ -z "${NO_COLOR:-}" ] && [ -t 1 ] || say() { printf '\n== %s\n' "$*"; }
-run() {
-	printf '$ %s\n' "$*"
-	"$@"
-}
 # now sets $now to the uptime in hundredths of a second. This clock is monotonic, and reading it starts no process.
 now() {
 	read -r up _ </proc/uptime
 	now=${up%.*}${up#*.}
 }
-seconds() { printf '%d.%02d s' $(($1 / 100)) $(($1 % 100)); }
+seconds() { printf '%d.%d s' $(($1 / 100)) $(($1 % 100 / 10)); }
 fail() {
 	printf 'demo: %s\n' "$*" >&2
-	for log in "$dir/dev/servers.log" "$dir/log"; do
+	for log in "$dir/dev/servers.log" "$dir/log" "$dir/output"; do
 		[ -s "$log" ] && printf 'the last lines of %s:\n' "$log" >&2 && tail -n 30 "$log" >&2
 	done
 	exit 1
@@ -41,7 +34,7 @@ case $base/ in /tmp/*) base=/var/tmp ;; esac
 dir=$(mktemp -d "$base/muster-demo.XXXXXX")
 PATH=$dir/bin:$PWD/bin:$PATH
 export PATH
-dev= registry= service=
+dev= registry= chat= service=
 # stop PID: stops a child process, if there is one, and waits for it.
 stop() {
 	[ -n "$1" ] || return 0
@@ -54,6 +47,7 @@ finish() {
 	trap - EXIT
 	stop "$dev"
 	stop "$registry"
+	stop "$chat"
 	stop "$service"
 	muster dev cleanup --data-dir "$dir/dev" >/dev/null || status=1
 	rm -rf "$dir"
@@ -64,162 +58,141 @@ trap 'exit 130' INT
 trap 'exit 143' TERM HUP
 CGO_ENABLED=0 GOFLAGS='-trimpath -buildvcs=false' go build -o "$dir/bin/sample" ./deploy/examples/sample
 
-# until_true SECONDS COMMAND…: repeats COMMAND until it succeeds, and fails after SECONDS.
-until_true() {
+# await COMMAND… repeats a command until it succeeds.
+await() {
 	now
-	deadline=$((now + $1 * 100))
-	what=$*
-	shift
+	deadline=$((now + patience * 100))
 	until "$@"; do
 		now
-		[ "$now" -lt "$deadline" ] || fail "not in time: $what"
+		[ "$now" -lt "$deadline" ] || fail "still false after $patience s: $*"
 		sleep 0.1
 	done
 }
+# prints PATTERN COMMAND… succeeds if the command does, and if a line of its output matches.
+prints() {
+	pattern=$1
+	shift
+	"$@" >"$dir/output" 2>&1 && grep -Eq "$pattern" "$dir/output"
+}
+# show PATTERN COMMAND… repeats a command until it prints the pattern, and then shows the command with that output.
+show() {
+	await prints "$@"
+	shift
+	printf '$ %s\n' "$*"
+	cat "$dir/output"
+}
+# power_off NAME kills all processes of a node or a coordinator, and sets $killed to the time.
+power_off() {
+	printf '$ muster dev kill %s\n' "$1"
+	now
+	killed=$now
+	muster dev kill "$1" --data-dir "$dir/dev"
+}
 
-say "A registry starts on this machine, with an image of the sample program"
-printf '$ sample registry\n'
+# The toy servers listen on an address of their own, so that their ports are free.
+address=127.0.99.1
+POD_IP=$address PORT=19099 sample chat >"$dir/chat" &
+chat=$!
 sample registry >"$dir/registry" &
 registry=$!
-until_true 60 test -s "$dir/registry"
-cat "$dir/registry"
+await test -s "$dir/registry"
 mkdir -p "$dir/certs.d/registry.example.com"
 printf 'server = "%s"\n' "$(cat "$dir/registry")" >"$dir/certs.d/registry.example.com/hosts.toml"
 
-dev_ready() {
+dev_is_ready() {
 	kill -0 "$dev" 2>/dev/null || fail "muster dev has ended"
 	grep -q '^muster is ready' "$dir/out"
 }
 start_dev() {
-	printf '$ muster dev --coordinators 3 --nodes 4 %s\n' "$*"
 	: >"$dir/out"
-	muster dev --coordinators 3 --nodes 4 "$@" --ports free --no-context --data-dir "$dir/dev" >"$dir/out" 2>"$dir/log" &
+	muster dev --coordinators 3 --notify "generic+http://$address:19099" "$@" --ports free --no-context --data-dir "$dir/dev" \
+		>"$dir/out" 2>"$dir/log" &
 	dev=$!
-	until_true 60 dev_ready
+	await dev_is_ready
 }
-say "Three coordinators and four agents start, each a process of its own"
+say "1. Three coordinators and three agents start. Alerts go to a toy chat"
+printf '$ muster dev --coordinators 3 --notify generic+http://%s:19099\n' "$address"
 export MUSTER_CONFIG="$dir/dev/client.yaml"
 start_dev --registry-config "$dir/certs.d"
-no_images=$(muster get node node-1 -o 'jsonpath={.status.muster.no_images}')
-if [ -n "$no_images" ]; then
-	say "This machine can't run images, so the pods run the sample program on the host"
-	printf '%s\n' "$no_images"
+await prints Ready muster get node node-1
+if prints . muster get node node-1 -o 'jsonpath={.status.muster.no_images}'; then
+	echo "This machine can't run images, so the pods will run as plain processes."
 	stop "$dev"
 	start_dev --images ignore
 fi
-run muster get nodes
+show Ready muster get nodes
 
-# The service listens on an address of its own, so that its port is free.
 start_service() {
-	printf '$ sample web\n'
-	POD_IP=127.0.99.1 PORT=18080 sample web >/dev/null &
+	POD_IP=$address PORT=18080 sample web >/dev/null &
 	service=$!
-	until_true 10 service_responds
+	await prints . sample get "http://$address:18080/"
 }
-service_responds() { sample get http://127.0.99.1:18080/ >/dev/null 2>&1; }
-verdict_is() { [ "$(muster get check shop -o 'jsonpath={.status.verdict} {.status.passingVotes}')" = "$*" ]; }
-voters() { muster get targets shop -o 'jsonpath={.items[0].votes[*].node}'; }
-say "Three nodes check a service that muster does not run"
+# show_message PATTERN waits for a message in the chat, and shows all lines from there on.
+show_message() {
+	await grep -q "$1" "$dir/chat"
+	sed -n "/$1/,\$p" "$dir/chat"
+}
+say "2. Three nodes check a web server"
 start_service
-run muster create check shop http://127.0.99.1:18080/ --period 1s
-say "The service goes down, and comes back"
+show created muster create check shop "http://$address:18080/" --period 1s --alert-after 2s
+await prints ' Up .* 3/3 ' muster get check shop
+
+say "3. The server stops. The nodes agree, and an alert arrives"
 stop "$service"
-until_true 30 verdict_is Down 0
-run muster why check/shop
-start_service
-until_true 30 verdict_is Up 3
-run muster get checks
-voter=$(voters | cut -d ' ' -f 1)
-say "$voter dies, and the fourth node takes over its check"
-run muster dev kill "$voter" --data-dir "$dir/dev"
-replaced() { ! voters | grep -q "$voter" && verdict_is Up 3; }
-until_true 30 replaced
-run muster why check/shop
-run muster delete check shop
-run muster delete node "$voter"
+show_message '^chat: Down: shop'
+show 'is Down: 3 of 3' muster why check/shop
+await muster delete check shop --ignore-not-found >/dev/null
 
-# pods lists NAME NODE PHASE READY RESTARTS IP, one pod per line.
+# pods prints a line "NAME NODE PHASE READY RESTARTS IP" for each pod.
 pods() {
-	muster get pods "$@" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.phase} {.status.conditions[?(@.type=="Ready")].status} {.status.containerStatuses[0].restartCount} {.status.podIP}{"\n"}{end}'
+	muster get pods "$@" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.phase} {.status.conditions[?(@.type=="Ready")].status} {.status.containerStatuses[0].restartCount} {.status.podIP}{"\n"}{end}' 2>/dev/null
 }
-all_ready() { [ "$(pods | awk '$3 == "Running" && $4 == "True"' | wc -l)" -eq 7 ]; }
+all_are_ready() { [ "$(pods | awk '$3 == "Running" && $4 == "True"' | wc -l)" -eq 7 ]; }
+say "4. Seven pods start. Each node's agent runs their probes"
+show single muster apply -f deploy/examples/web.yaml,deploy/examples/echo.yaml,deploy/examples/worker.yaml,deploy/examples/single.yaml
+await all_are_ready
+show 'exec +success' muster get probes --kind liveness
 
-say "A shop starts: four parts, each behind a Service (its redis is a stand-in)"
-run muster apply -f deploy/examples/shop.yaml 2>"$dir/warnings" || fail "$(cat "$dir/warnings")"
-head -n 1 "$dir/warnings"
-until_true 60 all_ready
-run muster get services
-shop=$(muster get service frontend -o 'jsonpath={.spec.clusterIP}')
-if grep -q 'virtual addresses' "$dir/warnings"; then
-	shop=$(pods -l app=frontend | awk '{ print $6; exit }'):8100
-fi
-shop_answers() { sample get "http://$shop/" >/dev/null 2>&1; }
-until_true 10 shop_answers
-run sample get "http://$shop/"
-run muster delete -f deploy/examples/shop.yaml
+say "5. A container fails its probe. muster restarts it, and says why"
+await prints '^web' pods -l app=web
+read -r web _ _ _ _ ip <"$dir/output"
+show fails sample get "http://$ip:8080/fail"
+await prints "^$web [^ ]+ Running True [1-9]" pods
+show 500 muster why "pod/$web"
 
-say "The other examples are applied"
-run muster apply -f deploy/examples/web.yaml,deploy/examples/echo.yaml,deploy/examples/worker.yaml,deploy/examples/single.yaml
-until_true 60 all_ready
-run muster get pods -o wide
-run muster get probes
-[ -n "$no_images" ] || run muster image list
-
-say "A container fails its liveness probe and is started again"
-web=$(pods -l app=web | awk '{ print $1; exit }')
-ip=$(pods -l app=web | awk '{ print $6; exit }')
-run sample get "http://$ip:8080/fail"
-restarted() { [ "$(pods -l app=web | awk -v n="$web" '$1 == n { print $5 }')" -ge 1 ]; }
-until_true 30 restarted
-until_true 30 all_ready
-run muster get events --for "pod/$web"
-run muster get pod "$web"
-
-node=$(muster get pod single -o 'jsonpath={.spec.nodeName}')
-before=$(pods -l 'app in (web,echo,worker)' | awk -v n="$node" '$2 == n' | wc -l)
-[ "$before" -gt 0 ] || fail "no pod of a Deployment is on $node: nothing to show"
-say "$node dies, as a machine that loses its power: $before pods of Deployments and the single-instance pod are on it"
+await prints . muster get pod single -o 'jsonpath={.spec.nodeName}'
+node=$(cat "$dir/output")
+# run_elsewhere COUNT SELECTOR succeeds if that many pods run on other nodes.
+run_elsewhere() { [ "$(pods -l "$2" | awk -v node="$node" '$2 != node && $3 == "Running"' | wc -l)" -eq "$1" ]; }
+say "6. The machine $node dies. Its pods move"
+power_off "$node"
+await run_elsewhere 6 'app in (web,echo,worker)'
 now
-killed=$now
-run muster dev kill "$node" --data-dir "$dir/dev"
-deployments= single=
-while [ -z "$deployments" ] || [ -z "$single" ]; do
-	list=$(pods)
-	now
-	took=$((now - killed))
-	[ "$took" -lt 6000 ] || fail "the pods of $node are not elsewhere within a minute"
-	elsewhere=$(printf '%s\n' "$list" | awk -v n="$node" '$1 != "single" && $2 != "" && $2 != n && $3 == "Running"' | wc -l)
-	[ -n "$deployments" ] || [ "$elsewhere" -ne 6 ] || deployments=$took
-	[ -n "$single" ] || [ "$(printf '%s\n' "$list" | awk -v n="$node" '$1 == "single" && $2 != "" && $2 != n && $3 == "Running"' | wc -l)" -ne 1 ] || single=$took
-	sleep 0.05
-done
-until_true 30 all_ready
-say "Everything runs on the other nodes"
-run muster get nodes
-run muster get pods -o wide
-run muster get failovers
-run muster logs single --tail 3
-
-leader=$(muster get coordinators -o 'jsonpath={.items[?(@.role=="Leader")].name}')
-say "The leader of the coordinators dies, and another one takes over"
-run muster get coordinators
+deployments=$((now - killed))
+await run_elsewhere 1 app=single
 now
-killed=$now
-run muster dev kill "$leader" --data-dir "$dir/dev"
-printf '$ muster scale deployment/worker --replicas 3\n'
-until_true 30 muster scale deployment/worker --replicas 3
+single=$((now - killed))
+await all_are_ready
+show single muster get pods -o wide
+
+say "7. The leading coordinator dies. Another one takes over"
+await prints . muster get coordinators -o 'jsonpath={.items[?(@.role=="Leader")].name}'
+leader=$(cat "$dir/output")
+power_off "$leader"
+show scaled muster scale deployment/worker --replicas 3
 now
 takeover=$((now - killed))
-run muster rollout status deployment/worker --timeout 30s
-leader_is_missed() { muster status | grep -q "$leader is unreachable"; }
-until_true 10 leader_is_missed
-run muster status
+show "^$leader +[^ ]+ +no " muster get coordinators
 
-say "From the leader's death until the next write"
-printf 'the takeover:             %s (the demo allows %s)\n' "$(seconds "$takeover")" "$(seconds "$takeover_within")"
-say "From the node's death until Running elsewhere"
-printf 'pods of Deployments:      %s (the demo allows %s)\n' "$(seconds "$deployments")" "$(seconds "$deployments_within")"
-printf 'the single-instance pod:  %s (the demo allows %s)\n' "$(seconds "$single")" "$(seconds "$single_within")"
-[ "$deployments" -le "$deployments_within" ] || fail "the pods of Deployments took too long"
-[ "$single" -le "$single_within" ] || fail "the single-instance pod took too long"
-[ "$takeover" -le "$takeover_within" ] || fail "the takeover took too long"
+say "What you saw"
+cat <<END
+- Three nodes agreed that a server was down, and one alert reached the chat.
+- A container failed its liveness probe, and was restarted.
+- A machine died. The pods of Deployments ran elsewhere after $(seconds "$deployments").
+  The single-instance pod took $(seconds "$single"), because muster first made sure that the old copy had stopped.
+- The leader died, and muster accepted a write again after $(seconds "$takeover").
+
+What to run next:
+  bin/muster dev    starts such a cluster for you, with a web page. The README's quick start begins there.
+  make test         runs the quick tests.
+END

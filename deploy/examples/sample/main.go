@@ -2,7 +2,7 @@
 //
 //	sample web        serve /, /healthz and /ready on $POD_IP:$PORT. $DELAY, such as 80ms, delays the last two.
 //	                  After a request for /fail, /healthz returns 500
-//	sample chat       print the body of each request to 127.0.0.1:9099, in place of a chat service
+//	sample chat       print the body of each request to $POD_IP:$PORT or 127.0.0.1:9099, in place of a chat service
 //	sample echo       run a TCP echo server on $POD_IP:$PORT
 //	sample worker     write a heartbeat to $HOME/heartbeat every second
 //	sample check      exit 0 if the heartbeat is less than three seconds old, for use as an exec probe
@@ -52,7 +52,8 @@ func run(ctx context.Context, args []string) error {
 	case "web":
 		return web(ctx)
 	case "chat":
-		return listen(ctx, "127.0.0.1:"+cmp.Or(os.Getenv("PORT"), "9099"), http.HandlerFunc(printBody))
+		address := net.JoinHostPort(cmp.Or(os.Getenv("POD_IP"), "127.0.0.1"), cmp.Or(os.Getenv("PORT"), "9099"))
+		return listen(ctx, address, http.HandlerFunc(printBody))
 	case "echo":
 		return echo(ctx)
 	case "worker":
