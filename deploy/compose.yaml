@@ -6,7 +6,7 @@
 #   docker compose exec coordinator muster create check router http://192.168.1.1/
 #   docker compose logs page      # has the link to the page
 #
-# Only the first start needs the token. One outpost is one vote: see docs/reference/checks.md for more.
+# Only the first start needs the token. One outpost is one vote: see docs/guides/outposts.md for more.
 name: muster
 
 x-muster: &muster

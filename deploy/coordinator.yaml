@@ -6,7 +6,7 @@
 # Files in coordinator.yaml.d override this file too. "muster join" sets join there.
 # To get alerts, set notify and heartbeat, restart the coordinator, and run "muster notify test".
 # Their URLs are secrets, so put them into a file there that only the user muster can read. See
-# docs/reference/alerts.md.
+# docs/guides/alerts.md.
 
 # directory for the server's state (required)
 data-dir: /var/lib/muster/coordinator

@@ -1,6 +1,7 @@
 # Settings for "muster ui --config-file". The keys are flag names. Commented-out lines show the
 # defaults.
-# For a public status page, set public and selector, and remove token-file. See docs/reference/page.md.
+# For a public status page, set public and selector, and remove token-file. See
+# docs/guides/status-page.md.
 
 # client config file (default: $MUSTER_CONFIG or ~/.config/muster/config.yaml)
 config: /var/lib/muster/ui/client.yaml

@@ -10,7 +10,7 @@ import (
 	"github.com/musterhq/muster/internal/model/spec"
 )
 
-// docs/design/decisions/0069-flaky-targets.md has the simulation behind these numbers.
+// docs/design/decisions/0069-flaky-targets.md has the reasons, and flaky_test.go has the simulation behind these numbers.
 const (
 	defaultFailurePercent = 10
 	// usualWindow is the default number of recent attempts from which the share of failures is computed. The window is shorter if

@@ -23,8 +23,7 @@ import (
 
 func zstdOf(data []byte) []byte { return must(zstd.NewWriter(nil)).EncodeAll(data, nil) }
 
-// The expected files follow layer.md of the OCI image specification. Cases that the specification does not cover follow
-// docs/reference/images.md.
+// The expected files follow layer.md of the OCI image specification. For other cases, they record muster's own choice.
 func TestUnusualLayersGiveTheSpecifiedFiles(t *testing.T) {
 	if testing.Short() {
 		t.Skip("moves too many bytes for the race detector")

@@ -36,7 +36,7 @@ const (
 	avoidTime = time.Minute
 )
 
-// renewer renews the lease of an open session, directly or through a follower. docs/design/decisions/0082 has the rules.
+// renewer renews the lease of an open session, directly or through a follower. docs/design/decisions/0082 has the reasons.
 type renewer struct {
 	*connection
 	leader agentv1.AgentService_RenewClient

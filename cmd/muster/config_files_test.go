@@ -38,7 +38,7 @@ var configFiles = []configFile{
 			"Unknown keys are errors. Add --print-config to see the effective settings and their sources.\n" +
 			"Files in coordinator.yaml.d override this file too. \"muster join\" sets join there.\n" +
 			"To get alerts, set notify and heartbeat, restart the coordinator, and run \"muster notify test\". " +
-			"Their URLs are secrets, so put them into a file there that only the user muster can read. See docs/reference/alerts.md.",
+			"Their URLs are secrets, so put them into a file there that only the user muster can read. See docs/guides/alerts.md.",
 		[][2]string{{"data-dir", "/var/lib/muster/coordinator"}},
 	},
 	{
@@ -52,7 +52,7 @@ var configFiles = []configFile{
 	{
 		"ui",
 		"Settings for \"muster ui --config-file\". The keys are flag names. Commented-out lines show the defaults.\n" +
-			"For a public status page, set public and selector, and remove token-file. See docs/reference/page.md.",
+			"For a public status page, set public and selector, and remove token-file. See docs/guides/status-page.md.",
 		[][2]string{{"config", "/var/lib/muster/ui/client.yaml"}, {"token-file", "/var/lib/muster/ui/token"}},
 	},
 }

@@ -1,4 +1,4 @@
-# Scrapes a muster cluster. Put the advertised address of each coordinator into the two lists below. See docs/reference/monitoring.md.
+# Scrapes a muster cluster. Put the advertised address of each coordinator into the two lists below. See docs/guides/prometheus.md.
 # Paths are relative to this file. Create the certificates with:
 #   muster config export --role viewer /etc/prometheus/muster
 

@@ -1,6 +1,6 @@
 // Package fence implements the lease protocol which guarantees that a fenced pod never runs on two nodes at the same time. A node
 // kills its fenced pods before its lease expires, and the leader moves them only after the lease has expired. docs/reference/failover.md
-// describes the protocol. A "fenced pod" is any pod of the failover class "fenced", the default for pods without a Deployment.
+// summarizes the protocol. A "fenced pod" is any pod of the failover class "fenced", the default for pods without a Deployment.
 // The docs also call it a single-instance pod.
 //
 // Each participant is a state machine in a file of the same name:

@@ -47,7 +47,7 @@ func costsCommand(env cli.Env, b costs.Benchmark, window time.Duration, short st
 	var cfg costs.Config
 	cmd := &cobra.Command{
 		Use: b.Name(), Args: cobra.NoArgs, Short: short,
-		Long: short + `. It needs root, and docs/reference/performance.md describes the method.
+		Long: short + `. It needs root, and docs/reference/performance.md has the results.
 If a run is invalid, the table says why, no file is written, and the exit status is 1.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			program, err := os.Executable()

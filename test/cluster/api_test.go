@@ -10,9 +10,15 @@ import (
 	"testing"
 )
 
-// apiExamples returns the commands of the two parts of docs/reference/api.md.
+// The examples of apiReference continue those of apiGuide.
+const (
+	apiGuide     = "docs/guides/query-the-api.md"
+	apiReference = "docs/reference/api.md"
+)
+
+// apiExamples returns the commands of both pages. Those with curl come first.
 func apiExamples(t *testing.T, port string) (withCurl, withGRPC []example) {
-	all := readExamples(t, "docs/reference/api.md", port)
+	all := append(readExamples(t, apiGuide, port), readExamples(t, apiReference, port)...)
 	second := slices.IndexFunc(all, func(e example) bool { return strings.HasPrefix(e.command, "export MUSTER=") })
 	return all[:second], all[second:]
 }
@@ -43,17 +49,14 @@ func TestAPIExamplesPrintWhatThePageShows(t *testing.T) {
 	s.run("go telemetry off") // its background process would write to HOME while the test removes it
 	local := strings.NewReplacer("127.0.0.1:7700", s.startDev("muster dev"), "~/muster", source)
 
-	page, err := os.ReadFile(filepath.Join(source, "docs/reference/api.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, block := range regexp.MustCompile("(?s)```(\\w*)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+	pages := repoFile(t, apiGuide) + repoFile(t, apiReference)
+	for _, block := range regexp.MustCompile("(?s)```(\\w*)\n(.*?)```").FindAllStringSubmatch(pages, -1) {
 		language, code := block[1], block[2]
 		if language == "console" || language == "sh" && strings.Contains(code, " install ") { // an installation needs a network
 			continue
 		}
 		name := regexp.MustCompile(`^(?://|#) (\w+\.(?:go|py))\n`).FindStringSubmatch(code)
-		if name == nil || name[1] != "connect.py" && !regexp.MustCompile(`\n\$ (go run|python3) `+name[1]).Match(page) {
+		if name == nil || name[1] != "connect.py" && !regexp.MustCompile(`\n\$ (go run|python3) `+name[1]).MatchString(pages) {
 			t.Fatalf("no command runs this example:\n%s", code)
 		}
 		if err := os.WriteFile(filepath.Join(s.dir, name[1]), []byte(local.Replace(code)), 0o600); err != nil {

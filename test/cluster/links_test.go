@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -47,23 +48,64 @@ func TestLinksInTheDocsHaveTargets(t *testing.T) {
 	}
 }
 
-func TestEveryDecisionIsLinkedFromAPage(t *testing.T) {
+func TestEveryDecisionIsInTheIndex(t *testing.T) {
 	if os.Getenv("MUSTER_ROOT") != "" {
 		t.Skip("this copy of the project has no source files")
 	}
-	var docs strings.Builder
-	pages, _ := filepath.Glob(filepath.Join(root(), "docs/*/*.md"))
-	for _, page := range pages {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		docs.Write(text)
+	dir := filepath.Join(root(), "docs/design/decisions")
+	index, err := os.ReadFile(filepath.Join(dir, "README.md"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	decisions, _ := filepath.Glob(filepath.Join(root(), "docs/design/decisions/*.md"))
+	decisions, _ := filepath.Glob(filepath.Join(dir, "*.md"))
 	for _, path := range decisions {
-		if name := filepath.Base(path); !strings.Contains(docs.String(), "decisions/"+name) {
-			t.Errorf("no page links to %s", name)
+		name := filepath.Base(path)
+		if name != "README.md" && !strings.Contains(string(index), "]("+name+")") {
+			t.Errorf("docs/design/decisions/README.md has no link to %s", name)
 		}
+	}
+}
+
+// docsPages returns the text of each page in the four folders of docs, by its path below docs.
+func docsPages(t *testing.T) map[string]string {
+	pages := map[string]string{}
+	for _, pattern := range []string{"*/*.md", "design/decisions/*.md"} {
+		paths, _ := fs.Glob(os.DirFS(filepath.Join(root(), "docs")), pattern)
+		if len(paths) == 0 {
+			t.Fatalf("no page matches %s", pattern)
+		}
+		for _, path := range paths {
+			pages[path] = repoFile(t, "docs/"+path)
+		}
+	}
+	return pages
+}
+
+func TestEveryPageIsInTheIndex(t *testing.T) {
+	index := repoFile(t, "docs/README.md")
+	for path := range docsPages(t) {
+		if !strings.Contains(index, "]("+path+")") && !strings.HasPrefix(path, "design/decisions/") {
+			t.Errorf("docs/README.md does not link to %s", path)
+		}
+	}
+}
+
+func TestDocsAreShortAndGuidesBeginWithCommands(t *testing.T) {
+	const maxTotal, maxGuide, maxIntroduction = 75000, 1500, 80
+	words := func(text string) int { return len(strings.Fields(text)) }
+	total := words(repoFile(t, "docs/README.md"))
+	for path, text := range docsPages(t) {
+		if path != "reference/commands.md" && path != "reference/api-reference.md" {
+			total += words(text)
+		}
+		introduction, _, _ := strings.Cut(text, "```")
+		isTooLong := words(text) > maxGuide || words(introduction) > maxIntroduction
+		if strings.HasPrefix(path, "guides/") && isTooLong {
+			t.Errorf("%s has %d words, and %d before its first command; want at most %d and %d",
+				path, words(text), words(introduction), maxGuide, maxIntroduction)
+		}
+	}
+	if total > maxTotal {
+		t.Errorf("the hand-written pages have %d words, want at most %d", total, maxTotal)
 	}
 }

@@ -126,8 +126,7 @@ spec:
 }
 
 // startSmallMachine runs a coordinator and the root agent node-1 on the simulated host "coordinator", with the settings of
-// docs/reference/operations.md. The host has its own small disk and its own limits, which protect the real machine. The host "outside" is
-// empty.
+// a standard installation. The host has its own small disk and its own limits, which protect the real machine. The host "outside" is empty.
 func startSmallMachine(t *testing.T) *Cluster {
 	t.Helper()
 	Binary(t)

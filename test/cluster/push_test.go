@@ -122,7 +122,7 @@ func TestJobsReportToAClusterWithoutAgents(t *testing.T) {
 	}
 
 	// The line for a crontab in the docs sends the status and the output.
-	page, err := os.ReadFile("../../docs/reference/push.md")
+	page, err := os.ReadFile("../../docs/guides/cron-jobs.md")
 	c.noError(err)
 	_, line, _ := strings.Cut(string(page), "\n30 2 * * * ")
 	line, _, _ = strings.Cut(line, "\n")

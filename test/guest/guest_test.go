@@ -1,8 +1,8 @@
 // Package guest tests muster on Debian 12's own kernel, with systemd, cgroup v2, Docker and firewalls.
 // The soak suites guest-amd64 and guest-arm64 run it.
 //
-// Each architecture boots once under qemu, and is set up with the commands of docs/reference/operations.md. The checks then run one after
-// the other. Each check restores the machine when it ends, so it also runs alone. The guest's disk never changes.
+// Each architecture boots once under qemu, and is set up with the commands of docs/tutorials/set-up-a-cluster.md. The checks then run one
+// after the other. Each check restores the machine when it ends, so it also runs alone. The guest's disk never changes.
 //
 // MUSTER_GUESTS lists directories that internal/tools/guest/build.sh has filled, each named after its architecture. MUSTER_BIN is the
 // client on this machine, and MUSTER_DIST is the directory with the packages and the compiled tests.
@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	guestIP = "10.9.0.1" // m1 in docs/reference/operations.md
+	guestIP = "10.9.0.1" // m1 in docs/tutorials/set-up-a-cluster.md
 	hostIP  = "10.9.0.2" // the guest's gateway and DNS server
 	// commandTimeout limits one command in wall time. It is long, because an emulated guest on a busy machine is very slow.
 	commandTimeout = 10 * time.Minute

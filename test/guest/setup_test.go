@@ -12,26 +12,26 @@ import (
 	"github.com/musterhq/muster/test/cluster"
 )
 
-// step returns the shell commands of a numbered step of docs/reference/operations.md.
+// step returns the shell commands of a numbered step of docs/tutorials/set-up-a-cluster.md.
 func (g guest) step(n int) string {
 	g.Helper()
-	page, err := os.ReadFile("../../docs/reference/operations.md")
+	page, err := os.ReadFile("../../docs/tutorials/set-up-a-cluster.md")
 	if err != nil {
 		g.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(page), fmt.Sprintf("\n### %d. ", n))
+	_, section, _ := strings.Cut(string(page), fmt.Sprintf("\n## %d. ", n))
 	section, _, _ = strings.Cut(section, "\n##")
 	var script strings.Builder
 	for _, m := range regexp.MustCompile("(?ms)^```sh\n(.*?)^```$").FindAllStringSubmatch(section, -1) {
 		script.WriteString(m[1])
 	}
 	if script.Len() == 0 {
-		g.Fatalf("docs/reference/operations.md has no commands in step %d", n)
+		g.Fatalf("docs/tutorials/set-up-a-cluster.md has no commands in step %d", n)
 	}
 	return script.String()
 }
 
-// setUp does steps 1 and 2 of docs/reference/operations.md, and imports the image busybox:1.
+// setUp does steps 1 and 2 of docs/tutorials/set-up-a-cluster.md, and imports the image busybox:1.
 func (g guest) setUp() {
 	begin := time.Now()
 	defer g.logStateOnFailure(0)

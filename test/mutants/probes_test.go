@@ -105,7 +105,7 @@ var probeAndFenceMutants = []mutant{
 	{"13", "agent/metrics.go", "if r == spec.ResultSuccess {\n\t\ts.took", "if true {\n\t\ts.took"},
 	{"13", proberGo, "if result != spec.ResultUnknown {\n\t\tp.cfg.Metrics", "if true {\n\t\tp.cfg.Metrics"},
 	{"13.1", "agent/metrics.go", `*at = gone.next`, ``},
-	// The coordinator's fencing rules, from docs/reference/failover.md. These entries use "fence" in place of a rule number.
+	// The coordinator's fencing rules. These entries use "fence" in place of a rule number.
 	{"fence", "coordinator/leader/failover/signals.go", "\treturn GuardSilent\n", "\treturn GuardNothingLeft\n"},
 	{
 		"fence", "coordinator/dispatch/renew.go", "\t\trevoked, usersRevision := d.revokedUsers()",

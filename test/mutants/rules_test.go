@@ -105,7 +105,7 @@ func TestEveryDifferenceFromTheKubeletHasATest(t *testing.T) {
 		t.Fatal("docs/reference/probes.md has no table of differences")
 	}
 	table, _, _ = strings.Cut(table, "\n\n")
-	rows := strings.Split(table, "\n")[1:]
+	rows := strings.Split(strings.TrimSpace(table), "\n")[1:]
 	if len(rows) < 20 {
 		t.Fatalf("%d differences", len(rows))
 	}

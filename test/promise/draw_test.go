@@ -95,8 +95,8 @@ func (d *drawer) conflicts(f fault) bool {
 	return f.from < minute || f.to > d.calm
 }
 
-// movesTimesOf reports whether a wrong clock changes the meaning of another fault. Dates and schedules follow the leader's clock, and
-// so does the gap of a restore; see docs/reference/limits.md.
+// movesTimesOf reports whether a wrong clock changes the meaning of another fault. Dates and schedules follow the leader's clock (see
+// docs/reference/limits.md), and so does the gap of a restore.
 func movesTimesOf(step, f fault) bool {
 	if step.kind != clockStep {
 		return false

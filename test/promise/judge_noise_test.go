@@ -44,7 +44,7 @@ func (j *judge) targetCauses(t target) []cause {
 		if f.repeats() {
 			c.alerts += j.apparentRecoveries(f, t)
 		}
-		// Short spells look like scattered failures. The warning about those ends only after many attempts; see docs/reference/alerts.md.
+		// Short spells look like scattered failures. The warning about those ends only after many attempts; see docs/reference/verdicts.md.
 		isShort := func(spell interval) bool { return spell.length() < t.shortestSeen(f.kind) }
 		if f.repeats() && f.kind != slow && slices.ContainsFunc(f.spells[:len(f.spells)-1], isShort) {
 			c.echo = 500 * t.period

@@ -213,24 +213,26 @@ func (m *machine) awaitLines(command string, n int, pattern string) {
 	})
 }
 
-// commands returns the blocks of shell commands in the section of docs/reference/operations.md whose heading begins with title. It fails
-// unless there are n, so the test can't miss a new one.
-func commands(t *testing.T, title string, n int) (blocks []string) {
+// commands returns the blocks of shell commands in the section of a page in docs whose heading begins with title. It fails unless
+// there are n, so the test can't miss a new one.
+func commands(t *testing.T, path, title string, n int) (blocks []string) {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/reference/operations.md")
+	page, err := os.ReadFile("../../" + path)
 	_, section, _ := strings.Cut(string(page), "## "+title)
 	section, _, _ = strings.Cut(section, "\n##")
 	for _, match := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, match[1])
 	}
 	if len(blocks) != n {
-		t.Fatalf("docs/reference/operations.md has %d blocks of commands under %q, want %d: %v", len(blocks), title, n, err)
+		t.Fatalf("%s has %d blocks of commands under %q, want %d: %v", path, len(blocks), title, n, err)
 	}
 	return blocks
 }
 
-// step returns the shell commands of a numbered step of docs/reference/operations.md.
-func step(t *testing.T, n int) string { return commands(t, fmt.Sprint(n, ". "), 1)[0] }
+// step returns the shell commands of a numbered step of docs/tutorials/set-up-a-cluster.md.
+func step(t *testing.T, n int) string {
+	return commands(t, "docs/tutorials/set-up-a-cluster.md", fmt.Sprint(n, ". "), 1)[0]
+}
 
 // newNetwork creates the network of the machines, and serves the guide's target, receiver and heartbeat.
 func newNetwork(t *testing.T) {

@@ -36,7 +36,8 @@ func installedMachine(t *testing.T, n int) *machine {
 }
 
 func TestRestoreGuideBringsBackTheClusterAndKeepsVolumes(t *testing.T) {
-	save, guide := commands(t, "Backup", 2)[1], commands(t, "Restore", 2)
+	const page = "docs/guides/backup.md"
+	save, guide := commands(t, page, "Take a snapshot", 1)[0], commands(t, page, "Restore", 2)
 	newNetwork(t)
 	m1, m2, m3 := installedMachine(t, 1), installedMachine(t, 2), installedMachine(t, 3)
 	m1.sh(step(t, 2))

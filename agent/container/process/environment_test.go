@@ -19,7 +19,7 @@ import (
 	"github.com/musterhq/muster/agent/supervisor"
 )
 
-// docs/reference/pods.md compares muster's containers with those of runc. The tests in this file check the claims in that comparison.
+// The tests in this file compare muster's containers with those of containerd 1.6 and runc 1.1, driven as the kubelet drives them.
 
 func withAndWithoutImage(t *testing.T, test func(t *testing.T, b *fixture)) {
 	t.Parallel()

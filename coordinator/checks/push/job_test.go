@@ -183,7 +183,7 @@ func TestSixthGapDoesNotExtendTheDeadline(t *testing.T) {
 
 func TestJobIsUnsureLongEnoughForItsAlert(t *testing.T) {
 	j := Restore(every(5*second, 5*second), check.PingRecord{Since: at(0)}, gap(5*second, 6*second), ClockStep{})
-	// The alert comes 15 s after the original deadline (docs/reference/push.md), so the job must stay Unsure for longer than that.
+	// The alert comes 15 s after the original deadline, so the job must stay Unsure for longer than that.
 	const originalDeadline = 70 * second
 	wantDeadline(t, "after a short gap", j, originalDeadline+20*second)
 }

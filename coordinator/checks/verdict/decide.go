@@ -23,7 +23,7 @@ type conclusion struct {
 	message string
 }
 
-// decide applies the table in docs/reference/checks.md. The first row that matches gives the verdict.
+// decide applies the table in docs/reference/verdicts.md. The first row that matches gives the verdict.
 func (t *Table) decide(target *targetState, now time.Time) conclusion {
 	unchanged := conclusion{target.current().Verdict, target.reason, target.message}
 	target.updateRetryWait(now)

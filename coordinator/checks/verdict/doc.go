@@ -1,5 +1,6 @@
 // Package verdict decides which nodes probe the targets of checks, and turns their votes into verdicts. It follows two principles: do
-// not blame a target for a fault of the prober, and name the evidence for every verdict. docs/reference/checks.md has the rules for users.
+// not blame a target for a fault of the prober, and name the evidence for every verdict. docs/reference/verdicts.md has the rules for
+// users.
 //
 // The package has no clock, I/O or goroutines. Its caller feeds a [Table] with nodes, checks and reports, and acts on [Changes].
 //

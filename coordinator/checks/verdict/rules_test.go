@@ -42,7 +42,7 @@ func (w *world) skip(d time.Duration) {
 	w.table.Tick(w.now)
 }
 
-// documented returns what the table in docs/reference/checks.md gives for votes that have held for some minutes.
+// documented returns what the table in docs/reference/verdicts.md gives for votes that have held for some minutes.
 func documented(letters string, quorum int) (check.Verdict, check.Reason) {
 	failing, warning := strings.Count(letters, "F"), strings.Count(letters, "W")
 	passing := strings.Count(letters, "P") + warning

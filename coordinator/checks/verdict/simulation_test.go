@@ -15,7 +15,7 @@ import (
 
 const (
 	simulatedTargets = 12
-	// downWithin is the time that docs/reference/checks.md promises for a silent target with default settings: one period, and two series of
+	// downWithin is the time that docs/reference/verdicts.md promises for a silent target with default settings: one period, and two series of
 	// three timeouts. The simulation adds a second for each message.
 	downWithin = 30*time.Second + 2*3*5*time.Second + 5*time.Second
 	// voteLifetime is how long a failed attempt can count: two periods and the timeout.

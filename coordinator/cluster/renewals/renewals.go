@@ -2,7 +2,7 @@
 // than one message on each agent's connection.
 //
 // A Forwarder is only a part of the network. It acknowledges nothing itself, and may lose or repeat a batch. The leader's rules are in
-// package dispatch, and docs/design/decisions/0082 has the whole design.
+// package dispatch, and docs/design/decisions/0082 has the reasons.
 package renewals
 
 import (

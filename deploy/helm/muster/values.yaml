@@ -1,4 +1,5 @@
-# docs/guides/helm.md explains these values. The names in the comments are those of a release that is called "muster".
+# docs/guides/helm.md and docs/reference/helm.md explain these values.
+# The names in the comments are those of a release that is called "muster".
 
 image:
   repository: muster

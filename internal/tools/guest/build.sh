@@ -3,7 +3,7 @@
 # It writes vmlinuz, initrd, disk.img and an ssh key to DIR, unless this version of the script has done so before. Remove DIR to get
 # newer packages.
 #
-# The machine is m1 of docs/reference/operations.md, before step 1. Docker, ufw, firewalld and an NFS server are installed, but disabled.
+# The machine is m1 of docs/tutorials/set-up-a-cluster.md, before step 1. Docker, ufw, firewalld and an NFS server are installed, but disabled.
 # busybox.tar in the superuser's home is the image busybox:1, in the format of "docker save".
 set -eu
 umask 022

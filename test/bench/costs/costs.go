@@ -1,5 +1,5 @@
 // Package costs measures what muster's servers cost, and compares the current build with a baseline. It has three benchmarks: HTTPS
-// (https.go), Idle (idle.go) and Fleet (fleet.go). docs/reference/performance.md describes their methods.
+// (https.go), Idle (idle.go) and Fleet (fleet.go). docs/reference/performance.md has their results.
 //
 // The compared programs run at the same time, so a drift in the machine's speed affects all of them. A ratio compares two programs of
 // one run, and each run has new processes. All figures come from the kernel, from the targets and from the public API, so any build

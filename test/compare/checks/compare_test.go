@@ -13,7 +13,7 @@ import (
 
 const (
 	recording     = "testdata/verdicts.txt"
-	documentation = "../../../docs/reference/checks.md"
+	documentation = "../../../docs/reference/comparison.md"
 	// maxRetries is the largest number of surprising verdicts that a busy machine may explain.
 	maxRetries = 20
 )
@@ -107,13 +107,13 @@ func TestDocumentationListsExactlyTheRecordedDifferences(t *testing.T) {
 				}
 			}
 			if !isListed {
-				t.Errorf("%s: muster differs from %s, and docs/reference/checks.md gives no reason: %+v", name, reference, v)
+				t.Errorf("%s: muster differs from %s, and docs/reference/comparison.md gives no reason: %+v", name, reference, v)
 			}
 		}
 	}
 	for _, d := range listed {
 		if !occurs[d] {
-			t.Errorf("docs/reference/checks.md lists a difference that does not occur: %+v", d)
+			t.Errorf("docs/reference/comparison.md lists a difference that does not occur: %+v", d)
 		}
 	}
 }

@@ -1,5 +1,5 @@
 // Package checks probes generated servers with muster, with curl or dig, and with blackbox_exporter, and compares the verdicts.
-// docs/reference/checks.md lists the differences that remain, and the test fails for any other.
+// docs/reference/comparison.md lists the differences that remain, and the test fails for any other.
 //
 //   - http_test.go, tls_test.go, dns_test.go and names_test.go generate the servers. convert_test.go generates the exporter's modules.
 //   - redirect_test.go crosses routes of redirects with the settings of a request.

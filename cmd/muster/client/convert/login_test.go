@@ -146,7 +146,7 @@ func TestACheckWithVariablesSendsTheTextOfTheInput(t *testing.T) {
 	})
 }
 
-// In the old tools, refused credentials are a failure. docs/reference/checks.md lists that difference.
+// In the old tools, refused credentials are a failure. docs/guides/migrate.md lists that difference.
 func TestATranslatedOAuthLoginReachesItsTarget(t *testing.T) {
 	shop := startShop(t)
 	for _, c := range []struct {

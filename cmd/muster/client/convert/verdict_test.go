@@ -227,7 +227,7 @@ func TestTranslatedConditionsGiveTheVerdictsOfGatus(t *testing.T) {
 	})
 }
 
-// Gatus 5.36.0 gives the opposite verdict for each of these bodies. docs/reference/checks.md lists the differences.
+// Gatus 5.36.0 gives the opposite verdict for each of these bodies. docs/guides/migrate.md lists the main differences.
 func TestTranslatedConditionsDoNotCopyTheFaultsOfGatus(t *testing.T) {
 	testBodies(t, []bodyRow{
 		{`[BODY].e == null`, bodies{`{"e":null}`}, nil},

@@ -5,7 +5,7 @@
 {{- $etcd := .Values.externalEtcd }}
 {{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) | int }}
 {{- if and (gt $running $replicas) (not $etcd.endpoints) }}
-{{- fail "coordinator.replicas: one of three coordinators has no quorum: first remove the others, as docs/guides/helm.md describes" }}
+{{- fail "coordinator.replicas: one of three coordinators has no quorum: first remove the others, as docs/reference/helm.md describes" }}
 {{- end }}
 {{- if regexMatch `"--(notify|webhook|alertmanager|heartbeat)[="]` (toJson .Values.coordinator.extraArgs) }}
 {{- fail "coordinator.extraArgs: the URL of a receiver is secret: put it into the Secret of receivers.secretName" }}

@@ -1,5 +1,5 @@
 // Command containerd compares the cost of images and containers under muster and under containerd with runc, for "make bench NAME=images".
-// It needs root. docs/reference/performance.md describes the method. It is a separate module, so that muster does not depend on the CRI
+// It needs root. docs/reference/performance.md has the results. It is a separate module, so that muster does not depend on the CRI
 // client.
 package main
 

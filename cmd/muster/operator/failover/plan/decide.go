@@ -1,4 +1,4 @@
-// Package plan decides what muster writes to Kubernetes when a Node seems dead. docs/guides/helm.md has the rules for users.
+// Package plan decides what muster writes to Kubernetes when a Node seems dead. See docs/guides/kubernetes-failover.md.
 //
 // The package has no clock, I/O or goroutines, and [Decide] remembers nothing: the progress of a failover is in Kubernetes' objects.
 // votes.go reads the outposts' votes, lease.go bounds the age of the Node's Lease, and pods.go says which pods may run twice.
@@ -180,7 +180,7 @@ func (f *Facts) whyNotSilent() Refusal {
 	case len(f.Targets) <= Quorum:
 		return Refusal{TooFewNodes, fmt.Sprintf("a verdict needs %d other Nodes, and the cluster has %d in all", Quorum, len(f.Targets))}
 	case f.Targets.IsMassLoss():
-		return Refusal{MassLoss, fmt.Sprintf("%d of %d Nodes fail, which is more than a third", f.Targets.countLost(), len(f.Targets))}
+		return Refusal{MassLoss, fmt.Sprintf("%d of %d Nodes fail or lack votes, which is over a third", f.Targets.countLost(), len(f.Targets))}
 	case len(f.witnesses(Denied)) > 0 && !f.target().Down:
 		return Refusal{AddressDenied, "the outposts may not probe its address: add it to outpost.allow"}
 	case !f.target().Down || len(f.witnesses(CannotConnect)) < Quorum:
