@@ -65,7 +65,7 @@ func TestComposeFileUsesThisVersionAndExistingFlags(t *testing.T) {
 
 func TestREADMEIsShort(t *testing.T) {
 	text, err := os.ReadFile("../../README.md")
-	if lines, words := bytes.Count(text, []byte("\n")), len(bytes.Fields(text)); err != nil || lines > 150 || words >= 1100 {
+	if lines, words := bytes.Count(text, []byte("\n")), len(bytes.Fields(text)); err != nil || lines > 150 || words > 800 {
 		t.Errorf("%d lines and %d words, %v", lines, words, err)
 	}
 }
