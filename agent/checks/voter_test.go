@@ -377,7 +377,7 @@ func TestRemovedTargetsAreNeitherProbedNorReported(t *testing.T) {
 			t.Errorf("reports %q, attempts %v", got, f.attempts)
 		}
 		f.voter.Clear()
-		f.after(time.Second)
+		f.after(maxRoutineDelay) // the report of an earlier attempt may still wait
 		f.want(2*time.Minute, "")
 	})
 }
