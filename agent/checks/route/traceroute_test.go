@@ -26,7 +26,7 @@ type chainCase struct {
 	//
 	//	r  a router
 	//	*  a silent router
-	//	2  a router that sends only every second ICMP error
+	//	2  a router that answers only from the second packet on
 	//	T  the target
 	//	X  a host that drops the packets
 	//	!  the previous router rejects the packets
@@ -191,7 +191,7 @@ func (c chainCase) addTo(chain []*chainHost, number int) {
 		case '*':
 			addToSet(host, "silent")
 		case '2':
-			host.nft = append(host.nft, "add rule inet t early "+expires+" numgen inc mod 2 0 drop")
+			host.nft = append(host.nft, "add rule inet t early "+expires+" numgen inc mod 1000 0 drop")
 		case 'X':
 			addToSet(host, "dropped")
 		case '!':
