@@ -76,7 +76,7 @@ func TestOverviewFoldsHealthyGroupsUnlessItIsShortOrFiltered(t *testing.T) {
 			f.addCheck(fmt.Sprint("c", i), pair("labels", "group", "fine"), "url")
 		}
 		wantText(t, f.start(t, Config{}), "", `id="group-fine" open>`)
-		f.addCheck("more", pair("labels", "group", "fine"), "url")
+		f.change(func() { f.addCheck("more", pair("labels", "group", "fine"), "url") })
 		s := f.start(t, Config{})
 		wantText(t, s, "", `id="group-fine">`)
 		wantText(t, s, "", `id="group-" open>`)

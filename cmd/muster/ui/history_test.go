@@ -111,7 +111,9 @@ func TestOutagesAreSelectedByRangeAndFilterAndSayWhatIsMissing(t *testing.T) {
 		wantWords(t, s, "outages?range=24h", "current", "!old")
 		wantWords(t, s, "outages?q=check%3Dn001", "!current", "old")
 		wantText(t, s, "outages?q=a&page=2&token="+token, `href="?q=a&amp;range=7d"`)
-		f.responses["ListOutages"] = []proto.Message{&musterv1.ListOutagesResponse{NextPageToken: "more"}}
+		f.change(func() {
+			f.responses["ListOutages"] = []proto.Message{&musterv1.ListOutagesResponse{NextPageToken: "more"}}
+		})
 		wantWords(t, f.start(t, Config{}), "outages", "only the newest outages", "!No target was down")
 	})
 }
