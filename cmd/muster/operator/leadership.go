@@ -54,9 +54,11 @@ func (op *operator) followLeadership(ctx context.Context, o *command.Options) er
 	}
 	defer c.Close()
 	for {
-		// Without any leader, each operator runs failover. It has no votes then, but can remove the taint from a Node that is back.
-		if err := op.awaitRole(ctx, c, leader, leaderlessAfter); err != nil && ctx.Err() != nil {
-			return err
+		// This wait fails if no leader answers. Each operator then runs failover too, so the error is ignored. It has no votes, but
+		// can remove the taint from a Node that is back.
+		_ = op.awaitRole(ctx, c, leader, leaderlessAfter)
+		if ctx.Err() != nil {
+			return ctx.Err()
 		}
 		term, endTerm := context.WithCancel(ctx)
 		var running sync.WaitGroup

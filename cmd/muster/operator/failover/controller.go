@@ -25,7 +25,7 @@ const (
 	OwnerLabel = "muster.dev/kubernetes"
 	// minTimeout limits a request. It is short, because the dead Node may have run one of the API servers.
 	minTimeout = 2 * time.Second
-	// tolerableFailures is the number of failures in a row that are only retried. Further ones are reported, and double the timeout.
+	// tolerableFailures is the number of recent failures that are only retried. Further ones are reported, and double the timeout.
 	tolerableFailures = 2
 	// maxDoublings limits the timeout to 16 s. An admission webhook on the dead Node delays a write by 10 s.
 	maxDoublings = 3

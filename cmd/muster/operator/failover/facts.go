@@ -27,6 +27,9 @@ const (
 	answerTime = time.Second
 	// askPause is the pause between two requests to an outpost that is not connected. It may be about to connect to a new leader.
 	askPause = 250 * time.Millisecond
+	// silentAfter is how long an outpost must be away and disconnected before it counts as silent without a request. Each request
+	// adds a line to the audit log.
+	silentAfter = 12 * time.Second
 )
 
 // collect reads the facts. The parameter response is that of the Node's own outpost. The result is nil if the Node is gone, or can't be
@@ -60,7 +63,9 @@ func (i *incident) collectVotes(ctx context.Context, facts *plan.Facts, response
 	}
 	names := []string{i.name}
 	for _, vote := range targets[i.name].Votes {
-		names = append(names, vote.Outpost)
+		if vote.Outpost != i.name {
+			names = append(names, vote.Outpost)
+		}
 	}
 	outposts := map[string]plan.Outpost{}
 	for _, name := range names {
@@ -99,8 +104,7 @@ func outpostOf(node *musterv1.Node) (outpost plan.Outpost) {
 		return outpost
 	}
 	outpost.AwaySince = status.GetSince().AsTime()
-	// Each question is a line in the audit log, so an outpost that has long been disconnected gets no more.
-	if !node.GetSessionUp() && time.Since(outpost.AwaySince) > plan.LeaseLimit {
+	if !node.GetSessionUp() && time.Since(outpost.AwaySince) > silentAfter {
 		outpost.Response = plan.Silent
 	}
 	return outpost

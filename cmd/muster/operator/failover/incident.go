@@ -12,7 +12,7 @@ import (
 
 const (
 	// minInterval is the time between the starts of two rounds. A change of the votes starts a round at once. The other rounds are
-	// for the Node and its Lease, which the operator may not watch.
+	// for the Node and its Lease, because the operator has no right to watch those.
 	minInterval = time.Second
 	// After urgentTime, the interval is at least sharedInterval for each incident. That limits the load from Nodes that stay down.
 	urgentTime, sharedInterval = time.Minute, 100 * time.Millisecond
@@ -31,8 +31,9 @@ type incident struct {
 	lease  plan.Lease
 	failed failures
 	notes  notes
-	// wasReached is true if an outpost reached the machine in the last round. reachedUntil is the start of the round after such a one.
-	wasReached   bool
+	// wasReached is true if an outpost reached the machine in the last round.
+	wasReached bool
+	// reachedUntil is the start of the latest round that began with wasReached set. See plan.Facts.ReachedUntil.
 	reachedUntil time.Time
 }
 

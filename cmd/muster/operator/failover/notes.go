@@ -48,7 +48,7 @@ type notes struct {
 	annotationFailures telemetry.Repeats
 }
 
-// The reasons of the Events that are no warnings.
+// Events with these reasons have the type Normal. All others have the type Warning.
 const undoneReason, waitingReason = "FailoverUndone", "FailoverWaiting"
 
 // stepTexts has the reason of each step's Event, and its words in the past and in a report. %s stands for the pods.

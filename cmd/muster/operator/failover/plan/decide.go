@@ -241,6 +241,7 @@ func (f *Facts) planDeletions(p *Plan) {
 		obstacle := whyStays(&pod, f.taint())
 		switch {
 		case pod.IsReady() && !isReport:
+			// The pod must first lose its traffic. The admission policy refuses to delete a Ready pod.
 		case pod.IsTerminating():
 			if isFenced && mayForce(&pod) {
 				terminating = append(terminating, pod)
