@@ -41,7 +41,8 @@ type devToolsMessage struct {
 func startBrowser(t *testing.T) *browser {
 	t.Helper()
 	needProgram(t, "chromium")
-	dir, err := os.MkdirTemp("", "muster-browser-") // paths from t.TempDir are too long for a Unix socket address
+	// Chromium puts a Unix socket into this directory. A path below TMPDIR may be too long for that.
+	dir, err := os.MkdirTemp("/tmp", "muster-browser-")
 	if err != nil {
 		t.Fatal(err)
 	}
