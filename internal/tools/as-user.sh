@@ -7,7 +7,7 @@ pattern=$2
 user=65534
 cd "$(dirname "$0")/../.."
 if [ "$(id -u)" -ne 0 ]; then
-	echo "not root: "make ci STAGE=cluster" runs these tests as this user"
+	echo 'not root: "make ci STAGE=cluster" runs these tests as this user'
 	exit 0
 fi
 command -v setpriv >/dev/null || {
@@ -30,5 +30,5 @@ cd "$dir/home"
 # These tests of several coordinators take long, and don't depend on the user. The test of a restore stands in for them.
 skip='TestOneCoordinatorGrows|TestGrowingCompletes|TestCoordinatorsAreReplaced|TestPageSays'
 setpriv --reuid "$user" --regid "$user" --clear-groups env -i CI="${CI:-}" PATH="$PATH" HOME="$dir/home" TMPDIR="$dir/tmp" \
-	MUSTER_BIN="$dir/muster" MUSTER_SAMPLE="$dir/sample" MUSTER_EXAMPLES="$dir/project/deploy/examples" MUSTER_ROOT="$dir/project" \
+	MUSTER_BIN="$dir/muster" MUSTER_SAMPLE="$dir/sample" MUSTER_ROOT="$dir/project" \
 	MUSTER_ROUNDS="${MUSTER_ROUNDS:-}" "$dir/e2e" -test.timeout 1h -test.parallel 5 -test.run "$pattern" -test.skip "$skip"

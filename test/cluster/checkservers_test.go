@@ -125,10 +125,9 @@ func testPostgreSQLDialogue(t *testing.T, w *world) {
 		return started
 	})
 
-	docs, err := os.ReadFile("../../docs/reference/checks.md")
-	w.noError(err)
-	example := regexp.MustCompile("apiVersion.*\nkind: Check\nmetadata: {name: postgres}[^`]*").Find(docs)
-	w.Apply(string(example) + "  periodSeconds: 5\n")
+	docs := repoFile(t, "docs/reference/checks.md")
+	example := regexp.MustCompile("apiVersion.*\nkind: Check\nmetadata: {name: postgres}[^`]*").FindString(docs)
+	w.Apply(example + "  periodSeconds: 5\n")
 	w.awaitState("Up 3/3", "postgres")
 	if got := w.target("postgres").GetLast().GetCertificateExpiry().AsTime(); !got.Equal(expiry) {
 		t.Errorf("the certificate expires at %v, want %v", got, expiry)

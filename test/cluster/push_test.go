@@ -122,9 +122,7 @@ func TestJobsReportToAClusterWithoutAgents(t *testing.T) {
 	}
 
 	// The line for a crontab in the docs sends the status and the output.
-	page, err := os.ReadFile("../../docs/guides/cron-jobs.md")
-	c.noError(err)
-	_, line, _ := strings.Cut(string(page), "\n30 2 * * * ")
+	_, line, _ := strings.Cut(repoFile(t, "docs/guides/cron-jobs.md"), "\n30 2 * * * ")
 	line, _, _ = strings.Cut(line, "\n")
 	job := strings.NewReplacer("/usr/local/bin/backup", "sh -c 'echo disk full >&2; exit 3'", "http://127.0.0.1:7705/ping/TOKEN", base+path)
 	mustRun("sh", "-c", job.Replace(line))

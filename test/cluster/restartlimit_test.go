@@ -1,9 +1,6 @@
 package cluster
 
 import (
-	"cmp"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -14,13 +11,6 @@ import (
 // the front ends fail while the back end is down. The restart limiter is disabled for the front end named "unlimited".
 func badLiveness(t *testing.T) string {
 	t.Helper()
-	read := func(name string) string {
-		text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("MUSTER_EXAMPLES"), "../../deploy/examples"), name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return string(text)
-	}
 	replace := func(in, old, with string) string {
 		if !strings.Contains(in, old) {
 			t.Fatalf("the example has no %q", old)
@@ -28,8 +18,8 @@ func badLiveness(t *testing.T) string {
 		return strings.ReplaceAll(in, old, with)
 	}
 	const set = "share=50% window=60s min=3 release-after=10m"
-	back, _, _ := strings.Cut(read("two-tier.yaml"), "\n---\napiVersion: v1\nkind: Service\nmetadata:\n  name: front\n")
-	front := replace(read("two-tier-bad-liveness.yaml"), "periodSeconds: 2", "periodSeconds: 1")
+	back, _, _ := strings.Cut(repoFile(t, "deploy/examples/two-tier.yaml"), "\n---\napiVersion: v1\nkind: Service\nmetadata:\n  name: front\n")
+	front := replace(repoFile(t, "deploy/examples/two-tier-bad-liveness.yaml"), "periodSeconds: 2", "periodSeconds: 1")
 	off := replace(replace(front, set, `"off"`), "front-bad-liveness", "unlimited")
 	all := strings.Join([]string{back, replace(front, set, "window=6s"), off}, "\n---\n")
 	all = replace(all, "terminationGracePeriodSeconds: 5", "terminationGracePeriodSeconds: 2")

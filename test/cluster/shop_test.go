@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -74,13 +72,10 @@ func TestOnHostsTheShopWorksWithRealRedis(t *testing.T) {
 	}
 	t.Parallel()
 	c, program := serviceCluster{Start(t, 3, OnHosts(t, 3))}, sample(t)
-	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("MUSTER_EXAMPLES"), "../../deploy/examples"), "shop.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	text := repoFile(t, "deploy/examples/shop.yaml")
 	manifest := strings.NewReplacer(
 		"[sample, fake-redis]", "["+redis+`, --port, "6380", --protected-mode, "no", --save, ""]`, "[sample, ", "["+program+", ",
-	).Replace(string(text))
+	).Replace(text)
 	c.Apply(manifest)
 	c.Eventually(60*time.Second, "the shop is ready", func() bool { return c.running("", 7) })
 	if log := c.Muster("logs", c.Pods("app=redis")[0].Metadata.Name); !strings.Contains(log, "Redis version") {

@@ -182,11 +182,8 @@ func TestPostgreSQLAsAStatefulSetKeepsItsRows(t *testing.T) {
 	c.serveImages(registry, images, []realServer{{image: "postgres"}})
 	c.agentFlags = []string{"--images=", "--run-as=", "--allow-privileged-pods=false", "--insecure-registry", registry} // a default node
 	c.StartAgent(onlyNode)
-	example, err := os.ReadFile("../../deploy/examples/database/postgres.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.Apply(strings.Replace(string(example), "image: postgres:17", "image: "+registry+"/postgres:1", 1))
+	example := repoFile(t, "deploy/examples/database/postgres.yaml")
+	c.Apply(strings.Replace(example, "image: postgres:17", "image: "+registry+"/postgres:1", 1))
 	query := func(sql string) string {
 		t.Helper()
 		return c.Muster("exec", "db-0", "--", "psql", "-U", "postgres", "-Atq", "-c", sql)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"net"
@@ -62,11 +61,8 @@ func resolve(c *Cluster, pod, name string) []string {
 func TestFrontendServesWhileBackendPodsAreReplaced(t *testing.T) {
 	onlyInSoak(t)
 	c := Start(t, 2)
-	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("MUSTER_EXAMPLES"), "../../deploy/examples"), "two-tier.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	manifest := strings.ReplaceAll(string(text), "[sample, ", "["+sample(t)+", ")
+	text := repoFile(t, "deploy/examples/two-tier.yaml")
+	manifest := strings.ReplaceAll(text, "[sample, ", "["+sample(t)+", ")
 	if n := strings.Count(manifest, "/sample, "); n != 2 {
 		t.Fatalf("the example starts %d samples", n)
 	}
