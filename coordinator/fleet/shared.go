@@ -24,8 +24,7 @@ type SharedIndex struct {
 func NewSharedIndex(cache *store.Cache) *SharedIndex { return &SharedIndex{cache: cache} }
 
 // Read updates the index and passes it to the callback f, while holding a lock. The callback must copy any Pod or Node that it
-// keeps. A shallow copy is enough, because stored records are immutable. If the index had to be rebuilt, the callback gets a new
-// *Index whose DirtyNodes contains all nodes.
+// keeps. A shallow copy is enough, because stored records are immutable. If the index had to be rebuilt, the callback gets a new *Index.
 func (s *SharedIndex) Read(f func(*Index)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,9 +18,13 @@ type nodeCache struct {
 // nodes returns all nodes as input for package placement. It omits the given pods from their nodes. The caller may modify the
 // returned nodes, but not the slices and maps inside them.
 func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placement.Node {
+	// The shared index outlives a term, so the cache of an earlier term may have cleared its DirtyNodes. An empty cache needs all nodes.
 	if s.index != index {
 		s.index = index
 		s.byName = map[string]placement.Node{}
+		for _, n := range index.Nodes {
+			index.DirtyNodes[n.Name] = true
+		}
 	}
 	if len(index.DirtyNodes) > 0 {
 		for _, n := range index.Nodes {
