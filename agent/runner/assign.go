@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/musterhq/muster/agent/container"
 	"github.com/musterhq/muster/agent/pod"
@@ -12,7 +13,7 @@ import (
 )
 
 // Assign applies the coordinator's list of pods for this node, or a change to that list. It does not wait for the runtime. It ignores the
-// input if a newer session (connection to the coordinator) has already sent assignments.
+// input if a newer session (connection to the coordinator) has already sent assignments. Otherwise it marks the coordinator as connected.
 func (r *Runner) Assign(set Assignments) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -23,6 +24,7 @@ func (r *Runner) Assign(set Assignments) {
 		wake.Clear(r.reopen)
 	}
 	r.session = set.Session
+	r.disconnectedAt = time.Time{}
 	r.mayPrune = !set.RetainData
 	r.releasedVolumes = set.ReleasedVolumes
 	// Wake the goroutines that delete the data of deleted PersistentVolumeClaims. Also wake them if the list is empty, but the node still

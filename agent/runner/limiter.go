@@ -63,11 +63,10 @@ func (g *limiterState) enable(on bool) {
 }
 
 // SetRestartPermits applies the coordinator's decisions about which pods may restart after a liveness failure. Pods that are not
-// in the list may restart without limit. The call also marks the coordinator as connected.
+// in the list may restart without limit.
 func (r *Runner) SetRestartPermits(all []spec.RestartPermit) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.disconnectedAt = time.Time{}
 	by := make(map[container.PodRef]*spec.RestartPermit, len(all))
 	for i := range all {
 		by[container.PodRef{UID: all[i].UID, Epoch: all[i].Epoch}] = &all[i]

@@ -145,6 +145,7 @@ func TestDisconnectedRunnerKeepsPermitsAndReleasesRestartsSlowly(t *testing.T) {
 		b.fail("b", true)
 		b.settle(time.Minute)
 		starts(6, "failing again")
+		b.fullSync(2, replica("a"), replica("b"), replica("c"))
 		b.r.SetRestartPermits([]spec.RestartPermit{permit("a", 1, true), permit("b", 0, false), permit("c", 0, false)})
 		b.settle(time.Hour)
 		starts(6, "only the coordinator releases pods while connected")

@@ -45,6 +45,27 @@ func TestShutdownMakesPodsUnreadyAndThenLimitsTheirGracePeriod(t *testing.T) {
 	})
 }
 
+// The coordinator of this test acknowledges nothing. It also sends no restart permits, because the node has no pod of a Deployment.
+func TestShutdownWaitsForAnAcknowledgementOnlyWhileConnected(t *testing.T) {
+	for connected, wantStops := range map[bool]int{true: 0, false: 1} {
+		withFixture(t, func(t *testing.T, b *fixture) {
+			b.fullSync(1, fast(pod("a"), 1))
+			b.settle(time.Second)
+			if !connected {
+				b.r.Disconnected()
+			}
+			done := b.shutDown(time.Minute)
+			b.settle(2 * time.Second)
+			if n := b.calls("StopContainer"); n != wantStops {
+				t.Errorf("connected %v: %d stops after 2s, want %d", connected, n, wantStops)
+			}
+			if !<-done {
+				t.Errorf("connected %v: the pod has not stopped", connected)
+			}
+		})
+	}
+}
+
 func TestShutdownIsFinalOnlyOnRequestOrWithRestartPolicyNever(t *testing.T) {
 	withFixture(t, func(t *testing.T, b *fixture) {
 		b.fake.Behave = func(container.PodRef, container.ContainerConfig) containertest.Behaviour {
