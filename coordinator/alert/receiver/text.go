@@ -45,6 +45,15 @@ func urgencyOf(alert *rules.Alert) int {
 	return critical
 }
 
+// pastLead returns the words before the description of an alert that has ended. The description of a target's alert is its cause.
+// Other descriptions also have effects, such as the pods that have moved.
+func pastLead(alert *rules.Alert) string {
+	if alert.Labels["check"] != "" || len(alert.Targets) > 0 {
+		return ". The cause was"
+	}
+	return ". The alert said"
+}
+
 // isReport reports whether an alert is about a past event. Such an alert has already ended when it is first sent.
 func isReport(alert *rules.Alert) bool { return alert.Unseen || isGap(alert) }
 
@@ -126,7 +135,7 @@ func compose(m Message, limit int, style style) note {
 		headline := &part{text: "\n" + takenBy(alert, style) + headlineOf(alert, m.Reminder || alert.Unsilenced), rank: turn, unit: "alerts"}
 		details := style.reason(alert.Annotations["description"], reasonLimit)
 		if details != "" && urgencyOf(alert) == ended {
-			details = ". The cause was" + details
+			details = pastLead(alert) + details
 		}
 		if last := alert.Annotations[rules.LastFailure]; last != "" {
 			details += "\nFailed runs: " + safeName(alert.Annotations[rules.FailedRuns]) + ". The last one" + style.reason(last, minReason)

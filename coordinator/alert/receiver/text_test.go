@@ -33,7 +33,8 @@ func TestEachStateOfAnAlertMakesSenseAlone(t *testing.T) {
 		check("Reminder: Down: shop\nhttp://t0.test/ is still Down, for 8h (check/shop): got 503", true, down)
 		check("Up: shop\nhttp://t0.test/ is now Up (check/shop), after 8h Down. The cause was: got 503, want 2xx"+span, false, up)
 		check("Lost: m3\nNode m3 is lost (NodeLost): its pods run on m1\n"+since, false, node)
-		check("Ended: Lost: m3\nResolved: Node m3 is lost (NodeLost, resolved after 8h)", false, node.Ended("resolved", time.Now()))
+		check("Ended: Lost: m3\nResolved: Node m3 is lost (NodeLost, resolved after 8h). The alert said: its pods run on m1", false,
+			node.Ended("resolved", time.Now()))
 		check("Gap\nNo target was checked for 8h (MonitoringGap): no leader"+span, false, gap.Ended("resolved", time.Now()))
 		check("Lost: m3 and more (1 new, 1 resolved)\nNode m3", false, up, node)
 		again := *down
