@@ -123,7 +123,7 @@ func (a *API) checkProblems(object spec.Object) (problems []validation.FieldErro
 	}
 	push := c.Spec.Probe.Push
 	if push != nil && a.cfg.Addresses["ping"] == "" {
-		warn("spec.push", "the leading coordinator receives no pings: start the coordinators with --ping-listen")
+		warn("spec.push", `the leading coordinator receives no pings: set "ping-listen" in each coordinator's settings, or pass --ping-listen`)
 	}
 	a.deps.Checks.Do(func(t *verdict.Table, _ time.Time) {
 		old := t.Check(c.Key())

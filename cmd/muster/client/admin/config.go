@@ -101,7 +101,7 @@ A colleague copies client.yaml to ~/.config/muster/config.yaml. Other programs u
 				err = exportContext(o, target, args[0])
 			}
 			if err == nil && role != "" {
-				fmt.Fprintf(o.Env.Stderr, "%s is valid for a year: its user copies it to ~/.config/muster/config.yaml\n",
+				fmt.Fprintf(o.Env.Stderr, "%s is valid for a year. To use it with the muster command, copy it to ~/.config/muster/config.yaml\n",
 					filepath.Join(args[0], "client.yaml"))
 			}
 			return err

@@ -8,7 +8,7 @@ import (
 
 // NoReceiver is the warning for a cluster without a receiver, which is a destination for alerts.
 const NoReceiver = `the cluster has no receiver, so no alert is sent: ` +
-	`start a coordinator or "muster dev" with --notify URL, and run "muster notify test"`
+	`set "notify" in a coordinator's settings or pass --notify URL, and run "muster notify test"`
 
 // ReceiverNames returns the sorted names of the receivers (destinations for alerts) that a check can list in spec.receivers. It omits
 // receivers of the kind "heartbeat", because muster sends them no alerts.
