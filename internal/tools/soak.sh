@@ -17,8 +17,10 @@ forwarding_files='forwarding'
 coordinators_files='drain|followers|grow|noleader|etcd|snapshot|fullstore'
 upgrade_files='upgrade|oldest'
 checks_files='check[a-z]*|outposts|routers|push|notices|receivers|alertmanager|discover[a-z]*'
+check_costs_files='manytargets|historycost'
 load_files='loadtest[a-z_]*|cost|pagescale|proxy|leaks|flood'
-divided_files="$failover_files|$partition_files|$takeover_files|$forwarding_files|$coordinators_files|$upgrade_files|$checks_files|$load_files"
+divided_files="$failover_files|$partition_files|$takeover_files|$forwarding_files|$coordinators_files|$upgrade_files"
+divided_files="$divided_files|$checks_files|$check_costs_files|$load_files"
 
 # install_tools installs the programs that the tests need. A test that still lacks one then fails, and is not skipped.
 install_tools() {
@@ -125,6 +127,10 @@ step_upgrade() { # as root: the store and the agents of the oldest supported bui
 step_checks() { # as root: the cluster tests of checks and alerts, with their full sizes and default periods; all comparisons with traceroute
 	soak_cluster -run "$checks_files"
 	MUSTER_ROUNDS=20 go_test -count=1 -v -run AsTraceroute ./agent/checks/route
+}
+
+step_check_costs() { # as root: thousands of targets that fail, and the cost of traces and of 30 days of latency
+	soak_cluster -run "$check_costs_files"
 }
 
 step_load() { # as root: large fleets, many targets, costs and leaks
