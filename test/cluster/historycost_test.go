@@ -156,7 +156,8 @@ func TestFullRingsOfTenThousandTargetsCostLittle(t *testing.T) {
 	}
 	mustBeAtMost("start, full ÷ empty", medianOf(full.startMS)/medianOf(empty.startMS), 1.2)
 	mustBeAtMost("a target's page, full ÷ empty", medianOf(full.pageMS)/medianOf(empty.pageMS), 2)
-	mustBeAtMost("more resident memory in MiB", medianOf(full.residentMiB)-medianOf(empty.residentMiB), 100)
+	// The rings have 45 MiB. They are resident in etcd's file and in the heap, where a new leader allows as much garbage as live data.
+	mustBeAtMost("more resident memory in MiB", medianOf(full.residentMiB)-medianOf(empty.residentMiB), 150)
 	mustBeAtMost("larger store in MiB", medianOf(full.storeMiB)-medianOf(empty.storeMiB), 100)
 }
 
