@@ -159,6 +159,17 @@ func (c *Cluster) serveImages(address, dir string, servers []realServer) {
 	c.t.Cleanup(func() { server.Close() })
 }
 
+// writeLogLines is a bash command that writes a number of lines with 1,000 bytes to the container's log.
+//
+// Some servers begin as root, and change their user. Only that user may then look into /proc/1/fd, because root lacks CAP_SYS_PTRACE.
+// But the pipe still belongs to root, so the writer keeps CAP_DAC_OVERRIDE.
+const writeLogLines = `as_server=
+if [ ! -O /proc/1 ]; then
+	as_server="setpriv --reuid $(stat -c %%u /proc/1) --regid $(stat -c %%g /proc/1) --keep-groups"
+	as_server="$as_server --inh-caps +dac_override --ambient-caps +dac_override"
+fi
+yes $(printf %%0999d 0) | head -n %d | $as_server sh -c 'cat >/proc/1/fd/1'`
+
 func TestRealServersRunOnDefaultNodes(t *testing.T) {
 	images := os.Getenv("MUSTER_IMAGES")
 	if images == "" {
@@ -203,7 +214,7 @@ func TestRealServersRunOnDefaultNodes(t *testing.T) {
 
 	t.Log("log rotation")
 	for _, s := range servers {
-		c.mustPrint(s.name, fmt.Sprintf("yes $(printf %%0999d 0) | head -n %d >/proc/1/fd/1", 2*supervisor.MaxLogFile/1000), "")
+		c.mustPrint(s.name, fmt.Sprintf(writeLogLines, 2*supervisor.MaxLogFile/1000), "")
 		c.Eventually(time.Minute, s.name+"'s oldest log is deleted", func() bool { return c.requestsLogged(s) == 0 })
 		c.mustServe(s, "after log rotation", restarts(0))
 	}
