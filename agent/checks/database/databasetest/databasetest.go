@@ -66,8 +66,8 @@ func newServer(t *testing.T, files Files) *Server {
 		s.Stop()
 		os.RemoveAll(dir)
 	})
-	// Only the real root user can give a directory away.
-	if os.Chown(dir, nobody, nobody) == nil {
+	// The root of a user namespace can't give a directory away, so try it. The user nobody can, but it may not set its credentials.
+	if os.Geteuid() == 0 && os.Chown(dir, nobody, nobody) == nil {
 		s.owner = &syscall.Credential{Uid: nobody, Gid: nobody}
 	}
 	for name, content := range files {
