@@ -53,6 +53,7 @@ func (s *podService) GetPodDiagnosis(ctx context.Context, req *musterv1.GetPodDi
 	if p.Binding == nil {
 		f.Refusal = cmp.Or(s.deps.Leader.Explain(p.Pod), s.deps.Leader.ExplainWait(&p))
 	} else {
+		f.Fenced = p.Binding.Class == spec.Fenced && !p.Deleting()
 		if p.Deleting() {
 			f.Refusal = fleet.Stuck(v, &p)
 		} else if f.NodeStatus != nil && f.NodeStatus.Verdict == spec.VerdictLost {

@@ -38,6 +38,27 @@ func TestAPodThatARolloutHoldsOnALostNodeNamesTheRemedy(t *testing.T) {
 	}
 }
 
+func TestAPodThatWaitsOnlyForTheFenceSaysSo(t *testing.T) {
+	for name, test := range map[string]struct {
+		edit func(*Input)
+		want bool
+	}{
+		"fenced":            {func(*Input) {}, true},
+		"fast":              {func(f *Input) { f.Fenced = false }, false},
+		"fits nowhere":      {func(f *Input) { f.Refusal = "0/2 nodes fit" }, false},
+		"held by a rollout": {func(f *Input) { f.Events = []spec.Event{{Reason: "FailoverWaits"}} }, false},
+		"not lost yet":      {func(f *Input) { f.NodeStatus.Verdict = spec.VerdictUnreachable }, false},
+	} {
+		node := &spec.NodeStatus{Verdict: spec.VerdictLost, PodsNotReady: true}
+		f := &Input{Node: "n", NodeStatus: node, Fenced: true, Pod: &spec.Pod{Spec: &spec.PodSpec{}}}
+		test.edit(f)
+		steps := Diagnose(f).Steps
+		if slices.ContainsFunc(steps, func(s Step) bool { return s.Text == movesAfterFence }) != test.want {
+			t.Errorf("%s: got %+v", name, steps)
+		}
+	}
+}
+
 func TestAMoveFromAPartitionedNodeNamesItsCause(t *testing.T) {
 	got := causeText(&spec.Failover{Cause: "Partitioned", From: "n1"})
 	if want := "the other nodes could not reach node n1"; got != want {

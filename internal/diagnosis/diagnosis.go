@@ -20,6 +20,10 @@ const MaxSteps = 64
 // the coordinator, but the other nodes can't reach it.
 const MovesAfterPartition = "the pod stops and moves to another node once its node has been Partitioned for 30s"
 
+// movesAfterFence is the text for a fenced pod on a Lost node, if nothing else keeps it there.
+const movesAfterFence = "the pod is fenced, so it moves when the node's lease has ended: that takes seconds, " +
+	"or up to 2.5 minutes after a stop of all coordinators"
+
 // Input is the information about a pod that a diagnosis is based on.
 type Input struct {
 	Now time.Time
@@ -28,6 +32,8 @@ type Input struct {
 	Node string
 	// Epoch is the store revision at which the pod was bound to Node. It is 0 if the pod is not bound.
 	Epoch int64
+	// Fenced is true if the pod was started on Node with the failover class "fenced", and is not being deleted.
+	Fenced bool
 	// Status is the pod status as the API shows it.
 	Status spec.PodStatus
 	// Refusal is the reason why the pod is not scheduled, or why it stays on a node that has failed (is Lost or Partitioned).
@@ -279,21 +285,34 @@ func (t *builder) explainNode() {
 		t.addResults(sc, 0, "")
 	}
 	t.step(Step{Time: n.Since, Kind: State, Text: what})
-	if t.Refusal != "" {
-		t.step(Step{Time: n.Since, Kind: State, Text: "stays on the node: " + t.Refusal})
-	} else if n.Verdict == spec.VerdictPartitioned {
-		t.step(Step{Time: n.Since, Kind: State, Text: MovesAfterPartition})
-	}
-	// A rollout may keep the pod on its failed node. Only the leader's control loop knows about this. It reports the
-	// reason in a FailoverWaits event, so show that event.
-	for _, e := range t.Events {
-		if t.Refusal == "" && e.Reason == "FailoverWaits" && !e.LastTime.Before(n.Since) {
-			t.step(Step{Time: n.Since, Kind: State, Text: e.Message})
-		}
+	for _, text := range t.whatThePodAwaits() {
+		t.step(Step{Time: n.Since, Kind: State, Text: text})
 	}
 	if m := t.lastMove(); m != nil && m.From == t.Node {
 		t.addMove(m)
 	}
+}
+
+// whatThePodAwaits returns why a pod stays on its failed node, or when it moves. The result is empty if there is nothing to say.
+func (t *builder) whatThePodAwaits() (texts []string) {
+	if t.Refusal != "" {
+		return []string{"stays on the node: " + t.Refusal}
+	}
+	node := t.NodeStatus
+	if node.Verdict == spec.VerdictPartitioned {
+		texts = append(texts, MovesAfterPartition)
+	}
+	// A rollout may keep the pod on its failed node. Only the leader's control loop knows about this. It reports the
+	// reason in a FailoverWaits event, so show that event.
+	for _, e := range t.Events {
+		if e.Reason == "FailoverWaits" && !e.LastTime.Before(node.Since) {
+			texts = append(texts, e.Message)
+		}
+	}
+	if len(texts) == 0 && node.Verdict == spec.VerdictLost && t.Fenced {
+		return []string{movesAfterFence}
+	}
+	return texts
 }
 
 func (t *builder) explainFinished() {
