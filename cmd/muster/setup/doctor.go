@@ -54,7 +54,7 @@ func doctorCommand(env cli.Env) *cobra.Command {
 		Long: `Check the kernel, cgroups, user namespaces, the data directory, ports, the firewall and the clock. With --join, also check
 the way to that coordinator, and compare the clocks. It uses the settings in /etc/muster.
 Without root, or with --no-pods, it leaves out what only pods need: the kernel, cgroups, user namespaces and images.
-On a machine that has joined, it checks what that machine runs, and the way to its coordinators.
+On a machine that has joined, it checks what its servers need, and the way to its coordinators, but not whether they run.
 Each failed check prints its cause and a remedy, and the exit status is then 1. In a script that runs as root, success prints nothing.`,
 		Example: "  muster doctor\n  muster doctor --join 10.0.0.1:7700 --coordinator",
 		RunE: func(cmd *cobra.Command, _ []string) error {
