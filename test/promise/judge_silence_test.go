@@ -79,10 +79,11 @@ func (j *judge) hasDrainedNode(t target, at time.Duration) bool {
 	return slices.ContainsFunc(j.nodes, func(n node) bool { return t.allows(n) && j.isDrained(n.name, at, at) })
 }
 
-// told reports whether a target is named at its receiver, or covered by an alert about one of its dependencies.
+// told reports whether a target is named at its receiver, taken by a user, or covered by an alert about one of its dependencies.
 func (j *judge) told(t target, severity string, at time.Duration) bool {
 	dependencies := j.dependencies(t.simulatedCheck)
-	return j.isOpen(t.receiver, t.url, severity, at) || slices.ContainsFunc(j.targets, func(other target) bool {
+	isKnown := j.isOpen(t.receiver, t.url, severity, at) || j.isTakenUnnamed(t.url, severity, at)
+	return isKnown || slices.ContainsFunc(j.targets, func(other target) bool {
 		return slices.Contains(dependencies, other.name) && j.isOpen(t.receiver, other.url, "critical", at)
 	})
 }

@@ -264,11 +264,14 @@ func (j *judge) requireChat() {
 	}
 	for _, m := range j.to("default", 0, j.length-someMinutes) {
 		// A silence may stop the message while the chat collects it.
-		isStopped := slices.ContainsFunc(j.faults, func(f fault) bool { return f.kind == silenced && f.overlaps(m.at, m.at+delay(m.at)) })
+		isStopped := j.hasSilence(m.at, m.at+delay(m.at))
 		j.require(!undisturbed(m.at) || isStopped || len(j.to("chat", m.at, m.at+delay(m.at))) > 0, "1, the chat is told", "", m.at)
 	}
 	for _, m := range j.to("chat", 0, j.length) {
-		j.require(!undisturbed(m.at) || len(j.to("default", m.at-delay(m.at), m.at)) > 0, "2, the chat gets only news", "", m.at)
+		// The webhook may have refused an alert until a silence began. Then only the chat has that alert, and gets its end.
+		onlyChatHasIt := j.happens(0, m.at, "default", receiverFaults...) && j.hasSilence(m.at-delay(m.at), m.at)
+		isNews := len(j.to("default", m.at-delay(m.at), m.at)) > 0
+		j.require(!undisturbed(m.at) || onlyChatHasIt || isNews, "2, the chat gets only news", "", m.at)
 	}
 }
 

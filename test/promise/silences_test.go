@@ -67,6 +67,9 @@ func (d *drawer) subjectNear(f fault) string {
 type taking struct {
 	at     time.Duration
 	labels map[string]string
+	// targets has the URLs in an alert about several targets. deleted is when the user deletes the acknowledgement, or the history's end.
+	targets []string
+	deleted time.Duration
 }
 
 func (w *world) matchersFor(subject string) []silence.Matcher {
@@ -109,7 +112,14 @@ func (c *cluster) stepAcknowledgement(f fault, at time.Duration) {
 		s.UID = user
 		if key := (store.Key{Family: store.Silences, Name: s.Name}); c.cache.View().Lookup(key) == nil {
 			c.put(key, s)
-			c.takings = append(c.takings, taking{at, a.Labels})
+			t := taking{at: at, labels: a.Labels, deleted: c.length}
+			for _, id := range a.Targets {
+				t.targets = append(t.targets, id.URL)
+			}
+			if f.offset > 0 {
+				t.deleted = f.to
+			}
+			c.takings = append(c.takings, t)
 		}
 	}
 }
@@ -159,6 +169,22 @@ func (j *judge) isExcused(subject string, at time.Duration) bool {
 	})
 }
 
+// isTakenUnnamed reports whether a user has acknowledged an alert while a silence kept one of its targets out of the message, and that
+// acknowledgement still lasts. It applies to all targets of the alert, so the end of the silence sends nothing.
+// An empty severity matches all.
+func (j *judge) isTakenUnnamed(url, severity string, at time.Duration) bool {
+	return slices.ContainsFunc(j.takings, func(t taking) bool {
+		covers := slices.Contains(t.targets, url) && strings.HasPrefix(t.labels["severity"], severity)
+		if at < t.at || at > t.deleted || !covers || !j.mayBeSilenced(url, t.at, t.at) {
+			return false
+		}
+		isEnd := func(n notification) bool { return n.isOver() && maps.Equal(n.Labels, t.labels) }
+		return !slices.ContainsFunc(j.messages, func(m message) bool {
+			return t.at < m.at && m.at < at && slices.ContainsFunc(m.Alerts, isEnd)
+		})
+	})
+}
+
 // mayBeLifted reports whether a silence or an acknowledgement of an alert may have ended between two of its messages.
 func (j *judge) mayBeLifted(n notification, first, again time.Duration) bool {
 	isTaken := slices.ContainsFunc(j.takings, func(t taking) bool {
@@ -188,7 +214,12 @@ func (j *judge) troubleSince(receiver string, at time.Duration) time.Duration {
 // usersAct reports whether any silence is present in a time, or any alert was acknowledged before its end.
 func (j *judge) usersAct(from, to time.Duration) bool {
 	isTaken := len(j.takings) > 0 && j.takings[0].at <= to
-	return isTaken || slices.ContainsFunc(j.faults, func(f fault) bool { return f.kind == silenced && f.overlaps(from, to) })
+	return isTaken || j.hasSilence(from, to)
+}
+
+// hasSilence reports whether any subject has a silence at some moment of a time.
+func (w *world) hasSilence(from, to time.Duration) bool {
+	return slices.ContainsFunc(w.faults, func(f fault) bool { return f.kind == silenced && f.overlaps(from, to) })
 }
 
 // requireSilencesKept checks that a webhook gets no silenced subject as a problem, and no end of an alert that it never had.
