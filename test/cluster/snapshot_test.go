@@ -32,7 +32,8 @@ func (c *Cluster) restore(file string) {
 func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	Binary(t)
 	t.Parallel()
-	c := Start(t, 2, WithLease(10*time.Second, 5*time.Second))
+	// The fenced pods must outlive a restore and a start. Beside other tests, these can take more than the 7 s that a lease of 10 s allows.
+	c := Start(t, 2, WithLease(20*time.Second, 5*time.Second))
 	kept, moved := c.NewWriters("kept"), c.NewWriters("moved")
 	sleeper := func(n int) string { return fmt.Sprintf("7%d%d", os.Getpid(), n) } // a unique argument for "sleep", to find its processes
 	fast, later, replaced := sleeper(1), sleeper(2), sleeper(3)
@@ -70,7 +71,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	c.Muster("delete", "secret", "s")
 	before := sleeping(c, fast)
 
-	// Use SIGKILL, so that fenced pods keep their normal lease of 10 s. A graceful shutdown would extend the leases.
+	// Use SIGKILL, so that fenced pods keep their normal lease. A graceful shutdown would extend the leases.
 	p := c.Process("coordinator")
 	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -110,7 +111,7 @@ func TestRestoreKeepsContainersRunningAndEpochsIncreasing(t *testing.T) {
 	resumed := len(c.logged("node-1", "lease resumed"))
 	c.StartCoordinator()
 	// Wait longer than the lease TTL. This proves that the restored coordinator accepts lease renewals.
-	c.Throughout(20*time.Second, "unchanged pods keep running", unharmed)
+	c.Throughout(c.LeaseTTL+5*time.Second, "unchanged pods keep running", unharmed)
 	if now := c.logged("node-1", "lease resumed"); len(now) > resumed {
 		t.Errorf("a lease of an earlier term was resumed during the recovery: %q", now)
 	}
