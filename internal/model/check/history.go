@@ -100,7 +100,12 @@ func (m Measurement) Uptime() *float64 {
 	if m.Measured <= 0 {
 		return nil
 	}
-	return new(max(0, 1-m.Down.Seconds()/m.Measured.Seconds()))
+	// The two durations are sums over different points in time, so they can differ by an instant for a target that was always Down.
+	wasAlwaysDown := m.Down > 0 && m.Measured-m.Down < time.Millisecond
+	if wasAlwaysDown {
+		return new(0.0)
+	}
+	return new(1 - m.Down.Seconds()/m.Measured.Seconds())
 }
 
 // Uptime returns the uptime and the downtime of the result of Measure.
