@@ -127,8 +127,11 @@ func TestJobsReportToAClusterWithoutAgents(t *testing.T) {
 	job := strings.NewReplacer("/usr/local/bin/backup", "sh -c 'echo disk full >&2; exit 3'", "http://127.0.0.1:7705/ping/TOKEN", base+path)
 	mustRun("sh", "-c", job.Replace(line))
 	awaitCheck(c, "cron", " Down ", "Exit: exit status 3: disk full")
-	if out := c.Muster("describe", "check/cron"); !strings.Contains(out, "/ping/$(muster get secret cron-push ") {
-		t.Errorf("describe does not lead to the token:\n%s", out)
+	description := c.Muster("describe", "check/cron")
+	for _, want := range []string{c.Address("coordinator", "ping"), "/ping/$(muster get secret cron-push "} {
+		if !strings.Contains(description, want) {
+			t.Errorf("describe lacks %q:\n%s", want, description)
+		}
 	}
 
 	// borgmatic reports a failed run with its log.

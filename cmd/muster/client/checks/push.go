@@ -54,9 +54,7 @@ func printPingPath(ctx context.Context, o *command.Options, c *object.Client, to
 	if o.Output != "" {
 		out = o.Env.Stderr
 	}
-	// Ignore an error, because the address is only a hint.
-	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
-	if address := cluster.GetAddresses()["ping"]; address != "" {
+	if address := c.PingAddress(ctx); address != "" {
 		fmt.Fprintln(out, "ping address:", address)
 	}
 	fmt.Fprintln(out, "ping path: /ping/"+token)

@@ -145,8 +145,12 @@ func describe(ctx context.Context, c *object.Client, t object.Ref) (string, erro
 			d.line(0, "Waits For", "the deletion of these pods")
 		}
 	case *musterv1.Check:
+		var pingAddress string
+		if x.GetSpec().GetProbe().GetPush() != nil {
+			pingAddress = c.PingAddress(ctx)
+		}
 		d.columns(i)
-		d.check(x)
+		d.check(x, pingAddress)
 	case *musterv1.Notice:
 		d.columns(i)
 		d.settings(kind.Notice, x)

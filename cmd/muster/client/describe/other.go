@@ -299,10 +299,11 @@ func (d *description) budget(b *musterv1.PodDisruptionBudget) {
 // diskPressure is the name of a Kubernetes node condition. It means that pods cannot start because of a problem with the node's disk.
 const diskPressure = "DiskPressure"
 
-// check writes the targets of a check, and its settings with the names that they have in a manifest.
-func (d *description) check(c *musterv1.Check) {
+// check writes the targets of a check, and its settings with the names that they have in a manifest. pingAddress may be empty.
+func (d *description) check(c *musterv1.Check, pingAddress string) {
 	d.optional(0, "Uptime Since", display.LocalTime(c.GetStatus().GetUptimeStart()))
 	d.line(0, "URLs", c.GetSpec().GetTargets()...)
+	d.optional(0, "Ping address", pingAddress)
 	if push := c.GetSpec().GetProbe().GetPush(); push != nil {
 		d.line(0, "Ping path", fmt.Sprintf("/ping/$(muster get secret %s -n %s -o jsonpath='{.data.token}' | base64 -d)",
 			push.GetSecretName(), c.GetMeta().GetNamespace()))

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	api "github.com/musterhq/muster/client"
+	musterv1 "github.com/musterhq/muster/gen/muster/v1"
 	"github.com/musterhq/muster/internal/model/kind"
 )
 
@@ -140,4 +141,11 @@ func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q 
 		}
 	}
 	return nil
+}
+
+// PingAddress returns the address at which the leader receives the pings of push checks. The address is only a hint for the user, so the
+// result is empty not only if the leader receives no pings, but also if the request fails.
+func (c *Client) PingAddress(ctx context.Context) string {
+	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
+	return cluster.GetAddresses()["ping"]
 }
