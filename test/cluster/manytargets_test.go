@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -167,49 +168,72 @@ func p99Lag(w *world, pods []string, from, to time.Time) time.Duration {
 	return lags[len(lags)*99/100]
 }
 
-// The targets are spread over 500 networks, so each node traces as often as it may. The order of the rounds cancels a steady drift.
+// outageCost is what an outage of all targets has cost in one world.
+type outageCost struct{ toDown, cpu time.Duration }
+
+// The targets are spread over 500 networks, so each node traces as often as it may. The speed of a virtual machine drifts by a quarter
+// within minutes, so two worlds run side by side, one with traces and one without. They swap their roles in the second round.
 func TestOnHostsTracesCostAtMostATenthMoreTimeAndCPU(t *testing.T) {
 	onlyInSoak(t)
-	const n, window, fields = 2000, 2 * time.Minute, ""
-	w := startWorld(t, worldConfig{nodes: 3, timed: true})
+	const n = 2000
 	var urls []string
 	for i := range n {
 		urls = append(urls, fmt.Sprintf("http://198.%d.%d.%d/", 18+i%2, i/2%250, 1+i/500))
 	}
-	applyTargets(w, fields, urls)
-	toDown, cpu := map[bool]time.Duration{}, map[bool]time.Duration{}
-	for _, traces := range []bool{false, true, true, false} {
-		var agents []int
-		for i := range 3 {
-			killServer(w.Cluster, nodeName(i))
-			agents = append(agents, w.StartAgent(nodeName(i), fmt.Sprint("--check-trace=", traces)).Pid())
-		}
-		time.Sleep(window / 2) // the first attempts are not spread over the period
-		w.await(w.patience(), "all targets have three passing votes", func() bool { return totals(w).GetPassingVotes() == 3*n })
-
-		start, before := time.Now(), cpuTime(t, agents)
-		w.drop("ip daddr 198.18.0.0/15")
-		took := w.await(w.patience(), "all targets are Down", func() bool { return totals(w).GetDown() == n })
-		time.Sleep(window - time.Since(start))
-		used := cpuTime(t, agents) - before
-		withPath := len(slices.DeleteFunc(w.targets(nil), func(g *musterv1.CheckTarget) bool {
-			path := pathsOf(g)["node-1"]
-			return len(path.GetHops()) == 0 || path.GetTime().AsTime().Before(start)
-		}))
-		t.Logf("--check-trace=%v: all Down after %v, %v of CPU in %v, %d targets with a path", traces, took, used, window, withPath)
-		if (withPath > 0) != traces {
-			t.Error("want paths only with traces")
-		}
-		toDown[traces] += took
-		cpu[traces] += used
-		w.heal()
-		w.await(w.patience(), "no target is Down", func() bool { return totals(w).GetDown() == 0 })
+	var worlds [2]*world
+	for i := range worlds {
+		worlds[i] = startWorld(t, worldConfig{nodes: 3, timed: true})
+		applyTargets(worlds[i], "", urls)
 	}
-	for name, sums := range map[string]map[bool]time.Duration{"time to Down": toDown, "CPU time": cpu} {
-		percent := 100 * sums[true].Seconds() / sums[false].Seconds()
-		t.Logf("the %s with traces is %.0f%% of that without", name, percent)
+	var with, without outageCost
+	for round := range 2 {
+		var sides sync.WaitGroup
+		sides.Go(func() {
+			worlds[round].run(t, "with traces", func(_ *testing.T, w *world) { with.addOutage(w, n, true) })
+		})
+		sides.Go(func() {
+			worlds[1-round].run(t, "without traces", func(_ *testing.T, w *world) { without.addOutage(w, n, false) })
+		})
+		sides.Wait()
+	}
+	mustBeAtMostATenthMore := func(what string, with, without time.Duration) {
+		percent := 100 * with.Seconds() / without.Seconds()
+		t.Logf("the %s with traces is %.0f%% of that without", what, percent)
 		if percent > 110 {
 			t.Error("want at most 110%")
 		}
 	}
+	mustBeAtMostATenthMore("time to Down", with.toDown, without.toDown)
+	mustBeAtMostATenthMore("CPU time", with.cpu, without.cpu)
+}
+
+// addOutage restarts the three agents of a world, and silences its n targets for two minutes. It adds the cost of that time.
+func (c *outageCost) addOutage(w *world, n int32, traces bool) {
+	const window = 2 * time.Minute
+	var agents []int
+	for i := range 3 {
+		killServer(w.Cluster, nodeName(i))
+		agents = append(agents, w.StartAgent(nodeName(i), fmt.Sprint("--check-trace=", traces)).Pid())
+	}
+	time.Sleep(window / 2) // the first attempts are not spread over the period
+	w.await(w.patience(), "all targets have three passing votes", func() bool { return totals(w).GetPassingVotes() == 3*n })
+
+	start := time.Now()
+	before := cpuTime(w.t, agents)
+	w.drop("ip daddr 198.18.0.0/15")
+	took := w.await(w.patience(), "all targets are Down", func() bool { return totals(w).GetDown() == n })
+	time.Sleep(window - time.Since(start))
+	used := cpuTime(w.t, agents) - before
+	withPath := len(slices.DeleteFunc(w.targets(nil), func(g *musterv1.CheckTarget) bool {
+		path := pathsOf(g)["node-1"]
+		return len(path.GetHops()) == 0 || path.GetTime().AsTime().Before(start)
+	}))
+	w.t.Logf("all Down after %v, %v of CPU in %v, %d targets with a path", took, used, window, withPath)
+	if (withPath > 0) != traces {
+		w.t.Error("want paths only with traces")
+	}
+	c.toDown += took
+	c.cpu += used
+	w.heal()
+	w.await(w.patience(), "no target is Down", func() bool { return totals(w).GetDown() == 0 })
 }
