@@ -14,9 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a Linux
-// router, which sends one ICMP error per second to each host.
-const replyTimeout = time.Second
+const (
+	// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a Linux
+	// router, which sends one ICMP error per second to each host.
+	replyTimeout = time.Second
+	// deadlineTick is the precision of replyTimeout. The packets that leave within one tick share their deadline.
+	deadlineTick = 10 * time.Millisecond
+)
 
 // Source returns the node's address for packets to ip. It returns the zero value if the node has no route to ip.
 func Source(ip netip.Addr) netip.Addr {
@@ -70,7 +74,7 @@ func (f flow) reservePort() (_ flow, release func(), _ error) {
 	return f, func() { syscall.Close(reservation) }, nil
 }
 
-// openSocket returns a socket that is bound to the flow's source, and that queues ICMP errors.
+// openSocket returns a socket for one packet of the flow. The socket queues ICMP errors.
 func (f flow) openSocket(ttl int) (int, error) {
 	fd, err := syscall.Socket(f.family, f.socketType|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -83,7 +87,7 @@ func (f flow) openSocket(ttl int) (int, error) {
 	return fd, nil
 }
 
-// configure sets the options of a new socket, and binds it.
+// configure sets the options of a new socket. If the flow shares a port, it also binds the socket.
 func (f flow) configure(fd, ttl int) error {
 	type option struct{ level, name, value int }
 	var options []option
@@ -110,6 +114,9 @@ func (f flow) configure(fd, ttl int) error {
 			return err
 		}
 	}
+	if !f.sharesPort {
+		return nil // The kernel chooses the source when the socket connects.
+	}
 	return syscall.Bind(fd, f.from)
 }
 
@@ -129,7 +136,7 @@ func (f flow) probe(ctx context.Context, ttl int) (reply, error) {
 		return reply{}, err
 	}
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
-	_ = socket.SetDeadline(sent.Add(replyTimeout))
+	_ = socket.SetDeadline(sent.Add(replyTimeout - sinceTick(sent, deadlineTick)))
 	awaited := []unix.PollFd{{Fd: int32(fd), Events: events}}
 	var r reply
 	var receiveErr error

@@ -103,7 +103,7 @@ func (r *route) lookAhead(ctx context.Context, lastSilent int, onePort, anyPort 
 	var hasFinalReply atomic.Bool
 	for ttl := lastSilent + 1; ttl <= len(r); ttl++ {
 		if beginsBatch := (ttl-lastSilent-1)%lookAheadBatch == 0; beginsBatch {
-			time.Sleep(lookAheadGap)
+			time.Sleep(lookAheadGap - sinceTick(time.Now(), lookAheadGap))
 		}
 		if hasFinalReply.Load() || ctx.Err() != nil {
 			break
@@ -129,4 +129,10 @@ func probeHop(ctx context.Context, ttl int, probe probeFunc) (reply, error) {
 		}
 	}
 	return reply{}, nil
+}
+
+// sinceTick returns how long before t the clock was at a multiple of tick. In a large outage, about ten searches run at a time. They
+// end their waits at such multiples, so that one wake-up of the process serves them all.
+func sinceTick(t time.Time, tick time.Duration) time.Duration {
+	return time.Duration(t.UnixNano()) % tick
 }
