@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -31,6 +32,10 @@ type history struct {
 	everReached bool
 	// partitionedAt is when the node got the verdict, or 0. A restart of its agent does not end that.
 	partitionedAt time.Duration
+	// previousPartitionedAt is partitionedAt of the previous inspection.
+	previousPartitionedAt time.Duration
+	// isolatedAt is when the node was last out of reach of all other nodes, including one on the leader's machine.
+	isolatedAt time.Duration
 	// offAt is when the machine was last seen off.
 	offAt time.Duration
 }
@@ -130,6 +135,7 @@ func (j *judge) inspectNode(i int, status *spec.NodeStatus) {
 	}
 	before := h.status
 	h.status = *status
+	h.previousPartitionedAt = h.partitionedAt
 	switch {
 	case status.Verdict == spec.VerdictReady:
 		h.partitionedAt = 0
@@ -184,6 +190,9 @@ func (j *judge) updateTruth(i int) {
 	h.aloneFor += step
 	if reached || !hasWitness || j.states[i] != running {
 		h.aloneFor = 0
+	}
+	if !slices.ContainsFunc(j.links, func(reaches []bool) bool { return reaches[i] }) {
+		h.isolatedAt = now
 	}
 	if j.states[i] == off {
 		h.offAt = now
@@ -365,13 +374,16 @@ func (j *judge) historyOf(node string) *history { return &j.histories[j.byName[n
 func (j *judge) inspectDeparture(p *fleet.Pod, stopped bool, room int) {
 	h := j.historyOf(p.Node())
 	now := j.now()
+	// Within one step, the leader can stop a pod and then find its node Ready again.
+	partitionedAt := cmp.Or(h.partitionedAt, h.previousPartitionedAt)
+	wasCutOff := now-max(h.cutEnd, h.isolatedAt) < reactionTime
 	switch {
 	case p.FailoverClass() == spec.Stay:
 		j.failf("pod %s has the class stay, and leaves %s", p.Name, p.Node())
 	case h.offAt > 0 && now-h.offAt < reactionTime:
-	case !stopped && now-h.cutEnd < reactionTime && j.lossy: // it is cut off, has missed a renewal, and has answered no poll
+	case !stopped && wasCutOff && j.lossy: // it has missed a renewal, and has answered no poll
 	case !stopped && now < j.refusalsKnown: // a firewall's refusal looks like that of a machine without muster
-	case h.partitionedAt == 0 || now-h.partitionedAt < 30*time.Second-step || now-h.cutEnd > reactionTime:
+	case partitionedAt == 0 || now-partitionedAt < 30*time.Second-step || now-h.cutEnd > reactionTime:
 		j.failf("pod %s leaves %s, which is %s: %s", p.Name, p.Node(), h.status.Verdict, h.status.Cause)
 	case room < 0 && j.stableFor() > reactionTime && !j.lossy:
 		j.failf("pod %s was stopped, but no Ready node has room", p.Name)
