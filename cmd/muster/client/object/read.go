@@ -143,8 +143,8 @@ func Follow(ctx context.Context, conn grpc.ClientConnInterface, k *kind.Kind, q 
 	return nil
 }
 
-// PingAddress returns the address at which the leader receives the pings of push checks. The address is only a hint for the user, so the
-// result is empty not only if the leader receives no pings, but also if the request fails.
+// PingAddress returns the address at which the leader receives the pings of push checks. It returns "" if there is none.
+// The address is only a hint for the user, so a failed request also gives "".
 func (c *Client) PingAddress(ctx context.Context) string {
 	cluster, _ := c.Cluster.GetStatus(ctx, &musterv1.GetStatusRequest{})
 	return cluster.GetAddresses()["ping"]
