@@ -451,11 +451,17 @@ func TestTrialEndsWhenTheCoordinatorNoLongerCountsIt(t *testing.T) {
 		try("waiting")
 		f.after(20 * time.Minute)
 		try("running")
+		f.locked(func() {
+			if len(f.attempts) != 2 || f.running != 1 {
+				t.Errorf("%d attempts have begun and %d still run, want 2 and 1", len(f.attempts), f.running)
+			}
+		})
+		// The end of the stream cancels the attempts one after another. So a waiting one may still get the free slot, and end at once.
 		f.out <- nil
 		synctest.Wait()
 		f.locked(func() {
-			if len(f.attempts) != 2 || f.running != 0 {
-				t.Errorf("%d attempts have begun and %d still run, want 2 and 0", len(f.attempts), f.running)
+			if f.running != 0 {
+				t.Errorf("%d attempts still run after the end of the stream, want 0", f.running)
 			}
 		})
 	})
