@@ -202,10 +202,14 @@ func TestAgentRenewsDirectlyWhileAllFollowersHang(t *testing.T) {
 
 func TestSlowLeaderDoesNotDriveTheAgentAwayFromItsFollower(t *testing.T) {
 	withFollowers(t, func(w *world, preferred string) {
-		w.followers.change(func(f *fakeFollowers) { f.leaderDelay = followerTimeout + 50*time.Millisecond })
-		w.observe(20 * time.Second)
-		w.followers.change(func(f *fakeFollowers) { f.leaderDelay = 0 })
-		w.observe(2 * time.Second)
+		// The leader is quick for one direct renewal at a time. So each renewal that the follower gets is late.
+		for range 5 {
+			w.followers.change(func(f *fakeFollowers) { f.leaderDelay = followerTimeout + 50*time.Millisecond })
+			w.observe(4 * time.Second)
+			w.followers.change(func(f *fakeFollowers) { f.leaderDelay = 0 })
+			w.observe(renewEvery)
+		}
+		w.observe(time.Second)
 		if got := w.observe(9 * time.Second).through(preferred); got != 8 {
 			t.Errorf("it gets %d of 8 renewals", got)
 		}

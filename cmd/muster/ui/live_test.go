@@ -99,6 +99,14 @@ func TestViewShowsNewDetailsEachSecondAndWhenItsObjectChanges(t *testing.T) {
 		if code := get(s, "pods", "If-None-Match", etag).Code; code != http.StatusOK {
 			t.Errorf("a changed view has the status %d", code)
 		}
+		// These requests also fall between two snapshots, where a rendered view is reused.
+		for range 20 {
+			time.Sleep(refreshInterval * 3 / 10)
+			body := get(s, "pod?name=n000").Body.String()
+			if latest := fmt.Sprint("read ", reads.Load()); !strings.Contains(body, latest) {
+				t.Fatalf("the view lacks %q", latest)
+			}
+		}
 	})
 }
 

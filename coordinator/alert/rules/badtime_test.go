@@ -93,6 +93,18 @@ func TestACrashEveryFourMinutesGivesOneAlertAndOneEnd(t *testing.T) {
 	}
 }
 
+func TestCrashesOfATargetWithAWarningAddUpToAnOutage(t *testing.T) {
+	f := newCheckFixture(time.Minute, shopURL)
+	f.attempt.Reason = check.ReasonSlow
+	for range 5 {
+		f.run(3*time.Minute, spec.OutcomeWarning)
+		f.run(55*time.Second, spec.OutcomeFailure)
+	}
+	if got := f.messages(); !strings.HasPrefix(got, "+latency") || !strings.Contains(got, "+CheckDown") {
+		t.Error(got)
+	}
+}
+
 func TestAShortSpellAfterALongOutageGivesNoAlert(t *testing.T) {
 	f := newCheckFixture(time.Minute, shopURL)
 	f.run(10*time.Minute, spec.OutcomeFailure)
