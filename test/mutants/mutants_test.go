@@ -132,6 +132,10 @@ func (m *mutant) testedBy() string {
 	if slices.Contains(workloadMutants, *m) {
 		return "test/workloads"
 	}
+	// The tests that run these rules together with a table of verdicts are in the parent package.
+	if filepath.Dir(m.file) == "coordinator/alert/rules" {
+		return "coordinator/alert"
+	}
 	return filepath.Dir(m.file)
 }
 

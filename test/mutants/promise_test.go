@@ -3,8 +3,8 @@ package mutants
 // The random histories of package promise must detect each of these ways to stay silent, or to send too much.
 var promiseMutants = []mutant{
 	// Each recovery of a flapping target restarts the wait.
-	{"promise", "coordinator/alert/rules/badtime.go", `return b.mostlyBad(wait+extra) || b.oftenBad(extra)`,
-		`return len(b.spells) > 0 && b.spells[0].Start >= wait+extra`},
+	{"promise", "coordinator/alert/rules/badtime.go", `return badTime{target.Spells(bad, horizon, until), window}`,
+		`spells := target.Spells(bad, horizon, until); return badTime{spells[:min(1, len(spells))], window}`},
 	// Each recovery of a flapping target ends its alert.
 	{"promise", "coordinator/alert/rules/target.go", `if overdue < 0 &&`, `if good < 0 &&`},
 	// Short spells never add up.
@@ -31,7 +31,8 @@ var promiseMutants = []mutant{
 		`case target.count((*voteState).fails) >= target.quorum() || target.has((*voteState).passes):`},
 	// One Unknown target hides all later ones.
 	{"promise", "coordinator/alert/rules/checks.go", `if decided == begins {`,
-		`if decided == begins && (rule != unknownRule || !strings.Contains(fmt.Sprint(c.named), ChecksUnknown)) {`},
+		`for other := range c.table.Unwell() { if rule == unknownRule && c.names(other, ChecksUnknown) { decided = covered } }
+		if decided == begins {`},
 	// A dependency without an alert silences its dependents.
 	{"promise", "coordinator/alert/rules/target.go", `len(target.Dependencies) > 0 &&`,
 		`false &&`},
