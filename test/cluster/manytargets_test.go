@@ -82,43 +82,48 @@ func TestOnHostsManyTargetsLeaveADeadNodeWithoutAChangeOfVerdict(t *testing.T) {
 	}
 }
 
-// Each of the three nodes probes all targets.
+// Each of the first three nodes probes all targets. The fourth probes none, and is the reference for the lag.
 func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 	w := startWorld(t, worldConfig{
-		nodes: 3, timed: true, coordinatorFlags: []string{"--notify", "generic://" + inboxAddress + "/chat?disabletls=yes"},
+		nodes: 4, timed: true, coordinatorFlags: []string{"--notify", "generic://" + inboxAddress + "/chat?disabletls=yes"},
 	})
 	needProgram(t, "busybox")
-	n, pods := pick(t, 100, 2000), []string{}
+	w.Muster("label", "node", "node-1", "node-2", "node-3", "role=prober")
+	var pods, referencePods []string
 	for i := range pick(t, 3, 9) {
-		pods = append(pods, fmt.Sprint("web-", i))
-		w.Apply(fmt.Sprintf(`apiVersion: v1
-kind: Pod
-metadata: {name: %s, annotations: {probe.muster.dev/override: "main.readiness: period=200ms"}}
-spec:
-  nodeSelector: {kubernetes.io/hostname: %s}
-  containers: [{name: main, command: [busybox, httpd, -f, -p, "8080"], readinessProbe: {tcpSocket: {port: 8080}}}]
-`, pods[i], nodeName(i%3)))
+		pods = append(pods, applyOftenProbedPod(w, fmt.Sprint("web-", i), nodeName(i%3)))
+		referencePods = append(referencePods, applyOftenProbedPod(w, fmt.Sprint("reference-", i), "node-4"))
 	}
-	w.await(time.Minute, "the pods are ready", func() bool { return w.running("", len(pods)) })
-	applyManyTargets(w, n, pick(t, "periodSeconds: 4, timeoutSeconds: 2, alertAfterSeconds: 1,", ""))
+	w.await(time.Minute, "the pods are ready", func() bool { return w.running("", len(pods)+len(referencePods)) })
+	n, timing := pick(t, 100, 2000), pick(t, "periodSeconds: 4, timeoutSeconds: 2, alertAfterSeconds: 1,", "")
+	applyManyTargets(w, n, "from: {nodeSelector: {role: prober}}, "+timing)
 	calm := time.Now()
 	w.staysQuiet(pick(t, 4*time.Second, time.Minute))
 
 	silent := time.Now()
 	w.drop("ip daddr 198.18.0.0/15")
 	lagBefore := p99Lag(w, pods, calm, silent)
+	// All hosts share the cores, so any work on the machine delays the probes of each node by some milliseconds. The lag may therefore
+	// reach twice its earlier value, or twice that of the reference in the same interval.
+	mustAtMostDouble := func(interval string, from, to time.Time) {
+		lag, reference := p99Lag(w, pods, from, to), p99Lag(w, referencePods, from, to)
+		t.Logf("p99 lag of the pods' probes %s: %v; it was %v before, and is %v on the reference", interval, lag, lagBefore, reference)
+		// An attempt that waits behind a silent target is late by the timeout of 2 s.
+		if limit := 2*max(lagBefore, reference) + pick(t, time.Second, 0); lag > limit {
+			t.Errorf("want a p99 lag of at most %v", limit)
+		}
+	}
 	w.await(w.patience(), "all targets are Down", func() bool { return int(totals(w).GetDown()) == n })
 	down := time.Now()
-	lagFalling := p99Lag(w, pods, silent, down)
+	mustAtMostDouble("until all targets are Down", silent, down)
 	w.await(w.patience(), "the chat knows of all targets", func() bool { return problemsIn(w.inbox.bodies("chat")) >= n })
 	notified := time.Now()
-	lagDown := p99Lag(w, pods, down, notified)
+	mustAtMostDouble("until the chat knows of all", down, notified)
 	w.staysQuiet(pick(t, 0, time.Minute))
 
 	messages := w.inbox.bodies("chat")
 	t.Logf("%d targets are Down after %v, and notified after %v in %d chat messages",
 		n, down.Sub(silent).Round(time.Millisecond), notified.Sub(silent).Round(time.Millisecond), len(messages))
-	t.Logf("p99 lag of the pods' probes: %v before, %v until all are Down, %v afterwards", lagBefore, lagFalling, lagDown)
 	if down.Sub(silent) > 90*time.Second {
 		t.Error("want all targets Down within 90s")
 	}
@@ -126,10 +131,18 @@ spec:
 		others := slices.DeleteFunc(w.inbox.alerts("webhook", ""), func(a string) bool { return strings.HasPrefix(a, "firing CheckDown ") })
 		t.Errorf("the chat has %d problems, want %d in at most 10 messages; other alerts than CheckDown: %q", got, n, others)
 	}
-	// An attempt that waits behind a silent target is late by the timeout of 2 s.
-	if limit := 2*lagBefore + pick(t, time.Second, 0); max(lagFalling, lagDown) > limit {
-		t.Errorf("want a p99 lag of at most %v", limit)
-	}
+}
+
+// applyOftenProbedPod creates a pod on a node, with five probes per second. It returns the pod's name.
+func applyOftenProbedPod(w *world, name, node string) string {
+	w.Apply(fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: %s, annotations: {probe.muster.dev/override: "main.readiness: period=200ms"}}
+spec:
+  nodeSelector: {kubernetes.io/hostname: %s}
+  containers: [{name: main, command: [busybox, httpd, -f, -p, "8080"], readinessProbe: {tcpSocket: {port: 8080}}}]
+`, name, node))
+	return name
 }
 
 // problemsIn counts the new problems in chat messages. A message about one problem has no first line with the number.
