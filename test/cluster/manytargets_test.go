@@ -95,7 +95,8 @@ func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 		referencePods = append(referencePods, applyOftenProbedPod(w, fmt.Sprint("reference-", i), "node-4"))
 	}
 	w.await(time.Minute, "the pods are ready", func() bool { return w.running("", len(pods)+len(referencePods)) })
-	n, timing := pick(t, 100, 2000), pick(t, "periodSeconds: 4, timeoutSeconds: 2, alertAfterSeconds: 1,", "")
+	n := pick(t, 100, 2000)
+	timing := pick(t, "periodSeconds: 4, timeoutSeconds: 2, alertAfterSeconds: 1,", "")
 	applyManyTargets(w, n, "from: {nodeSelector: {role: prober}}, "+timing)
 	calm := time.Now()
 	w.staysQuiet(pick(t, 4*time.Second, time.Minute))
@@ -105,7 +106,7 @@ func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 	lagBefore := p99Lag(w, pods, calm, silent)
 	// All hosts share the cores, so any work on the machine delays the probes of each node by some milliseconds. The lag may therefore
 	// reach twice its earlier value, or twice that of the reference in the same interval.
-	mustAtMostDouble := func(interval string, from, to time.Time) {
+	mustHaveLowLag := func(interval string, from, to time.Time) {
 		lag, reference := p99Lag(w, pods, from, to), p99Lag(w, referencePods, from, to)
 		t.Logf("p99 lag of the pods' probes %s: %v; it was %v before, and is %v on the reference", interval, lag, lagBefore, reference)
 		// An attempt that waits behind a silent target is late by the timeout of 2 s.
@@ -115,10 +116,10 @@ func TestOnHostsManySilentTargetsDelayNoPodAndSendFewMessages(t *testing.T) {
 	}
 	w.await(w.patience(), "all targets are Down", func() bool { return int(totals(w).GetDown()) == n })
 	down := time.Now()
-	mustAtMostDouble("until all targets are Down", silent, down)
+	mustHaveLowLag("until all targets are Down", silent, down)
 	w.await(w.patience(), "the chat knows of all targets", func() bool { return problemsIn(w.inbox.bodies("chat")) >= n })
 	notified := time.Now()
-	mustAtMostDouble("until the chat knows of all", down, notified)
+	mustHaveLowLag("until the chat knows of all targets", down, notified)
 	w.staysQuiet(pick(t, 0, time.Minute))
 
 	messages := w.inbox.bodies("chat")
