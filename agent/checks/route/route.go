@@ -79,11 +79,11 @@ func search(ctx context.Context, target *check.Target, ip netip.Addr) (hops []ch
 	if target.Handler == check.HandlerICMP || target.Handler == check.HandlerDNS {
 		socketType = syscall.SOCK_DGRAM
 	}
-	anyPort := newFlow(socketType, source, netip.AddrPortFrom(ip, uint16(cmp.Or(target.Port, traceroutePort))))
-	onePort, release, err := anyPort.reservePort()
+	to := netip.AddrPortFrom(ip, uint16(cmp.Or(target.Port, traceroutePort)))
+	sockets, err := openSockets(socketType, source, to)
 	if err != nil {
 		return nil, false, err
 	}
-	defer release()
-	return walk(ctx, ip, onePort.probe, anyPort.probe)
+	defer sockets.close()
+	return walk(ctx, ip, sockets)
 }

@@ -292,12 +292,18 @@ func TestSearchLeavesNoSocketOpen(t *testing.T) {
 	if !netnstest.Enter(t) { // Other tests would open sockets at the same time.
 		return
 	}
-	openAfterSearch := func() int {
+	silent := must(net.ListenPacket("udp", "127.0.0.1:0"))
+	defer silent.Close()
+	openAfterSearches := func() int {
 		find(t.Context(), NewFinder(), "icmp://site.test", "127.0.0.1")
+		// This search ends while it awaits its second packet.
+		ctx, cancel := context.WithTimeout(t.Context(), replyTimeout*11/10)
+		defer cancel()
+		find(ctx, NewFinder(), "dns://"+silent.LocalAddr().String(), "127.0.0.1")
 		return len(must(os.ReadDir("/proc/self/fd")))
 	}
-	if first, second := openAfterSearch(), openAfterSearch(); second != first {
-		t.Errorf("got %d descriptors after one search, and %d after two", first, second)
+	if first, second := openAfterSearches(), openAfterSearches(); second != first {
+		t.Errorf("got %d descriptors after one round of searches, and %d after two", first, second)
 	}
 }
 
@@ -310,14 +316,14 @@ func TestTraceGoesOnWhileAChildProcessHasACopyOfItsSocket(t *testing.T) {
 	n := startNetwork(t)
 	to := netip.MustParseAddr("192.0.2.2")
 	n.mu.Lock()
-	n.scripts[to] = "2T"
+	n.scripts[to] = "*T"
 	n.mu.Unlock()
 	time.AfterFunc(replyTimeout/2, func() {
 		for fd := range 100 {
 			_, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 100)
 		}
 	})
-	if got := pathText(find(t.Context(), NewFinder(), "https://site.test", to.String())); got != "10.0.0.1 192.0.2.2 reached" {
+	if got := pathText(find(t.Context(), NewFinder(), "https://site.test", to.String())); got != "* 192.0.2.2 reached" {
 		t.Errorf("got %s", got)
 	}
 }
@@ -367,17 +373,37 @@ func TestTraceSendsANameServerAValidQuery(t *testing.T) {
 	}
 }
 
-// Linux delays the last ACK for 200 ms at most, so a stalled test may complete a handshake.
-func TestTraceOpensNoConnectionThatAServerSees(t *testing.T) {
+// mustOpenNoConnection calls reach with the address of a server, which must then have no connection to accept. reach reports whether
+// the server has replied. Linux delays the last ACK for 200 ms at most, so a stalled test may complete a handshake, and tries again.
+func mustOpenNoConnection(t *testing.T, reach func(server netip.AddrPort) bool) {
 	for range 5 {
 		l := listen(t, "127.0.0.1").(*net.TCPListener)
-		path := find(t.Context(), NewFinder(), "tcp://"+l.Addr().String(), "127.0.0.1")
+		reached := reach(l.Addr().(*net.TCPAddr).AddrPort())
 		must(0, l.SetDeadline(time.Now().Add(300*time.Millisecond)))
-		if _, err := l.Accept(); err != nil && path.Reached {
+		if _, err := l.Accept(); err != nil && reached {
 			return
 		}
 	}
 	t.Error("the server has accepted a connection of each trace")
+}
+
+func TestTraceOpensNoConnectionThatAServerSees(t *testing.T) {
+	mustOpenNoConnection(t, func(server netip.AddrPort) bool {
+		return find(t.Context(), NewFinder(), "tcp://"+server.String(), "127.0.0.1").Reached
+	})
+}
+
+// TCP_QUICKACK=0 also delays the last ACK, but Linux 7.3 forgets that option when a socket disconnects (net/ipv4/tcp.c, tcp_disconnect).
+// It keeps TCP_DEFER_ACCEPT.
+func TestRetryOpensNoConnectionThatAServerSees(t *testing.T) {
+	mustOpenNoConnection(t, func(server netip.AddrPort) bool {
+		s := must(openSockets(syscall.SOCK_STREAM, server.Addr(), server))
+		defer s.close()
+		for range packetsPerHop {
+			must(0, s.send(1, sharedPort))
+		}
+		return len(must(s.receive(t.Context(), time.Now().Add(replyTimeout)))) == 1
+	})
 }
 
 func TestNodeStartsOneTraceASecondAndRefusesALongQueue(t *testing.T) {

@@ -12,14 +12,9 @@ import (
 
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
-)
 
-const (
-	// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a Linux
-	// router, which sends one ICMP error per second to each host.
-	replyTimeout = time.Second
-	// deadlineTick is the precision of replyTimeout. The packets that leave within one tick share their deadline.
-	deadlineTick = 10 * time.Millisecond
+	"github.com/musterhq/muster/agent/probing/attempt"
+	"github.com/musterhq/muster/internal/model/check"
 )
 
 // Source returns the node's address for packets to ip. It returns the zero value if the node has no route to ip.
@@ -41,151 +36,204 @@ func SocketAddress(a netip.AddrPort) (family int, _ syscall.Sockaddr) {
 	return syscall.AF_INET6, &syscall.SockaddrInet6{Addr: a.Addr().As16(), Port: int(a.Port())}
 }
 
-// flow sends packets from one address to one address and port. Its fields never change.
+// sockets is the transport of a search on Linux. It is not safe for concurrent use.
 //
-// Each packet has its own socket, because an ICMP error ends a TCP connection, and makes the next send of a UDP socket fail.
-type flow struct {
+// Each awaited packet has its own socket, because an ICMP error ends a TCP connection, and makes the next send of a UDP socket fail.
+type sockets struct {
 	// socketType is SOCK_STREAM for TCP, or SOCK_DGRAM for UDP.
 	socketType int
 	family     int
-	from       syscall.Sockaddr
 	to         netip.AddrPort
-	// sharesPort means that all packets have the source port in from. Otherwise each packet gets a free port.
-	sharesPort bool
+	// sharedAddress is the node's address with the shared port.
+	sharedAddress syscall.Sockaddr
+	// reservationFD is a socket that stays bound to sharedAddress, so that no other connection gets the port between two packets.
+	reservationFD int
+	// epoll watches the sockets of the awaited packets, and Go's network poller watches epollFile.
+	epoll     int
+	epollFile *os.File
+	byTTL     map[int]sentPacket
 }
 
-// newFlow returns a flow in which each packet has its own source port. So several packets can be awaited at a time.
-func newFlow(socketType int, source netip.Addr, to netip.AddrPort) flow {
-	f := flow{socketType: socketType, to: to}
-	f.family, f.from = SocketAddress(netip.AddrPortFrom(source, 0))
-	return f
+// sentPacket has the socket of an awaited packet, and the time at which the packet has left.
+type sentPacket struct {
+	fd   int
+	time time.Time
 }
 
-// reservePort returns a flow whose packets all have the same source port. A router with several paths chooses one by a packet's
-// protocol, addresses and ports, so these packets all take the same path. The caller must call release.
-func (f flow) reservePort() (_ flow, release func(), _ error) {
-	f.sharesPort = true
-	// This socket stays bound, so that no other connection gets the port between two packets.
-	reservation, err := f.openSocket(1)
+// openSockets returns a transport from one address to one address and port. The caller must close it.
+func openSockets(socketType int, source netip.Addr, to netip.AddrPort) (*sockets, error) {
+	s := &sockets{socketType: socketType, to: to, byTTL: map[int]sentPacket{}}
+	s.family, s.sharedAddress = SocketAddress(netip.AddrPortFrom(source, 0))
+	var err error
+	s.reservationFD, err = s.openSocket(1, sharedPort)
 	if err != nil {
-		return flow{}, nil, err
+		return nil, err
 	}
-	f.from, _ = syscall.Getsockname(reservation) // This can't fail on an open socket.
-	return f, func() { syscall.Close(reservation) }, nil
+	s.sharedAddress, _ = syscall.Getsockname(s.reservationFD) // This can't fail on an open socket.
+	s.epollFile, s.epoll, err = attempt.OpenEpoll()
+	if err != nil {
+		syscall.Close(s.reservationFD)
+		return nil, err
+	}
+	return s, nil
 }
 
-// openSocket returns a socket for one packet of the flow. The socket queues ICMP errors.
-func (f flow) openSocket(ttl int) (int, error) {
-	fd, err := syscall.Socket(f.family, f.socketType|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
+func (s *sockets) close() {
+	for ttl := range s.byTTL {
+		s.forget(ttl)
+	}
+	syscall.Close(s.reservationFD)
+	s.epollFile.Close()
+}
+
+// openSocket returns a socket that queues ICMP errors.
+func (s *sockets) openSocket(ttl int, port sourcePort) (int, error) {
+	fd, err := syscall.Socket(s.family, s.socketType|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return 0, err
 	}
-	if err := f.configure(fd, ttl); err != nil {
+	if err := s.configure(fd, ttl, port); err != nil {
 		syscall.Close(fd)
 		return 0, err
 	}
 	return fd, nil
 }
 
-// configure sets the options of a new socket. If the flow shares a port, it also binds the socket.
-func (f flow) configure(fd, ttl int) error {
+// configure sets the options of a new socket. For the shared port, it also binds the socket.
+func (s *sockets) configure(fd, ttl int, port sourcePort) error {
 	type option struct{ level, name, value int }
 	var options []option
-	if f.sharesPort {
+	if port == sharedPort {
 		options = append(options, option{unix.SOL_SOCKET, unix.SO_REUSEADDR, 1})
 	}
-	if f.family == syscall.AF_INET {
+	if s.family == syscall.AF_INET {
 		options = append(options, option{unix.SOL_IP, unix.IP_RECVERR, 1}, option{unix.SOL_IP, unix.IP_TTL, ttl})
 	} else {
 		options = append(options, option{unix.SOL_IPV6, unix.IPV6_RECVERR, 1}, option{unix.SOL_IPV6, unix.IPV6_UNICAST_HOPS, ttl})
 		// By default, each socket gets its own flow label. Routers also choose a path by that label, so turn it off.
 		options = append(options, option{unix.SOL_IPV6, unix.IPV6_AUTOFLOWLABEL, 0})
 	}
-	if f.socketType == syscall.SOCK_STREAM {
-		// A server might count a connection without data as a failed login, so the handshake must not complete. Delay its last ACK,
-		// and let the close of the socket send a reset instead.
-		options = append(options, option{unix.SOL_TCP, unix.TCP_QUICKACK, 0})
-		if err := unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}); err != nil {
-			return err
-		}
+	if s.socketType == syscall.SOCK_STREAM {
+		// A server might count a connection without data as a failed login, so the handshake must not complete. On a client's
+		// socket, this option delays the last ACK, and disconnect sends a reset instead.
+		options = append(options, option{unix.SOL_TCP, unix.TCP_DEFER_ACCEPT, 1})
 	}
 	for _, o := range options {
 		if err := syscall.SetsockoptInt(fd, o.level, o.name, o.value); err != nil {
 			return err
 		}
 	}
-	if !f.sharesPort {
+	if port == freePort {
 		return nil // The kernel chooses the source when the socket connects.
 	}
-	return syscall.Bind(fd, f.from)
+	return syscall.Bind(fd, s.sharedAddress)
 }
 
-// probe sends one packet, and waits at most replyTimeout for the reply.
-func (f flow) probe(ctx context.Context, ttl int) (reply, error) {
-	fd, err := f.openSocket(ttl)
-	if err != nil {
-		return reply{}, err
-	}
-	socket := os.NewFile(uintptr(fd), "route")
-	defer socket.Close()
-	raw, _ := socket.SyscallConn()
-	defer func() { _ = raw.Control(disconnect) }()
-	sent := time.Now()
-	events, err := f.send(fd, ttl)
-	if err != nil && !errors.Is(err, syscall.EINPROGRESS) {
-		return reply{}, err
-	}
-	defer context.AfterFunc(ctx, func() { socket.Close() })()
-	_ = socket.SetDeadline(sent.Add(replyTimeout - sinceTick(sent, deadlineTick)))
-	awaited := []unix.PollFd{{Fd: int32(fd), Events: events}}
-	var r reply
-	var receiveErr error
-	tryReceive := func(uintptr) (done bool) {
-		if ready, _ := unix.Poll(awaited, 0); ready > 0 {
-			r, receiveErr = f.receive(fd, byte(ttl))
+func (s *sockets) send(ttl int, port sourcePort) error {
+	if earlier, isRetry := s.byTTL[ttl]; isRetry {
+		// A new TCP socket costs more CPU time than its packet, so a retry reuses the socket. A UDP socket is not reused, because
+		// a late reply to the earlier packet would make the send fail.
+		if s.socketType == syscall.SOCK_STREAM {
+			disconnect(earlier.fd)
+			return s.sendOn(earlier.fd, ttl)
 		}
-		return r.from.IsValid() || receiveErr != nil
+		s.forget(ttl)
 	}
-	// The reply may be an ICMP error. Go's poller refuses to wait for a read while a socket has an error, but it
-	// wakes a writer for every event. So wait with raw.Write, although the callback only reads.
-	if raw.Write(tryReceive) != nil {
-		// The time is over. If the node was stalled, the reply may have arrived unnoticed, and its router must not count as silent.
-		_ = raw.Control(func(fd uintptr) { tryReceive(fd) })
+	fd, err := s.openSocket(ttl, port)
+	if err != nil {
+		return err
 	}
-	if receiveErr != nil {
-		return reply{}, receiveErr
+	if err := s.sendOn(fd, ttl); err != nil {
+		return err
 	}
-	if r.from.IsValid() {
-		r.roundTrip = min(time.Since(sent), replyTimeout)
+	// A reply of the target makes a UDP socket readable, and a TCP socket writable. epoll always reports ICMP errors too.
+	// The field Fd is only a tag, which epoll returns with each event.
+	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(ttl)}
+	if s.socketType == syscall.SOCK_STREAM {
+		event.Events = unix.EPOLLOUT
 	}
-	return r, ctx.Err()
+	return unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &event)
 }
 
-// disconnect ends a socket's connection, and resets it if it is TCP. To close the socket is not enough: a child process of the agent has
-// a copy of each socket until it calls exec. The addresses and ports would stay in use, and the next packet could not be sent.
-func disconnect(fd uintptr) {
-	nowhere := unix.RawSockaddr{Family: unix.AF_UNSPEC}
-	_, _, _ = unix.Syscall(unix.SYS_CONNECT, fd, uintptr(unsafe.Pointer(&nowhere)), unsafe.Sizeof(nowhere))
-}
-
-// send sends a SYN or a datagram. It returns the poll events that show a reply of the target.
-func (f flow) send(fd, ttl int) (events int16, err error) {
-	_, to := SocketAddress(f.to)
-	err = syscall.Connect(fd, to)
-	if err != nil || f.socketType == syscall.SOCK_STREAM {
-		return unix.POLLOUT, err
+// sendOn sends a SYN or a datagram. It first stores fd in byTTL, so that close releases the socket after an error.
+func (s *sockets) sendOn(fd, ttl int) error {
+	s.byTTL[ttl] = sentPacket{fd: fd, time: time.Now()}
+	_, to := SocketAddress(s.to)
+	if err := syscall.Connect(fd, to); err != nil && !errors.Is(err, syscall.EINPROGRESS) {
+		return err
 	}
-	// The target may be a name server, which replies only to a valid query. The query's ID is the TTL, so that receive can match an
+	if s.socketType == syscall.SOCK_STREAM {
+		return nil
+	}
+	// The target may be a name server, which replies only to a valid query. The query's ID is the TTL, so that readReply can match an
 	// ICMP error with its packet.
 	query := new(dns.Msg).SetQuestion(".", dns.TypeA)
 	query.Id = uint16(ttl)
 	packet, _ := query.Pack()
-	_, err = syscall.Write(fd, packet)
-	return unix.POLLIN, err
+	_, err := syscall.Write(fd, packet)
+	return err
 }
 
-// receive reads the reply that is waiting on a socket. It ignores a late reply to a packet with another TTL.
-func (f flow) receive(fd int, ttl byte) (reply, error) {
+func (s *sockets) forget(ttl int) {
+	fd := s.byTTL[ttl].fd
+	delete(s.byTTL, ttl)
+	// To close the socket is not enough: a child process of the agent has a copy of each socket until it calls exec. epoll would still
+	// report the socket, and its addresses and ports would stay in use.
+	_ = unix.EpollCtl(s.epoll, unix.EPOLL_CTL_DEL, fd, nil)
+	disconnect(fd)
+	syscall.Close(fd)
+}
+
+// disconnect ends a socket's connection, and resets it if it is TCP.
+func disconnect(fd int) {
+	nowhere := unix.RawSockaddr{Family: unix.AF_UNSPEC}
+	_, _, _ = unix.Syscall(unix.SYS_CONNECT, uintptr(fd), uintptr(unsafe.Pointer(&nowhere)), unsafe.Sizeof(nowhere))
+}
+
+func (s *sockets) receive(ctx context.Context, deadline time.Time) (replies []reply, err error) {
+	if err := s.epollFile.SetReadDeadline(deadline); err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = s.epollFile.SetReadDeadline(time.Now()) })
+	defer stop()
+	raw, _ := s.epollFile.SyscallConn() // This fails only for a nil file.
+	timeoutErr := raw.Read(func(uintptr) (done bool) {
+		replies, err = s.readReplies()
+		return len(replies) > 0 || err != nil
+	})
+	if timeoutErr != nil {
+		// If the node was stalled, a reply may have arrived unnoticed. Its router must not count as silent.
+		return s.readReplies()
+	}
+	return replies, err
+}
+
+// readReplies returns the replies that have arrived. It does not wait.
+func (s *sockets) readReplies() ([]reply, error) {
+	var events [check.MaxPathHops]unix.EpollEvent
+	count, err := unix.EpollWait(s.epoll, events[:], 0)
+	if err != nil {
+		return nil, err
+	}
+	var replies []reply
+	for _, event := range events[:count] {
+		ttl := int(event.Fd)
+		sent := s.byTTL[ttl]
+		r, err := s.readReply(sent.fd, byte(ttl))
+		if err != nil {
+			return nil, err
+		}
+		if r.from.IsValid() {
+			r.ttl = ttl
+			r.roundTrip = min(time.Since(sent.time), replyTimeout)
+			replies = append(replies, r)
+		}
+	}
+	return replies, nil
+}
+
+// readReply reads the reply that is waiting on a socket. It ignores a late reply to a packet with another TTL.
+func (s *sockets) readReply(fd int, ttl byte) (reply, error) {
 	queryID, control := make([]byte, 2), make([]byte, 128)
 	quoted, length, _, _, err := syscall.Recvmsg(fd, queryID, control, syscall.MSG_ERRQUEUE)
 	if err != nil {
@@ -194,17 +242,17 @@ func (f flow) receive(fd int, ttl byte) (reply, error) {
 		if errno := syscall.Errno(code); errno != 0 && errno != syscall.ECONNREFUSED {
 			return reply{}, errno
 		}
-		return reply{from: f.to.Addr(), isFinal: true}, nil
+		return reply{from: s.to.Addr(), isFinal: true}, nil
 	}
 	// An ICMP error quotes the start of the packet that caused it. For UDP, the quoted query ID is that packet's TTL, so ignore an error with
 	// another ID. For TCP, the kernel has already matched the error by its sequence number.
-	if f.socketType == syscall.SOCK_DGRAM && quoted == len(queryID) && queryID[1] != ttl {
+	if s.socketType == syscall.SOCK_DGRAM && quoted == len(queryID) && queryID[1] != ttl {
 		return reply{}, nil
 	}
 	// The data is a struct sock_extended_err of 16 bytes, followed by the sender's struct sockaddr_in or sockaddr_in6.
 	data := control[syscall.CmsgLen(0):length]
 	const typeAt, timeExceeded4, timeExceeded6 = 5, 11, 3
-	if f.family == syscall.AF_INET {
+	if s.family == syscall.AF_INET {
 		return reply{from: netip.AddrFrom4([4]byte(data[20:])), isFinal: data[typeAt] != timeExceeded4}, nil
 	}
 	return reply{from: netip.AddrFrom16([16]byte(data[24:])), isFinal: data[typeAt] != timeExceeded6}, nil

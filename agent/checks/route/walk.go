@@ -3,15 +3,18 @@ package route
 import (
 	"context"
 	"net/netip"
-	"sync/atomic"
+	"slices"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/musterhq/muster/internal/model/check"
 )
 
 const (
+	// replyTimeout limits the wait for the reply to one packet. It matches the rate limit of a Linux
+	// router, which sends one ICMP error per second to each host.
+	replyTimeout = time.Second
+	// deadlineTick is the precision of replyTimeout. The packets that leave within one tick share their deadline.
+	deadlineTick = 10 * time.Millisecond
 	// maxSilentHops is the number of hops in a row without a reply after which a search looks ahead.
 	maxSilentHops = 3
 	// packetsPerHop is the number of packets without a reply after which a hop counts as silent. One packet is not enough, because
@@ -24,37 +27,67 @@ const (
 	lookAheadGap = 250 * time.Millisecond
 )
 
+// sourcePort says which source port a packet has. A router with several paths chooses one by a packet's protocol, addresses and ports.
+type sourcePort int
+
+const (
+	// sharedPort is one port for the whole search. Its packets all take the same path, but only one of them can be awaited at a time.
+	sharedPort sourcePort = iota
+	// freePort is any unused port.
+	freePort
+)
+
 // reply is the response to one packet. The zero value means that none has arrived.
 type reply struct {
+	ttl       int
 	from      netip.Addr
 	roundTrip time.Duration
 	// isFinal means that a higher TTL would not get further: the target has replied, or a router has rejected the packet.
 	isFinal bool
 }
 
-// probeFunc sends one packet with the given TTL, and waits for its reply.
-type probeFunc func(ctx context.Context, ttl int) (reply, error)
+// transport sends the packets of one search. It awaits at most one packet for each TTL.
+type transport interface {
+	// send sends a packet, which replaces the awaited packet with the same TTL. Such a retry must pass the same port.
+	send(ttl int, port sourcePort) error
+	// receive waits for replies to the awaited packets. It returns none if the deadline passes or ctx ends before one has arrived.
+	receive(ctx context.Context, deadline time.Time) ([]reply, error)
+	// forget stops awaiting a packet.
+	forget(ttl int)
+}
 
-// route has the reply of each hop. The index is the TTL minus 1.
-type route [check.MaxPathHops]reply
+// awaitedPacket is a packet that has no reply yet.
+type awaitedPacket struct {
+	ttl      int
+	port     sourcePort
+	deadline time.Time
+	// retries is the number of packets that the hop may get after this one.
+	retries int
+}
+
+// walker is the state of one search. One goroutine awaits all its packets, which takes much less CPU time than one for each hop.
+type walker struct {
+	transport transport
+	// tickOrigin is the start time, rounded down to a second. It has a monotonic reading, so a step of the clock changes no wait.
+	tickOrigin time.Time
+	// awaited is in the order of sending, so its first packet has the earliest deadline.
+	awaited []awaitedPacket
+	// replies has the reply of each hop. The index is the TTL minus 1.
+	replies [check.MaxPathHops]reply
+}
 
 // walk probes the hops until the search ends. It returns the hops up to the first final reply, or else all 30. reached reports whether
 // the last hop is the target. A search that fails or runs out of time returns no hops, because its last reply would look like the end
 // of the route.
-//
-// The packets of onePort all take the same path, but only one of them can be awaited at a time. anyPort is safe for concurrent use.
-func walk(ctx context.Context, target netip.Addr, onePort, anyPort probeFunc) (hops []check.PathHop, reached bool, err error) {
+func walk(ctx context.Context, target netip.Addr, transport transport) (hops []check.PathHop, reached bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, maxSearchTime, errOutOfTime)
 	defer cancel()
-	var replies route
-	err = replies.probe(ctx, onePort, anyPort)
-	if ctx.Err() != nil {
-		return nil, false, context.Cause(ctx)
-	}
-	if err != nil {
+	now := time.Now()
+	w := walker{transport: transport, tickOrigin: now.Add(-time.Duration(now.Nanosecond()))}
+	if err := w.probe(ctx); err != nil {
 		return nil, false, err
 	}
-	for i, r := range replies {
+	for i, r := range w.replies {
 		hop := check.PathHop{TTL: int32(i + 1), RTT: r.roundTrip}
 		if r.from.IsValid() {
 			hop.Address = r.from.String()
@@ -68,18 +101,22 @@ func walk(ctx context.Context, target netip.Addr, onePort, anyPort probeFunc) (h
 }
 
 // probe fills in the replies, one hop after the other. After maxSilentHops, it leaves the rest to lookAhead.
-func (r *route) probe(ctx context.Context, onePort, anyPort probeFunc) error {
+func (w *walker) probe(ctx context.Context) error {
 	lastAnswered := 0
-	for ttl := 1; ttl <= len(r); ttl++ {
-		answer, err := probeHop(ctx, ttl, onePort)
-		r[ttl-1] = answer
-		switch {
-		case err != nil || answer.isFinal:
+	for ttl := 1; ttl <= check.MaxPathHops && !w.endsBefore(ttl); ttl++ {
+		if err := w.send(ttl, sharedPort, packetsPerHop-1); err != nil {
 			return err
-		case answer.from.IsValid():
+		}
+		for len(w.awaited) > 0 {
+			if err := w.wait(ctx, w.awaited[0].deadline); err != nil {
+				return err
+			}
+		}
+		if w.replies[ttl-1].from.IsValid() {
 			lastAnswered = ttl
-		case ttl-lastAnswered == maxSilentHops:
-			return r.lookAhead(ctx, ttl, onePort, anyPort)
+		}
+		if ttl-lastAnswered == maxSilentHops {
+			return w.lookAhead(ctx, ttl)
 		}
 	}
 	return nil
@@ -87,52 +124,108 @@ func (r *route) probe(ctx context.Context, onePort, anyPort probeFunc) error {
 
 // lookAhead fills in the replies of the hops behind lastSilent, which is the last of maxSilentHops silent hops. Any number of routers
 // in a row may be silent, so each remaining hop needs its packets. Their waits overlap, because they add up to almost a minute.
-func (r *route) lookAhead(ctx context.Context, lastSilent int, onePort, anyPort probeFunc) error {
-	probes, ctx := errgroup.WithContext(ctx)
-	// The silent hops may only have reached their limit of ICMP errors. Some seconds have passed since, so each gets one more packet.
-	probes.Go(func() error {
-		for ttl := lastSilent - maxSilentHops + 1; ttl <= lastSilent; ttl++ {
-			answer, err := onePort(ctx, ttl)
-			r[ttl-1] = answer
-			if err != nil || answer.isFinal {
-				return err
-			}
+//
+// The silent hops may only have reached their limit of ICMP errors. Some seconds have passed since, so each gets one more packet.
+func (w *walker) lookAhead(ctx context.Context, lastSilent int) error {
+	nextSilent := lastSilent - maxSilentHops + 1
+	nextAhead := lastSilent + 1
+	batchDue := w.endOfWait(lookAheadGap, lookAheadGap)
+	for {
+		needsSilent := nextSilent <= lastSilent && !w.endsBefore(nextSilent)
+		needsBatch := nextAhead <= check.MaxPathHops && !w.endsBefore(nextAhead)
+		var err error
+		switch {
+		case needsSilent && !w.isSharedPortBusy():
+			err = w.send(nextSilent, sharedPort, 0)
+			nextSilent++
+		case needsBatch && !time.Now().Before(batchDue):
+			err = w.sendBatch(nextAhead)
+			nextAhead += lookAheadBatch
+			batchDue = w.endOfWait(lookAheadGap, lookAheadGap)
+		case needsBatch:
+			err = w.wait(ctx, batchDue)
+		case len(w.awaited) > 0:
+			err = w.wait(ctx, w.awaited[0].deadline)
+		default:
+			return nil
 		}
-		return nil
-	})
-	var hasFinalReply atomic.Bool
-	for ttl := lastSilent + 1; ttl <= len(r); ttl++ {
-		if beginsBatch := (ttl-lastSilent-1)%lookAheadBatch == 0; beginsBatch {
-			time.Sleep(lookAheadGap - sinceTick(time.Now(), lookAheadGap))
-		}
-		if hasFinalReply.Load() || ctx.Err() != nil {
-			break
-		}
-		probes.Go(func() error {
-			answer, err := probeHop(ctx, ttl, anyPort)
-			r[ttl-1] = answer
-			if answer.isFinal {
-				hasFinalReply.Store(true)
-			}
+		if err != nil {
 			return err
-		})
-	}
-	return probes.Wait()
-}
-
-// probeHop returns the first reply to the packets for one hop.
-func probeHop(ctx context.Context, ttl int, probe probeFunc) (reply, error) {
-	for range packetsPerHop {
-		r, err := probe(ctx, ttl)
-		if err != nil || r.from.IsValid() {
-			return r, err
 		}
 	}
-	return reply{}, nil
 }
 
-// sinceTick returns how long before t the clock was at a multiple of tick. In a large outage, about ten searches run at a time. They
-// end their waits at such multiples, so that one wake-up of the process serves them all.
-func sinceTick(t time.Time, tick time.Duration) time.Duration {
-	return time.Duration(t.UnixNano()) % tick
+// endsBefore reports whether a hop with a lower TTL has sent a final reply.
+func (w *walker) endsBefore(ttl int) bool {
+	return slices.ContainsFunc(w.replies[:ttl-1], func(r reply) bool { return r.isFinal })
+}
+
+func (w *walker) isSharedPortBusy() bool {
+	return slices.ContainsFunc(w.awaited, func(p awaitedPacket) bool { return p.port == sharedPort })
+}
+
+// sendBatch begins to probe lookAheadBatch hops, or all that remain.
+func (w *walker) sendBatch(firstTTL int) error {
+	lastTTL := min(firstTTL+lookAheadBatch-1, check.MaxPathHops)
+	for ttl := firstTTL; ttl <= lastTTL; ttl++ {
+		if err := w.send(ttl, freePort, packetsPerHop-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// send sends a packet, and adds it to the awaited ones.
+func (w *walker) send(ttl int, port sourcePort, retries int) error {
+	if err := w.transport.send(ttl, port); err != nil {
+		return err
+	}
+	deadline := w.endOfWait(replyTimeout, deadlineTick)
+	w.awaited = append(w.awaited, awaitedPacket{ttl: ttl, port: port, deadline: deadline, retries: retries})
+	return nil
+}
+
+// wait handles the next replies or the next timeouts. It returns at the given time at the latest.
+func (w *walker) wait(ctx context.Context, until time.Time) error {
+	if len(w.awaited) > 0 && w.awaited[0].deadline.Before(until) {
+		until = w.awaited[0].deadline
+	}
+	replies, err := w.transport.receive(ctx, until)
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case err != nil:
+		return err
+	case len(replies) == 0:
+		// A reply may arrive during a stall after receive. So compare the deadlines with until, and not with the current time.
+		return w.expire(until)
+	}
+	for _, r := range replies {
+		w.replies[r.ttl-1] = r
+		w.awaited = slices.DeleteFunc(w.awaited, func(p awaitedPacket) bool { return p.ttl == r.ttl })
+		w.transport.forget(r.ttl)
+	}
+	return nil
+}
+
+// expire retries or forgets each packet whose deadline is not after the given time.
+func (w *walker) expire(until time.Time) error {
+	for len(w.awaited) > 0 && !w.awaited[0].deadline.After(until) {
+		packet := w.awaited[0]
+		w.awaited = w.awaited[1:]
+		if packet.retries == 0 {
+			w.transport.forget(packet.ttl)
+			continue
+		}
+		if err := w.send(packet.ttl, packet.port, packet.retries-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// endOfWait returns the end of a wait that begins now, rounded down to a multiple of tick. In a large outage, about ten searches run
+// at a time. They end their waits at such multiples, so that one wake-up of the process serves them all.
+func (w *walker) endOfWait(wait, tick time.Duration) time.Time {
+	return w.tickOrigin.Add((time.Since(w.tickOrigin) + wait).Truncate(tick))
 }

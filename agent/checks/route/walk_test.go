@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 var scriptTarget = netip.MustParseAddr("192.0.2.9")
@@ -28,41 +29,66 @@ var scriptTarget = netip.MustParseAddr("192.0.2.9")
 //	E  the socket fails
 type scriptedRoute struct {
 	script string
-	// roundTrip is the time until a reply arrives, and timeout is the wait for a reply that never arrives.
-	roundTrip, timeout time.Duration
+	// roundTrip is the time until a reply arrives. stall is how late the node notices a deadline.
+	roundTrip, stall time.Duration
 
-	mu sync.Mutex
 	// packets counts the packets by their TTL.
 	packets [check.MaxPathHops + 1]int
+	// onSharedPort is the TTL of the awaited packet with the shared port, or 0.
+	onSharedPort int
+	// coming has the replies that are on their way, in the order of their arrival.
+	coming []comingReply
 }
 
-func (s *scriptedRoute) probe(ctx context.Context, ttl int) (reply, error) {
-	s.mu.Lock()
+type comingReply struct {
+	reply
+	arrival time.Time
+}
+
+func (s *scriptedRoute) send(ttl int, port sourcePort) error {
+	s.forget(ttl)
+	if port == sharedPort {
+		if s.onSharedPort != 0 {
+			return errors.New("the shared port is in use")
+		}
+		s.onSharedPort = ttl
+	}
 	s.packets[ttl]++
 	count := s.packets[ttl]
-	s.mu.Unlock()
-	answer, wait := reply{from: routerAt(scriptTarget, ttl), roundTrip: s.roundTrip}, s.roundTrip
+	answer := reply{ttl: ttl, from: routerAt(scriptTarget, ttl), roundTrip: s.roundTrip}
 	letter := s.script[min(ttl, len(s.script))-1]
 	answer.isFinal = letter == '!' || letter == 'T'
 	switch {
 	case letter == 'E':
-		return reply{}, errors.New("broken")
+		return errors.New("broken")
 	case letter == 't', letter == 'T':
 		answer.from = scriptTarget
 	case letter == '*', letter == '2' && count < 2, letter == '3' && count < 3:
-		answer, wait = reply{}, s.timeout
+		return nil
 	}
-	select {
-	case <-time.After(wait):
-		return answer, nil
-	case <-ctx.Done():
-		return reply{}, ctx.Err()
+	s.coming = append(s.coming, comingReply{answer, time.Now().Add(s.roundTrip)})
+	return nil
+}
+
+func (s *scriptedRoute) receive(ctx context.Context, deadline time.Time) ([]reply, error) {
+	if len(s.coming) > 0 && !s.coming[0].arrival.After(deadline) {
+		wake.Sleep(ctx, time.Until(s.coming[0].arrival))
+		return []reply{s.coming[0].reply}, nil
+	}
+	wake.Sleep(ctx, time.Until(deadline)+s.stall)
+	return nil, nil
+}
+
+func (s *scriptedRoute) forget(ttl int) {
+	s.coming = slices.DeleteFunc(s.coming, func(c comingReply) bool { return c.ttl == ttl })
+	if s.onSharedPort == ttl {
+		s.onSharedPort = 0
 	}
 }
 
 // walk returns the path, and its letters: "r" is a router, "T" the target's address, and "*" a silent hop.
 func (s *scriptedRoute) walk(ctx context.Context) (path check.Path, letters string, err error) {
-	path.Hops, path.Reached, err = walk(ctx, scriptTarget, s.probe, s.probe)
+	path.Hops, path.Reached, err = walk(ctx, scriptTarget, s)
 	for i, hop := range path.Hops {
 		letters += map[string]string{"": "*", scriptTarget.String(): "T", routerAt(scriptTarget, i+1).String(): "r"}[hop.Address]
 	}
@@ -95,7 +121,7 @@ func TestWalkFindsEachHopThatAnswersWithinItsBounds(t *testing.T) {
 			want = withSilentEnd(want)
 		}
 		rapid.SyncTest(t, func(t *rapid.T) {
-			s := &scriptedRoute{script: routers + end, roundTrip: roundTrip, timeout: replyTimeout}
+			s := &scriptedRoute{script: routers + end, roundTrip: roundTrip}
 			path, got, err := s.walk(context.Background())
 			if err != nil || got != want || path.Reached != (end == "T") || s.packetsFrom(1) > 63 {
 				t.Fatalf("%s: got %s after %d packets, %+v, %v", s.script, got, s.packetsFrom(1), path, err)
@@ -120,7 +146,7 @@ func TestWalkSpendsFewPacketsAndSeconds(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
-			s := &scriptedRoute{script: c.script, roundTrip: time.Millisecond, timeout: replyTimeout}
+			s := &scriptedRoute{script: c.script, roundTrip: time.Millisecond}
 			_, got, err := s.walk(t.Context())
 			seconds := int(time.Since(start).Seconds())
 			if err != nil || got != c.want || s.packetsFrom(1) != c.packets || seconds != c.seconds {
@@ -130,10 +156,20 @@ func TestWalkSpendsFewPacketsAndSeconds(t *testing.T) {
 	}
 }
 
+// The node stalls at the time of the second batch. The replies to the first batch then arrive, and their deadline passes.
+func TestWalkLosesNoReplyThatArrivesDuringAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &scriptedRoute{script: "r***22T", roundTrip: 2 * lookAheadGap, stall: 2 * replyTimeout}
+		if _, got, err := s.walk(t.Context()); err != nil || got != "r***rrT" {
+			t.Errorf("got %s, %v", got, err)
+		}
+	})
+}
+
 func TestWalkThatCannotFinishHasNoHops(t *testing.T) {
 	for _, script := range []string{"rE", "r***rE"} {
 		synctest.Test(t, func(t *testing.T) {
-			s := &scriptedRoute{script: script, roundTrip: time.Millisecond, timeout: replyTimeout}
+			s := &scriptedRoute{script: script, roundTrip: time.Millisecond}
 			if _, got, err := s.walk(t.Context()); err == nil || got != "" {
 				t.Errorf("%s: got %q, %v", script, got, err)
 			}
@@ -143,7 +179,7 @@ func TestWalkThatCannotFinishHasNoHops(t *testing.T) {
 	for _, timeout := range []time.Duration{30 * time.Second, 9 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			start := time.Now()
-			s := &scriptedRoute{script: "r***r*", roundTrip: time.Millisecond, timeout: timeout}
+			s := &scriptedRoute{script: "r***r*", roundTrip: time.Millisecond, stall: timeout - replyTimeout}
 			if _, got, err := s.walk(t.Context()); !errors.Is(err, errOutOfTime) || got != "" || time.Since(start) != maxSearchTime {
 				t.Errorf("with %v for a packet: got %q, %v after %v", timeout, got, err, time.Since(start))
 			}

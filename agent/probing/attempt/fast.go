@@ -525,7 +525,7 @@ func (w *poller) watch(c *conn, generation int32) error {
 // openLocked creates the epoll instance, unless it exists.
 func (w *poller) openLocked() (err error) {
 	if w.poll == nil {
-		w.poll, w.epoll, err = openEpoll()
+		w.poll, w.epoll, err = OpenEpoll()
 	}
 	return err
 }

@@ -32,8 +32,8 @@ type waiter struct {
 	poll      func(uintptr) bool
 }
 
-// openEpoll returns a new epoll instance as a file that Go's network poller watches, and its descriptor.
-func openEpoll() (*os.File, int, error) {
+// OpenEpoll returns a new epoll instance as a file that Go's network poller watches, and its descriptor.
+func OpenEpoll() (*os.File, int, error) {
 	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
 		return nil, 0, os.NewSyscallError("epoll_create1", err)
@@ -46,7 +46,7 @@ func openEpoll() (*os.File, int, error) {
 }
 
 func newWaiter() (*waiter, error) {
-	file, epoll, err := openEpoll()
+	file, epoll, err := OpenEpoll()
 	if err != nil {
 		return nil, err
 	}
