@@ -8,7 +8,8 @@
 //	looking ahead  Three hops in a row were silent. The search probes all remaining hops without waiting for each reply.
 //	ended          The target has replied, a router has rejected a packet, or all 30 hops have been probed.
 //
-// A search sends at most 63 packets. It takes about 10 s if the target is silent, and it fails after 60 s.
+// A search sends at most 63 packets, but Linux repeats a SYN if the node is late for its deadline. A search takes about 10 s if the
+// target is silent, and it fails after 60 s.
 //
 // In flags, messages and the API, a search is called a "trace", and its result is called a "path". The caller decides which
 // addresses may be searched. route.go starts a search, walk.go chooses the packets, and socket.go sends them.

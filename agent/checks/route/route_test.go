@@ -355,6 +355,34 @@ func TestStalledNodeStillSeesAReplyThatHasArrived(t *testing.T) {
 	}
 }
 
+func TestLateRepliesHideNoReplyFromAStalledNode(t *testing.T) {
+	if !netnstest.Enter(t) {
+		return
+	}
+	n := startNetwork(t)
+	to := netip.MustParseAddr("192.0.2.2")
+	s := must(openSockets(syscall.SOCK_DGRAM, Source(to), netip.AddrPortFrom(to, traceroutePort)))
+	defer s.close()
+	must(0, s.send(1, sharedPort))
+	s.forget(1)
+	must(0, s.send(2, sharedPort))
+	var packets [][]byte
+	for len(packets) < 2 {
+		time.Sleep(time.Millisecond)
+		n.mu.Lock()
+		packets = n.packets[to]
+		n.mu.Unlock()
+	}
+	for _, ttl := range []int{1, 1, 2} {
+		sendError(packets[ttl-1], routerAt(to, ttl), false)
+	}
+	deadline := time.Now()
+	time.Sleep(replyTimeout / 2) // the stall
+	if got := must(s.receive(t.Context(), deadline)); len(got) != 1 || got[0].from != routerAt(to, 2) {
+		t.Errorf("got %+v, want the reply of the second router", got)
+	}
+}
+
 func TestTraceSendsANameServerAValidQuery(t *testing.T) {
 	server := must(net.ListenPacket("udp", "127.0.0.1:0"))
 	defer server.Close()

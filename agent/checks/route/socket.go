@@ -17,6 +17,10 @@ import (
 	"github.com/musterhq/muster/internal/model/check"
 )
 
+// maxLateReplies limits how many late replies a search drops in a row, so that a flood can't keep it from its deadline. It is about
+// the number of packets in a search.
+const maxLateReplies = packetsPerHop * check.MaxPathHops
+
 // Source returns the node's address for packets to ip. It returns the zero value if the node has no route to ip.
 func Source(ip netip.Addr) netip.Addr {
 	// Connecting a UDP socket makes the kernel choose the address. It sends no packet.
@@ -211,12 +215,24 @@ func (s *sockets) receive(ctx context.Context, deadline time.Time) (replies []re
 // readReplies returns the replies that have arrived. It does not wait.
 func (s *sockets) readReplies() ([]reply, error) {
 	var events [check.MaxPathHops]unix.EpollEvent
-	count, err := unix.EpollWait(s.epoll, events[:], 0)
-	if err != nil {
-		return nil, err
+	// Late replies to earlier packets may be queued in front of a reply, so read until the queues are empty.
+	for range maxLateReplies {
+		count, err := unix.EpollWait(s.epoll, events[:], 0)
+		if count == 0 || err != nil {
+			return nil, err
+		}
+		replies, err := s.readEach(events[:count])
+		if len(replies) > 0 || err != nil {
+			return replies, err
+		}
 	}
+	return nil, nil
+}
+
+// readEach reads once from the socket of each event.
+func (s *sockets) readEach(events []unix.EpollEvent) ([]reply, error) {
 	var replies []reply
-	for _, event := range events[:count] {
+	for _, event := range events {
 		ttl := int(event.Fd)
 		sent := s.byTTL[ttl]
 		r, err := s.readReply(sent.fd, byte(ttl))
