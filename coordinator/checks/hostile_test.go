@@ -231,10 +231,11 @@ func (f *fixture) readEverything() {
 		f.t.Fatalf("the target is shown as %q: %v", texts, err)
 	}
 	stored, _ := proto.Marshal(wire.TargetRecordToProto(f.stored()))
-	outages := wire.TargetRecordSize(&check.TargetRecord{Outages: cmp.Or(f.stored(), &check.TargetRecord{}).Outages})
+	record := cmp.Or(f.stored(), &check.TargetRecord{})
+	exempt := wire.TargetRecordSize(&check.TargetRecord{Outages: record.Outages, Months: record.Months})
 	if _, err := (wire.Codec{}).Decode(string(store.CheckStates), stored); err != nil ||
-		len(stored)-outages > maxRecordBytes || outages > 20<<10 {
-		f.t.Fatalf("the next leader gets a record of %d bytes, with %d of outages: %v", len(stored), outages, err)
+		len(stored)-exempt > maxRecordBytes || exempt > 20<<10 {
+		f.t.Fatalf("the next leader gets a record of %d bytes, with %d of outages and months: %v", len(stored), exempt, err)
 	}
 	response := httptest.NewRecorder()
 	f.ServeHTTP(response, httptest.NewRequest("GET", "/metrics/checks", nil))
