@@ -43,7 +43,8 @@ func startWithSmallDisk(t *testing.T, opts ...Option) (*Cluster, string) {
 }
 
 func TestPodsDoNotWaitForANodeWhoseDiskIsFull(t *testing.T) {
-	c, dir := startWithSmallDisk(t)
+	// The test restarts the only coordinator. The lease must outlast that, or the fence rightly stops the pods.
+	c, dir := startWithSmallDisk(t, WithLease(time.Minute, time.Minute))
 	pod := func(name, node string) string {
 		return fmt.Sprintf(`apiVersion: v1
 kind: Pod
