@@ -17,6 +17,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/musterhq/muster/internal/model/check"
+	"github.com/musterhq/muster/internal/wake"
 )
 
 // timeout is that of a lookup. So a name server has a head start of 250 ms, and the second try begins after 4 s.
@@ -139,9 +140,8 @@ func (n *network) Send(ctx context.Context, protocol string, server netip.AddrPo
 			beforeMore()
 			arrival = time.Now().Add(delay)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Until(arrival)):
+		if time.Now().Before(arrival) {
+			wake.Sleep(ctx, time.Until(arrival))
 		}
 		if ctx.Err() != nil {
 			return nil, &Fault{Reason: check.ReasonTimeout, Message: "timed out"}
