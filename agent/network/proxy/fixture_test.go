@@ -159,8 +159,17 @@ func exchange(c net.Conn) (a answer) {
 	return a
 }
 
+// udpFlows counts the UDP sockets that dial has opened.
+var udpFlows atomic.Int64
+
 func (m *machine) dial(protocol, to string) (c net.Conn, err error) {
-	m.do(func() { c, err = net.DialTimeout(protocol+"4", to, 3*time.Second) })
+	dialer := net.Dialer{Timeout: 3 * time.Second}
+	if protocol == "udp" {
+		// A random port may be that of an earlier flow, whose conntrack entry still leads to the old endpoint. So take the ports in turn.
+		const firstPort, ports = 40000, 20000
+		dialer.LocalAddr = &net.UDPAddr{Port: firstPort + int(udpFlows.Add(1)%ports)}
+	}
+	m.do(func() { c, err = dialer.Dial(protocol+"4", to) })
 	return c, err
 }
 
