@@ -215,7 +215,7 @@ func (s *sockets) receive(ctx context.Context, deadline time.Time) (replies []re
 // readReplies returns the replies that have arrived. It does not wait.
 func (s *sockets) readReplies() ([]reply, error) {
 	var events [check.MaxPathHops]unix.EpollEvent
-	// Late replies to earlier packets may be queued in front of a reply, so read until the queues are empty.
+	// Late replies to earlier packets may be queued in front of a reply, so read until there is a reply or nothing is queued.
 	for range maxLateReplies {
 		count, err := unix.EpollWait(s.epoll, events[:], 0)
 		if count == 0 || err != nil {

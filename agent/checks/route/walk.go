@@ -131,11 +131,11 @@ func (w *walker) lookAhead(ctx context.Context, lastSilent int) error {
 	nextAhead := lastSilent + 1
 	batchDue := w.endOfWait(lookAheadGap, lookAheadGap)
 	for {
-		needsSilent := nextSilent <= lastSilent && !w.endsBefore(nextSilent)
+		needsRetry := nextSilent <= lastSilent && !w.endsBefore(nextSilent)
 		needsBatch := nextAhead <= check.MaxPathHops && !w.endsBefore(nextAhead)
 		var err error
 		switch {
-		case needsSilent && !w.isSharedPortBusy():
+		case needsRetry && !w.isSharedPortBusy():
 			err = w.send(nextSilent, sharedPort, 0)
 			nextSilent++
 		case needsBatch && !time.Now().Before(batchDue):
