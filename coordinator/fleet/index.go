@@ -30,8 +30,10 @@ type Index struct {
 	// DirtyOwners has the UIDs of owners whose pods may have changed. The caller clears it.
 	DirtyOwners map[string]bool
 	// DirtyNodes has the names of the nodes that have changed, or whose pods have changed. A change of only the lease does not
-	// count. The caller clears the map.
+	// count. The caller empties the map with ClearDirtyNodes.
 	DirtyNodes map[string]bool
+	// DirtyNodesClears counts the calls of ClearDirtyNodes. It tells a reader whether another one has emptied the map.
+	DirtyNodesClears int64
 	// NodesRevision increases whenever a node changes. A change of only the lease does not count.
 	NodesRevision int64
 
@@ -147,6 +149,12 @@ func (s *Index) MarkNodeDirty(node string) {
 	for _, p := range s.ByNode[node] {
 		s.markDirty(p)
 	}
+}
+
+// ClearDirtyNodes empties DirtyNodes.
+func (s *Index) ClearDirtyNodes() {
+	clear(s.DirtyNodes)
+	s.DirtyNodesClears++
 }
 
 // markDirty marks the owner and the node of p as changed. p may be nil.

@@ -137,7 +137,7 @@ func TestIncrementalUpdatesEqualARebuild(t *testing.T) {
 				r.Fatalf("counted %v and %v, want %v and %v", states, phases, wantStates, wantPhases)
 			}
 			clear(s.DirtyOwners)
-			clear(s.DirtyNodes)
+			s.ClearDirtyNodes()
 			if s.Update(v) {
 				r.Fatal("Update reported a change for the same view")
 			}

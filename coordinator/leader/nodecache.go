@@ -13,13 +13,16 @@ import (
 type nodeCache struct {
 	index  *fleet.Index
 	byName map[string]placement.Node
+	// clears is the index's DirtyNodesClears at the last update of byName.
+	clears int64
 }
 
 // nodes returns all nodes as input for package placement. It omits the given pods from their nodes. The caller may modify the
 // returned nodes, but not the slices and maps inside them.
 func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placement.Node {
-	// The shared index outlives a term, so the cache of an earlier term may have cleared its DirtyNodes. An empty cache needs all nodes.
-	if s.index != index {
+	// The shared index outlives a term, so the cache of another term may have cleared its DirtyNodes. Any node may then have changed.
+	hasMissedChanges := s.index != index || s.clears != index.DirtyNodesClears
+	if hasMissedChanges {
 		s.index = index
 		s.byName = map[string]placement.Node{}
 		for _, n := range index.Nodes {
@@ -34,8 +37,9 @@ func (s *nodeCache) nodes(index *fleet.Index, omit []spec.ObjectName) []placemen
 			}
 		}
 		maps.DeleteFunc(s.byName, func(name string, _ placement.Node) bool { return index.DirtyNodes[name] }) // deleted nodes
-		clear(index.DirtyNodes)
+		index.ClearDirtyNodes()
 	}
+	s.clears = index.DirtyNodesClears
 	leaving := map[string]map[spec.ObjectName]bool{}
 	for _, name := range omit {
 		p := index.Pod(name)

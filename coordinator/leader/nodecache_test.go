@@ -26,7 +26,7 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 	<-cache.Ready()
 	rapid.Check(t, func(r *rapid.T) {
 		var index fleet.Index
-		var kept nodeCache
+		var kept, ended nodeCache
 		name := rapid.Custom(func(r *rapid.T) spec.ObjectName {
 			return spec.ObjectName{Namespace: "default", Name: rapid.SampledFrom([]string{"x", "y", "z"}).Draw(r, "pod")}
 		})
@@ -66,7 +66,11 @@ func TestNodeCacheMatchesFullRebuild(t *testing.T) {
 			index.Update(cache.View())
 			// A coordinator that leads again has a new cache, but its shared index is still that of its last term.
 			if rapid.Bool().Draw(r, "new term") {
+				ended = kept
 				kept = nodeCache{}
+			}
+			if rapid.Bool().Draw(r, "late request of the ended term") {
+				ended.nodes(&index, nil)
 			}
 			got := kept.nodes(&index, leave)
 			var fresh fleet.Index
