@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/musterhq/muster/coordinator/alert"
@@ -187,6 +188,19 @@ func (s *storedSettings) remaining(flag string, members []peers.Member) (value s
 	return value
 }
 
+// overridden returns those of the flags, such as "--notify", for which a coordinator passes a value that is not the cluster's.
+func (s *storedSettings) overridden(m peers.Member, flags []string) (found []string) {
+	current := hashes(s.Values)
+	for _, flag := range flags {
+		name := strings.TrimPrefix(flag, "--")
+		hash, isPassed := s.Flags[m.Directory][name]
+		if isPassed && hash != current[name] {
+			found = append(found, flag)
+		}
+	}
+	return found
+}
+
 // readSettings returns the stored settings from the cache. After an error, the result has no values. It still has the record's
 // revision, so that the caller can replace the record.
 func (r *run) readSettings() (storedSettings, error) {
@@ -232,7 +246,7 @@ func (r *run) decode(stored storedSettings) (Settings, error) {
 }
 
 // FlagsKey is the attribute of a log record that lists flags. At the level WARN, they are settings of the cluster that a restart has
-// removed. "muster dev" shows such a record on the terminal.
+// removed or replaced. "muster dev" shows such a record on the terminal.
 const FlagsKey = "flags"
 
 // storeSettings merges this coordinator's flags into the cluster's settings, and stores the result. It fails if the
@@ -283,6 +297,12 @@ func (r *run) storeSettings(ctx context.Context) error {
 	}
 	if len(changed) > 0 && r.othersListed() {
 		r.log.Info("set flags for all coordinators", FlagsKey, changed)
+	}
+	for _, m := range r.peers.Members() {
+		if flags := stored.overridden(m, changed); len(flags) > 0 {
+			r.log.Warn("this start replaces the values of another coordinator; set each flag on only one, or to the same value on all",
+				"coordinator", m.Name, FlagsKey, flags)
+		}
 	}
 	return r.cache.Wait(ctx, revision)
 }

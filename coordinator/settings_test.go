@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -88,6 +89,35 @@ func TestOwnFlagsMeetTheSettingsOfOtherCoordinators(t *testing.T) {
 	}
 	if start(r.id, withDir) == nil {
 		t.Error("a lone coordinator accepts --snapshot-dir while snapshots are off")
+	}
+}
+
+func TestStartWarnsIfItReplacesTheReceiversOfAnotherCoordinator(t *testing.T) {
+	r := startInProcess(t, "a", nil)
+	r.nextTerm(t, nil)
+	for _, start := range []struct {
+		situation, directory, topic string
+		wantWarning                 bool
+	}{
+		{"the first receiver", r.directory, "one", false},
+		{"a change of its own receiver", r.directory, "two", false},
+		{"the same receiver on a second coordinator", "b", "two", false},
+		{"another receiver on the second coordinator", "b", "three", true},
+		{"the first coordinator follows", r.directory, "three", false},
+	} {
+		var warnings strings.Builder
+		starting := &run{
+			cfg: &Config{Settings: DefaultSettings()}, directory: start.directory, id: start.directory, db: r.db, cache: r.cache,
+			peers: r.peers, authority: r.authority, secretKey: r.secretKey,
+			log: slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn})),
+		}
+		starting.cfg.Settings.Alerts.Chats = []string{"ntfy://127.0.0.1:1/" + start.topic}
+		if err := starting.storeSettings(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if warned := strings.Contains(warnings.String(), "coordinator=a flags=[--notify]"); warned != start.wantWarning {
+			t.Errorf("%s: got the warnings %q, want one: %v", start.situation, warnings.String(), start.wantWarning)
+		}
 	}
 }
 
