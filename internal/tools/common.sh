@@ -59,6 +59,15 @@ test_packages() {
 	GOGC=400 go_test -p $((2 * $(nproc))) -parallel 6 -toolexec 'env GOMAXPROCS=1' "$@"
 }
 
+# test_properties CASES ARGUMENT... runs that many cases of each property, and fails if a package needs more than an hour.
+#
+# rapid 1.3 stops just before the timeout of "go test", and passes with fewer cases (engine.go, findBug). So timeout(1) sets the limit.
+test_properties() {
+	cases=$1
+	shift
+	go test -count=1 -v -timeout 0 -exec 'timeout --verbose --foreground --signal=QUIT 1h' "$@" -rapid.checks="$cases"
+}
+
 # test_cluster ARGUMENT... runs tests with real processes against bin/muster. Only those that mostly wait run in parallel.
 test_cluster() {
 	MUSTER_BIN=$PWD/bin/muster go_test -parallel 7 "$@" ./test/cluster

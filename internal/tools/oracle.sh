@@ -1,6 +1,8 @@
 #!/bin/sh
 # oracle.sh PODS SEED compares the defaults and errors of generated pods and workloads with those of Kubernetes. Seed 0 is a random one.
 set -eu
-cd "$(dirname "$0")/../../test/oracle"
+cd "$(dirname "$0")/../.."
+. internal/tools/common.sh
+cd test/oracle
 go vet ./...
-go test -count=1 -v -timeout 1h -rapid.checks="$1" -rapid.seed="$2" ./...
+test_properties "$1" ./... -rapid.seed="$2"

@@ -74,8 +74,7 @@ step_fuzz() { # fuzz the fast paths of probes and the reports of nodes; compare 
 	go test -run '^$' -fuzz HTTPAttempt -fuzztime 120000x -fuzzminimizetime 20x ./agent/probing/attempt
 	go test -run '^$' -fuzz HTTP2Attempt -fuzztime 120000x -fuzzminimizetime 20x ./agent/probing/attempt
 	go test -run '^$' -fuzz BothPaths -fuzztime 120000x -fuzzminimizetime 20x ./agent/checks/handler
-	# rapid 1.3 stops just before the timeout of "go test", and passes with fewer cases (engine.go, findBug). -v prints their number.
-	go test -v -timeout 1h -run AfterAnyReports ./coordinator/checks/verdict -rapid.checks 120000
+	test_properties 120000 -run AfterAnyReports ./coordinator/checks/verdict
 	# Each input of this test has 150 reports, so it gets fewer.
 	go test -run '^$' -fuzz Reports -fuzztime 2410x -fuzzminimizetime 1x ./coordinator/checks
 	internal/tools/oracle.sh 100000 0
