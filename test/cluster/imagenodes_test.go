@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
@@ -161,7 +163,15 @@ func TestNodeUsesItsRegistryCredentialsAndHidesThem(t *testing.T) {
 }
 
 func TestPodLeavesANodeWhoseDiskIsTooSmallForItsImage(t *testing.T) {
-	c, _ := startWithSmallDisk(t, WithImages())
+	c, dir := startWithSmallDisk(t, WithImages())
+	// A pull leaves a tenth of the disk free. If that is less than 16 MiB, DiskPressure can end a slow pull before it fails.
+	// So the disk grows to the smallest size that docs/reference/limits.md allows, and a file takes the new space.
+	if err := unix.Mount("", dir, "", unix.MS_REMOUNT, "size=256m"); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "filler"), make([]byte, 160<<20), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	registry := imagetest.NewRegistry(t)
 	big := registry.Push(t, "big:1", imagetest.BusyBox(t, sleepForever, imagetest.File{Name: "big", Content: strings.Repeat("x", 100<<20)}))
 	small := registry.Push(t, "small:1", imagetest.BusyBox(t, sleepForever))
