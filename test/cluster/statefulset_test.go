@@ -153,9 +153,15 @@ func TestOnHostsALocalClaimKeepsItsDataAfterARestoreFromAnOlderSnapshotAndWithAN
 	rebootedMachine.end(c, home)
 	c.eventuallyPrints("rename volumes/"+filepath.Base(data), "why", "ledger-0")
 	c.KillMachine(home)
+	// A rebooted agent restarts a pod of the class "stay" without a coordinator. So the old pod may have added a line before it was stopped.
+	file, err := os.ReadFile(filepath.Join(data, "a/b/f"))
+	oldStarts := strings.Count(string(file), "\n")
+	if oldStarts != 1 && oldStarts != 2 {
+		t.Fatalf("the old pod has started %d times, want 1 or 2: %v", oldStarts, err)
+	}
 	rename(data, claimDir())
 	rebootedMachine.end(c, home)
-	mustHaveStarted(2)
+	mustHaveStarted(oldStarts + 1)
 
 	data, oldDir := claimDir(), filepath.Join(c.Dir, "old")
 	c.KillMachine(home)
@@ -169,7 +175,7 @@ func TestOnHostsALocalClaimKeepsItsDataAfterARestoreFromAnOlderSnapshotAndWithAN
 	c.KillMachine(home)
 	rename(filepath.Join(oldDir, "volumes", filepath.Base(data)), data)
 	rebootedMachine.end(c, home)
-	mustHaveStarted(3)
+	mustHaveStarted(oldStarts + 2)
 }
 
 func TestPostgreSQLAsAStatefulSetKeepsItsRows(t *testing.T) {
