@@ -77,8 +77,9 @@ func TestTheCommandsKnowJobsAndDaemonSets(t *testing.T) {
 func TestOnHostsJobsAndCronJobsRunExactlyOnceAcrossTakeovers(t *testing.T) {
 	m := startThreeMachines(t, machinesConfig{})
 	completions := pick(t, 60, 1000)
-	// A machine may be back before its lease ends. Each of its pods then costs a retry, so the limit covers 24 pods in each of 6 takeovers.
-	m.Apply(jobOf("name: many", fmt.Sprintf("completions: %d, parallelism: 24, backoffLimit: 144,", completions), "sleep 0.5") +
+	// In the long form, a machine may be back before its lease ends. Each of its pods then costs a retry: up to 24 in each of 6 takeovers.
+	retries := pick(t, 6, 144)
+	m.Apply(jobOf("name: many", fmt.Sprintf("completions: %d, parallelism: 24, backoffLimit: %d,", completions, retries), "sleep 0.5") +
 		cronJobOf("tick", `schedule: "* * * * *", successfulJobsHistoryLimit: 100,`))
 	created, err := time.Parse(time.RFC3339, m.Muster("get", "cronjob", "tick", "-o", "jsonpath={.metadata.creationTimestamp}"))
 	m.noError(err)
