@@ -31,6 +31,15 @@ const (
 	allSignals    = ^uint64(0)
 )
 
+// signalAction is the kernel's struct sigaction. The zero value selects a signal's default action.
+type signalAction struct {
+	handler uintptr
+	_       [3]uint64
+}
+
+// ignoreHandler is SIG_IGN.
+const ignoreHandler = 1
+
 // add appends a system call. op describes it in error messages. Each argument must be an int, a string or an unsafe.Pointer.
 func (c *syscallList) add(op string, trap uintptr, args ...any) {
 	call := plannedSyscall{op: op, trap: trap}
@@ -63,7 +72,7 @@ func (c *syscallList) blockSignals(set uint64) {
 // resetSignals adds the system calls that restore the default action of all signals. This is necessary for two reasons. Go's signal
 // handlers can't run after a fork, and a container must not start with an ignored signal.
 func (c *syscallList) resetSignals() {
-	defaultAction := unsafe.Pointer(new([4]uint64)) // a struct sigaction
+	defaultAction := unsafe.Pointer(new(signalAction))
 	for s := syscall.Signal(1); s <= 8*signalSetSize; s++ {
 		if s != unix.SIGKILL && s != unix.SIGSTOP {
 			c.add("reset signals", unix.SYS_RT_SIGACTION, int(s), defaultAction, 0, signalSetSize)

@@ -19,6 +19,7 @@ const (
 	ctlStarted    = 'S' // from the setup process: the command is running
 	ctlRefused    = 'R' // from the setup process: the start failed; the error message follows
 	ctlExec       = 'C' // to the init process: start an exec; the packet comes with execFiles
+	ctlReaper     = 'P' // from the reaper of an exec, before it forks the command: reports its PID
 	ctlMain       = 'M' // from a command's process, just before execve: reports its PID
 	ctlBadDir     = 'D' // a resultPacket with an errno: the working directory is unusable
 	ctlBadCommand = 'B' // a resultPacket with an errno: the command did not start

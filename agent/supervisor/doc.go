@@ -13,7 +13,7 @@
 //	 └─ init              forks into the container; has its user, privileges and limits, but is invisible to it (init.go)
 //	     ├─ pause         PID 1 of a container without an image
 //	     ├─ command       the main process, and PID 1 in an image; when it exits, the container's other processes are killed
-//	     └─ execs         probes, hooks and "muster exec" (exec.go)
+//	     └─ execs         probes, hooks and "muster exec" (exec.go); if the command is PID 1, each runs below a reaper (reaper.go)
 //
 // Usually there are three nested PID namespaces: the pod's, one in which the init process is PID 1, and the container's. If the
 // containers share the pod's namespace, the init processes run outside it. Pods of a non-root agent have no holder, and their init

@@ -18,7 +18,8 @@ import (
 )
 
 // An exec is a probe, a hook or "muster exec". The supervisor serves the request, and the container's init process forks the
-// command. That process already has the container's namespaces, limits and privileges, so an exec costs only a fork.
+// command. That process already has the container's namespaces, limits and privileges, so an exec costs only a fork, or two
+// with a reaper.
 
 const (
 	// maxExecs limits the concurrent exec connections of one container. Further connections are refused.
@@ -155,12 +156,16 @@ func (p *pod) throttleDiscard(size int) {
 type execProcess struct {
 	in      *instance
 	command *command
-	// socket receives the packets about the command. The init process closes the other end after the last packet.
+	// socket receives the packets about the command. The other end is shut down after the result.
 	socket  int
 	marker  string
 	conn    int // the command is killed if this connection closes
 	timeout time.Duration
 	start   time.Time
+	// pid and reaper are the PIDs of the command and of its reaper. Each is 0 until read has seen that process start.
+	pid, reaper int
+	// reaperKilled is true if the reaper has died before the command, for example by "kill -9" in the container.
+	reaperKilled bool
 }
 
 // startExec asks the init process to start a command. streams has the descriptors for stdout, stderr and optionally stdin. The caller
@@ -250,57 +255,85 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 	for _, c := range outputs {
 		c.drain()
 	}
-	_, status, err := run.read()
+	status, err := run.read()
+	// Without its reaper, the command can't report a result and would run without a timeout.
+	if run.reaperKilled {
+		run.kill()
+	}
 	return ExecReply{ExitCode: status.code, Duration: time.Since(run.start), CPU: status.cpu}, err
 }
 
-// read reads the packets on the command's socket, and returns the command's PID and exit status. pid is 0 if the command has not
-// started.
-func (run *execProcess) read() (pid int, status exitStatus, err error) {
+// read reads the packets on the command's socket. It records the PIDs that they report, and returns the command's exit status.
+func (run *execProcess) read() (exitStatus, error) {
 	var buf resultPacket
-	// There are at most two packets: ctlMain, and then the result.
-	for range 2 {
+	// Only ctlReaper and ctlMain come before the result.
+	for range 3 {
 		switch packet, _ := readControl(run.socket, bytesOf(&buf)); packet.kind {
+		case ctlReaper:
+			run.reaper = packet.sender
 		case ctlMain:
-			pid = packet.sender
+			run.pid = packet.sender
 		case ctlBadDir, ctlBadCommand:
-			return pid, status, run.command.startError(&packet)
+			return exitStatus{}, run.command.startError(&packet)
 		case ctlExited:
-			return pid, packet.exitStatus(), nil
+			// The init process reports the exit of the reaper. That comes first only if the reaper could not report the command's exit.
+			run.reaperKilled = run.reaper != 0 && packet.sender != run.reaper
+			return packet.exitStatus(), nil
 		}
 	}
-	return pid, status, run.in.errEnded()
+	return exitStatus{}, run.in.errEnded()
 }
 
-// kill kills the command, its descendants, and the processes in its Unix session. It also kills all processes that have the
-// command's marker in their environment. It cannot find a daemon that has detached itself and replaced its environment. Such a
-// daemon runs until the container exits.
+// kill kills all processes of the exec except its reaper, which reaps them and then exits.
 func (run *execProcess) kill() {
 	// The command may not have started yet. It executes only after it has sent the packet ctlMain on this socket. Shut the socket down, so
 	// that this send fails and the command never starts.
 	unix.Shutdown(run.socket, unix.SHUT_RD)
-	pid, _, _ := run.read()
-	if pid == 0 {
+	run.read()
+	if run.pid == 0 && run.reaper == 0 {
 		return
 	}
-	killUntilNone(killTimeout, func() iter.Seq[int] {
-		pids := run.in.cgroupProcesses()
-		if pids == nil {
-			pids = proc.PIDs()
+	killUntilNone(killTimeout, run.processes)
+	// The reaper can't ignore SIGSTOP, so the container may have suspended it.
+	if s, err := proc.ReadStat(run.reaper); err == nil && run.isReaper(s) {
+		unix.Kill(run.reaper, unix.SIGCONT)
+	}
+}
+
+// processes returns the live processes of the exec: the children of its reaper, the processes in the command's Unix session or with its
+// marker, and the descendants of all these. Without a reaper, it misses a daemon that has detached itself and replaced its environment.
+// Such a daemon runs until the container exits.
+func (run *execProcess) processes() iter.Seq[int] {
+	pids := run.in.cgroupProcesses()
+	if pids == nil {
+		pids = proc.PIDs()
+	}
+	var candidates []proc.Stat
+	marked := map[int]bool{}
+	for _, pid := range pids {
+		s, err := proc.ReadStat(pid)
+		if err != nil {
+			continue
 		}
-		var all []proc.Stat
-		marked := map[int]bool{}
-		for _, p := range pids {
-			if s, err := proc.ReadStat(p); err == nil {
-				all = append(all, s)
-				marked[p] = s.Session == pid
-			}
+		if run.isReaper(s) {
+			marked[pid] = true
+			continue
 		}
-		for p := range findByEnv(pids, killTimeout/10, run.marker) {
-			marked[p] = true
-		}
-		return slices.Values(descendants(all, marked))
-	})
+		candidates = append(candidates, s)
+		marked[pid] = run.pid != 0 && s.Session == run.pid
+	}
+	for pid := range findByEnv(pids, killTimeout/10, run.marker) {
+		marked[pid] = true
+	}
+	return slices.Values(descendants(candidates, marked))
+}
+
+// isReaper reports whether a process is the exec's reaper. After the reaper's exit, a process of the node can get its PID. So isReaper
+// also checks the Unix session, which only the container's helper processes share.
+func (run *execProcess) isReaper(s proc.Stat) bool {
+	run.in.pod.mu.Lock()
+	defer run.in.pod.mu.Unlock()
+	return s.PID == run.reaper && s.Session == run.in.setup
 }
 
 // mergeEnv combines two environments. If a name occurs more than once, its last value wins.

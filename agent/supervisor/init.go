@@ -63,6 +63,10 @@ type initState struct {
 	null int32
 	// subreaper is true if the container has no PID namespace, so that its orphans become children of the init process.
 	subreaper bool
+	// needsReapers is true if each exec runs below a reaper (see reaper.go).
+	needsReapers bool
+	// ignoreAction is the action SIG_IGN.
+	ignoreAction signalAction
 	// events lists the polled descriptors: a signalfd and the control socket.
 	events [2]unix.PollFd
 	signal unix.SignalfdSiginfo
@@ -108,6 +112,7 @@ func newInitState(maps string, null int) (*initState, error) {
 		vector:  unix.Iovec{Base: &s.kind, Len: 1},
 		title:   [2]uintptr{address(unsafe.StringData(os.Args[0])), address(unsafe.StringData(last)) + uintptr(len(last))},
 	}
+	s.ignoreAction.handler = ignoreHandler
 	ranges := anonymousRanges(maps)
 	// In a binary that uses glibc, the kernel writes the child's thread data into one of these ranges. The child of such a binary must
 	// therefore inherit all ranges.
@@ -345,6 +350,7 @@ func (s *initState) reap() {
 //go:nosplit
 //go:norace
 func (s *initState) handleRequest() {
+	s.forgetEndedExecs()
 	f := &s.request.files
 	*f = execFiles{-1, -1, -1, -1, -1}
 	s.message.Controllen = uint64(unsafe.Sizeof(s.request))
@@ -370,6 +376,9 @@ func (s *initState) handleRequest() {
 		s.send(socket, ctlBadCommand, uint32(errno))
 		hangUp(socket)
 	} else if pid == 0 {
+		if s.needsReapers {
+			s.forkBelowReaper(socket)
+		}
 		if f.stdin < 0 {
 			f.stdin = s.null
 		}
@@ -381,6 +390,24 @@ func (s *initState) handleRequest() {
 	}
 	for _, fd := range [...]int32{f.command, f.stdin, f.stdout, f.stderr} {
 		raw(unix.SYS_CLOSE, uintptr(fd), 0, 0, 0, 0)
+	}
+}
+
+// forgetEndedExecs closes the sockets that the supervisor has closed. A reaper lives as long as a daemon of its exec, so such sockets
+// would otherwise fill s.children.
+//
+//go:nosplit
+//go:norace
+func (s *initState) forgetEndedExecs() {
+	for socket := uintptr(initCtlFD + 1); socket < uintptr(len(s.children)); socket++ {
+		if s.children[socket] == 0 {
+			continue
+		}
+		// The supervisor never writes to this socket, so a read fails with EAGAIN while the other end is open.
+		if _, errno := raw(unix.SYS_RECVFROM, socket, 0, 0, unix.MSG_DONTWAIT, 0); errno != unix.EAGAIN {
+			s.children[socket] = 0
+			hangUp(socket)
+		}
 	}
 }
 

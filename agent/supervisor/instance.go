@@ -227,6 +227,17 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		Env:   append(slices.Clip(RuntimeEnv), p.markerEnv(nil)...),
 		Sys:   p.rec.Isolation.namespaces(cfg),
 	}
+	// Each reaper runs the same program file as the setup process. If the container can open that file, it must not be one of the node.
+	program := selfExe
+	if in.conf.mayInspectReapers() {
+		sealed, err := sealedSelf()
+		if err != nil {
+			return errors.New("copy the supervisor for a container with SYS_PTRACE: " + err.Error())
+		}
+		defer sealed.Close()
+		program = fdPath(len(attr.Files))
+		attr.Files = append(attr.Files, sealed.Fd())
+	}
 	// Save CPU time with a large timer slack, which lets the kernel delay wakeups. The setup process inherits the slack. Without the slack, a
 	// busy Go runtime wakes every 20 µs. The container's own commands use p.timerSlack instead.
 	unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(TimerSlack), 0, 0, 0)
@@ -240,7 +251,7 @@ func (in *instance) fork(cfg *StartConfig, conffd, ctlfd int, out [2]int) error 
 		if p.rec.pids() == pidsOfPod {
 			attr.Files[podPIDsFD] = uintptr(p.holder.podNS)
 		}
-		return syscall.ForkExec(selfExe, argv, attr)
+		return syscall.ForkExec(program, argv, attr)
 	}
 	if p.rec.Isolation == IsolationFull && p.rec.Contained() {
 		in.setup, err = p.holder.fork(p.self, p.rec.SharePID, start)

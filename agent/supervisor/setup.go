@@ -91,6 +91,7 @@ func setUp() error {
 		return err
 	}
 	state.subreaper = c.pids == pidsOfNode
+	state.needsReapers = c.needsReapers()
 	c.planPIDs(plan)
 	c.planStart(plan, state)
 	return plan.start(state)
@@ -123,7 +124,7 @@ func (c *initConfig) planPIDs(plan *initPlan) {
 }
 
 // planStart adds the system calls that hide muster's file descriptors, memory and process names from the container. This is necessary
-// because the container sees each child of the init process for a moment, before the child executes its command.
+// because the container sees each child of the init process before the child executes its command, and a reaper all the time.
 func (c *initConfig) planStart(plan *initPlan, s *initState) {
 	signals := int(s.events[0].Fd)
 	keep := []int{initCtlFD, plan.commandFile, plan.report[1], signals, plan.null}

@@ -90,6 +90,14 @@
   lines:
   - 'user--shared-processes/main try read process 1: ok => EACCES'
 
+- subject: the parent of a probe or hook
+  kubelet: is outside the container. Process 1 inherits the processes that the command leaves behind
+  muster: is a [reaper](pods.md#processes) in the container, with the name `-`
+  why: many servers never reap such processes, and some take their death for a crash
+  lines:
+  - '.*/main/(probe|hook) parent: outside => another process'
+  - '.*/main/(probe|hook) other processes: \[\] => \[-\]'
+
 - subject: flags of mounts
   kubelet: mounts the root and the volumes without `nodev`
   muster: mounts them with `nodev`

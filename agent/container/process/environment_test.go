@@ -276,23 +276,19 @@ func TestCommandOfAnImageIsProcess1(t *testing.T) {
 	sleep := unique()
 	c := b.sh("exec /bin/sleep " + sleep)
 	b.until("the command", func() bool { return running("/bin/sleep", sleep) == 1 })
-	orphan := b.exec(c.ID, "sleep 3600 >/dev/null 2>&1 & printf $!")
-	if got := b.exec(c.ID, "grep PPid /proc/"+orphan+"/status; echo $PPID"); got != "PPid:\t1\n0\n" {
-		t.Errorf("the parents of an orphan and of an exec are %q, want 1 and 0", got)
-	}
 	if err := b.StopContainer(b.ctx, c.ID, 100*time.Millisecond); err != nil || b.find(c.ID).ExitCode != 137 {
 		t.Errorf("without a handler, the command ended with %+v, %v; want exit code 137", b.find(c.ID), err)
 	}
 }
 
-func TestContainerSeesNoProcessOfMuster(t *testing.T) {
+func TestExecSeesOnlyItsReaperOrPauseOfMuster(t *testing.T) {
 	// The script lists the name and command line of all processes but itself, without forking.
 	const list = `for p in /proc/[0-9]*; do [ $p = /proc/$$ ] || { read n < $p/comm; read c < $p/cmdline; echo $n $c; }; done`
 	for name, c := range map[string]struct {
 		image, shared bool
 		want          string
 	}{
-		"Image":       {true, false, "sleep sleep3600\n"},
+		"Image":       {true, false, "-\nsleep sleep3600\n"},
 		"Host":        {false, false, "pause /pause\nsleep sleep3600\n"},
 		"SharedImage": {true, true, "pause /pause\nsleep sleep3600\n"},
 		"SharedHost":  {false, true, "pause /pause\nsleep sleep3600\n"},

@@ -117,11 +117,17 @@ const envNonRoot = "MUSTER_TEST_ORDINARY"
 
 func TestAllAsNonRootUser(t *testing.T) {
 	t.Parallel()
+	repeatAsNonRootUser(t, ".")
+}
+
+// repeatAsNonRootUser runs the tests that match a pattern in a process without root.
+func repeatAsNonRootUser(t *testing.T, pattern string) {
+	t.Helper()
 	if os.Geteuid() != 0 || os.Getenv(envNonRoot) != "" {
 		t.Skip("the tests already run as a non-root user")
 	}
 	if testing.Short() {
-		t.Skip("repeats all tests")
+		t.Skip("repeats other tests")
 	}
 	dir, err := os.MkdirTemp("", "muster-ordinary-")
 	if err != nil {
@@ -140,8 +146,8 @@ func TestAllAsNonRootUser(t *testing.T) {
 	env := []string{
 		envNonRoot + "=1", containertest.EnvSupervisor + "=" + containertest.BuildSupervisor(t), "TMPDIR=" + dir, "PATH=" + os.Getenv("PATH"),
 	}
-	env = append(env, "CI="+os.Getenv("CI"))
-	args := []string{"-test.parallel=" + flag.Lookup("test.parallel").Value.String()}
+	env = append(env, "CI="+os.Getenv("CI"), "MUSTER_ROUNDS="+os.Getenv("MUSTER_ROUNDS"))
+	args := []string{"-test.run=" + pattern, "-test.parallel=" + flag.Lookup("test.parallel").Value.String()}
 	if end, ok := t.Deadline(); ok { // let the child time out first, so that it prints its stack traces
 		args = append(args, "-test.timeout="+(time.Until(end)*9/10).String())
 	}
