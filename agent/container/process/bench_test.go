@@ -1,29 +1,19 @@
 package process_test
 
 import (
+	"fmt"
 	"os"
-	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/musterhq/muster/agent/container"
+	"github.com/musterhq/muster/agent/container/containertest"
 	"github.com/musterhq/muster/agent/container/process"
+	"github.com/musterhq/muster/internal/sys/proc"
 )
-
-// cpuOf returns the CPU time of a process without its children, with a resolution of 10 ms.
-func cpuOf(b *testing.B, pid int) time.Duration {
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		b.Fatal(err)
-	}
-	f := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	u, _ := strconv.Atoi(f[11])
-	s, _ := strconv.Atoi(f[12])
-	return time.Duration(u+s) * 10 * time.Millisecond
-}
 
 func ownCPU() time.Duration {
 	var ru syscall.Rusage
@@ -31,47 +21,76 @@ func ownCPU() time.Duration {
 	return time.Duration(ru.Utime.Nano() + ru.Stime.Nano())
 }
 
-// BenchmarkExec measures the CPU overhead of an exec. It reports the agent's overhead separately from the overhead of the
-// supervisor and the container's init process.
+// probedPod is a pod with one container from an image, for BenchmarkExec.
+type probedPod struct {
+	*server
+	// cpu is the CPU time of the probes, in the agent and in the pod's processes.
+	cpu time.Duration
+}
+
+// helpers returns the supervisor and its children, which are the holder and the init process.
+func (p *probedPod) helpers() []proc.Stat {
+	pid := p.supervisor().PID
+	return slices.DeleteFunc(proc.Stats(), func(s proc.Stat) bool { return s.PID != pid && s.PPID != pid })
+}
+
+// podCPU returns the CPU time of the helpers and of all execs that have ended.
+func (p *probedPod) podCPU() (total time.Duration) {
+	for _, s := range p.helpers() {
+		total += s.CPU + s.WaitedCPU
+	}
+	return total
+}
+
+// anonKiB returns the anonymous memory of processes. A shared page is divided among the processes that use it.
+func anonKiB(b *testing.B, processes []proc.Stat) (total float64) {
+	for _, s := range processes {
+		text, _ := proc.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", s.PID))
+		_, rest, _ := strings.Cut(text, "Pss_Anon:")
+		var kib float64
+		if _, err := fmt.Sscan(rest, &kib); err != nil {
+			b.Fatalf("read the memory of process %d: %v", s.PID, err)
+		}
+		total += kib
+	}
+	return total
+}
+
+// BenchmarkExec measures the CPU time of the cheapest exec probe in all processes, and the memory of a pod's helpers.
+// MUSTER_BASELINE_SUPERVISOR can name the file agent/supervisor/embedded/supervisor of another build. The two then take turns.
 func BenchmarkExec(b *testing.B) {
-	bench := newFixture(b)
-	c := bench.sh("sleep 3600")
-	cmd := container.ExecConfig{Argv: []string{"/bin/true"}, Timeout: 10 * time.Second}
-	if _, err := bench.Exec(bench.ctx, c.ID, cmd); err != nil {
-		b.Fatal(err)
+	programs := map[string]string{"": containertest.BuildSupervisor(b)}
+	if path := os.Getenv("MUSTER_BASELINE_SUPERVISOR"); path != "" {
+		programs["baseline-"] = path
 	}
-	sup := bench.supervisor().PID
-	children, err := filepath.Glob("/proc/" + strconv.Itoa(sup) + "/task/*/children")
-	if err != nil {
-		b.Fatal(err)
+	pods := map[string]*probedPod{}
+	for prefix, path := range programs {
+		f := newImageFixture(b, userNamespace, func(c *process.Config) { c.SupervisorArgv = []string{path} })
+		p := &probedPod{server: startServer(f)}
+		p.cpu = -p.podCPU()
+		pods[prefix] = p
 	}
-	pids := []int{sup}
-	for _, f := range children {
-		list, _ := os.ReadFile(f)
-		for p := range strings.FieldsSeq(string(list)) {
-			n, _ := strconv.Atoi(p)
-			pids = append(pids, n)
-		}
-	}
-	sum := func() (d time.Duration) {
-		for _, p := range pids {
-			d += cpuOf(b, p)
-		}
-		return d
-	}
-	var child time.Duration
-	there, here := sum(), ownCPU()
+	probe := container.ExecConfig{Argv: []string{"/bin/true"}, Timeout: 10 * time.Second}
 	for b.Loop() {
-		r, err := bench.Exec(bench.ctx, c.ID, cmd)
-		if err != nil {
-			b.Fatal(err)
+		for _, p := range pods {
+			before := ownCPU()
+			if r, err := p.Exec(b.Context(), p.id, probe); err != nil || r.ExitCode != 0 {
+				b.Fatalf("got %+v, %v", r, err)
+			}
+			p.cpu += ownCPU() - before
 		}
-		child += r.CPU
 	}
-	n := float64(b.N)
-	b.ReportMetric(float64((ownCPU()-here).Microseconds())/n, "agent-µs/exec")
-	b.ReportMetric(float64((sum()-there).Microseconds())/n, "supervisor-µs/exec")
-	b.ReportMetric(float64(child.Microseconds())/n, "command-µs/exec")
+	for prefix, p := range pods {
+		p.cpu += p.podCPU()
+		b.ReportMetric(float64(p.cpu.Microseconds())/float64(b.N), prefix+"CPU-µs/exec")
+		b.ReportMetric(anonKiB(b, p.helpers()), prefix+"KiB/pod")
+		p.exec(p.id, "sleep 3600 &")
+		reapers := slices.DeleteFunc(childrenOf(p.init), func(s proc.Stat) bool { return s.PID == p.pid })
+		b.ReportMetric(anonKiB(b, reapers), prefix+"KiB/reaper")
+	}
+	if baseline := pods["baseline-"]; baseline != nil {
+		b.ReportMetric(float64(pods[""].cpu)/float64(baseline.cpu), "CPU/baseline")
+	}
 }
 
 // BenchmarkUsage measures the cost of sampling all containers on a node with 30 pods.

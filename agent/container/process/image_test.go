@@ -21,7 +21,7 @@ import (
 	"github.com/musterhq/muster/agent/image/imagetest"
 )
 
-func openStore(t *testing.T, dir string) *image.Store {
+func openStore(t testing.TB, dir string) *image.Store {
 	t.Helper()
 	store, err := image.New(image.Config{Dir: dir, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -31,7 +31,7 @@ func openStore(t *testing.T, dir string) *image.Store {
 }
 
 // load imports an image and returns its ID.
-func load(t *testing.T, store container.Images, img v1.Image) string {
+func load(t testing.TB, store container.Images, img v1.Image) string {
 	t.Helper()
 	loaded, err := store.Import(t.Context(), bytes.NewReader(imagetest.Archive(t, "test:"+unique(), img)))
 	if err != nil {
@@ -41,7 +41,7 @@ func load(t *testing.T, store container.Images, img v1.Image) string {
 }
 
 // needsImages skips the test if the machine cannot run images. In CI, it fails the test instead.
-func needsImages(t *testing.T, r container.Runtime) {
+func needsImages(t testing.TB, r container.Runtime) {
 	t.Helper()
 	if info, _ := r.Info(t.Context()); info.NoImages != "" && os.Getenv("CI") == "true" {
 		t.Fatal(info.NoImages)
@@ -54,7 +54,7 @@ func needsImages(t *testing.T, r container.Runtime) {
 func userNamespace(c *container.PodConfig) { c.UserNamespace = os.Geteuid() == 0 }
 
 // newImageFixture returns a fixture whose containers run as root in a BusyBox image.
-func newImageFixture(t *testing.T, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
+func newImageFixture(t testing.TB, shape func(*container.PodConfig), change ...func(*process.Config)) *fixture {
 	t.Helper()
 	b := newFixtureOf(t, shape, append(change, func(c *process.Config) { c.Images = openStore(t, filepath.Join(c.DataDir, "images")) })...)
 	b.removeOnCleanup()
