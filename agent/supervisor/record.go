@@ -335,7 +335,7 @@ func (s *ProcessRecord) Alive() bool {
 		return false
 	}
 	st, err := proc.ReadStat(s.PID)
-	return err == nil && st.StartTime == s.StartTime && !st.Dead()
+	return err == nil && st.StartTime == s.StartTime && !st.MainThreadExited()
 }
 
 // Write appends the record to the instance's StateFile. Appending is much cheaper than replacing the file. If a field occurs more

@@ -271,7 +271,7 @@ func awaitExit(ctx context.Context, killed map[ID]bool) {
 		if err != nil || s.StartTime != id.start {
 			return true
 		}
-		return s.Dead() && len(proc.Numbered(fmt.Sprintf("/proc/%d/task", id.PID))) <= 1
+		return s.Dead()
 	}
 	for id := range killed {
 		for {

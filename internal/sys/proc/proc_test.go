@@ -18,10 +18,21 @@ func TestParseStatSeparatesOwnAndChildCPU(t *testing.T) {
 	const line = "4711 (a ) (b) S 1 4711 4711 0 -1 4194304 100 200 0 0 12 3 400 50 20 0 1 0 98765 1000 10 18446744073709551615"
 	got, err := parseStat(line)
 	want := Stat{
-		PID: 4711, PPID: 1, Session: 4711, State: 'S', StartTime: 98765, CPU: 150 * time.Millisecond, WaitedCPU: 4500 * time.Millisecond,
+		PID: 4711, PPID: 1, Session: 4711, State: 'S', Threads: 1, StartTime: 98765,
+		CPU: 150 * time.Millisecond, WaitedCPU: 4500 * time.Millisecond,
 	}
 	if err != nil || got != want {
 		t.Errorf("got %+v, %v; want %+v", got, err, want)
+	}
+}
+
+// After pthread_exit(3) in the main thread, Linux 7.3 shows the state Z for a process that still runs (do_task_stat in fs/proc/array.c).
+func TestZombieWithAnotherThreadIsNotDead(t *testing.T) {
+	for threads, want := range map[string]bool{"1": true, "2": false} {
+		got, err := parseStat("4711 (probe) Z 1 4711 4711 0 -1 4194308 100 0 0 0 0 0 0 0 20 0 " + threads + " 0 98765 0 0")
+		if err != nil || got.Dead() != want {
+			t.Errorf("%s threads: dead is %v, %v; want %v", threads, got.Dead(), err, want)
+		}
 	}
 }
 

@@ -12,6 +12,8 @@ type Stat struct {
 	PID, PPID, Session int
 	// State is the state letter from proc_pid_stat(5), such as R, S, T or Z.
 	State byte
+	// Threads is the number of threads. It includes a main thread that has exited.
+	Threads int
 	// StartTime is in clock ticks since boot.
 	StartTime uint64
 	// CPU is the user and system time of the process.
@@ -26,8 +28,11 @@ type Stat struct {
 // Tick is the unit of times in /proc: USER_HZ is 100 on every architecture that Go runs on.
 const Tick = 10 * time.Millisecond
 
-// Dead reports whether the process has exited. A zombie counts as dead.
-func (s Stat) Dead() bool { return s.State == 'Z' || s.State == 'X' }
+// MainThreadExited reports whether the process appears as a zombie. Its other threads may still run.
+func (s Stat) MainThreadExited() bool { return s.State == 'Z' || s.State == 'X' }
+
+// Dead reports whether all threads of the process have exited.
+func (s Stat) Dead() bool { return s.MainThreadExited() && s.Threads <= 1 }
 
 // Stopped reports whether a signal or a debugger has suspended the process.
 func (s Stat) Stopped() bool { return s.State == 'T' || s.State == 't' }
@@ -56,11 +61,12 @@ func parseStat(b string) (Stat, error) {
 		return Stat{}, errNoStat
 	}
 	s := Stat{PID: pid, State: f[0][0]}
-	var e1, e2, e3 error
+	var e1, e2, e3, e4 error
 	s.PPID, e1 = strconv.Atoi(f[1])
 	s.Session, e2 = strconv.Atoi(f[3])
 	s.StartTime, e3 = strconv.ParseUint(f[19], 10, 64)
-	if err := errors.Join(e1, e2, e3); err != nil {
+	s.Threads, e4 = strconv.Atoi(f[17])
+	if err := errors.Join(e1, e2, e3, e4); err != nil {
 		return Stat{}, errNoStat
 	}
 	var ticks [4]int64 // utime, stime, cutime, cstime
@@ -76,7 +82,7 @@ func parseStat(b string) (Stat, error) {
 
 		exiting, kernelThread = 0x4, 0x200000 // PF_EXITING, PF_KTHREAD
 	)
-	if len(f) > envEnd && !s.Dead() {
+	if len(f) > envEnd && !s.MainThreadExited() {
 		bits, err := strconv.ParseUint(f[flags], 10, 64)
 		isLiveProgram := err == nil && bits&(exiting|kernelThread) == 0
 		// During execve, the environment may wrongly appear empty. Detect that case: during execve, the kernel reports 0 as the end
