@@ -212,8 +212,33 @@ func (in *instance) errEnded() error {
 // wait collects a command's output until it exits. It kills the command if it times out or the connection closes.
 func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 	defer unix.Close(run.socket)
+	if err := run.await(unix.PollFd{Fd: int32(run.socket), Events: unix.POLLRDHUP}, outputs); err != nil {
+		return ExecReply{}, err
+	}
+	status, err := run.read()
+	if run.reaperKilled {
+		err = run.awaitOrphan(outputs)
+	}
+	if err != nil {
+		return ExecReply{}, err
+	}
+	return ExecReply{ExitCode: status.code, Duration: time.Since(run.start), CPU: status.cpu}, nil
+}
+
+// awaitOrphan lets a command finish after its reaper was killed. Only the container's PID 1 can get the command's exit status then.
+func (run *execProcess) awaitOrphan(outputs []*capture) error {
+	process, err := unix.PidfdOpen(run.pid, 0)
+	if err != nil {
+		return nil // the command has exited, or has never started
+	}
+	defer unix.Close(process)
+	return run.await(unix.PollFd{Fd: int32(process), Events: unix.POLLIN}, outputs)
+}
+
+// await collects the command's output until the event exit occurs. If it returns an error, it has killed the command.
+func (run *execProcess) await(exit unix.PollFd, outputs []*capture) error {
 	wait := make([]unix.PollFd, 0, 4)
-	wait = append(wait, unix.PollFd{Fd: int32(run.socket), Events: unix.POLLRDHUP}, unix.PollFd{Fd: int32(run.conn), Events: unix.POLLRDHUP})
+	wait = append(wait, exit, unix.PollFd{Fd: int32(run.conn), Events: unix.POLLRDHUP})
 	for _, c := range outputs {
 		wait = append(wait, unix.PollFd{Fd: int32(c.r), Events: unix.POLLIN})
 	}
@@ -232,7 +257,7 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 		n, err := unix.Ppoll(wait[:polled], limit, nil)
 		if err != nil && err != unix.EINTR {
 			run.kill()
-			return ExecReply{}, os.NewSyscallError("ppoll", err)
+			return os.NewSyscallError("ppoll", err)
 		}
 		// Kill the command if it has timed out or the connection has closed. The command has timed out only if a poll that started after the
 		// deadline still shows no exit. This extra poll avoids a false timeout if the supervisor was stalled while the command exited.
@@ -240,7 +265,7 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 		disconnected := n > 0 && wait[1].Revents != 0
 		if timedOut || disconnected {
 			run.kill()
-			return ExecReply{}, newError(CodeTimeout, "command did not end within "+run.timeout.String())
+			return newError(CodeTimeout, "command did not end within "+run.timeout.String())
 		}
 		for i, c := range outputs {
 			if f := &wait[2+i]; n > 0 && f.Revents != 0 {
@@ -255,12 +280,7 @@ func (run *execProcess) wait(outputs ...*capture) (ExecReply, error) {
 	for _, c := range outputs {
 		c.drain()
 	}
-	status, err := run.read()
-	// Without its reaper, the command can't report a result and would run without a timeout.
-	if run.reaperKilled {
-		run.kill()
-	}
-	return ExecReply{ExitCode: status.code, Duration: time.Since(run.start), CPU: status.cpu}, err
+	return nil
 }
 
 // read reads the packets on the command's socket. It records the PIDs that they report, and returns the command's exit status.
@@ -284,7 +304,7 @@ func (run *execProcess) read() (exitStatus, error) {
 	return exitStatus{}, run.in.errEnded()
 }
 
-// kill kills all processes of the exec except its reaper, which reaps them and then exits.
+// kill kills the processes of the exec. It spares the reaper, which must reap them.
 func (run *execProcess) kill() {
 	// The command may not have started yet. It executes only after it has sent the packet ctlMain on this socket. Shut the socket down, so
 	// that this send fails and the command never starts.
@@ -294,15 +314,12 @@ func (run *execProcess) kill() {
 		return
 	}
 	killUntilNone(killTimeout, run.processes)
-	// The reaper can't ignore SIGSTOP, so the container may have suspended it.
-	if s, err := proc.ReadStat(run.reaper); err == nil && run.isReaper(s) {
-		unix.Kill(run.reaper, unix.SIGCONT)
-	}
 }
 
-// processes returns the live processes of the exec: the children of its reaper, the processes in the command's Unix session or with its
-// marker, and the descendants of all these. Without a reaper, it misses a daemon that has detached itself and replaced its environment.
-// Such a daemon runs until the container exits.
+// processes returns the live processes that are in the command's Unix session or have its marker, and their descendants.
+//
+// That omits a daemon which has detached itself and replaced its environment, as after "service start" in a shell. A probe would leave one
+// more at each timeout. So for an exec with a timeout, the result also has all descendants of the reaper.
 func (run *execProcess) processes() iter.Seq[int] {
 	pids := run.in.cgroupProcesses()
 	if pids == nil {
@@ -316,7 +333,7 @@ func (run *execProcess) processes() iter.Seq[int] {
 			continue
 		}
 		if run.isReaper(s) {
-			marked[pid] = true
+			marked[pid] = run.timeout > 0
 			continue
 		}
 		candidates = append(candidates, s)

@@ -321,15 +321,25 @@ func (s *initState) handleSignal() {
 // anyChild is the argument -1 of wait4(2).
 const anyChild = ^uintptr(0)
 
+// stoppedStatus is the low byte of the wait status of a child that a signal has suspended.
+const stoppedStatus = 0x7f
+
 // reap reports the exits of children. When the main process has exited, the init process exits too.
 //
 //go:nosplit
 //go:norace
 func (s *initState) reap() {
 	for {
-		pid, errno := raw(unix.SYS_WAIT4, anyChild, address(&s.result.value), unix.WNOHANG, address(&s.result.usage), 0)
+		pid, errno := raw(unix.SYS_WAIT4, anyChild, address(&s.result.value), unix.WNOHANG|unix.WUNTRACED, address(&s.result.usage), 0)
 		if errno != 0 || pid == 0 {
 			return
+		}
+		if byte(s.result.value) == stoppedStatus {
+			// A reaper can't ignore SIGSTOP. It must continue, or its exec would never report a result.
+			if s.needsReapers && pid != s.signalTo {
+				raw(unix.SYS_KILL, pid, uintptr(unix.SIGCONT), 0, 0, 0)
+			}
+			continue
 		}
 		for socket := range uintptr(len(s.children)) {
 			if s.children[socket] != int32(pid) {

@@ -77,9 +77,10 @@ func (s *initState) reapExec(command, socket uintptr) {
 	}
 }
 
-// mayInspectReapers reports whether the container can have CAP_SYS_PTRACE. With that capability, it may open /proc/PID/exe of a reaper.
+// mayInspectReapers reports whether the container may open /proc/PID/exe of a reaper. That needs CAP_SYS_PTRACE in the user namespace in
+// which the setup process has started, so the capability does not count in the pod's own user namespace.
 func (c *initConfig) mayInspectReapers() bool {
-	return c.needsReapers() && c.DropCapabilities&(1<<unix.CAP_SYS_PTRACE) == 0
+	return c.needsReapers() && !c.mapped() && c.DropCapabilities&(1<<unix.CAP_SYS_PTRACE) == 0
 }
 
 // sealedSelf returns a copy of the running binary in memory, which can be executed but not changed. The caller must close it.
@@ -94,6 +95,9 @@ func sealedSelf() (*os.File, error) {
 	// Linux before 6.3 lacks MFD_EXEC, and makes each such file executable.
 	if errors.Is(err, unix.EINVAL) {
 		fd, err = unix.MemfdCreate("-", flags)
+	}
+	if errors.Is(err, unix.EACCES) {
+		return nil, errors.New("the sysctl vm.memfd_noexec forbids that: set it to 1, or remove the capability")
 	}
 	if err != nil {
 		return nil, os.NewSyscallError("memfd_create", err)

@@ -321,7 +321,7 @@ func TestStartingExecRevealsNothingOfMuster(t *testing.T) {
 	t.Parallel()
 	b := newImageFixture(t, userNamespace)
 	c := b.sh(`while :; do for p in /proc/[0-9]*; do
-		[ $p != /proc/1 ] && kill -STOP ${p#/proc/} || continue
+		read pid name state parent rest < $p/stat && [ $parent -gt 1 ] && kill -STOP $pid || continue
 		until grep -q '^State:.[TZ]' $p/status || [ ! -e $p ]; do :; done
 		if grep -q '^State:.T' $p/status; then
 			echo "$(cat $p/comm $p/cmdline $p/environ | tr -d '\0')" $(readlink $p/exe; readlink $p/fd/1) end; exec sleep 3600

@@ -138,36 +138,46 @@ func TestDaemonsOfExecsLiveOnAndDoNotBlockLaterExecs(t *testing.T) {
 // awaitReaper is a script that fails without a reaper, and otherwise waits until the reaper has finished its setup.
 const awaitReaper = `[ $PPID -gt 1 ] || exit 1; until grep -q '^SigBlk:.0*$' /proc/$PPID/status; do sleep 0.01; done; `
 
-func TestReaperIgnoresSignals(t *testing.T) {
+func TestReaperWorksAfterEachSignalButSIGKILL(t *testing.T) {
 	t.Parallel()
 	s := startServer(newImageFixture(t, userNamespace))
-	const signal = `for n in $(seq 64); do [ $n = 9 -o $n = 19 ] || kill -$n $PPID; done; `
-	got := s.exec(s.id, signal+awaitReaper+signal+"grep ShdPnd /proc/$PPID/status")
-	if got != "ShdPnd:\t0000000000000000\n" {
-		t.Errorf("got %q, want no pending signal", got)
+	const signals = `for n in $(seq 64); do [ $n = 9 ] || kill -$n $PPID; done; `
+	got := s.exec(s.id, signals+awaitReaper+signals+"grep SigIgn /proc/$PPID/status")
+	if got != "SigIgn:\tfffffffffffafeff\n" {
+		t.Errorf("got %q, want all signals but SIGKILL, SIGCHLD and SIGSTOP", got)
 	}
 	s.expectAlone()
 }
 
-func TestSuspendedReaperEndsAtTheTimeout(t *testing.T) {
+func TestCommandOfAKilledReaperRunsUntilItsExitOrItsTimeout(t *testing.T) {
 	t.Parallel()
 	s := startServer(newImageFixture(t, userNamespace))
-	if _, err := s.probe("kill -STOP $PPID; sleep 3600 | cat", 500*time.Millisecond); !errors.Is(err, container.ErrTimeout) {
+	if r, err := s.probe("kill -9 -1; sleep 0.1; echo done", time.Minute); err != nil || r.ExitCode != 137 || string(r.Stdout) != "done\n" {
+		t.Errorf("got %+v, %v; want the output and exit code 137", r, err)
+	}
+	if _, err := s.probe("kill -9 -1; sleep 3600 | cat", 500*time.Millisecond); !errors.Is(err, container.ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
-	s.expectAlone()
+	s.until("the end of the exec's processes", func() bool {
+		return !slices.ContainsFunc(childrenOf(s.pid), func(child proc.Stat) bool { return !child.Dead() })
+	})
 }
 
-func TestExecEndsWithItsKilledReaper(t *testing.T) {
+func TestDetachedDaemonSurvivesACancelledExec(t *testing.T) {
 	t.Parallel()
 	s := startServer(newImageFixture(t, userNamespace))
-	if r, err := s.probe("sleep 3600 & kill -9 $PPID; wait", time.Minute); err != nil || r.ExitCode != 137 {
-		t.Errorf("got %+v, %v; want exit code 137", r, err)
-	}
-	for _, child := range childrenOf(s.pid) {
-		if !child.Dead() {
-			t.Errorf("process %d of the exec still runs", child.PID)
-		}
+	daemon, shell := unique(), unique()
+	ctx, cancel := context.WithCancel(s.ctx)
+	defer cancel()
+	var exec sync.WaitGroup
+	exec.Go(func() { s.interact(ctx, s.id, "(env -i /bin/setsid /bin/sleep "+daemon+" &); /bin/sleep "+shell) })
+	s.until("both processes", func() bool { return running("/bin/sleep", daemon)+running("/bin/sleep", shell) == 2 })
+	cancel()
+	exec.Wait()
+	s.until("the end of the shell", func() bool { return running("/bin/sleep", shell) == 0 })
+	time.Sleep(100 * time.Millisecond)
+	if running("/bin/sleep", daemon) != 1 {
+		t.Error("the daemon has ended too")
 	}
 }
 
@@ -193,12 +203,15 @@ func TestReaperLeadsToNoFileOfTheNode(t *testing.T) {
 		capabilities []string
 		want         string
 	}{
-		"DefaultNode":    {userNamespace, nil, "end\n"},
+		"DefaultNode":    {userNamespace, []string{"SYS_PTRACE"}, "end\n"},
 		"PrivilegedNode": {nil, nil, "end\n"},
 		"Debugger":       {nil, []string{"SYS_PTRACE"}, "/memfd:- (deleted)\n/\n/\nsocket:[]\nend\n"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newImageFixture(t, c.shape)
+			if c.shape != nil {
+				b.needs("full")
+			}
 			s := startServer(b, func(cfg *container.ContainerConfig) { cfg.AddCapabilities = c.capabilities })
 			if got := s.exec(s.id, links); got != c.want {
 				t.Errorf("the container sees %q, want %q", got, c.want)
