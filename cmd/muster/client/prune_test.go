@@ -235,6 +235,45 @@ func TestASecretInUseIsOnlyNamed(t *testing.T) {
 	}
 }
 
+func TestEachUseInEachTemplateKeepsAConfigMapOrSecret(t *testing.T) {
+	const container = `{name: c, command: [x],
+		envFrom: [{configMapRef: {name: all}}, {secretRef: {name: all}}],
+		env: [{name: A, valueFrom: {configMapKeyRef: {name: env, key: k}}}, {name: B, valueFrom: {secretKeyRef: {name: env, key: k}}}]}`
+	const uses = `containers: [` + container + `],
+		initContainers: [{name: i, command: [x], envFrom: [{configMapRef: {name: init}}, {secretRef: {name: init}}]}],
+		volumes: [{name: a, configMap: {name: volume}}, {name: b, secret: {secretName: volume}},
+			{name: c, projected: {sources: [{configMap: {name: projected}}, {secret: {name: projected}}]}}]`
+	const service = "selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}, spec: {" + uses + "}}"
+	const job = "template: {spec: {restartPolicy: Never, " + uses + "}}"
+	for kindName, body := range map[string]string{
+		"Deployment": "replicas: 0, " + service, "StatefulSet": service, "DaemonSet": service, "Pod": uses,
+		"Job": job, "CronJob": "schedule: '@daily', jobTemplate: {spec: {" + job + "}}",
+	} {
+		r := newRepository(t)
+		r.write("user.yaml", oursWith(kindName, "user", "spec: {"+body+"}"))
+		var kept []string
+		for _, name := range []string{"all", "env", "init", "volume", "projected"} {
+			r.applyElsewhere(ours("ConfigMap", name), ours("Secret", name))
+			why := name + ": warning: not pruned, because " + strings.ToLower(kindName) + "/user uses it"
+			kept = append(kept, "configmap/"+why, "secret/"+why)
+		}
+		r.want(r.sync("diff"), 1, kept...)
+		r.want(r.sync("apply", "--dry-run=server"), 0, kept...)
+		r.want(r.sync("apply"), 0, kept...)
+		r.wantNoDeletion()
+	}
+}
+
+func TestAServiceAccountAndItsPullSecretStayUntilTheirLastUserGoes(t *testing.T) {
+	r := newRepository(t)
+	r.applyElsewhere(ours("Secret", "key"), ours("ConfigMap", "key"), oursWith("ServiceAccount", "default", "imagePullSecrets: [{name: key}]"))
+	r.write("x.yaml", ours("Deployment", "x"))
+	r.want(r.sync("apply"), 0, "serviceaccount/default: warning: not pruned, because deployment/x uses it",
+		"secret/key: warning: not pruned", "configmap/key pruned")
+	r.must(os.Remove(filepath.Join(r.dir, "x.yaml")))
+	r.want(r.sync("apply"), 0, "deployment/x pruned\nserviceaccount/default pruned\nsecret/key pruned\n")
+}
+
 func TestDiffJudgesTheUseOfASecretByTheManifests(t *testing.T) {
 	r := newRepository(t)
 	r.applyElsewhere(ours("Secret", "key"))

@@ -57,37 +57,53 @@ var neverPruned = map[*kind.Kind]string{
 	kind.Pod:                   "a bare pod may have data",
 }
 
-// Prune decides which objects to delete. They keep the order of f.Live. Prune fails if it can't find out whether a Secret is in use.
+// Prune decides which objects to delete. It keeps each ConfigMap and Secret that a remaining object uses, and each ServiceAccount that
+// gives pull secrets to one. Prune fails if it can't find out whether such an object is in use.
 func Prune(f Facts) (Plan, error) {
 	var plan Plan
-	var secrets []Object
+	var accounts, configs []Object
 	for _, x := range f.leftovers() {
+		account, _ := x.Value.(*musterv1.ServiceAccount)
 		switch why := neverPruned[x.Kind]; {
 		case why != "":
 			plan.Keep = append(plan.Keep, Kept{x, why})
-		case x.Kind == kind.Secret:
-			secrets = append(secrets, x)
-		case x.Kind == kind.ConfigMap:
-			plan.DeleteLast = append(plan.DeleteLast, x)
+		case x.Kind == kind.Secret, x.Kind == kind.ConfigMap:
+			configs = append(configs, x)
+		case len(account.GetImagePullSecrets()) > 0:
+			accounts = append(accounts, x)
 		default:
 			plan.Delete = append(plan.Delete, x)
 		}
 	}
-	if len(secrets) == 0 {
-		return plan, nil
-	}
-	users, err := secretUsers(f.remaining(plan.Delete))
+	// A ServiceAccount that stays keeps its Secrets, so decide about the accounts first.
+	unusedAccounts, err := plan.keepUsed(f, accounts)
 	if err != nil {
 		return Plan{}, err
 	}
-	for _, secret := range secrets {
-		if user := users[secret.id()]; user != "" {
-			plan.Keep = append(plan.Keep, Kept{secret, user + " uses it"})
-		} else {
-			plan.DeleteLast = append(plan.DeleteLast, secret)
-		}
+	plan.Delete = append(plan.Delete, unusedAccounts...)
+	if plan.DeleteLast, err = plan.keepUsed(f, configs); err != nil {
+		return Plan{}, err
 	}
 	return plan, nil
+}
+
+// keepUsed adds to p.Keep the candidates that are still in use after the deletions in p.Delete. It returns the others.
+func (p *Plan) keepUsed(f Facts, candidates []Object) (unused []Object, err error) {
+	if len(candidates) == 0 {
+		return nil, nil
+	}
+	users, err := firstUsers(f.remaining(p.Delete))
+	if err != nil {
+		return nil, err
+	}
+	for _, x := range candidates {
+		if user := users[x.id()]; user != "" {
+			p.Keep = append(p.Keep, Kept{x, user + " uses it"})
+		} else {
+			unused = append(unused, x)
+		}
+	}
+	return unused, nil
 }
 
 func idsOf(objects []Object) map[id]bool {
@@ -142,36 +158,42 @@ func (f Facts) remaining(deleted []Object) []Object {
 	return objects
 }
 
-// secretUsers maps each Secret that the objects use to TYPE/NAME of its first user.
-func secretUsers(objects []Object) (map[id]string, error) {
+// firstUsers maps each object that the given objects use to TYPE/NAME of its first user.
+func firstUsers(objects []Object) (map[id]string, error) {
 	users := map[id]string{}
 	for _, x := range slices.Backward(objects) {
 		value, err := x.Kind.FromProto(x.Value)
 		if err != nil {
-			return nil, fmt.Errorf("find the Secrets that %s uses: %w", x.Ref(), err)
+			return nil, fmt.Errorf("find the objects that %s uses: %w", x.Ref(), err)
 		}
-		for _, name := range secretsOf(value) {
-			users[id{x.id().namespace, nameOf(kind.Secret, &musterv1.ObjectMeta{Name: name})}] = x.Ref()
+		for _, name := range usedBy(value) {
+			users[id{x.id().namespace, name}] = x.Ref()
 		}
 	}
 	return users, nil
 }
 
-// secretsOf returns the names of the Secrets that an object uses.
-func secretsOf(object spec.Object) (names []string) {
-	switch object := object.(type) {
-	case *check.Check:
-		return object.Spec.Probe.Secrets()
-	case *spec.ServiceAccount:
-		return object.ImagePullSecrets
-	case spec.Workload:
-		return secretsOf(&spec.Pod{Spec: &object.Template().Spec})
-	case *spec.Pod:
-		for _, config := range object.Configs() {
-			if config.Kind == spec.KindSecret {
-				names = append(names, config.Name)
-			}
+// usedBy returns KIND/NAME of the ConfigMaps and Secrets that an object uses, and of the ServiceAccount whose pull secrets it inherits.
+func usedBy(object spec.Object) (used []string) {
+	add := func(kindName string, names ...string) {
+		for _, name := range names {
+			used = append(used, kindName+"/"+name)
 		}
 	}
-	return names
+	switch object := object.(type) {
+	case *check.Check:
+		add(spec.KindSecret, object.Spec.Probe.Secrets()...)
+	case *spec.ServiceAccount:
+		add(spec.KindSecret, object.ImagePullSecrets...)
+	case spec.Workload:
+		return usedBy(&spec.Pod{Spec: &object.Template().Spec})
+	case *spec.Pod:
+		for _, config := range object.Configs() {
+			add(config.Kind, config.Name)
+		}
+		if len(object.Spec.ImagePullSecrets) == 0 {
+			add(kind.ServiceAccount.Name, object.Spec.ServiceAccount())
+		}
+	}
+	return used
 }
