@@ -88,7 +88,9 @@ func boundPods(pods []*fleet.Pod, without map[spec.ObjectName]bool) []placement.
 	bound := make([]placement.Bound, 0, len(pods))
 	for _, p := range pods {
 		if !finished(p) && !without[p.Key()] {
-			bound = append(bound, placement.BoundOf(p.Pod))
+			b := placement.BoundOf(p.Pod)
+			b.Leaving = p.Stop != nil
+			bound = append(bound, b)
 		}
 	}
 	return bound

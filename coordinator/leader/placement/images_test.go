@@ -93,6 +93,7 @@ func TestIndexAndScanRankImagesLikeAFullSearch(t *testing.T) {
 			p.Moving = kind == 1
 			p.NeverPull = kind == 2
 			p.Spread = spread
+			p.Template = rapid.SampledFrom([]string{"", "new"}).Draw(t, "template")
 		}
 		if diff := cmp.Diff(placeNaively(nodes, pods), Place(nodes, pods)); diff != "" {
 			t.Fatal(diff)

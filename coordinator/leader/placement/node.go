@@ -17,16 +17,13 @@ type node struct {
 	index      int32 // position in the list of nodes sorted by name
 	maxPods    int32
 	lastChoice bool
-	owned      []owned
+	replicas   []replicas
 	ports      map[spec.HostPort]bool
 	Node
 }
 
-// owned is the number of pods that one owner has on a node.
-type owned struct{ owner, pods int32 }
-
-// addPod reserves resources and host ports for a pod. The parameter owner is the index of the pod's workload (see scheduler.owner), or -1.
-func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.HostPort) {
+// addPod reserves resources and host ports for a pod.
+func (n *node) addPod(requests spec.ResourceList, ports []spec.HostPort) {
 	n.free.MilliCPU -= requests.MilliCPU
 	n.free.MemoryBytes -= requests.MemoryBytes
 	n.pods++
@@ -36,25 +33,6 @@ func (n *node) addPod(requests spec.ResourceList, owner int32, ports []spec.Host
 		}
 		n.ports[p] = true
 	}
-	if owner == none {
-		return
-	}
-	for i := range n.owned {
-		if n.owned[i].owner == owner {
-			n.owned[i].pods++
-			return
-		}
-	}
-	n.owned = append(n.owned, owned{owner, 1})
-}
-
-func (n *node) podsOf(owner int32) int32 {
-	for _, o := range n.owned {
-		if o.owner == owner {
-			return o.pods
-		}
-	}
-	return 0
 }
 
 // usesAnyPort reports whether any of the host ports is taken on the node.

@@ -16,7 +16,7 @@
 //  2. The fewest untolerated PreferNoSchedule taints.
 //  3. The highest weight of preferred affinity.
 //  4. The best spread for ScheduleAnyway.
-//  5. muster's defaults: cached images, few pods of the same owner, and low load.
+//  5. muster's defaults: cached images, few replicas (see replicas.go), and low load.
 //
 // Kubernetes adds up weighted scores instead. The defaults could then outweigh the user's preferences, and a choice would be hard to
 // explain.
@@ -146,14 +146,18 @@ type Node struct {
 type Bound struct {
 	Requests spec.ResourceList
 	// Owner is the UID of the pod's workload, or empty for a bare pod.
-	Owner     string
+	Owner string
+	// Template is as in Pod.
+	Template  string
 	HostPorts []spec.HostPort
 	Namespace string
 	Labels    map[string]string
 	// Affinity may be nil. The pod affinity and anti-affinity of a bound pod also affect where new pods are placed.
 	Affinity *spec.Affinity
-	// Terminating is true if the pod is being deleted. Topology spread ignores such pods.
+	// Terminating is true if the pod is being deleted. Topology spread ignores such pods, and they don't count as replicas.
 	Terminating bool
+	// Leaving is true if the pod is stopping for a move, so it does not count as a replica on this node. BoundOf does not set it.
+	Leaving bool
 }
 
 // Pod describes a pod that needs a node.
@@ -162,7 +166,11 @@ type Pod struct {
 	Labels   map[string]string
 	Requests spec.ResourceList
 	Owner    string
-	Selector map[string]string
+	// Template is the hash of the template for a Deployment's pod, and otherwise "".
+	Template string
+	// RolloutPaused is true if the pod's Deployment is paused. The function PodOf does not set it.
+	RolloutPaused bool
+	Selector      map[string]string
 	// NodeName is the only node that the pod accepts, or "".
 	NodeName string
 	// VolumeNode is the only node that can provide the pod's PersistentVolumeClaims, or "". The function PodOf does not set it.
@@ -222,6 +230,7 @@ func PodOf(p *spec.Pod) Pod {
 	out.setImages(s)
 	if p.Owner != nil {
 		out.Owner = p.Owner.UID
+		out.Template = templateOf(p)
 	}
 	return out
 }
@@ -234,6 +243,7 @@ func BoundOf(p *spec.Pod) Bound {
 	}
 	if p.Owner != nil {
 		b.Owner = p.Owner.UID
+		b.Template = templateOf(p)
 	}
 	return b
 }

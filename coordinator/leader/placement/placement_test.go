@@ -321,7 +321,8 @@ func placeNaively(nodes []Node, pods []Pod) []Result {
 			results = append(results, Result{Pod: p.Name, Why: t.explain(len(f.nodes), p)})
 			continue
 		}
-		best.addPod(p.Requests, s.owner, p.HostPorts)
+		best.addPod(p.Requests, p.HostPorts)
+		best.addReplica(s.owner, p.Template)
 		best.updateLoad()
 		f.countPlaced(s, best)
 		f.placed++

@@ -20,11 +20,11 @@ type score struct {
 	skew       int64 // for ScheduleAnyway spread constraints: number of matching pods in the node's topology domains
 }
 
-// usage describes how busy a node is, and breaks ties between nodes with equal scores. The node with the fewest pods of the new
-// pod's owner wins. After that, the lowest load wins, and then the fewest pods in total.
+// usage describes how busy a node is, and breaks ties between nodes with equal scores. The node with the fewest replicas
+// wins (see replicaRule). After that, the lowest load wins, and then the fewest pods in total.
 type usage struct {
-	load        int64
-	owned, pods int32
+	load                               int64
+	sameTemplate, otherTemplates, pods int32
 }
 
 func (f *scheduler) rank(s *search, n *node) rank {
@@ -48,18 +48,12 @@ func (s *search) nodeScore(node int32, last bool) score {
 
 // usageOf returns how heavily a node is used. It adds a penalty if the node lacks one of the pod's images.
 func (s *search) usageOf(n *node) usage {
+	u := usage{load: n.load, pods: n.pods}
+	u.sameTemplate, u.otherTemplates = s.countReplicas(n)
 	if s.images.missingOn(n.index) {
-		return s.images.adjustUsage(n.usageFor(s.owner))
+		return s.images.adjustUsage(u)
 	}
-	return n.usageFor(s.owner)
-}
-
-func (n *node) usageFor(owner int32) usage {
-	s := usage{load: n.load, pods: n.pods}
-	if owner != none {
-		s.owned = n.podsOf(owner)
-	}
-	return s
+	return u
 }
 
 func compare(a, b *rank) int {
@@ -100,8 +94,10 @@ func falseFirst(a, b bool) int {
 
 func (a *usage) compare(b *usage) int {
 	switch {
-	case a.owned != b.owned:
-		return cmp.Compare(a.owned, b.owned)
+	case a.sameTemplate != b.sameTemplate:
+		return cmp.Compare(a.sameTemplate, b.sameTemplate)
+	case a.otherTemplates != b.otherTemplates:
+		return cmp.Compare(a.otherTemplates, b.otherTemplates)
 	case a.load != b.load:
 		return cmp.Compare(a.load, b.load)
 	}

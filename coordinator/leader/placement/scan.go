@@ -81,10 +81,10 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 		return
 	}
 	if f.all == nil {
-		f.all = &order{usageOf: (&search{owner: none}).usageOf, usages: make([]usage, len(f.nodes)), logged: len(f.log)}
+		f.all = &order{usageOf: unownedSearch(nil).usageOf, usages: make([]usage, len(f.nodes)), logged: len(f.log)}
 		for i, n := range f.nodes {
 			f.all.nodes = append(f.all.nodes, int32(i))
-			f.all.usages[i] = n.usageFor(none)
+			f.all.usages[i] = f.all.usageOf(n)
 		}
 		slices.SortFunc(f.all.nodes, f.all.compare)
 	}
@@ -98,7 +98,7 @@ func (f *scheduler) updateOrder(s *search, p *Pod) {
 			continue
 		}
 		o.usages[i] = s.usageOf(n)
-		if o.usages[i].owned > 0 {
+		if o.usages[i].sameTemplate+o.usages[i].otherTemplates > 0 {
 			behind = append(behind, i)
 		} else {
 			o.nodes = append(o.nodes, i)

@@ -48,13 +48,13 @@ const rankingTTL = 64
 // Placing a pod can only make a node's rank worse. The queue therefore recomputes a rank only when its node reaches the front. If the rank
 // is unchanged, that node is the best one. If a pod does not fit on a node, the node is removed from the queue permanently.
 type search struct {
-	owner        int32
 	preferences  []preference
 	unvisited    []rank            // the nodes not yet examined, in the order of the initial ranking
 	visited      []rank            // min-heap of the examined nodes on which the pod may still fit
 	explanations map[string]string // cached results of scheduler.explain, keyed by Pod.ExcludeNode
 	explainedAt  int               // how many pods had been placed when the explanations were cached
 	images       *imagePenalty     // nil for pods without images
+	replicaRule
 	interPodRules
 	scanState
 }
@@ -78,7 +78,10 @@ func newScheduler(nodes []Node, pods []Pod) *scheduler {
 		n.lastChoice = nodes[i].Unreliable
 		for j := range n.Bound {
 			b := &n.Bound[j]
-			n.addPod(b.Requests, f.owner(b.Owner), b.HostPorts)
+			n.addPod(b.Requests, b.HostPorts)
+			if !b.Terminating && !b.Leaving {
+				n.addReplica(f.owner(b.Owner), b.Template)
+			}
 			f.interPod = f.interPod || hasInterPodTerms(b.Affinity)
 		}
 		n.updateLoad()
@@ -134,7 +137,7 @@ func (f *scheduler) rankingFor(p *Pod) *ranking {
 func (f *scheduler) refresh(st *ranking) {
 	st.ranks = make([]rank, 0, len(f.nodes))
 	st.at = f.placed
-	unowned := &search{owner: none, preferences: st.preferences}
+	unowned := unownedSearch(st.preferences)
 	for _, n := range f.nodes {
 		if n.Ready && (!n.Cordoned || st.toleratesCordon) && n.pods < n.maxPods {
 			st.ranks = append(st.ranks, f.rank(unowned, n))
@@ -149,7 +152,7 @@ func (f *scheduler) search(p *Pod) *search {
 	f.writer.shape(p, f.interPod)
 	s := f.shapes[string(f.writer.b)]
 	if s == nil {
-		s = &search{owner: f.owner(p.Owner), explainedAt: -1}
+		s = &search{replicaRule: f.replicaRuleOf(p), explainedAt: -1}
 		f.shapes[string(f.writer.b)] = s
 		st := f.rankingFor(p)
 		s.unvisited, s.preferences = st.ranks, st.preferences
@@ -185,7 +188,8 @@ func (f *scheduler) place(p *Pod) Result {
 		return Result{Pod: p.Name, Why: f.explain(s, p)}
 	}
 	n := f.nodes[best]
-	n.addPod(p.Requests, s.owner, p.HostPorts)
+	n.addPod(p.Requests, p.HostPorts)
+	n.addReplica(s.owner, p.Template)
 	n.updateLoad()
 	f.log = append(f.log, n.index)
 	f.countPlaced(s, n)

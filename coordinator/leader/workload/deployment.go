@@ -1,7 +1,6 @@
 package workload
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/musterhq/muster/internal/model/spec"
@@ -85,8 +84,7 @@ func (r *rollout) remaining(which func(Pod) bool) int {
 	return count(r.live, func(p Pod) bool { return !r.gone[p.Pod] && (which == nil || which(p)) })
 }
 
-// partition splits the live pods into two lists: pods with the current template and pods with an old template. Both lists are
-// sorted by deletionOrder.
+// partition splits the live pods into two lists: pods with the current template and pods with an old template.
 func (r *rollout) partition() (fresh, stale []Pod) {
 	fresh = make([]Pod, 0, len(r.live))
 	for _, p := range r.live {
@@ -96,14 +94,16 @@ func (r *rollout) partition() (fresh, stale []Pod) {
 			stale = append(stale, p)
 		}
 	}
-	slices.SortFunc(fresh, r.deletionOrder)
-	slices.SortFunc(stale, r.deletionOrder)
 	return fresh, stale
 }
 
-// deleteSurplus deletes the pods that exceed the desired replica count, starting at the front of the list. It returns the remaining pods.
+// deleteSurplus deletes the pods that exceed the desired replica count. It returns the remaining pods.
 func (r *rollout) deleteSurplus(fresh []Pod) []Pod {
-	surplus := max(0, len(fresh)-r.want())
+	surplus := len(fresh) - r.want()
+	if surplus <= 0 {
+		return fresh
+	}
+	fresh = r.inDeletionOrder(fresh)
 	for _, p := range fresh[:surplus] {
 		r.delete(p)
 	}
@@ -120,7 +120,7 @@ func (r *rollout) rollingUpdate() {
 	maxPods := r.want() + r.surge
 	available := r.remaining(r.available)
 	deletable := r.remaining(nil) - minAvailable - count(fresh, func(p Pod) bool { return !r.available(p) })
-	for _, p := range stale {
+	for _, p := range r.inDeletionOrder(stale) {
 		switch {
 		case deletable <= 0:
 		case !r.available(p):
@@ -133,19 +133,25 @@ func (r *rollout) rollingUpdate() {
 		}
 	}
 	// The pod count exceeds maxPods only if the Deployment was scaled down during a rollout. Delete unavailable pods to meet the limit.
-	r.shrink(maxPods, slices.Concat(stale, fresh), func(p Pod) bool { return !r.available(p) })
+	r.shrink(maxPods, func(p Pod) bool { return !r.available(p) })
 	for range min(r.want()-r.remaining(r.isCurrent), maxPods-r.remaining(nil)) {
 		r.createPod(r.hash, &r.Spec.Template)
 	}
 }
 
-// shrink deletes pods in the given order until at most maxPods remain. It skips pods for which the callback returns false.
-func (r *rollout) shrink(maxPods int, pods []Pod, which func(Pod) bool) {
+// shrink deletes pods until at most maxPods remain, those with an old template first. It skips pods for which the callback returns false.
+func (r *rollout) shrink(maxPods int, which func(Pod) bool) {
 	over := r.remaining(nil) - maxPods
-	for _, p := range pods {
-		if over > 0 && !r.gone[p.Pod] && which(p) {
-			over--
-			r.delete(p)
+	if over <= 0 {
+		return
+	}
+	fresh, stale := r.partition()
+	for _, pods := range [][]Pod{stale, fresh} {
+		for _, p := range r.inDeletionOrder(pods) {
+			if over > 0 && which(p) {
+				over--
+				r.delete(p)
+			}
 		}
 	}
 }
@@ -169,11 +175,9 @@ func (r *rollout) recreate() {
 // scalePaused maintains the replica count of a paused Deployment without advancing the rollout. It creates missing pods from the
 // newest template in the rollout history.
 func (r *rollout) scalePaused() {
-	fresh, stale := r.partition()
-	all := slices.Concat(stale, fresh)
 	shrink := func(maxPods int) {
-		r.shrink(maxPods, all, func(p Pod) bool { return !r.available(p) })
-		r.shrink(maxPods, all, func(Pod) bool { return true })
+		r.shrink(maxPods, func(p Pod) bool { return !r.available(p) })
+		r.shrink(maxPods, func(Pod) bool { return true })
 	}
 	// A paused rollout may keep up to maxSurge extra pods.
 	shrink(r.want() + r.surge)
@@ -192,20 +196,6 @@ func (r *rollout) scalePaused() {
 	for range r.want() - r.remaining(nil) {
 		r.createPod(r.newest.Hash, &r.newest.Template)
 	}
-}
-
-// deletionOrder sorts the least valuable pods first: unavailable, then unbound, then unready, then newest.
-func (r *rollout) deletionOrder(a, b Pod) int {
-	bit := func(v bool) int {
-		if v {
-			return 1
-		}
-		return 0
-	}
-	return cmp.Or(
-		cmp.Compare(bit(r.available(a)), bit(r.available(b))), cmp.Compare(bit(a.Node != ""), bit(b.Node != "")),
-		cmp.Compare(bit(a.Ready), bit(b.Ready)), b.CreateTime.Compare(a.CreateTime), cmp.Compare(a.Name, b.Name),
-	)
 }
 
 // createPod builds a pod from a template and adds it to Decision.Create.
